@@ -3,10 +3,8 @@
 package api
 
 import (
-	"context"
 	"errors"
 	"sync/atomic"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -15,75 +13,56 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/accesslog"
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/state"
 )
 
-// recorder writes the access log, and logs administrative requests.
+// recorder writes the access log.
 type recorder struct {
-	*replica
-	authorizer *authorizer
-	accessLog  atomic.Pointer[accesslog.Log] // nil: requests are not recorded
+	machine   *state.Machine
+	accessLog atomic.Pointer[accesslog.Log] // nil: requests are not recorded
 }
 
-type userKey struct{}
+func (rec *recorder) enabled() bool { return rec.accessLog.Load() != nil }
 
-// withUser notes the user for the access log before a call runs: by its end the token may
-// have expired, or authentication may be off. Before the replay, the rules cannot be trusted
-// to identify the user.
-func (rec *recorder) withUser(ctx context.Context, from *admission.Peer) context.Context {
-	if rec.accessLog.Load() == nil || from == nil || rec.replaying() {
-		return ctx
-	}
-	id, err := rec.authorizer.identifyLocally(ctx, from)
-	if err != nil {
-		return ctx
-	}
-	return context.WithValue(ctx, userKey{}, id.Name)
-}
-
-func (rec *recorder) recordAccess(ctx context.Context, from *admission.Peer, start time.Time, call string, request any, err error) {
-	if _, isWatch := request.(*pb.WatchCreateRequest); isWatch { // each watch of a stream is authorized by itself
-		ctx = rec.withUser(ctx, from)
+// recordAccess records a request, if it is an access.
+func (rec *recorder) recordAccess(c call, name string, request any, err error) {
+	if !rec.enabled() {
+		return
 	}
 	if a, isAccess := describeAccess(request); isAccess {
-		a.Time, a.Call = start, call
-		rec.record(ctx, from, &a, err)
+		a.Call = name
+		rec.record(c, &a, err)
 	}
 }
 
-func (rec *recorder) record(ctx context.Context, from *admission.Peer, a *accesslog.Access, err error) {
+// record names the user that the call had when it was last authorized, even if the token
+// has expired since. It names none if the token was never valid.
+func (rec *recorder) record(c call, a *accesslog.Access, err error) {
 	l := rec.accessLog.Load()
-	if l == nil || from == nil {
+	if l == nil {
 		return
 	}
 	code := resultCode(err)
 	a.Result = code.String()
 	// A write that fails otherwise may have run.
 	a.Refused = err != nil && !a.Write || code == codes.PermissionDenied || code == codes.Unauthenticated || code == codes.InvalidArgument
-	a.Remote, a.UID = from.Origin(ctx)
-	if user, noted := ctx.Value(userKey{}).(string); noted {
-		a.User = user
-	} else if id, err := rec.authorizer.identifyLocally(ctx, from); err == nil {
-		a.User = id.Name
-	}
+	a.Time, a.User, a.Remote, a.UID = c.start, c.id.Name, c.Remote, c.UID
 	l.Record(a)
 }
 
 // recordLease records a request with the keys of its lease, which only its handler
 // knows.
-func (rec *recorder) recordLease(ctx context.Context, c call, a accesslog.Access, keys [][]byte, err error) {
-	a.Time = c.start
+func (rec *recorder) recordLease(c call, a accesslog.Access, keys [][]byte, err error) {
 	for _, key := range keys {
 		a.Keys = append(a.Keys, accesslog.Range{Key: key})
 	}
-	rec.record(ctx, c.caller, &a, err)
+	rec.record(c, &a, err)
 }
 
 // recordRevocation is called before a lease is revoked. The function that it returns
 // records the request, with the keys that it has deleted or would have deleted.
-func (rec *recorder) recordRevocation(ctx context.Context, c call, lease int64) func(error) {
+func (rec *recorder) recordRevocation(c call, lease int64) func(error) {
 	stop := rec.machine.ObserveRevocation(lease)
 	return func(err error) {
 		var keys [][]byte
@@ -93,7 +72,7 @@ func (rec *recorder) recordRevocation(ctx context.Context, c call, lease int64) 
 		if deleted := stop(); deleted != nil {
 			keys = deleted
 		}
-		rec.recordLease(ctx, c, accesslog.Access{Call: "LeaseRevoke", Write: true, Lease: lease}, keys, err)
+		rec.recordLease(c, accesslog.Access{Call: "LeaseRevoke", Write: true, Lease: lease}, keys, err)
 	}
 }
 

@@ -17,7 +17,6 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/internal/activity"
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/watch"
 )
 
@@ -32,11 +31,9 @@ const (
 
 type activityServer struct {
 	*replica
-	admission  *admission.Controller
-	authorizer *authorizer
-	tracker    *activity.Tracker
-	watches    *watchServer
-	slots      chan struct{} // has a token for each running request
+	tracker *activity.Tracker
+	watches *watchServer
+	slots   chan struct{} // has a token for each running request
 
 	leaseOrder atomic.Pointer[leaseOrder] // the last one that needed several pages
 
@@ -46,13 +43,13 @@ type activityServer struct {
 }
 
 func (s *activityServer) describe(d *description) {
-	unary(d, "Report", adminOnly(s.authorizer, inSlot(s.slots, s.report)))
-	unary(d, "Leases", adminOnly(s.authorizer, inSlot(s.slots, s.leases)))
-	unary(d, "Locks", adminOnly(s.authorizer, inSlot(s.slots, s.locks)))
+	unary(d, "Report", adminOnly(inSlot(s.slots, s.report)))
+	unary(d, "Leases", adminOnly(inSlot(s.slots, s.leases)))
+	unary(d, "Locks", adminOnly(inSlot(s.slots, s.locks)))
 }
 
 // inSlot wraps a handler of which only cap(slots) may run at once.
-func inSlot[P any](slots chan struct{}, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
+func inSlot[P any](slots chan struct{}, handle handler[P]) handler[P] {
 	return func(ctx context.Context, c call, r P) (any, error) {
 		select {
 		case slots <- struct{}{}:

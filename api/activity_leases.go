@@ -56,11 +56,11 @@ func (s *activityServer) read(ctx context.Context, c call, list func(reserve fun
 	if err := s.sync(ctx, c.start); err != nil {
 		return err
 	}
-	if _, err := s.authorizer.identifyAdmin(ctx, c.caller); err != nil { // the rules may have changed
+	if _, err := c.requireAdmin(ctx); err != nil { // the rules may have changed
 		return err
 	}
 	const itemsPerStep, bytesPerStep = 256, 64 << 10
-	reserved, err := s.admission.Read(ctx, c.caller, func(step func(int) error) (int, error) {
+	reserved, err := s.admission.Read(ctx, &c.Caller, func(step func(int) error) (int, error) {
 		var items, unreserved int
 		reply, err := list(func(bytes int) error {
 			if items, unreserved = items+1, unreserved+bytes; items < itemsPerStep && unreserved < bytesPerStep {

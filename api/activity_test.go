@@ -276,11 +276,11 @@ func BenchmarkMeter(b *testing.B) {
 			for i := range puts {
 				puts[i].Key = fmt.Appendf(nil, "/registry/pods/%d/web", i)
 			}
-			ctx, m, start := b.Context(), new(meter), time.Now()
+			ctx, c := b.Context(), call{new(caller), time.Now()}
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
-				m.start(ctx, s.dispatcher.tracker, from, s.replica.machine.Rules().Enabled)
-				m.finish(&finishedCall{request: &puts[i%prefixes], start: start, traffic: activity.Traffic{Requests: 1, Received: 300}}, reply)
+				s.authorizer.identify(ctx, c.caller, from)
+				s.dispatcher.reportUnary(c, &finishedCall{request: &puts[i%prefixes], received: 300}, reply)
 			}
 		})
 	}

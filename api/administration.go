@@ -29,50 +29,68 @@ import (
 // off, every caller may administer, unless RestrictAdministration limits that. Either
 // way the member's log names the caller of each action.
 
+// requireAdmin is identity for administrative requests.
+func (c *caller) requireAdmin(ctx context.Context) (state.Identity, error) {
+	id, err := c.identity(ctx)
+	if err != nil {
+		return id, err
+	}
+	return id, c.checkAdmin(id)
+}
+
 // checkAdmin returns an error unless the identity may administer.
-func (a *authorizer) checkAdmin(rules *auth.Rules, id state.Identity) error {
-	if rules.Enabled || !a.rootOnly.Load() || id.Root || id.Name == "root" {
-		return rules.CheckAdmin(auth.Caller(id))
+func (c *caller) checkAdmin(id state.Identity) error {
+	if c.rules.Enabled || !c.authorizer.rootOnly.Load() || id.Root || id.Name == "root" {
+		return c.rules.CheckAdmin(auth.Caller(id))
 	}
 	return status.Errorf(codes.PermissionDenied,
 		"cleat: user %q may not administer the cluster (administrators = \"root\"): use a member's Unix socket, or a certificate of the user root", id.Name)
 }
 
-func logged[P any](rec *recorder, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
+// awaitAdmin is requireAdmin for requests that need no quorum otherwise.
+func (c *caller) awaitAdmin(ctx context.Context) error {
+	if err := c.awaitRules(ctx); err != nil {
+		return err
+	}
+	_, err := c.requireAdmin(ctx)
+	return err
+}
+
+// confirmAdmin is requireAdmin for changes of the membership. The state does not
+// authorize them again when it applies them, so a member that lags must not
+// decide by its own rules. waitError is that of syncWith.
+func (c call) confirmAdmin(ctx context.Context, waitError func(context.Context, error) error) error {
+	if c.isLocalAdmin(ctx) {
+		return nil
+	}
+	if err := c.authorizer.syncWith(ctx, c.start, waitError); err != nil {
+		return err
+	}
+	_, err := c.requireAdmin(ctx)
+	return err
+}
+
+// adminOnly wraps a handler that only administrators may call.
+func adminOnly[P any](handle handler[P]) handler[P] {
+	return func(ctx context.Context, c call, r P) (any, error) {
+		if err := c.awaitAdmin(ctx); err != nil {
+			return nil, err
+		}
+		return handle(ctx, c, r)
+	}
+}
+
+// logged wraps the handler of an administrative request, so that the log names its callers.
+func logged[P any](log *slog.Logger, handle handler[P]) handler[P] {
 	denials := new(denialLimiter)
 	return func(ctx context.Context, c call, r P) (any, error) {
 		subject, changes := describeAdministration(r)
-		if !changes {
-			return handle(ctx, c, r)
-		}
-		user := rec.authorizer.userName(ctx, c.caller) // now: the request may invalidate its token
 		reply, err := handle(ctx, c, r)
-		if denials.allow(err) {
-			logAdministration(ctx, rec.log, c.caller, user, subject, describeGrant(r), resultCode(err).String())
+		if changes && denials.allow(err) {
+			logAdministration(ctx, log, &c.Caller, subject, describeGrant(r), err)
 		}
 		return reply, err
 	}
-}
-
-func (rec *recorder) loggedStream(handle func(*rpcStream) error) func(*rpcStream) error {
-	denials := new(denialLimiter)
-	return func(stream *rpcStream) error {
-		user := rec.authorizer.userName(stream.ctx, stream.caller)
-		err := handle(stream)
-		if denials.allow(err) {
-			logAdministration(stream.ctx, rec.log, stream.caller, user, "", accesslog.Grant{}, resultCode(err).String())
-		}
-		return err
-	}
-}
-
-// userName returns the user of a request, or that of its connection if its token is
-// invalid.
-func (a *authorizer) userName(ctx context.Context, from *admission.Peer) string {
-	if id, err := a.identifyLocally(ctx, from); err == nil {
-		return id.Name
-	}
-	return from.Identity.Name
 }
 
 // denialLimiter admits one refused request a second to the log, because anybody can
@@ -91,7 +109,7 @@ func (d *denialLimiter) allow(err error) bool {
 // maxSubjectBytes limits the part of a log line that the caller chooses.
 const maxSubjectBytes = 256
 
-func logAdministration(ctx context.Context, log *slog.Logger, from *admission.Peer, user, subject string, grant accesslog.Grant, result string) {
+func logAdministration(ctx context.Context, log *slog.Logger, from *admission.Caller, subject string, grant accesslog.Grant, err error) {
 	method, _ := grpc.Method(ctx)
 	call, own := strings.CutPrefix(method, "/cleat.admin.v1.")
 	if !own {
@@ -103,13 +121,13 @@ func logAdministration(ctx context.Context, log *slog.Logger, from *admission.Pe
 			attrs = append(attrs, a[0], a[1][:min(len(a[1]), maxSubjectBytes)])
 		}
 	}
-	attrs = append(attrs, "user", user)
-	if remote, uid := from.Origin(ctx); uid >= 0 {
-		attrs = append(attrs, "uid", uid)
+	attrs = append(attrs, "user", from.User())
+	if from.UID >= 0 {
+		attrs = append(attrs, "uid", from.UID)
 	} else {
-		attrs = append(attrs, "remote", remote)
+		attrs = append(attrs, "remote", from.Remote)
 	}
-	log.Info("administrative request", append(attrs, "result", result)...)
+	log.Info("administrative request", append(attrs, "result", resultCode(err).String())...)
 }
 
 // describeAdministration returns the member, alarm, user or role that an administrative
@@ -209,6 +227,6 @@ func (r loggingRegistrar) RegisterService(original *grpc.ServiceDesc, implementa
 func (r loggingRegistrar) logCall(ctx context.Context, err error) {
 	method, _ := grpc.Method(ctx)
 	if from, refusal := admission.PeerOf(ctx); refusal == nil && !slices.Contains(unloggedMethods, method) { // the listener logs refusals
-		logAdministration(ctx, r.log, from, from.Identity.Name, "", accesslog.Grant{}, resultCode(err).String())
+		logAdministration(ctx, r.log, &admission.Caller{Peer: from}, "", accesslog.Grant{}, err)
 	}
 }

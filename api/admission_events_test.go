@@ -117,7 +117,7 @@ func TestWatchResponses_ProgressRequestKeepsTheClaim(t *testing.T) {
 	s := startSmall(t, 64<<20)
 	s.put(t, "k", strings.Repeat("v", 100<<10))
 	take := func(user string) *admission.Claim {
-		c, _ := s.admission.Claim(s.admission.NetworkPeer(state.Identity{Name: user}, ""), size, nil)
+		c, _ := s.admission.Claim(&s.callFrom(t, state.Identity{Name: user}).Caller, size, nil)
 		return c
 	}
 	var others []*admission.Claim

@@ -16,7 +16,7 @@ import (
 func TestLeases_AreLimitedByMemory(t *testing.T) {
 	s := startServer(t, nil)
 	s.limit(func(l *admission.Limits) { l.Leases = 1 })
-	user := call{caller: &admission.Peer{Identity: state.Identity{Name: "app"}}}
+	user := s.callFrom(t, state.Identity{Name: "app"})
 	if err := s.admission.AdmitLease(user.caller.Identity, 0); err != nil {
 		t.Fatal(err)
 	}

@@ -3,10 +3,10 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"errors"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -20,40 +20,39 @@ import (
 // when they are applied. Queries read this member's state after a sync.
 type authServer struct {
 	*replica
-	authorizer *authorizer
-	passwords  *auth.Passwords
+	passwords *auth.Passwords
 }
 
 func (s *authServer) describe(d *description) {
-	unary(d, "AuthEnable", logged(d.recorder, proposeAuth[*pb.AuthEnableRequest](s)))
-	unary(d, "AuthDisable", logged(d.recorder, proposeAuth[*pb.AuthDisableRequest](s)))
+	unary(d, "AuthEnable", logged(d.log, proposeAuth[*pb.AuthEnableRequest](s)))
+	unary(d, "AuthDisable", logged(d.log, proposeAuth[*pb.AuthDisableRequest](s)))
 	unary(d, "AuthStatus", s.authStatus)
 	unary(d, "Authenticate", s.authenticate)
-	unary(d, "UserAdd", logged(d.recorder, s.userAdd))
+	unary(d, "UserAdd", logged(d.log, s.userAdd))
 	unary(d, "UserGet", s.userGet)
 	unary(d, "UserList", s.userList)
-	unary(d, "UserDelete", logged(d.recorder, proposeAuth[*pb.AuthUserDeleteRequest](s)))
-	unary(d, "UserChangePassword", logged(d.recorder, s.userChangePassword))
-	unary(d, "UserGrantRole", logged(d.recorder, proposeAuth[*pb.AuthUserGrantRoleRequest](s)))
-	unary(d, "UserRevokeRole", logged(d.recorder, proposeAuth[*pb.AuthUserRevokeRoleRequest](s)))
-	unary(d, "RoleAdd", logged(d.recorder, proposeAuth[*pb.AuthRoleAddRequest](s)))
+	unary(d, "UserDelete", logged(d.log, proposeAuth[*pb.AuthUserDeleteRequest](s)))
+	unary(d, "UserChangePassword", logged(d.log, s.userChangePassword))
+	unary(d, "UserGrantRole", logged(d.log, proposeAuth[*pb.AuthUserGrantRoleRequest](s)))
+	unary(d, "UserRevokeRole", logged(d.log, proposeAuth[*pb.AuthUserRevokeRoleRequest](s)))
+	unary(d, "RoleAdd", logged(d.log, proposeAuth[*pb.AuthRoleAddRequest](s)))
 	unary(d, "RoleGet", s.roleGet)
 	unary(d, "RoleList", s.roleList)
-	unary(d, "RoleDelete", logged(d.recorder, proposeAuth[*pb.AuthRoleDeleteRequest](s)))
-	unary(d, "RoleGrantPermission", logged(d.recorder, proposeAuth[*pb.AuthRoleGrantPermissionRequest](s)))
-	unary(d, "RoleRevokePermission", logged(d.recorder, proposeAuth[*pb.AuthRoleRevokePermissionRequest](s)))
+	unary(d, "RoleDelete", logged(d.log, proposeAuth[*pb.AuthRoleDeleteRequest](s)))
+	unary(d, "RoleGrantPermission", logged(d.log, proposeAuth[*pb.AuthRoleGrantPermissionRequest](s)))
+	unary(d, "RoleRevokePermission", logged(d.log, proposeAuth[*pb.AuthRoleRevokePermissionRequest](s)))
 }
 
 // proposeAuth returns a handler that proposes the request unchanged. Its
 // response is only a header.
-func proposeAuth[P proto.Message](s *authServer) func(context.Context, call, P) (any, error) {
+func proposeAuth[P proto.Message](s *authServer) handler[P] {
 	return func(ctx context.Context, c call, r P) (any, error) {
-		if s.authorizer.rootOnly.Load() { // the state does not know this member's settings
-			if err := s.authorizer.confirmAdmin(ctx, c, s.deadlines.waitError); err != nil {
+		if c.authorizer.rootOnly.Load() { // the state does not know this member's settings
+			if err := c.confirmAdmin(ctx, s.deadlines.waitError); err != nil {
 				return nil, err
 			}
 		}
-		id, err := s.authorizer.identify(ctx, c.caller)
+		id, err := c.identity(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -74,7 +73,7 @@ func (s *authServer) authenticate(ctx context.Context, c call, r *pb.Authenticat
 		if err := s.checkPassword(ctx, rules, r); err != nil {
 			return nil, err
 		}
-		if jwt := s.authorizer.jwt; jwt != nil {
+		if jwt := c.authorizer.jwt; jwt != nil {
 			token, err := jwt.Token(r.Name, rules.Revision)
 			if err != nil {
 				return nil, err
@@ -82,8 +81,7 @@ func (s *authServer) authenticate(ctx context.Context, c call, r *pb.Authenticat
 			return &pb.AuthenticateResponse{Header: s.encode.Header(s.revision()), Token: token}, nil
 		}
 		letters, digest := auth.NewToken()
-		c.start = time.Now()
-		reply, err := s.propose(ctx, c, state.AuthenticateCommand(r.Name, rules.Revision, digest))
+		reply, err := s.propose(ctx, c.restarted(), state.AuthenticateCommand(r.Name, rules.Revision, digest))
 		if errors.Is(err, auth.ErrOldRevision) {
 			continue
 		}
@@ -115,7 +113,7 @@ func (s *authServer) checkPassword(ctx context.Context, rules *auth.Rules, r *pb
 // hashPassword replaces a password by its hash, if the caller may set
 // passwords.
 func (s *authServer) hashPassword(ctx context.Context, c call, password, hashed *string) error {
-	if _, err := s.authorizer.identifyAdmin(ctx, c.caller); err != nil {
+	if _, err := c.requireAdmin(ctx); err != nil {
 		return err
 	}
 	hash, err := s.passwords.Hash(ctx, *password)
@@ -128,11 +126,8 @@ func (s *authServer) hashPassword(ctx context.Context, c call, password, hashed 
 
 // readRules returns the caller's identity and the current rules, after a sync.
 func (s *authServer) readRules(ctx context.Context, c call) (state.Identity, *auth.Rules, error) {
-	if err := s.sync(ctx, c.start); err != nil {
-		return state.Identity{}, nil, err
-	}
-	id, err := s.authorizer.identify(ctx, c.caller)
-	return id, s.machine.Rules(), err
+	id, err := s.reader(ctx, c, false)
+	return id, c.rules, err
 }
 
 // authStatus serves every caller, as in etcd.
@@ -175,7 +170,7 @@ func (s *authServer) userGet(ctx context.Context, c call, r *pb.AuthUserGetReque
 	if err != nil {
 		return nil, err
 	}
-	if err := s.authorizer.checkAdmin(rules, id); err != nil && r.Name != id.Name {
+	if err := c.checkAdmin(id); err != nil && r.Name != id.Name {
 		return nil, err
 	}
 	u, known := rules.User(r.Name)
@@ -187,10 +182,7 @@ func (s *authServer) userGet(ctx context.Context, c call, r *pb.AuthUserGetReque
 
 func (s *authServer) userList(ctx context.Context, c call, _ *pb.AuthUserListRequest) (any, error) {
 	id, rules, err := s.readRules(ctx, c)
-	if err != nil {
-		return nil, err
-	}
-	if err := s.authorizer.checkAdmin(rules, id); err != nil {
+	if err := cmp.Or(err, c.checkAdmin(id)); err != nil {
 		return nil, err
 	}
 	return &pb.AuthUserListResponse{Header: s.encode.Header(s.revision()), Users: rules.Users()}, nil
@@ -202,7 +194,7 @@ func (s *authServer) roleGet(ctx context.Context, c call, r *pb.AuthRoleGetReque
 	if err != nil {
 		return nil, err
 	}
-	if err := s.authorizer.checkAdmin(rules, id); err != nil && !rules.HasRole(id.Name, r.Role) {
+	if err := c.checkAdmin(id); err != nil && !rules.HasRole(id.Name, r.Role) {
 		return nil, err
 	}
 	role, known := rules.Role(r.Role)
@@ -218,10 +210,7 @@ func (s *authServer) roleGet(ctx context.Context, c call, r *pb.AuthRoleGetReque
 
 func (s *authServer) roleList(ctx context.Context, c call, _ *pb.AuthRoleListRequest) (any, error) {
 	id, rules, err := s.readRules(ctx, c)
-	if err != nil {
-		return nil, err
-	}
-	if err := s.authorizer.checkAdmin(rules, id); err != nil {
+	if err := cmp.Or(err, c.checkAdmin(id)); err != nil {
 		return nil, err
 	}
 	return &pb.AuthRoleListResponse{Header: s.encode.Header(s.revision()), Roles: rules.Roles()}, nil

@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"errors"
 	"sync"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -25,8 +24,6 @@ const browseService = "cleat.admin.v1.Browse"
 
 type browseServer struct {
 	*replica
-	admission  *admission.Controller
-	authorizer *authorizer
 }
 
 func (s *browseServer) describe(d *description) {
@@ -52,9 +49,6 @@ func serveScan[R browse.Request](s *browseServer, stream *rpcStream, r R, run fu
 		return err
 	}
 	stream.first = &pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End} // the access log records a read of this range
-	if err := s.sync(stream.ctx, time.Now()); err != nil {
-		return err
-	}
 	out, err := s.newScanStream(stream, keys)
 	if err != nil {
 		return err
@@ -89,7 +83,7 @@ type scanStream struct {
 }
 
 func (s *browseServer) newScanStream(stream *rpcStream, keys kv.Range) (*scanStream, error) {
-	id, err := s.authorizer.identify(stream.ctx, stream.caller)
+	id, err := s.reader(stream.ctx, stream.restarted(), false)
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +92,7 @@ func (s *browseServer) newScanStream(stream *rpcStream, keys kv.Range) (*scanStr
 	if err = cmp.Or(err, rules.CheckRevision(auth.Caller(id))); err != nil {
 		return nil, err
 	}
-	out := &scanStream{stream: stream, admitted: s.admission.Scan(stream.ctx, stream.caller, s.revision), machine: s.machine, id: id, checked: rules}
+	out := &scanStream{stream: stream, admitted: s.admission.Scan(stream.ctx, &stream.Caller, s.revision), machine: s.machine, id: id, checked: rules}
 	for _, p := range parts {
 		out.readable = append(out.readable, kv.Range{Key: p.Key, End: p.End})
 	}

@@ -3,32 +3,50 @@
 package api
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/codes"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	reflectionalpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
+	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/api/internal/activity"
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/state"
 )
 
-// The identity is determined for each request, because authentication can be
-// enabled, and tokens can expire, while a connection is open. A token takes
-// precedence over the connection's identity: on the Unix socket it lets root
-// act as a user. Without a token the identity is that of the connection,
-// through the gateway too; etcd's gateway connects with the server's own
-// certificate instead.
+// This file decides who makes a call. The dispatcher identifies the caller when a call
+// begins, and admission, the handler, the activity counters and the access log all
+// get that one value.
+//
+//	connection ── peer (certificate, or uid at the socket) ──┐
+//	                                                         ├── identify ── caller
+//	metadata ──── token, if authentication is enabled ───────┘
+//
+// A token overrides the connection's identity: on the Unix socket it lets root act
+// as a user. A call from the JSON gateway has the peer of its HTTP connection, whereas
+// etcd's gateway connects with the server's own certificate.
+//
+// Identifying never fails a call, and does not wait for consensus. etcd reports a bad
+// token only after its checks of the arguments, and some calls ignore the token. So the
+// caller keeps the error until the handler asks for the identity, with [caller.identity].
 
 // tokens is the part of *auth.Tokens that requests need.
 type tokens interface {
 	User(d auth.Digest, index uint64) (name string, ok bool)
 }
 
-// authorizer decides who sends a request, and whether they may.
+// authorizer has what identifying and authorizing callers needs.
 type authorizer struct {
 	*replica
 	tokens   tokens
@@ -37,138 +55,63 @@ type authorizer struct {
 	rootOnly atomic.Bool // see Server.RestrictAdministration
 }
 
-// identify returns the identity of a request. Before the replay the rules may
-// grant permissions that this member had already withdrawn, so it waits for the replay
-// as long as a write waits for a leader. It fails with auth.ErrToken, or with an
-// error of sync.
-func (a *authorizer) identify(ctx context.Context, from *admission.Peer) (state.Identity, error) {
-	if a.replaying() && !isLocalAdmin(ctx, from) {
-		if err := a.sync(ctx, time.Now()); err != nil {
-			return state.Identity{}, err
+// caller is who makes one call. Only the goroutine that handles the requests may use
+// the identity. Any goroutine may use the embedded Caller.
+type caller struct {
+	admission.Caller
+	authorizer *authorizer // nil: the call was refused before identify
+	stream     bool        // the token must be verified for each request
+
+	rules *auth.Rules    // by which id and err were determined
+	id    state.Identity // the last valid one
+	err   error          // why the token is not valid
+}
+
+// identify sets the caller of a call that begins.
+func (a *authorizer) identify(ctx context.Context, c *caller, from *admission.Peer) {
+	c.Peer, c.authorizer = from, a
+	c.resolve(ctx)
+}
+
+// resolve determines the identity by this member's current rules.
+func (c *caller) resolve(ctx context.Context) {
+	c.rules, c.err = c.authorizer.machine.Rules(), nil
+	if !c.rules.Enabled {
+		c.id = c.Peer.Identity
+		return
+	}
+	token, given := requestToken(ctx)
+	if !given {
+		c.id = c.Peer.Identity
+		if !c.id.Root {
+			c.id.Revision = c.rules.Revision
 		}
+		return
 	}
-	return a.identifyLocally(ctx, from)
-}
-
-// isLocalAdmin reports whether a request has all permissions, whatever the rules are.
-func isLocalAdmin(ctx context.Context, from *admission.Peer) bool {
-	if !from.Identity.Root {
-		return false
-	}
-	_, given := requestToken(ctx)
-	return !given
-}
-
-// identifyLocally is identify with rules that may be older than the replay. It
-// syncs only if the token is newer than this member's state.
-func (a *authorizer) identifyLocally(ctx context.Context, from *admission.Peer) (state.Identity, error) {
-	rules := a.machine.Rules()
-	if !rules.Enabled {
-		return from.Identity, nil
-	}
-	if token, given := requestToken(ctx); given {
-		id, err := a.tokenIdentity(ctx, token, rules)
-		if err == nil {
-			noteTokenUser(ctx, id.Name)
-		}
-		return id, err
-	}
-	id := from.Identity
-	if !id.Root {
-		id.Revision = rules.Revision
-	}
-	return id, nil
-}
-
-// requireUser is identify for requests that every user may send, but nobody
-// else.
-func (a *authorizer) requireUser(ctx context.Context, from *admission.Peer) (state.Identity, error) {
-	id, err := a.identify(ctx, from)
-	if err != nil {
-		return id, err
-	}
-	return id, a.machine.Rules().CheckAuthenticated(auth.Caller(id))
-}
-
-// requireUserLocally is requireUser for requests that must work without a quorum,
-// and before the replay.
-func (a *authorizer) requireUserLocally(ctx context.Context, from *admission.Peer) error {
-	id, err := a.identifyLocally(ctx, from)
-	if err != nil {
-		return err
-	}
-	return a.machine.Rules().CheckAuthenticated(auth.Caller(id))
-}
-
-// identifyAdmin is identify for administrative requests.
-func (a *authorizer) identifyAdmin(ctx context.Context, from *admission.Peer) (state.Identity, error) {
-	id, err := a.identify(ctx, from)
-	if err != nil {
-		return id, err
-	}
-	return id, a.checkAdmin(a.machine.Rules(), id)
-}
-
-// confirmAdmin is identifyAdmin for changes of the membership. The state does not
-// authorize them again when it applies them, so a member that lags must not
-// decide by its own rules. waitError is that of syncWith.
-func (a *authorizer) confirmAdmin(ctx context.Context, c call, waitError func(context.Context, error) error) error {
-	if isLocalAdmin(ctx, c.caller) {
-		return nil
-	}
-	if err := a.syncWith(ctx, c.start, waitError); err != nil {
-		return err
-	}
-	_, err := a.identifyAdmin(ctx, c.caller)
-	return err
-}
-
-// awaitRules is awaitReplay for requests that need no quorum otherwise. They
-// fail early and with the reason, where identify would time out.
-func (a *authorizer) awaitRules(ctx context.Context, from *admission.Peer) error {
-	if isLocalAdmin(ctx, from) {
-		return nil
-	}
-	return a.awaitReplay(ctx)
-}
-
-// adminOnly wraps a handler that only administrators may call.
-func adminOnly[P any](a *authorizer, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
-	return func(ctx context.Context, c call, r P) (any, error) {
-		if err := a.awaitRules(ctx, c.caller); err != nil {
-			return nil, err
-		}
-		if _, err := a.identifyAdmin(ctx, c.caller); err != nil {
-			return nil, err
-		}
-		return handle(ctx, c, r)
+	id, err := c.authorizer.tokenIdentity(token, c.rules)
+	if c.err = err; err == nil {
+		c.id = id
+		c.SetTokenUser(id.Name)
 	}
 }
 
-func (a *authorizer) adminOnlyStream(handle func(*rpcStream) error) func(*rpcStream) error {
-	return func(stream *rpcStream) error {
-		if err := a.awaitRules(stream.ctx, stream.caller); err != nil {
-			return err
-		}
-		if _, err := a.identifyAdmin(stream.ctx, stream.caller); err != nil {
-			return err
-		}
-		return handle(stream)
-	}
-}
-
-// requestToken returns the token of a request: from "token" for gRPC, from
+// requestToken returns the token of a call: from "token" for gRPC, from
 // "authorization" for the gateway.
 func requestToken(ctx context.Context) (token string, given bool) {
-	for _, key := range []string{rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {
-		if stated := metadata.ValueFromIncomingContext(ctx, key); len(stated) > 0 {
-			return strings.TrimPrefix(stated[0], "Bearer "), true
-		}
+	if token, given = metadataValue(ctx, rpctypes.TokenFieldNameGRPC); !given {
+		token, given = metadataValue(ctx, rpctypes.TokenFieldNameSwagger)
 	}
-	return "", false
+	return strings.TrimPrefix(token, "Bearer "), given
 }
 
-func (a *authorizer) tokenIdentity(ctx context.Context, token string, rules *auth.Rules) (state.Identity, error) {
+// errTokenAhead means that the client may have logged in at a member that is ahead of
+// this one.
+var errTokenAhead = fmt.Errorf("%w: this member has not applied its login", auth.ErrInvalidToken)
+
+// tokenIdentity fails with auth.ErrInvalidToken. The rules must have been read before
+// the call: a token is deleted with its user, and under later rules the name may belong
+// to somebody else.
+func (a *authorizer) tokenIdentity(token string, rules *auth.Rules) (state.Identity, error) {
 	if a.jwt != nil {
 		c, err := a.jwt.Caller(token)
 		return state.Identity(c), err
@@ -177,22 +120,95 @@ func (a *authorizer) tokenIdentity(ctx context.Context, token string, rules *aut
 	if !ok {
 		return state.Identity{}, auth.ErrInvalidToken
 	}
-	// The order of these reads matters. A token exists before its entry counts
-	// as applied, so the applied index is read first. And the rules are read
-	// before the token, which is deleted with its user: under later rules the
-	// name may belong to somebody else.
+	// A token exists before its entry counts as applied, so the applied index is read first.
 	ahead := index > a.machine.AppliedIndex()
-	name, known := a.tokens.User(digest, index)
-	if !known && ahead {
-		// The client logged in at a member that is ahead of this one.
-		if err := a.sync(ctx, time.Now()); err != nil {
+	if name, known := a.tokens.User(digest, index); known {
+		return state.Identity{Name: name, Revision: rules.Revision}, nil
+	}
+	if ahead {
+		return state.Identity{}, errTokenAhead
+	}
+	return state.Identity{}, auth.ErrInvalidToken
+}
+
+// identity returns the identity to check permissions for, or the error of a bad token.
+// Before the replay, the rules may grant permissions that this member had already
+// withdrawn. So identity waits for the replay as long as a write waits for a leader.
+func (c *caller) identity(ctx context.Context) (state.Identity, error) {
+	if c.authorizer.replaying() && !c.isLocalAdmin(ctx) {
+		if err := c.authorizer.sync(ctx, time.Now()); err != nil {
 			return state.Identity{}, err
 		}
-		rules = a.machine.Rules()
-		name, known = a.tokens.User(digest, index)
 	}
-	if !known {
-		return state.Identity{}, auth.ErrInvalidToken
+	return c.localIdentity(ctx)
+}
+
+// localIdentity is identity with rules that may be older than the replay. It repeats
+// the identification if that may be outdated: the rules have changed, the login may have
+// been applied, or the call is a stream, whose token can expire between two requests.
+func (c *caller) localIdentity(ctx context.Context) (state.Identity, error) {
+	if c.stream || c.rules != c.authorizer.machine.Rules() || errors.Is(c.err, errTokenAhead) {
+		c.resolve(ctx)
 	}
-	return state.Identity{Name: name, Revision: rules.Revision}, nil
+	if errors.Is(c.err, errTokenAhead) {
+		if err := c.authorizer.sync(ctx, time.Now()); err != nil {
+			return state.Identity{}, err
+		}
+		c.resolve(ctx)
+	}
+	if c.err != nil {
+		return state.Identity{}, c.err
+	}
+	return c.id, nil
+}
+
+// requireUser is identity for requests that every user may send, but nobody else.
+func (c *caller) requireUser(ctx context.Context) (state.Identity, error) {
+	id, err := c.identity(ctx)
+	return id, cmp.Or(err, c.rules.CheckAuthenticated(auth.Caller(id)))
+}
+
+// requireUserLocally is requireUser for requests that must work without a quorum,
+// and before the replay.
+func (c *caller) requireUserLocally(ctx context.Context) error {
+	id, err := c.localIdentity(ctx)
+	return cmp.Or(err, c.rules.CheckAuthenticated(auth.Caller(id)))
+}
+
+// awaitRules is awaitReplay for requests that need no quorum otherwise. They
+// fail early and with the reason, where identity would time out.
+func (c *caller) awaitRules(ctx context.Context) error {
+	if c.isLocalAdmin(ctx) {
+		return nil
+	}
+	return c.authorizer.awaitReplay(ctx)
+}
+
+// isLocalAdmin reports whether the caller has all permissions, whatever the rules are.
+func (c *caller) isLocalAdmin(ctx context.Context) bool {
+	_, given := requestToken(ctx)
+	return c.Peer.Identity.Root && !given
+}
+
+// client returns the name under which the activity counters know the caller.
+func (c *caller) client() activity.Client { return activity.Client{User: c.User(), Address: c.Host} }
+
+// generatedCaller returns the caller of a generated service. These services ignore tokens:
+// every accepted peer may use health and reflection, and only root the admin services.
+func generatedCaller(ctx context.Context, rpc string) (*admission.Caller, error) {
+	from, err := admission.PeerOf(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !from.Identity.Root && !slices.Contains(publicMethods, rpc) {
+		return nil, status.Error(codes.PermissionDenied, rootOnlyText)
+	}
+	return &admission.Caller{Peer: from}, nil
+}
+
+const rootOnlyText = "cleat: only the administrator may do this: use the Unix socket as root"
+
+var publicMethods = []string{
+	healthpb.Health_Check_FullMethodName, healthpb.Health_Watch_FullMethodName, healthpb.Health_List_FullMethodName,
+	reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName, reflectionalpha.ServerReflection_ServerReflectionInfo_FullMethodName,
 }

@@ -23,16 +23,15 @@ type Members interface {
 
 type clusterServer struct {
 	*replica
-	authorizer *authorizer
-	members    Members
+	members Members
 }
 
 func (s *clusterServer) describe(d *description) {
 	unary(d, "MemberList", s.memberList)
-	unary(d, "MemberAdd", logged(d.recorder, s.memberAdd))
-	unary(d, "MemberRemove", logged(d.recorder, s.memberRemove))
-	unary(d, "MemberUpdate", logged(d.recorder, s.memberUpdate))
-	unary(d, "MemberPromote", logged(d.recorder, s.memberPromote))
+	unary(d, "MemberAdd", logged(d.log, s.memberAdd))
+	unary(d, "MemberRemove", logged(d.log, s.memberRemove))
+	unary(d, "MemberUpdate", logged(d.log, s.memberUpdate))
+	unary(d, "MemberPromote", logged(d.log, s.memberPromote))
 }
 
 // As in etcd, the responses of this service have no revision in their header.
@@ -43,10 +42,10 @@ func (s *clusterServer) memberList(ctx context.Context, c call, r *pb.MemberList
 			return nil, err
 		}
 	}
-	if err := s.authorizer.awaitRules(ctx, c.caller); err != nil {
+	if err := c.awaitRules(ctx); err != nil {
 		return nil, err
 	}
-	if _, err := s.authorizer.requireUser(ctx, c.caller); err != nil {
+	if _, err := c.requireUser(ctx); err != nil {
 		return nil, err
 	}
 	return &pb.MemberListResponse{Header: s.encode.Header(0), Members: s.members.List()}, nil
@@ -56,7 +55,7 @@ func (s *clusterServer) memberAdd(ctx context.Context, c call, r *pb.MemberAddRe
 	if _, err := types.NewURLs(r.PeerURLs); err != nil {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
-	if err := s.authorizer.confirmAdmin(ctx, c, s.deadlines.waitError); err != nil {
+	if err := c.confirmAdmin(ctx, s.deadlines.waitError); err != nil {
 		return nil, err
 	}
 	added, err := s.members.Add(s.deadlines.context(ctx, c.start), r.PeerURLs, r.IsLearner)
@@ -67,7 +66,7 @@ func (s *clusterServer) memberAdd(ctx context.Context, c call, r *pb.MemberAddRe
 }
 
 func (s *clusterServer) memberRemove(ctx context.Context, c call, r *pb.MemberRemoveRequest) (any, error) {
-	if err := s.authorizer.confirmAdmin(ctx, c, s.deadlines.waitError); err != nil {
+	if err := c.confirmAdmin(ctx, s.deadlines.waitError); err != nil {
 		return nil, err
 	}
 	if err := s.members.Remove(s.deadlines.context(ctx, c.start), r.ID); err != nil {
@@ -77,7 +76,7 @@ func (s *clusterServer) memberRemove(ctx context.Context, c call, r *pb.MemberRe
 }
 
 func (s *clusterServer) memberUpdate(ctx context.Context, c call, r *pb.MemberUpdateRequest) (any, error) {
-	if err := s.authorizer.confirmAdmin(ctx, c, s.deadlines.waitError); err != nil {
+	if err := c.confirmAdmin(ctx, s.deadlines.waitError); err != nil {
 		return nil, err
 	}
 	if _, err := types.NewURLs(r.PeerURLs); err != nil {
@@ -90,7 +89,7 @@ func (s *clusterServer) memberUpdate(ctx context.Context, c call, r *pb.MemberUp
 }
 
 func (s *clusterServer) memberPromote(ctx context.Context, c call, r *pb.MemberPromoteRequest) (any, error) {
-	if err := s.authorizer.confirmAdmin(ctx, c, s.deadlines.leaderWaitError); err != nil {
+	if err := c.confirmAdmin(ctx, s.deadlines.leaderWaitError); err != nil {
 		return nil, err
 	}
 	if err := s.members.Promote(s.deadlines.context(ctx, c.start), r.ID); err != nil {

@@ -7,14 +7,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
@@ -30,12 +32,10 @@ import (
 // recipeServer is etcd's Lock and Election services.
 type recipeServer struct {
 	*replica
-	admission  *admission.Controller
-	authorizer *authorizer
-	writer     *writer
-	leases     *leaseServer
-	hub        *watch.Hub
-	streams    *streams
+	writer  *writer
+	leases  *leaseServer
+	hub     *watch.Hub
+	streams *streams
 }
 
 // recipeTTL is the TTL, in seconds, of a lease that is created for the caller.
@@ -66,9 +66,9 @@ func (s *recipeServer) newContender(ctx context.Context, c call, name []byte, le
 // waiting wraps the handler of a call that waits for other clients, without a time
 // limit. The call is canceled when the server stops, and for clients that require a
 // leader when there has been none for a while. It fails if there is no memory for it.
-func waiting[P proto.Message](s *recipeServer, rpc string, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
+func waiting[P proto.Message](s *recipeServer, rpc string, handle handler[P]) handler[P] {
 	return func(ctx context.Context, c call, r P) (any, error) {
-		held, err := s.admission.OpenCall(ctx, c.caller, proto.Size(r))
+		held, err := s.admission.OpenCall(ctx, &c.Caller, proto.Size(r))
 		if err != nil {
 			return nil, err
 		}
@@ -80,50 +80,41 @@ func waiting[P proto.Message](s *recipeServer, rpc string, handle func(context.C
 	}
 }
 
-// runTxn runs a transaction with the caller's permissions.
-func (s *recipeServer) runTxn(ctx context.Context, c call, r *pb.TxnRequest) (_ *pb.TxnResponse, err error) {
-	space, err := s.writer.reserveSpace(ctx, state.TxnCost(r))
-	if err != nil {
-		return nil, err
-	}
-	defer func() { space.settle(err) }()
-	if err := s.checkTxn(r); err != nil {
-		return nil, err
-	}
-	id, err := s.authorizer.identify(ctx, c.caller)
-	if err != nil {
-		return nil, err
-	}
-	return s.runTxnAs(ctx, c, id, r)
+// writeTxn runs a writing transaction with the caller's permissions.
+func (s *recipeServer) writeTxn(ctx context.Context, c call, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+	return decodeTxn(s.writer.submitTxn(ctx, c, r))
 }
 
-func (s *recipeServer) runTxnAs(ctx context.Context, c call, id state.Identity, r *pb.TxnRequest) (*pb.TxnResponse, error) {
-	var reply state.Reply
-	var err error
-	if state.ReadOnly(r) {
-		if err := s.sync(ctx, c.start); err != nil {
-			return nil, err
-		}
-		reply, err = s.machine.Txn(id, r, nil) // reads one key, which needs no admission
-	} else {
-		err = s.writer.proposeReading(ctx, c, id, r, state.TxnCommand(id, r), func(got state.Reply) { reply = got })
+// readTxn runs a linearizable transaction that reads one key, which needs no admission.
+func (s *recipeServer) readTxn(ctx context.Context, id state.Identity, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+	if err := s.sync(ctx, time.Now()); err != nil {
+		return nil, err
 	}
+	reply, err := s.machine.Txn(id, r, nil)
+	return decodeTxn(s.encode.Reply(reply), err)
+}
+
+// decodeTxn decodes and frees a response that was encoded for a client.
+func decodeTxn(encoded any, err error) (*pb.TxnResponse, error) {
 	if err != nil {
 		return nil, err
 	}
+	text, _ := encoded.(wire.Message)
+	if buffers, ok := encoded.(wire.Buffers); ok {
+		defer mem.BufferSlice(buffers).Free()
+		text = mem.BufferSlice(buffers).Materialize()
+	}
 	response := new(pb.TxnResponse)
-	if err := proto.Unmarshal(reply.Payload, response); err != nil {
+	if err := proto.Unmarshal(text, response); err != nil {
 		return nil, fmt.Errorf("decode the transaction's response: %w", err)
 	}
-	response.Header = s.encode.Header(reply.Revision)
 	return response, nil
 }
 
-// readPermitted runs a read-only transaction for the holder of a permit, whose
-// token may have expired.
-func (s *recipeServer) readPermitted(ctx context.Context, from *admission.Peer, p *permit, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+// readPermitted is readTxn for the holder of a permit, whose token may have expired.
+func (s *recipeServer) readPermitted(ctx context.Context, p *permit, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	for {
-		response, err := s.runTxnAs(ctx, call{caller: from}.restarted(), p.identity(s.machine.Rules()), r)
+		response, err := s.readTxn(ctx, p.identity(s.machine.Rules()), r)
 		if !errors.Is(err, auth.ErrOldRevision) {
 			return response, err
 		}
@@ -153,20 +144,20 @@ var errContenderGone = errors.New("api: the contender's key was deleted")
 // created again: then it is behind others. It fails with auth.ErrDenied when the
 // caller may no longer read the queue or write its key.
 func (s *recipeServer) awaitOwnership(ctx context.Context, c call, own contender) (revision int64, err error) {
-	err = s.authorizer.whilePermitted(ctx, c.caller, own.prefix, own.key, func(ctx context.Context, p *permit) (err error) {
-		revision, err = s.awaitOlderKeys(ctx, c.caller, p, own)
+	err = c.whilePermitted(ctx, own.prefix, own.key, func(ctx context.Context, p *permit) (err error) {
+		revision, err = s.awaitOlderKeys(ctx, p, own)
 		return err
 	})
 	return revision, err
 }
 
-func (s *recipeServer) awaitOlderKeys(ctx context.Context, from *admission.Peer, p *permit, own contender) (revision int64, err error) {
+func (s *recipeServer) awaitOlderKeys(ctx context.Context, p *permit, own contender) (revision int64, err error) {
 	nextOlder := &pb.RangeRequest{
 		Key: []byte(own.prefix), RangeEnd: prefixEnd(own.prefix), Limit: 1, MaxCreateRevision: own.createRevision - 1,
 		SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_DESCEND,
 	}
 	for {
-		response, err := s.readPermitted(ctx, from, p, &pb.TxnRequest{
+		response, err := s.readPermitted(ctx, p, &pb.TxnRequest{
 			Compare: []*pb.Compare{createdAt(own.key, own.createRevision)}, Success: []*pb.RequestOp{rangeOp(nextOlder)},
 		})
 		if err != nil {
@@ -258,7 +249,8 @@ func deleteOp(key []byte) *pb.RequestOp {
 // If it fails, the key is deleted when the lease expires.
 func (s *recipeServer) withdraw(ctx context.Context, c call, own contender) {
 	r := &pb.TxnRequest{Compare: []*pb.Compare{createdAt(own.key, own.createRevision)}, Success: []*pb.RequestOp{deleteOp(own.key)}}
-	if _, err := s.runTxnAs(context.WithoutCancel(ctx), c.restarted(), state.Identity{Root: true}, r); err != nil {
+	root := state.Identity{Root: true}
+	if _, err := s.writer.writeReading(context.WithoutCancel(ctx), c.restarted(), root, r, state.TxnCommand(root, r)); err != nil {
 		s.log.Debug("contender not removed: its key stays until the lease expires", "cause", err)
 	}
 }

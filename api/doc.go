@@ -9,11 +9,11 @@
 //	          └── gateway ──┘  (rpc.go)   (services.go)
 //
 // internal/listener accepts connections, and internal/gateway turns JSON into gRPC
-// calls. The dispatcher checks a call, counts it and asks internal/admission for its
-// memory. A service applies etcd's checks (validate.go), asks the authorizer
-// (caller.go), and proposes a command or reads the state through the replica. A
-// writer admits writes that read or delete, and a recorder logs accesses. internal/wire
-// encodes the response, and one table translates errors (errors.go).
+// calls. The dispatcher identifies the caller (caller.go), and asks internal/admission
+// for the call's memory. A service applies etcd's checks (validate.go), and reads the
+// state through the replica or submits a write (write.go). internal/wire encodes the
+// response, and one table translates errors (errors.go). The dispatcher then reports
+// the call to the activity counters and the access log (meter.go).
 //
 // The invariant: a request has the identity of its connection, which the listener has
 // determined. No header can change who a client is, except for a token, which is

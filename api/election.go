@@ -44,7 +44,7 @@ func (s *recipeServer) campaign(ctx context.Context, c call, r *recipe.CampaignR
 	if err != nil {
 		return nil, err
 	}
-	response, err := s.runTxn(ctx, c.restarted(), &pb.TxnRequest{
+	response, err := s.writeTxn(ctx, c.restarted(), &pb.TxnRequest{
 		Compare: []*pb.Compare{notCreated(own.key)},
 		Success: []*pb.RequestOp{putOp(own, r.Value)},
 		Failure: []*pb.RequestOp{rangeOp(&pb.RangeRequest{Key: own.key})},
@@ -81,7 +81,7 @@ func (s *recipeServer) campaign(ctx context.Context, c call, r *recipe.CampaignR
 
 // updateValue changes the value of a contender's key if it still exists.
 func (s *recipeServer) updateValue(ctx context.Context, c call, own contender, value []byte) (*pb.ResponseHeader, error) {
-	response, err := s.runTxn(ctx, c.restarted(), &pb.TxnRequest{
+	response, err := s.writeTxn(ctx, c.restarted(), &pb.TxnRequest{
 		Compare: []*pb.Compare{createdAt(own.key, own.createRevision)}, Success: []*pb.RequestOp{putOp(own, value)},
 	})
 	switch {
@@ -113,7 +113,7 @@ func (s *recipeServer) resign(ctx context.Context, c call, r *recipe.ResignReque
 	if r.Leader == nil {
 		return nil, errMissingLeader
 	}
-	response, err := s.runTxn(ctx, c, &pb.TxnRequest{
+	response, err := s.writeTxn(ctx, c, &pb.TxnRequest{
 		Compare: []*pb.Compare{createdAt(r.Leader.Key, r.Leader.Rev)}, Success: []*pb.RequestOp{deleteOp(r.Leader.Key)},
 	})
 	if err != nil {
@@ -123,7 +123,11 @@ func (s *recipeServer) resign(ctx context.Context, c call, r *recipe.ResignReque
 }
 
 func (s *recipeServer) leader(ctx context.Context, c call, r *recipe.LeaderRequest) (any, error) {
-	read, err := s.runTxn(ctx, c.restarted(), &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(oldestKey(string(r.Name) + "/"))}})
+	id, err := c.identity(ctx)
+	if err != nil {
+		return nil, s.recipeError("Leader", err)
+	}
+	read, err := s.readTxn(ctx, id, txnOf(rangeOp(oldestKey(string(r.Name)+"/"))))
 	if err != nil {
 		return nil, s.recipeError("Leader", err)
 	}
@@ -146,7 +150,7 @@ func (s *recipeServer) observe(stream *rpcStream) error {
 		return err
 	}
 	name := string(r.Name) + "/"
-	return s.recipeError("Observe", s.authorizer.whilePermitted(stream.ctx, stream.caller, name, nil, func(ctx context.Context, p *permit) error {
+	return s.recipeError("Observe", stream.whilePermitted(stream.ctx, name, nil, func(ctx context.Context, p *permit) error {
 		o := &observer{server: s, stream: stream, permit: p, name: name}
 		defer func() { o.claim.Release() }()
 		for {
@@ -198,7 +202,7 @@ func (o *observer) observeLeader(ctx context.Context) error {
 
 // sendLeader returns the leader's key and the revision from which to watch it.
 func (o *observer) sendLeader(ctx context.Context) (key []byte, next int64, err error) {
-	response, err := o.server.readPermitted(ctx, o.stream.caller, o.permit, &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(oldestKey(o.name))}})
+	response, err := o.server.readPermitted(ctx, o.permit, txnOf(rangeOp(oldestKey(o.name))))
 	if err != nil {
 		return nil, 0, err
 	}
@@ -216,7 +220,7 @@ func (o *observer) sendLeader(ctx context.Context) (key []byte, next int64, err 
 
 // send fails with errClaimWaits if there is no memory for the response.
 func (o *observer) send(revision int64, leader *mvccpb.KeyValue) (err error) {
-	if err := o.server.authorizer.checkPermit(o.permit); err != nil {
+	if err := o.stream.authorizer.permits.check(o.permit); err != nil {
 		return err
 	}
 	response := &recipe.LeaderResponse{Header: o.server.encode.Header(revision), Kv: leader}
@@ -226,7 +230,7 @@ func (o *observer) send(revision int64, leader *mvccpb.KeyValue) (err error) {
 		return o.stream.send(response)
 	}
 	var granted bool
-	if o.claim, granted = o.server.admission.Claim(o.stream.caller, size, o.claim); !granted {
+	if o.claim, granted = o.server.admission.Claim(&o.stream.Caller, size, o.claim); !granted {
 		return errClaimWaits
 	}
 	encoded := wire.Pooled(size, func(b []byte) []byte {

@@ -10,11 +10,7 @@ import (
 	"strings"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
-	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
-	reflectionalpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/listener"
@@ -56,12 +52,11 @@ func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grp
 	return g
 }
 
-// interceptUnary and interceptStream authorize calls of the generated services:
-// health and reflection, which every accepted caller may use, and the admin
-// services, which only root may use. gRPC also passes the streams of our own
-// handlers to interceptStream, which calls them.
+// interceptUnary and interceptStream authorize calls of the generated services (see
+// generatedCaller). gRPC also passes the streams of our own handlers to interceptStream,
+// which only calls them.
 func (d *dispatcher) interceptUnary(ctx context.Context, r any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	if _, err := authorizeIntercepted(ctx, info.FullMethod); err != nil {
+	if _, err := generatedCaller(ctx, info.FullMethod); err != nil {
 		return nil, err
 	}
 	reply, err := handle(ctx, r)
@@ -72,7 +67,7 @@ func (d *dispatcher) interceptStream(srv any, ss grpc.ServerStream, info *grpc.S
 	if service, _, _ := strings.Cut(strings.TrimPrefix(info.FullMethod, "/"), "/"); strings.HasPrefix(service, "etcdserverpb.") || service == electionService || service == historyService || service == browseService {
 		return handle(srv, ss)
 	}
-	from, err := authorizeIntercepted(ss.Context(), info.FullMethod)
+	from, err := generatedCaller(ss.Context(), info.FullMethod)
 	if err != nil {
 		return err
 	}
@@ -87,22 +82,6 @@ func (d *dispatcher) interceptStream(srv any, ss grpc.ServerStream, info *grpc.S
 	return clientError(d.log, info.FullMethod, d.streams.intercept(srv, ss, info, handle))
 }
 
-func authorizeIntercepted(ctx context.Context, rpc string) (*admission.Peer, error) {
-	from, err := admission.PeerOf(ctx)
-	if err != nil {
-		return nil, err
-	}
-	switch rpc {
-	case healthpb.Health_Check_FullMethodName, healthpb.Health_Watch_FullMethodName, healthpb.Health_List_FullMethodName,
-		reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName, reflectionalpha.ServerReflection_ServerReflectionInfo_FullMethodName:
-		return from, nil
-	}
-	if !from.Identity.Root {
-		return nil, status.Error(codes.PermissionDenied, "cleat: only the administrator may do this: use the Unix socket as root")
-	}
-	return from, nil
-}
-
 // streamWithContext is a stream whose context the server can cancel.
 type streamWithContext struct {
 	grpc.ServerStream
@@ -114,7 +93,7 @@ func (w streamWithContext) Context() context.Context { return w.ctx }
 func (s *Server) newNetworkServer(maxMessageBytes int) *grpc.Server {
 	workers := cmp.Or(s.config.StreamWorkers, defaultStreamWorkers)
 	g := s.newGRPC(maxMessageBytes, grpc.WriteBufferSize(tlsconn.MaxJoined), grpc.NumStreamWorkers(workers))
-	registerPartialStatus(g, s.dispatcher, s.authorizer, s.config.PartialStatus)
+	registerPartialStatus(g, s.dispatcher, s.config.PartialStatus)
 	return g
 }
 

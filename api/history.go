@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
 )
@@ -24,8 +23,6 @@ const historyService = "cleat.admin.v1.History"
 
 type historyServer struct {
 	*replica
-	admission  *admission.Controller
-	authorizer *authorizer
 }
 
 func (s *historyServer) describe(d *description) {
@@ -41,7 +38,7 @@ func (s *historyServer) locate(ctx context.Context, c call, r *admin.LocateReque
 	if err := s.sync(ctx, c.start); err != nil {
 		return nil, err
 	}
-	if _, err := s.authorizer.requireUser(ctx, c.caller); err != nil {
+	if _, err := c.requireUser(ctx); err != nil {
 		return nil, err
 	}
 	origins := s.machine.Origins(time.Now())
@@ -96,14 +93,11 @@ func (s *historyServer) changes(stream *rpcStream) error {
 	if len(r.Key) == 0 {
 		return rpctypes.ErrGRPCEmptyKey
 	}
-	if err := s.sync(stream.ctx, time.Now()); err != nil {
-		return err
-	}
-	id, err := s.authorizer.identify(stream.ctx, stream.caller)
+	id, err := s.reader(stream.ctx, stream.restarted(), false)
 	if err != nil {
 		return err
 	}
-	admitted := s.admission.ReadChunks(stream.ctx, stream.caller)
+	admitted := s.admission.ReadChunks(stream.ctx, &stream.Caller)
 	defer admitted.Close()
 	origins := s.machine.Origins(time.Now())
 	reply := new(admin.ChangesResponse)

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -53,6 +54,13 @@ func logIn(t testing.TB, conn *grpc.ClientConn, name string) string {
 		t.Fatal(err)
 	}
 	return r.Token
+}
+
+// callFrom returns a call without a token over a new connection.
+func (s *testServer) callFrom(t testing.TB, id state.Identity) call {
+	c := call{new(caller), time.Now()}
+	s.authorizer.identify(t.Context(), c.caller, s.admission.NetworkPeer(id, "127.0.0.1:1"))
+	return c
 }
 
 func withToken(ctx context.Context, token string) context.Context {
@@ -171,12 +179,66 @@ func TestIdentity_TokenHasTheRevisionReadBeforeIt(t *testing.T) {
 		func() { s.apply(t, state.AuthenticateCommand("alice", rules.Revision, digest)) },
 		func() { s.apply(t, state.AuthCommand(state.Identity{Root: true}, &pb.AuthRoleAddRequest{Name: "new"})) },
 	}}
-	id, err := s.authorizer.tokenIdentity(t.Context(), auth.TokenText(letters, index), rules)
+	ctx, c := metadata.NewIncomingContext(t.Context(), metadata.Pairs("token", auth.TokenText(letters, index))), new(caller)
+	s.authorizer.identify(ctx, c, new(admission.Peer))
+	id, err := c.identity(ctx)
 	if want := (state.Identity{Name: "alice", Revision: rules.Revision}); err != nil || id != want {
 		t.Errorf("%+v, %v; want %+v", id, err, want)
 	}
 	if machine.Rules().Revision == rules.Revision {
 		t.Error("the rules did not change")
+	}
+}
+
+// The counters and the access log get the user from the same lookup as the handler.
+func TestIdentity_TokenIsLookedUpOnce(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	alice := s.asAlice(t)
+	var lookups atomic.Int64
+	s.authorizer.tokens = &interruptedTokens{s.authorizer.tokens, slices.Repeat([]func(){func() { lookups.Add(1) }}, 9)}
+	text := s.accessesOf(t, "all", func() { wantStatus(t, "put", putKey(alice, s.dial(t), "a"), nil) })
+	if lookups.Load() != 1 || !strings.Contains(text, `"user":"alice"`) {
+		t.Errorf("%d lookups; the access log has %s", lookups.Load(), text)
+	}
+}
+
+func TestIdentity_BadTokenIsReportedInEtcdsOrder(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	conn, bad := s.dial(t), withToken(t.Context(), "x.1")
+	wantStatus(t, "a put without a key", putKey(bad, conn, ""), rpctypes.ErrGRPCEmptyKey)
+	wantStatus(t, "a put", putKey(bad, conn, "a"), rpctypes.ErrGRPCInvalidAuthToken)
+	_, err := pb.NewAuthClient(conn).Authenticate(bad, &pb.AuthenticateRequest{Name: "alice", Password: "alice"})
+	wantStatus(t, "a login", err, nil)
+}
+
+// A linearizable read is identified before it waits for the read index, and is authorized after.
+func TestIdentity_FollowsRulesThatChangeDuringTheCall(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	alice, client := s.asAlice(t), pb.NewKVClient(s.dial(t))
+	getDuring := func(change proto.Message) error {
+		s.node.fail(nodeFaults{hold: func(context.Context) error {
+			s.node.fail(nodeFaults{})
+			s.apply(t, state.AuthCommand(state.Identity{Root: true}, change))
+			return nil
+		}})
+		return errorOf(client.Range(alice, &pb.RangeRequest{Key: []byte("a")}))
+	}
+	wantStatus(t, "another role is added", getDuring(&pb.AuthRoleAddRequest{Name: "new"}), nil)
+	wantStatus(t, "her password changes", getDuring(&pb.AuthUserChangePasswordRequest{Name: "alice"}), rpctypes.ErrGRPCInvalidAuthToken)
+}
+
+// Tokens expire without a change of the rules.
+func TestIdentity_StreamVerifiesItsTokenForEachRequest(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	w := s.watchAs(t, s.asAlice(t))
+	w.create(key("a"))
+	s.config.Machine.Tokens().Clear()
+	if r := w.create(key("a")); r.CancelReason != rpctypes.ErrGRPCInvalidAuthToken.Error() {
+		t.Errorf("got %v", r)
 	}
 }
 
@@ -380,7 +442,7 @@ func (s *testServer) addUsers(b *testing.B, n int) {
 	b.Helper()
 	root := state.Identity{Root: true}
 	r := &pb.AuthUserAddRequest{Password: "word"}
-	if err := s.services.auth.hashPassword(b.Context(), call{caller: &admission.Peer{Identity: root}}, &r.Password, &r.HashedPassword); err != nil {
+	if err := s.services.auth.hashPassword(b.Context(), s.callFrom(b, root), &r.Password, &r.HashedPassword); err != nil {
 		b.Fatal(err)
 	}
 	for i := range n {

@@ -4,7 +4,6 @@ package api
 
 import (
 	"context"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -16,9 +15,7 @@ import (
 
 type kvServer struct {
 	*replica
-	admission  *admission.Controller
-	authorizer *authorizer
-	writer     *writer
+	writer *writer
 }
 
 func (s *kvServer) describe(d *description) {
@@ -26,7 +23,7 @@ func (s *kvServer) describe(d *description) {
 	unary(d, "Put", s.put)
 	unary(d, "DeleteRange", s.deleteRange)
 	unary(d, "Txn", s.txn)
-	unary(d, "Compact", logged(d.recorder, s.compact))
+	unary(d, "Compact", logged(d.log, s.compact))
 	d.stream("RangeStream", serverStream, s.rangeStream)
 }
 
@@ -34,10 +31,7 @@ func (s *kvServer) rangeKeys(ctx context.Context, c call, r *pb.RangeRequest) (a
 	if err := checkRange(r); err != nil {
 		return nil, err
 	}
-	if err := s.awaitReadable(ctx, c.start, r.Serializable); err != nil {
-		return nil, err
-	}
-	id, err := s.authorizer.identify(ctx, c.caller)
+	id, err := s.reader(ctx, c, r.Serializable)
 	if err != nil {
 		return nil, err
 	}
@@ -67,14 +61,14 @@ func (s *kvServer) readOne(ctx context.Context, c call, id state.Identity, r *pb
 	if size <= wire.MaxCopiedBytes {
 		return result, nil, nil
 	}
-	if reserved := s.admission.ReserveSmall(c.caller, size); reserved != nil {
+	if reserved := s.admission.ReserveSmall(&c.Caller, size); reserved != nil {
 		return result, reserved, nil
 	}
 	return s.readMany(ctx, c, id, r)
 }
 
 func (s *kvServer) readMany(ctx context.Context, c call, id state.Identity, r *pb.RangeRequest) (result kv.Result, reserved *admission.Reservation, err error) {
-	reserved, err = s.admission.Read(ctx, c.caller, func(step func(int) error) (size int, err error) {
+	reserved, err = s.admission.Read(ctx, &c.Caller, func(step func(int) error) (size int, err error) {
 		if result, err = s.machine.Range(id, r, step); err != nil {
 			return 0, err
 		}
@@ -90,13 +84,11 @@ func (s *kvServer) readMany(ctx context.Context, c call, id state.Identity, r *p
 // rangeStreamAtOnce serves a RangeStream that has no chunks or can be cut into
 // chunks only after all of it was read and sorted.
 func (s *kvServer) rangeStreamAtOnce(stream *rpcStream, id state.Identity, r *pb.RangeRequest) error {
-	result, reserved, err := s.readMany(stream.ctx, call{caller: stream.caller}, id, r)
+	result, reserved, err := s.readMany(stream.ctx, stream.call, id, r)
 	if err != nil {
 		return err
 	}
-	if reserved != nil {
-		defer reserved.Adjust(nil)
-	}
+	defer reserved.Adjust(nil)
 	for chunk, last := range result.Chunks() {
 		if err := stream.send(s.encode.RangeChunk(chunk, last)); err != nil {
 			return err
@@ -113,17 +105,14 @@ func (s *kvServer) rangeStream(stream *rpcStream) error {
 	if err := checkRangeStream(r); err != nil {
 		return err
 	}
-	if err := s.awaitReadable(stream.ctx, time.Now(), r.Serializable); err != nil {
-		return err
-	}
-	id, err := s.authorizer.identify(stream.ctx, stream.caller)
+	id, err := s.reader(stream.ctx, stream.restarted(), r.Serializable)
 	if err != nil {
 		return err
 	}
 	if r.CountOnly || r.SortTarget != pb.RangeRequest_KEY {
 		return s.rangeStreamAtOnce(stream, id, r)
 	}
-	admitted := s.admission.ReadChunks(stream.ctx, stream.caller)
+	admitted := s.admission.ReadChunks(stream.ctx, &stream.Caller)
 	defer admitted.Close()
 	// Only the end of the stream shows which chunk was the last.
 	var previous *kv.Result
@@ -147,76 +136,38 @@ func (s *kvServer) rangeStream(stream *rpcStream) error {
 	return stream.send(s.encode.RangeChunk(*previous, true))
 }
 
-func (s *kvServer) put(ctx context.Context, c call, r *pb.PutRequest) (_ any, err error) {
-	space, err := s.writer.reserveSpace(ctx, state.PutCost(r))
-	if err != nil {
-		return nil, err
+func (s *kvServer) put(ctx context.Context, c call, r *pb.PutRequest) (any, error) {
+	request := write{stores: state.PutCost(r), invalid: checkPut(r)}
+	if r.PrevKv || r.IgnoreValue {
+		request.txn = txnOf(&pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: r}})
 	}
-	defer func() { space.settle(err) }()
-	if err := checkPut(r); err != nil {
-		return nil, err
-	}
-	id, err := s.authorizer.identify(ctx, c.caller)
-	if err != nil {
-		return nil, err
-	}
-	if !r.PrevKv && !r.IgnoreValue {
-		return s.write(ctx, c, state.PutCommand(id, r))
-	}
-	op := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: r}}
-	return s.writer.writeReading(ctx, c, id, &pb.TxnRequest{Success: []*pb.RequestOp{op}}, state.PutCommand(id, r))
+	return s.writer.submit(ctx, c, request, func(id state.Identity) []byte { return state.PutCommand(id, r) })
 }
 
 func (s *kvServer) deleteRange(ctx context.Context, c call, r *pb.DeleteRangeRequest) (any, error) {
-	if err := checkDeleteRange(r); err != nil {
-		return nil, err
-	}
-	id, err := s.authorizer.identify(ctx, c.caller)
-	if err != nil {
-		return nil, err
-	}
-	op := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}}
-	return s.writer.writeReading(ctx, c, id, &pb.TxnRequest{Success: []*pb.RequestOp{op}}, state.DeleteRangeCommand(id, r))
+	request := write{invalid: checkDeleteRange(r), txn: txnOf(&pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}})}
+	return s.writer.submit(ctx, c, request, func(id state.Identity) []byte { return state.DeleteRangeCommand(id, r) })
 }
 
-func (s *kvServer) txn(ctx context.Context, c call, r *pb.TxnRequest) (_ any, err error) {
-	space, err := s.writer.reserveSpace(ctx, state.TxnCost(r))
-	if err != nil {
-		return nil, err
+func (s *kvServer) txn(ctx context.Context, c call, r *pb.TxnRequest) (any, error) {
+	if !state.ReadOnly(r) {
+		return s.writer.submitTxn(ctx, c, r)
 	}
-	defer func() { space.settle(err) }()
 	if err := s.checkTxn(r); err != nil {
 		return nil, err
 	}
-	readOnly := state.ReadOnly(r)
-	if readOnly {
-		if err := s.awaitReadable(ctx, c.start, state.Serializable(r)); err != nil {
-			return nil, err
-		}
-	}
-	id, err := s.authorizer.identify(ctx, c.caller)
+	id, err := s.reader(ctx, c, state.Serializable(r))
 	if err != nil {
 		return nil, err
 	}
-	if !readOnly {
-		return s.writer.writeReading(ctx, c, id, r, state.TxnCommand(id, r))
-	}
-	var reply state.Reply
-	reserved, err := s.admission.Read(ctx, c.caller, func(step func(int) error) (_ int, err error) {
-		reply, err = s.machine.Txn(id, r, step)
-		return len(reply.Payload), err
-	})
-	if err != nil {
-		return nil, err
-	}
-	if reserved == nil {
-		return s.encode.Reply(reply), nil
-	}
-	return reserved.Adjust(s.encode.SharedReply(reply, reserved)), nil
+	return s.readReply(ctx, c, func(step func(int) error) (state.Reply, error) { return s.machine.Txn(id, r, step) })
 }
 
+// txnOf returns the transaction that has only one operation.
+func txnOf(op *pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Success: []*pb.RequestOp{op}} }
+
 func (s *kvServer) compact(ctx context.Context, c call, r *pb.CompactionRequest) (any, error) {
-	id, err := s.authorizer.identifyAdmin(ctx, c.caller)
+	id, err := c.requireAdmin(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -22,7 +22,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
@@ -280,7 +279,7 @@ func TestCompact_OnlyPhysicalWaitsForDeletion(t *testing.T) {
 		t.Fatal(err)
 	}
 	compact := func(ctx context.Context, r *pb.CompactionRequest) error {
-		_, err := s.services.kv.compact(ctx, call{caller: &admission.Peer{}, start: time.Now()}, r)
+		_, err := s.services.kv.compact(ctx, s.callFrom(t, state.Identity{}), r)
 		return err
 	}
 

@@ -15,21 +15,18 @@ import (
 
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/api/internal/activity"
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/state"
 )
 
 type leaseServer struct {
 	*replica
-	admission  *admission.Controller
-	authorizer *authorizer
-	recorder   *recorder
-	writer     *writer
-	forwarder  *leaseForwarder
-	owners     *activity.Owners
-	group      *sync.WaitGroup // Stop waits for it
-	minTTL     int64           // seconds
+	recorder  *recorder
+	writer    *writer
+	forwarder *leaseForwarder
+	owners    *activity.Owners
+	group     *sync.WaitGroup // Stop waits for it
+	minTTL    int64           // seconds
 }
 
 func (s *leaseServer) describe(d *description) {
@@ -48,7 +45,7 @@ func (s *leaseServer) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRe
 		return nil, err
 	}
 	defer func() { space.settle(err) }()
-	id, err := s.authorizer.requireUser(ctx, c.caller)
+	id, err := c.requireUser(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -61,17 +58,17 @@ func (s *leaseServer) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRe
 	r.TTL = max(r.TTL, s.minTTL)
 	reply, err := s.write(ctx, c, state.LeaseGrantCommand(id, r))
 	if err == nil {
-		s.owners.NoteGrant(r.ID, activity.Client{User: id.Name, Address: c.caller.Host(ctx)}, c.start)
+		s.owners.NoteGrant(r.ID, c.client(), c.start)
 	}
 	return reply, err
 }
 
 func (s *leaseServer) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeRequest) (_ any, err error) {
-	if s.recorder.accessLog.Load() != nil {
-		record := s.recorder.recordRevocation(ctx, c, r.ID)
+	if s.recorder.enabled() {
+		record := s.recorder.recordRevocation(c, r.ID)
 		defer func() { record(err) }()
 	}
-	id, err := s.authorizer.requireUser(ctx, c.caller)
+	id, err := c.requireUser(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -92,15 +89,15 @@ var errRegranted = errors.New("api: the lease was granted anew")
 
 func (s *leaseServer) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToLiveRequest) (_ any, err error) {
 	var keys [][]byte
-	if s.recorder.accessLog.Load() != nil {
+	if s.recorder.enabled() {
 		defer func() {
-			s.recorder.recordLease(ctx, c, accesslog.Access{Call: "LeaseTimeToLive", Lease: r.ID}, keys, err)
+			s.recorder.recordLease(c, accesslog.Access{Call: "LeaseTimeToLive", Lease: r.ID}, keys, err)
 		}()
 	}
 	if err := s.syncWith(ctx, c.start, s.deadlines.leaderWaitError); err != nil {
 		return nil, err
 	}
-	id, err := s.authorizer.requireUser(ctx, c.caller)
+	id, err := c.requireUser(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -164,7 +161,7 @@ func (s *leaseServer) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeases
 	if err := s.awaitReplay(ctx); err != nil {
 		return nil, err
 	}
-	id, err := s.authorizer.identify(ctx, c.caller)
+	id, err := c.identity(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -224,7 +221,7 @@ func (s *leaseServer) keepAlive(stream *rpcStream) error {
 		case err != nil:
 			return s.deadlines.leaderWaitError(stream.ctx, err)
 		default:
-			s.owners.NoteRenewal(r.ID, stream.meter.client(), now)
+			s.owners.NoteRenewal(r.ID, stream.client(), now)
 		}
 		reply.TTL = ttl
 		if err := stream.send(reply); err != nil {
@@ -236,7 +233,7 @@ func (s *leaseServer) keepAlive(stream *rpcStream) error {
 // mayRenew checks permissions on each renewal, since they may change while the
 // stream is open.
 func (s *leaseServer) mayRenew(stream *rpcStream, lease int64) error {
-	id, err := s.authorizer.identify(stream.ctx, stream.caller)
+	id, err := stream.identity(stream.ctx)
 	if err != nil {
 		return err
 	}
@@ -249,19 +246,12 @@ const listedLeaseBytes = 192
 // readList admits a response that lists leases or their keys as a read. list calls
 // reserve before it takes memory, and returns the response without its header.
 func (s *leaseServer) readList(ctx context.Context, c call, list func(reserve func(bytes int) error) (proto.Message, error)) (any, error) {
-	var reply state.Reply
-	reserved, err := s.admission.Read(ctx, c.caller, func(step func(int) error) (int, error) {
+	return s.readReply(ctx, c, func(step func(int) error) (state.Reply, error) {
 		response, err := list(step)
-		if err == nil {
-			reply.Payload, err = proto.Marshal(response)
+		if err != nil {
+			return state.Reply{}, err
 		}
-		return len(reply.Payload), err
+		payload, err := proto.Marshal(response)
+		return state.Reply{Revision: s.revision(), Payload: payload}, err
 	})
-	if err != nil {
-		return nil, err
-	}
-	if reply.Revision = s.revision(); reserved == nil {
-		return s.encode.Reply(reply), nil
-	}
-	return reserved.Adjust(s.encode.SharedReply(reply, reserved)), nil
 }

@@ -26,7 +26,7 @@ func (s *recipeServer) lock(ctx context.Context, c call, r *recipe.LockRequest) 
 		return nil, err
 	}
 	first := rangeOp(oldestKey(own.prefix))
-	response, err := s.runTxn(ctx, c.restarted(), &pb.TxnRequest{
+	response, err := s.writeTxn(ctx, c.restarted(), &pb.TxnRequest{
 		Compare: []*pb.Compare{notCreated(own.key)},
 		Success: []*pb.RequestOp{putOp(own, nil), first},
 		Failure: []*pb.RequestOp{rangeOp(&pb.RangeRequest{Key: own.key}), first},
@@ -55,7 +55,7 @@ func (s *recipeServer) lock(ctx context.Context, c call, r *recipe.LockRequest) 
 }
 
 func (s *recipeServer) unlock(ctx context.Context, c call, r *recipe.UnlockRequest) (any, error) {
-	response, err := s.runTxn(ctx, c, &pb.TxnRequest{Success: []*pb.RequestOp{deleteOp(r.Key)}})
+	response, err := s.writeTxn(ctx, c, txnOf(deleteOp(r.Key)))
 	if err != nil {
 		return nil, s.recipeError("Unlock", err)
 	}

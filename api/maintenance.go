@@ -20,29 +20,30 @@ import (
 
 type maintenanceServer struct {
 	*replica
-	authorizer  *authorizer
 	alarms      *alarmSources
 	members     Members
 	memberID    uint64
 	newSnapshot func(context.Context) (Snapshot, error) // may be nil
 	metrics     *metrics
+
+	snapshotDenials denialLimiter
 }
 
 func (s *maintenanceServer) describe(d *description) {
 	unary(d, "Status", s.status)
-	unary(d, "Alarm", logged(d.recorder, s.alarm))
-	unary(d, "Defragment", logged(d.recorder, adminOnly(s.authorizer, s.defragment)))
-	unary(d, "Hash", adminOnly(s.authorizer, s.hash))
-	unary(d, "HashKV", adminOnly(s.authorizer, s.hashKV))
-	unary(d, "MoveLeader", logged(d.recorder, adminOnly(s.authorizer, s.moveLeader)))
-	unary(d, "Downgrade", logged(d.recorder, adminOnly(s.authorizer, s.downgrade)))
-	d.stream("Snapshot", serverStream, d.recorder.loggedStream(s.authorizer.adminOnlyStream(s.snapshot)))
+	unary(d, "Alarm", logged(d.log, s.alarm))
+	unary(d, "Defragment", logged(d.log, adminOnly(s.defragment)))
+	unary(d, "Hash", adminOnly(s.hash))
+	unary(d, "HashKV", adminOnly(s.hashKV))
+	unary(d, "MoveLeader", logged(d.log, adminOnly(s.moveLeader)))
+	unary(d, "Downgrade", logged(d.log, adminOnly(s.downgrade)))
+	d.stream("Snapshot", serverStream, s.snapshot)
 }
 
 // status reads only this member's state, so that it works without a quorum,
 // and before the replay.
 func (s *maintenanceServer) status(ctx context.Context, c call, _ *pb.StatusRequest) (any, error) {
-	if err := s.authorizer.requireUserLocally(ctx, c.caller); err != nil {
+	if err := c.requireUserLocally(ctx); err != nil {
 		return nil, err
 	}
 	raft := s.node.Status()
@@ -77,12 +78,12 @@ func (s *maintenanceServer) status(ctx context.Context, c call, _ *pb.StatusRequ
 // raised alarm stays until it is disarmed.
 func (s *maintenanceServer) alarm(ctx context.Context, c call, r *pb.AlarmRequest) (any, error) {
 	if r.Action == pb.AlarmRequest_GET {
-		if _, err := s.authorizer.requireUser(ctx, c.caller); err != nil {
+		if _, err := c.requireUser(ctx); err != nil {
 			return nil, err
 		}
 		return s.listAlarms(ctx, c, r.Alarm)
 	}
-	id, err := s.authorizer.identifyAdmin(ctx, c.caller)
+	id, err := c.requireAdmin(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -3,7 +3,6 @@
 package api
 
 import (
-	"context"
 	"sync/atomic"
 	"time"
 
@@ -11,71 +10,46 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/internal/activity"
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
 )
 
-// meter counts the traffic of one call for its client. The user of a token is known only
-// once the handler has checked it, and a second check would cost a signature or a lock.
-// So the call's context leads the authorizer to the meter, and requests are counted
-// with their responses.
-type meter struct {
-	tracker    *activity.Tracker // nil: the caller was refused, and nothing is counted
-	connection activity.Client
-	tokenUser  atomic.Pointer[string] // overrides the connection's user
+// finishedCall is what the activity counters and the access log learn about a call.
+type finishedCall struct {
+	name     string
+	request  any  // nil if it could not be decoded
+	waits    bool // see waitsByDesign
+	took     time.Duration
+	received int
+	sent     int64
+	err      error
 }
 
-type meterKey struct{}
-
-// start returns the context for the call's handler.
-func (m *meter) start(ctx context.Context, t *activity.Tracker, from *admission.Peer, mayUseToken bool) context.Context {
-	if from == nil {
-		return ctx
-	}
-	m.tracker, m.connection = t, activity.Client{User: from.Identity.Name, Address: from.Host(ctx)}
-	if !mayUseToken {
-		return ctx
-	}
-	return context.WithValue(ctx, meterKey{}, m)
+func (f *finishedCall) traffic() activity.Traffic {
+	return activity.Traffic{Requests: 1, Received: int64(f.received), Sent: f.sent}
 }
 
-func (m *meter) client() activity.Client {
-	if user := m.tokenUser.Load(); user != nil {
-		return activity.Client{User: *user, Address: m.connection.Address}
-	}
-	return m.connection
-}
-
-// finish counts a call with one request and one response.
-func (m *meter) finish(f *finishedCall, reply any) {
-	if m.tracker == nil {
+// reportUnary counts the traffic of a unary call, and reports the call.
+func (d *dispatcher) reportUnary(c call, f *finishedCall, reply any) {
+	if c.authorizer == nil {
 		return
 	}
-	now := f.start.Add(f.took)
+	now := c.start.Add(f.took)
 	if f.err == nil {
-		f.traffic.Sent = int64(wire.Size(reply))
+		f.sent = int64(wire.Size(reply))
 		if txn, ok := f.request.(*pb.TxnRequest); ok {
-			m.tracker.CountTxn(txn, wire.Succeeded(reply), now, f.traffic.Sent)
+			d.tracker.CountTxn(txn, wire.Succeeded(reply), now, f.sent)
 		}
 	}
-	m.tracker.Count(m.client(), now, f.traffic)
-	m.countRequest(f, now)
+	d.tracker.Count(c.client(), now, f.traffic())
+	d.report(c, f)
 }
 
-type finishedCall struct {
-	name    string
-	request any
-	waits   bool // see waitsByDesign
-	start   time.Time
-	took    time.Duration
-	traffic activity.Traffic
-	err     error
-}
-
-// countRequest counts the keys of a call, and records it if it was slow.
-func (m *meter) countRequest(f *finishedCall, now time.Time) {
+// report passes a call with one request to the access log, counts its keys, and
+// remembers it if it was slow.
+func (d *dispatcher) report(c call, f *finishedCall) {
+	d.recorder.recordAccess(c, f.name, f.request, f.err)
 	if f.err == nil {
-		m.tracker.CountKeys(f.request, now, f.traffic)
+		d.tracker.CountKeys(f.request, c.start.Add(f.took), f.traffic())
 	}
 	if f.took < activity.SlowAfter || f.waits {
 		return
@@ -84,7 +58,7 @@ func (m *meter) countRequest(f *finishedCall, now time.Time) {
 	if a, _ := describeAccess(f.request); len(a.Keys) > 0 {
 		key = a.Keys[0].Key
 	}
-	m.tracker.RecordSlow(m.client(), f.start, f.took, f.name, key, resultCode(f.err).String(), f.traffic.Sent)
+	d.tracker.RecordSlow(c.client(), c.start, f.took, f.name, key, resultCode(f.err).String(), f.sent)
 }
 
 // waitsByDesign reports whether a call's duration says nothing about this member, because
@@ -93,9 +67,12 @@ func waitsByDesign(service, name string) bool {
 	return name == "Lock" || name == "Campaign" || name == "Observe" || service == activityService || service == admin.Admin_ServiceDesc.ServiceName
 }
 
-// streamMeter is the meter of a stream. One goroutine may receive while another sends.
+// streamMeter counts the traffic of a stream. It counts a request with the next response,
+// which halves the updates of shared counters. One goroutine may receive while another sends.
 type streamMeter struct {
-	meter
+	tracker *activity.Tracker
+	caller  *caller
+
 	requests, received atomic.Int64 // not counted yet
 	sent               atomic.Int64 // in all
 }
@@ -120,13 +97,6 @@ func (m *streamMeter) count(sent int) {
 	}
 	if t != (activity.Traffic{}) {
 		m.sent.Add(t.Sent)
-		m.tracker.Count(m.client(), time.Now(), t)
-	}
-}
-
-// noteTokenUser tells the meter of a call whose token it has.
-func noteTokenUser(ctx context.Context, name string) {
-	if m, ok := ctx.Value(meterKey{}).(*meter); ok {
-		m.tokenUser.Store(&name)
+		m.tracker.Count(m.caller.client(), time.Now(), t)
 	}
 }

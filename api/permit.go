@@ -4,13 +4,13 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
 
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
@@ -142,13 +142,14 @@ func samePermissions(a, b *auth.Rules, user string) bool {
 
 // permitFor returns a permit for a caller that may read a range now. The caller
 // must remove it.
-func (a *authorizer) permitFor(ctx context.Context, from *admission.Peer, reads kv.Range, writes []byte, onRevoke func()) (*permit, error) {
-	id, err := a.identify(ctx, from)
+func (c *caller) permitFor(ctx context.Context, reads kv.Range, writes []byte, onRevoke func()) (*permit, error) {
+	a := c.authorizer
+	id, err := c.identity(ctx)
 	if err != nil {
 		return nil, err
 	}
 	// Only a JWT has a revision of its own. Others must not fail because the
-	// rules have changed since identify.
+	// rules have changed since identity has returned.
 	if err := a.machine.MayWatch(id, reads.Key, reads.End); err != nil && (a.jwt != nil || !errors.Is(err, auth.ErrOldRevision)) {
 		return nil, err
 	}
@@ -158,24 +159,21 @@ func (a *authorizer) permitFor(ctx context.Context, from *admission.Peer, reads 
 
 // whilePermitted calls wait with a permit for the keys under a prefix. If that is
 // revoked, wait's context is canceled and the result is auth.ErrDenied.
-func (a *authorizer) whilePermitted(ctx context.Context, from *admission.Peer, prefix string, writes []byte, wait func(context.Context, *permit) error) error {
+func (c *caller) whilePermitted(ctx context.Context, prefix string, writes []byte, wait func(context.Context, *permit) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	p, err := a.permitFor(ctx, from, kv.Range{Key: []byte(prefix), End: prefixEnd(prefix)}, writes, func() { cancel(auth.ErrDenied) })
+	p, err := c.permitFor(ctx, kv.Range{Key: []byte(prefix), End: prefixEnd(prefix)}, writes, func() { cancel(auth.ErrDenied) })
 	if err != nil {
 		return err
 	}
-	defer a.permits.remove(p)
+	defer c.authorizer.permits.remove(p)
 	err = wait(ctx, p)
-	if denied := a.checkPermit(p); denied != nil {
-		return denied
-	}
-	return err
+	return cmp.Or(c.authorizer.permits.check(p), err)
 }
 
-// checkPermit returns auth.ErrDenied if the permit was revoked.
-func (a *authorizer) checkPermit(p *permit) error {
-	if a.permits.refresh(); p.revoked.Load() {
+// check returns auth.ErrDenied if the permit was revoked.
+func (t *permits) check(p *permit) error {
+	if t.refresh(); p.revoked.Load() {
 		return auth.ErrDenied
 	}
 	return nil

@@ -13,15 +13,17 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/state"
 )
 
-// replica is this member's state, and the consensus that changes it. Every service
-// reads and proposes through it.
+// replica is this member's state, the consensus that changes it, and the admission that
+// limits its use. Every service reads and proposes through it.
 type replica struct {
 	node      Node
 	machine   *state.Machine
+	admission *admission.Controller
 	encode    wire.Encoder
 	deadlines *deadlines
 	tracer    trace.Tracer // may be nil
@@ -31,9 +33,9 @@ type replica struct {
 	replayed atomic.Bool            // spares requests the node's status; see replaying
 }
 
-func newReplica(lifetime context.Context, c Config) *replica {
+func newReplica(lifetime context.Context, c Config, a *admission.Controller) *replica {
 	r := &replica{
-		node: c.Node, machine: c.Machine, tracer: c.Tracer, log: c.Logger,
+		node: c.Node, machine: c.Machine, admission: a, tracer: c.Tracer, log: c.Logger,
 		encode:    wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term }),
 		deadlines: &deadlines{lifetime: lifetime, timeout: c.RequestTimeout},
 	}
@@ -122,4 +124,30 @@ func (r *replica) replaying() bool {
 	}
 	r.replayed.Store(true)
 	return false
+}
+
+// reader waits until a read may use the local state, and returns the caller's identity
+// by the rules of that state.
+func (r *replica) reader(ctx context.Context, c call, serializable bool) (state.Identity, error) {
+	if err := r.awaitReadable(ctx, c.start, serializable); err != nil {
+		return state.Identity{}, err
+	}
+	return c.identity(ctx)
+}
+
+// readReply admits a read that produces an encoded response. read calls step as
+// [admission.Controller.Read] requires, and may be called twice.
+func (r *replica) readReply(ctx context.Context, c call, read func(step func(int) error) (state.Reply, error)) (any, error) {
+	var reply state.Reply
+	reserved, err := r.admission.Read(ctx, &c.Caller, func(step func(int) error) (_ int, err error) {
+		reply, err = read(step)
+		return len(reply.Payload), err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if reserved == nil {
+		return r.encode.Reply(reply), nil
+	}
+	return reserved.Adjust(r.encode.SharedReply(reply, reserved)), nil
 }

@@ -29,15 +29,30 @@ import (
 // metadata, errors) is one function with its counters at hand, instead of
 // interceptors that look them up.
 
-// dispatcher does what all calls share, and calls their handlers.
+// dispatcher does what all calls share, and calls their handlers:
+//
+//	begin (peer, metadata, caller) ── admission ── handler ── report (activity, access log)
 type dispatcher struct {
 	*replica
-	admission *admission.Controller
-	recorder  *recorder
-	streams   *streams
-	metrics   *metrics
-	tracker   *activity.Tracker
+	authorizer *authorizer
+	recorder   *recorder
+	streams    *streams
+	metrics    *metrics
+	tracker    *activity.Tracker
 }
+
+// call is what a handler knows about its call, besides the request.
+type call struct {
+	*caller
+	start time.Time // from which the timeout for consensus counts
+}
+
+// restarted returns the call with a new start time: it has waited for
+// clients, not for consensus.
+func (c call) restarted() call { return call{c.caller, time.Now()} }
+
+// handler serves a unary call. It returns a proto.Message, a [wire.Message] or [wire.Buffers].
+type handler[P any] = func(context.Context, call, P) (any, error)
 
 type description struct {
 	*dispatcher
@@ -56,40 +71,32 @@ type request[R any] interface {
 	proto.Message
 }
 
-type sizedRequest[R any, P request[R]] struct {
+// unaryCall has the request and the caller of a unary call in one allocation.
+type unaryCall[R any, P request[R]] struct {
 	message R
 	bytes   int
-	meter   meter // here, to spare an allocation
+	caller  caller
 
-	// A transaction reserves memory before it is decoded.
-	admission *admission.Controller
-	txnFrom   *admission.Peer // nil for other requests
-	reserved  int64
-	refusal   error // the message is empty
+	admitsTxn bool  // the request is a transaction, which reserves memory before it is decoded
+	reserved  int64 // by that transaction
+	refusal   error // the message was not decoded
 }
 
-func (a *sizedRequest[R, P]) Prepare(encoded []byte) proto.Message {
-	a.bytes = len(encoded)
+func (u *unaryCall[R, P]) Prepare(encoded []byte) proto.Message {
+	u.bytes = len(encoded)
 	if admission.IsRefused(encoded) {
-		a.refusal = rpctypes.ErrGRPCRequestTooManyRequests
-	} else if a.txnFrom != nil {
-		a.reserved, a.refusal = a.admission.AdmitTxn(a.txnFrom, encoded)
+		u.refusal = rpctypes.ErrGRPCRequestTooManyRequests
+	} else if u.admitsTxn {
+		u.reserved, u.refusal = u.caller.authorizer.admission.AdmitTxn(&u.caller.Caller, encoded)
 	}
-	if a.refusal != nil {
+	if u.refusal != nil {
 		return nil
 	}
-	return P(&a.message)
+	return P(&u.message)
 }
 
-func (a *sizedRequest[R, P]) release() {
-	if a.reserved > 0 {
-		a.admission.Release(a.txnFrom, a.reserved)
-	}
-}
-
-// unary adds an RPC with one request and one response. The handler returns
-// a proto.Message, a [wire.Message] or [wire.Buffers].
-func unary[R any, P request[R]](to *description, name string, handle func(context.Context, call, P) (any, error)) {
+// unary adds an RPC with one request and one response.
+func unary[R any, P request[R]](to *description, name string, handle handler[P]) {
 	d, service := to.dispatcher, to.service.ServiceName
 	m := d.metrics.method(service, name, "unary")
 	latency := d.metrics.durations(name)
@@ -97,45 +104,38 @@ func unary[R any, P request[R]](to *description, name string, handle func(contex
 	_, isTxn := any(P(nil)).(*pb.TxnRequest)
 	waits := waitsByDesign(service, name)
 	serve := func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
-		c := call{start: time.Now()}
+		u := new(unaryCall[R, P])
+		c := call{&u.caller, time.Now()}
 		m.started.Inc()
-		received := new(sizedRequest[R, P])
-		defer received.release()
-		from, err := d.checkCall(ctx, &d.metrics.unaryClients)
-		if c.caller = from; isTxn && err == nil {
-			received.admission, received.txnFrom = d.admission, from
-		} else if isTxn {
-			received.refusal = err
+		err := d.begin(ctx, c.caller, &d.metrics.unaryClients)
+		if isTxn {
+			u.admitsTxn, u.refusal = err == nil, err
 		}
-		if err := decode(received); err != nil {
-			received.meter.start(ctx, d.tracker, from, false)
-			received.meter.finish(&finishedCall{start: c.start, traffic: activity.Traffic{Requests: 1, Received: int64(received.bytes)}, err: err}, nil)
+		defer func() {
+			if u.reserved > 0 {
+				d.admission.Release(&c.Caller, u.reserved)
+			}
+		}()
+		if err := decode(u); err != nil {
+			d.reportUnary(c, &finishedCall{received: u.bytes, err: err}, nil)
 			m.done(status.Code(err))
 			return nil, err
 		}
 		m.received.Inc()
-		ctx = d.recorder.withUser(received.meter.start(ctx, d.tracker, from, d.machine.Rules().Enabled), from)
 		tracked := admission.CallOf(ctx)
-		tracked.Received(received.bytes)
+		tracked.Received(u.bytes)
 		var reply any
-		if err = cmp.Or(err, received.refusal); err == nil {
-			reply, err = d.admitRequest(c, received.bytes, func() (any, error) { return handle(ctx, c, P(&received.message)) })
+		if err = cmp.Or(err, u.refusal); err == nil {
+			reply, err = d.admitRequest(c, u.bytes, func() (any, error) { return handle(ctx, c, P(&u.message)) })
 		}
 		took := time.Since(c.start)
 		latency.observe(took, err)
 		err = clientError(d.log, name, err)
-		received.meter.finish(&finishedCall{
-			name: name, request: P(&received.message), waits: waits, start: c.start, took: took,
-			traffic: activity.Traffic{Requests: 1, Received: int64(received.bytes)}, err: err,
-		}, reply)
-		if d.recorder.accessLog.Load() != nil {
-			d.recorder.recordAccess(ctx, c.caller, c.start, name, P(&received.message), err)
-		}
+		d.reportUnary(c, &finishedCall{name: name, request: P(&u.message), waits: waits, took: took, received: u.bytes, err: err}, reply)
+		m.done(status.Code(err))
 		if err != nil {
-			m.done(status.Code(err))
 			return nil, err
 		}
-		m.done(0)
 		m.sent.Inc()
 		tracked.Respond(reply)
 		return reply, nil
@@ -144,22 +144,13 @@ func unary[R any, P request[R]](to *description, name string, handle func(contex
 }
 
 func (d *dispatcher) admitRequest(c call, bytes int, handle func() (any, error)) (any, error) {
-	cost, err := d.admission.Admit(c.caller, bytes)
+	cost, err := d.admission.Admit(&c.Caller, bytes)
 	if err != nil {
 		return nil, err
 	}
-	defer d.admission.Release(c.caller, cost)
+	defer d.admission.Release(&c.Caller, cost)
 	return handle()
 }
-
-type call struct {
-	caller *admission.Peer
-	start  time.Time
-}
-
-// restarted returns the call with a new start time: it has waited for other
-// clients, not for consensus.
-func (c call) restarted() call { return call{caller: c.caller, start: time.Now()} }
 
 // The kinds of streams, as labels of gRPC's metrics.
 const serverStream, bidiStream = "server_stream", "bidi_stream"
@@ -179,53 +170,46 @@ func (d *description) stream(name, kind string, handle func(*rpcStream) error) {
 }
 
 func (d *description) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, clientStreams bool, handle func(*rpcStream) error) error {
-	start := time.Now()
-	from, err := d.checkCall(ss.Context(), &d.metrics.streamClients)
+	c := call{&caller{stream: true}, time.Now()}
+	err := d.begin(ss.Context(), c.caller, &d.metrics.streamClients)
 	if err != nil {
 		return err
 	}
 	var held *admission.Holding
 	if name == "LeaseKeepAlive" {
-		held, err = d.admission.OpenKeepAlive(ss.Context(), from)
+		held, err = d.admission.OpenKeepAlive(ss.Context(), &c.Caller)
 	} else {
-		held, err = d.admission.OpenCall(ss.Context(), from, 0)
+		held, err = d.admission.OpenCall(ss.Context(), &c.Caller, 0)
 	}
 	if err != nil {
 		return err
 	}
 	tracked := admission.CallOf(ss.Context())
 	defer tracked.CloseAtEnd(held)
-	meter := new(streamMeter)
-	ctx, end := d.streams.add(d.recorder.withUser(meter.start(ss.Context(), d.tracker, from, true), from), requiresLeader(ss.Context()))
-	defer end()
-	stream := &rpcStream{
-		ss: ss, ctx: ctx, caller: from, method: m, failures: d.metrics.streamFailures,
-		held: held, tracked: tracked, body: admission.BodyOf(ctx), clientStreams: clientStreams, meter: meter,
-	}
-	err = handle(stream)
-	meter.count(0)
-	if stream.first != nil {
-		meter.countRequest(&finishedCall{
-			name: name, request: stream.first, waits: waitsByDesign(d.service.ServiceName, name), start: start, took: time.Since(start),
-			traffic: activity.Traffic{Requests: 1, Received: int64(stream.receiving.bytes), Sent: meter.sent.Load()}, err: err,
-		}, time.Now())
-	}
-	if d.recorder.accessLog.Load() != nil {
-		d.recorder.recordAccess(ctx, from, start, name, stream.first, err)
-	}
-	if cause := context.Cause(ctx); cause != nil && err != nil {
-		return cause
-	}
-	return err
+	return d.streams.run(ss.Context(), requiresLeader(ss.Context()), func(ctx context.Context) error {
+		stream := &rpcStream{
+			call: c, ss: ss, ctx: ctx, method: m, meter: streamMeter{tracker: d.tracker, caller: c.caller}, failures: d.metrics.streamFailures,
+			held: held, tracked: tracked, body: admission.BodyOf(ctx), clientStreams: clientStreams,
+		}
+		err := handle(stream)
+		stream.meter.count(0)
+		if stream.first != nil {
+			d.report(c, &finishedCall{
+				name: name, request: stream.first, waits: waitsByDesign(d.service.ServiceName, name), took: time.Since(c.start),
+				received: stream.receiving.bytes, sent: stream.meter.sent.Load(), err: err,
+			})
+		}
+		return err
+	})
 }
 
 // rpcStream is one running stream. One goroutine may receive while another sends.
 type rpcStream struct {
+	call
 	ss       grpc.ServerStream
 	ctx      context.Context // canceled with the stream; has a cause if the server cancels it
-	caller   *admission.Peer
 	method   *rpcMetrics
-	meter    *streamMeter
+	meter    streamMeter
 	failures *prometheus.CounterVec
 	held     *admission.Holding // closed when the stream has finished
 	tracked  *admission.Call
@@ -284,26 +268,26 @@ func (r *rpcStream) countFailure(act, name string, err error) error {
 	return err
 }
 
-// checkCall starts every call: it finds the caller and checks the request's
-// metadata.
-func (d *dispatcher) checkCall(ctx context.Context, count *clientVersions) (*admission.Peer, error) {
+// begin starts every call: it checks the peer and the metadata, and identifies the caller.
+func (d *dispatcher) begin(ctx context.Context, c *caller, count *clientVersions) error {
 	from, err := admission.PeerOf(ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	version := "unknown"
-	if values := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataClientAPIVersionKey); len(values) > 0 {
-		version = values[0]
+	version, given := metadataValue(ctx, rpctypes.MetadataClientAPIVersionKey)
+	if !given {
+		version = "unknown"
 	}
 	if !utf8.ValidString(version) {
-		return nil, rpctypes.ErrGRPCInvalidClientAPIVersion
+		return rpctypes.ErrGRPCInvalidClientAPIVersion
 	}
 	count.count(version)
 	respondUncompressed(ctx)
 	if requiresLeader(ctx) && d.node.Status().Leader == 0 {
-		return nil, rpctypes.ErrGRPCNoLeader
+		return rpctypes.ErrGRPCNoLeader
 	}
-	return from, nil
+	d.authorizer.identify(ctx, c, from)
+	return nil
 }
 
 // respondUncompressed keeps gRPC from compressing the responses to a compressed
@@ -316,6 +300,14 @@ func respondUncompressed(ctx context.Context) {
 }
 
 func requiresLeader(ctx context.Context) bool {
-	values := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)
-	return len(values) > 0 && values[0] == rpctypes.MetadataHasLeader
+	value, _ := metadataValue(ctx, rpctypes.MetadataRequireLeaderKey)
+	return value == rpctypes.MetadataHasLeader
+}
+
+// metadataValue returns the first value of a key in a call's metadata.
+func metadataValue(ctx context.Context, key string) (value string, given bool) {
+	if values := metadata.ValueFromIncomingContext(ctx, key); len(values) > 0 {
+		return values[0], true
+	}
+	return "", false
 }

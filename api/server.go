@@ -194,15 +194,15 @@ func New(c Config) (*Server, error) {
 	}
 	s.admission = admission.New(quotas, c.MaxRequestBytes+grpcOverheadBytes, c.Registerer, c.Logger)
 	m := newMetrics(c.Registerer)
-	s.replica = newReplica(s.lifetime, c)
+	s.replica = newReplica(s.lifetime, c, s.admission)
 	s.authorizer = &authorizer{replica: s.replica, tokens: c.Machine.Tokens(), jwt: c.JWT, permits: newPermits(c.Machine.LastRulesChange)}
-	s.recorder = &recorder{replica: s.replica, authorizer: s.authorizer}
+	s.recorder = &recorder{machine: c.Machine}
 	tracker := activity.New(c.Machine.Leases())
 	tracker.Users.Export(c.MetricsUsers)
 	if c.Registerer != nil {
 		c.Registerer.MustRegister(&tracker.Users)
 	}
-	s.dispatcher = &dispatcher{replica: s.replica, admission: s.admission, recorder: s.recorder, streams: &s.streams, metrics: m, tracker: tracker}
+	s.dispatcher = &dispatcher{replica: s.replica, authorizer: s.authorizer, recorder: s.recorder, streams: &s.streams, metrics: m, tracker: tracker}
 	alarms := &alarmSources{machine: c.Machine, memberID: c.MemberID, diskHasSpace: c.DiskHasSpace, shortMembers: c.ShortMembers}
 	s.probes = &probes{replica: s.replica, alarms: alarms, metrics: m, hangs: s.config.Hangs}
 	s.services = s.newServices(m, alarms)

@@ -20,35 +20,30 @@ type services struct {
 
 // newServices gives each service the parts of the server that it needs.
 func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
-	c, r, a := s.config, s.replica, s.authorizer
-	w := &writer{replica: r, admission: s.admission, deletes: c.Deletes, reserve: c.ReserveSpace}
+	c, r := s.config, s.replica
+	w := &writer{replica: r, deletes: c.Deletes, reserve: c.ReserveSpace}
 	leases := &leaseServer{
-		replica: r, admission: s.admission, authorizer: a, recorder: s.recorder, writer: w, group: &s.group, minTTL: c.MinLeaseTTL,
+		replica: r, recorder: s.recorder, writer: w, group: &s.group, minTTL: c.MinLeaseTTL,
 		forwarder: &leaseForwarder{replica: r, keeper: c.LeaseKeeper, toLeader: c.ForwardToLeader}, owners: &s.dispatcher.tracker.Owners,
 	}
 	watches := &watchServer{
-		replica: r, admission: s.admission, authorizer: a, recorder: s.recorder, hub: c.Hub,
+		replica: r, permits: s.authorizer.permits, recorder: s.recorder, hub: c.Hub,
 		group: &s.group, batchReads: make(chan struct{}, 4*s.cores),
 	}
 	return services{
-		kv:    &kvServer{replica: r, admission: s.admission, authorizer: a, writer: w},
+		kv:    &kvServer{replica: r, writer: w},
 		watch: watches,
 		activity: &activityServer{
-			replica: r, admission: s.admission, authorizer: a, tracker: s.dispatcher.tracker, watches: watches,
+			replica: r, tracker: s.dispatcher.tracker, watches: watches,
 			slots: make(chan struct{}, maxActivityRequests), memberID: c.MemberID, others: c.OtherActivity, remaining: c.EstimateRemaining,
 		},
-		lease:   leases,
-		cluster: &clusterServer{replica: r, authorizer: a, members: c.Members},
-		maintenance: &maintenanceServer{
-			replica: r, authorizer: a, alarms: alarms, members: c.Members, memberID: c.MemberID,
-			newSnapshot: c.Snapshot, metrics: m,
-		},
-		auth: &authServer{replica: r, authorizer: a, passwords: c.Passwords},
-		recipe: &recipeServer{
-			replica: r, admission: s.admission, authorizer: a, writer: w, leases: leases, hub: c.Hub, streams: &s.streams,
-		},
-		history: &historyServer{replica: r, admission: s.admission, authorizer: a},
-		browse:  &browseServer{replica: r, admission: s.admission, authorizer: a},
+		lease:       leases,
+		cluster:     &clusterServer{replica: r, members: c.Members},
+		maintenance: &maintenanceServer{replica: r, alarms: alarms, members: c.Members, memberID: c.MemberID, newSnapshot: c.Snapshot, metrics: m},
+		auth:        &authServer{replica: r, passwords: c.Passwords},
+		recipe:      &recipeServer{replica: r, writer: w, leases: leases, hub: c.Hub, streams: &s.streams},
+		history:     &historyServer{r},
+		browse:      &browseServer{r},
 	}
 }
 

@@ -13,6 +13,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/api/accesslog"
 )
 
 // Snapshot is a file that is sent to a client. It is read once, in order.
@@ -31,6 +33,14 @@ const snapshotBlockBytes = 8 * snapshotChunkBytes
 // snapshot sends this member's state in etcd's file format, followed by its
 // SHA-256, with which client tools verify it.
 func (s *maintenanceServer) snapshot(stream *rpcStream) (err error) {
+	defer func() {
+		if s.snapshotDenials.allow(err) {
+			logAdministration(stream.ctx, s.log, &stream.Caller, "", accesslog.Grant{}, err)
+		}
+	}()
+	if err := stream.awaitAdmin(stream.ctx); err != nil {
+		return err
+	}
 	if err := stream.receive(&pb.SnapshotRequest{}); err != nil {
 		return err
 	}

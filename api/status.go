@@ -24,25 +24,21 @@ const (
 
 // registerPartialStatus adds Status, and no other method of the admin API. It admits the
 // callers that etcd's Status admits, and needs no quorum either.
-func registerPartialStatus(g grpc.ServiceRegistrar, d *dispatcher, a *authorizer, partialStatus StatusFunc) {
+func registerPartialStatus(g grpc.ServiceRegistrar, d *dispatcher, partialStatus StatusFunc) {
 	if partialStatus == nil {
 		return
 	}
-	slots := make(chan struct{}, maxStatusRequests)
+	forward := inSlot(make(chan struct{}, maxStatusRequests), func(ctx context.Context, _ call, r *admin.StatusRequest) (any, error) {
+		return partialStatus(ctx, r)
+	})
 	handle := func(ctx context.Context, c call, r *admin.StatusRequest) (any, error) {
-		if err := a.requireUserLocally(ctx, c.caller); err != nil {
+		if err := c.requireUserLocally(ctx); err != nil {
 			return nil, err
 		}
 		if size := proto.Size(r); size > maxStatusRequestBytes {
 			return nil, status.Errorf(codes.InvalidArgument, "cleat: the status request has %d bytes, the limit is %d: ask for fewer metrics", size, maxStatusRequestBytes)
 		}
-		select {
-		case slots <- struct{}{}:
-			defer func() { <-slots }()
-			return partialStatus(ctx, r)
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
+		return forward(ctx, c, r)
 	}
 	g.RegisterService(d.describe(admin.Admin_ServiceDesc.ServiceName, func(d *description) { unary(d, "Status", handle) }), nil)
 }

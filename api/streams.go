@@ -3,6 +3,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -17,8 +18,7 @@ import (
 // while.
 type streams struct {
 	mu      sync.Mutex
-	next    uint64
-	open    map[uint64]openStream
+	open    map[*openStream]struct{}
 	stopped bool
 }
 
@@ -38,28 +38,32 @@ func (s *streams) add(parent context.Context, needsLeader bool) (context.Context
 		return ctx, func() {}
 	}
 	if s.open == nil {
-		s.open = make(map[uint64]openStream)
+		s.open = make(map[*openStream]struct{})
 	}
-	s.next++
-	id := s.next
-	s.open[id] = openStream{cancel, needsLeader}
+	added := &openStream{cancel, needsLeader}
+	s.open[added] = struct{}{}
 	return ctx, func() {
 		s.mu.Lock()
-		delete(s.open, id)
+		delete(s.open, added)
 		s.mu.Unlock()
 		cancel(nil)
 	}
 }
 
+// run calls handle with the context of a new stream. If handle fails after the server has
+// canceled the stream, run returns the reason for that instead.
+func (s *streams) run(parent context.Context, needsLeader bool, handle func(context.Context) error) error {
+	ctx, end := s.add(parent, needsLeader)
+	defer end()
+	if err := handle(ctx); err != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	return nil
+}
+
 // intercept lets stop cancel a stream of a generated service.
 func (s *streams) intercept(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	ctx, end := s.add(ss.Context(), false)
-	defer end()
-	err := handle(srv, streamWithContext{ss, ctx})
-	if cause := context.Cause(ctx); cause != nil && err != nil {
-		return cause
-	}
-	return err
+	return s.run(ss.Context(), false, func(ctx context.Context) error { return handle(srv, streamWithContext{ss, ctx}) })
 }
 
 // stop cancels all streams, and refuses new ones.
@@ -67,7 +71,7 @@ func (s *streams) stop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.stopped = true
-	for _, o := range s.open {
+	for o := range s.open {
 		o.cancel(admission.ErrStopping)
 	}
 }
@@ -76,7 +80,7 @@ func (s *streams) stop() {
 func (s *streams) loseLeader() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, o := range s.open {
+	for o := range s.open {
 		if o.needsLeader {
 			o.cancel(errLeaderLost)
 		}

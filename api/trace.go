@@ -29,7 +29,7 @@ import (
 
 // traced wraps a handler so that each request is a span. Without a tracer it
 // returns the handler itself.
-func traced[P any](d *dispatcher, service, name string, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
+func traced[P any](d *dispatcher, service, name string, handle handler[P]) handler[P] {
 	if d.tracer == nil {
 		return handle
 	}

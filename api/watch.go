@@ -32,8 +32,7 @@ import (
 
 type watchServer struct {
 	*replica
-	admission  *admission.Controller
-	authorizer *authorizer
+	permits    *permits
 	recorder   *recorder
 	hub        *watch.Hub
 	group      *sync.WaitGroup // Stop waits for it
@@ -49,7 +48,7 @@ func (s *watchServer) describe(d *description) {
 func (s *watchServer) groups(yield func(activity.Client, *watch.Group) bool) {
 	s.open.Range(func(key, _ any) bool {
 		w := key.(*watchStream)
-		return yield(w.stream.meter.client(), w.group)
+		return yield(w.stream.client(), w.group)
 	})
 }
 

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -46,9 +45,7 @@ const invalidWatchID = -1
 func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 	revision := w.server.revision()
 	created, err := w.newWatcher(r)
-	if w.server.recorder.accessLog.Load() != nil {
-		w.server.recorder.recordAccess(w.stream.ctx, w.stream.caller, time.Now(), "Watch", r, err)
-	}
+	w.server.recorder.recordAccess(w.stream.restarted(), "Watch", r, err)
 	if err != nil {
 		return w.send(&pb.WatchResponse{
 			Header: w.server.encode.Header(revision), WatchId: invalidWatchID,
@@ -82,13 +79,13 @@ func (w *watchStream) newWatcher(r *pb.WatchCreateRequest) (_ *watcher, err erro
 	if r.StartRevision < 0 {
 		return nil, rpctypes.ErrCompacted
 	}
-	permit, err := w.server.authorizer.permitFor(w.stream.ctx, w.stream.caller, keys, nil, w.notify)
+	permit, err := w.stream.permitFor(w.stream.ctx, keys, nil, w.notify)
 	if err != nil {
 		return nil, clientError(w.server.log, "Watch", err) // etcd sends the text of the client error
 	}
 	defer func() {
 		if err != nil {
-			w.server.authorizer.permits.remove(permit)
+			w.server.permits.remove(permit)
 		}
 	}()
 	if len(keys.End) > 0 && !openEnded && bytes.Compare(keys.Key, keys.End) >= 0 {
@@ -134,7 +131,7 @@ func (w *watchStream) remove(target *watcher) {
 	}
 	delete(w.watchers, target.id)
 	w.stream.held.Shrink(target.bytes)
-	w.server.authorizer.permits.remove(target.permit)
+	w.server.permits.remove(target.permit)
 	if target.cursor != nil {
 		delete(w.active, target.cursor)
 		target.cursor.Close()
@@ -153,7 +150,7 @@ func (w *watchStream) cancel(id int64) error {
 
 // checkPermits cancels the watchers that the current rules do not allow.
 func (w *watchStream) checkPermits() error {
-	w.server.authorizer.permits.refresh()
+	w.server.permits.refresh()
 	select {
 	case <-w.revoked:
 		return w.cancelRevoked()
@@ -257,7 +254,7 @@ func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []w
 	if size > wire.MaxCopiedBytes {
 		var granted bool
 		w.claimant = target
-		if w.claim, granted = w.server.admission.Claim(w.stream.caller, size, w.claim); !granted {
+		if w.claim, granted = w.server.admission.Claim(&w.stream.Caller, size, w.claim); !granted {
 			target.cursor.PutBack(b.Events)
 			return nil, nil
 		}
@@ -311,7 +308,7 @@ func (w *watchStream) end(target *watcher, reason error) error {
 		return fmt.Errorf("watcher failed: %w", reason)
 	}
 	delete(w.active, target.cursor)
-	w.server.authorizer.permits.remove(target.permit)
+	w.server.permits.remove(target.permit)
 	target.cursor = nil
 	return w.send(&pb.WatchResponse{
 		Header: w.server.encode.Header(0), WatchId: target.id,

@@ -12,95 +12,134 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/state"
 )
 
-// writer admits writes by the memory that they read and the disk space that they take.
+// writer is the path of every put, delete and writing transaction, from its handler to
+// its proposal:
+//
+//	submit ── storage quota ── etcd's checks ── identity ─┬─────────────────────┬─ propose
+//	                                                      └─ deletes ── reads ──┘
+//
+// A plain put takes the upper line, and reads nothing of the keys before its proposal.
+// Other writes are admitted by the disk space that their deletes take (write_deletes.go),
+// and by the memory that they read.
 type writer struct {
 	*replica
-	admission *admission.Controller
-	deletes   DeleteQuota                                          // may be nil
-	reserve   func(context.Context, int) (release func(), ok bool) // Config.ReserveSpace
+	deletes DeleteQuota                                          // may be nil
+	reserve func(context.Context, int) (release func(), ok bool) // Config.ReserveSpace
 }
 
-// writeReading is write for a command that reads what txn reads.
-func (w *writer) writeReading(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest, command []byte) (response any, err error) {
-	err = w.proposeReading(ctx, c, id, txn, command, func(reply state.Reply) {
-		if len(reply.Payload) <= wire.MaxCopiedBytes {
-			response = w.encode.Reply(reply)
-			return
-		}
-		response = w.encode.SharedReply(reply, w.admission.CountResponse(c.caller, reply.Payload))
-	})
-	return response, err
+// write describes a request that changes keys.
+type write struct {
+	stores  int            // bytes, as the storage quota counts them
+	invalid error          // the result of etcd's checks
+	txn     *pb.TxnRequest // reads and deletes the same as the request; nil for a plain put
 }
 
-// proposeReading admits and proposes a command. If that succeeds, it calls use
-// while the memory that it reserved for the reply is still counted.
-func (w *writer) proposeReading(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest, command []byte, use func(state.Reply)) error {
-	done, err := w.admitDeletes(ctx, c, id, txn)
+// submit admits and proposes a write, and returns its response. The order of the steps is
+// the order of etcd's errors. command encodes the request.
+func (w *writer) submit(ctx context.Context, c call, r write, command func(state.Identity) []byte) (_ any, err error) {
+	space, err := w.reserveSpace(ctx, r.stores)
 	if err != nil {
-		return err
+		return nil, err
+	}
+	defer func() { space.settle(err) }()
+	if r.invalid != nil {
+		return nil, r.invalid
+	}
+	id, err := c.identity(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if r.txn == nil {
+		return w.write(ctx, c, command(id))
+	}
+	return w.writeReading(ctx, c, id, r.txn, command(id))
+}
+
+func (w *writer) submitTxn(ctx context.Context, c call, r *pb.TxnRequest) (any, error) {
+	request := write{stores: state.TxnCost(r), invalid: w.checkTxn(r), txn: r}
+	return w.submit(ctx, c, request, func(id state.Identity) []byte { return state.TxnCommand(id, r) })
+}
+
+// writeReading admits and proposes a command that reads and deletes what txn does. The
+// first attempt is usually not measured, because Apply has a budget of its own.
+func (w *writer) writeReading(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest, command []byte) (any, error) {
+	settleDeletes, err := w.admitDeletes(ctx, c, id, txn)
+	if err != nil {
+		return nil, err
 	}
 	deleted := false
-	if done != nil {
+	if settleDeletes != nil {
 		c = c.restarted()
-		defer func() { done(deleted) }()
+		defer func() { settleDeletes(deleted) }()
 	}
-	a := w.admission
-	propose := func() error {
+	attempt := func() (any, error) {
 		reply, err := w.propose(ctx, c, command)
-		deleted = done != nil && mayHaveDeleted(txn, reply, err)
-		switch {
-		case err == nil:
-			use(reply)
-		case errors.Is(err, state.ErrReadLimit) || errors.Is(err, state.ErrEntryFull):
-			a.StartMeasuring()
-		}
-		return err
+		deleted = settleDeletes != nil && mayHaveDeleted(txn, reply, err)
+		return w.respond(c, reply, err)
 	}
-	calm := w.machine.LimitsReads() && !a.Measuring(c.start)
-	if calm || state.ReadsFewKeys(txn) {
-		if weight, ok := a.TryUnmeasured(c.caller, txn); ok {
-			err := propose()
-			a.ReleaseUnmeasured(c.caller, weight)
-			if !errors.Is(err, state.ErrEntryFull) {
-				return err
-			}
+	if weight, ok := w.admission.TryUnmeasured(&c.Caller, txn, c.start, w.machine.LimitsReads()); ok {
+		response, err := attempt()
+		w.admission.ReleaseUnmeasured(&c.Caller, weight)
+		if !errors.Is(err, state.ErrEntryFull) {
+			return response, err
 		}
 	}
-	estimate, err := w.measure(ctx, c, id, txn)
-	if errors.Is(err, state.ErrReadLimit) { // this member's state may be stale
-		a.StartMeasuring()
-		if err = w.sync(ctx, time.Now()); err == nil {
-			estimate, err = w.measure(ctx, c, id, txn)
-		}
-	}
+	release, err := w.admitReads(ctx, c, id, txn)
 	if err != nil {
-		return err
-	}
-	release, err := a.AdmitWrite(ctx, c.caller, estimate)
-	if err != nil {
-		return err
+		return nil, err
 	}
 	defer release()
 	for c = c.restarted(); ; {
-		if err := propose(); !errors.Is(err, state.ErrEntryFull) || ctx.Err() != nil || time.Since(c.start) > w.deadlines.timeout {
-			return err
+		response, err := attempt()
+		if !errors.Is(err, state.ErrEntryFull) || ctx.Err() != nil || time.Since(c.start) > w.deadlines.timeout {
+			return response, err
 		}
 	}
 }
 
-// measure returns what a write would read, as a read with admission.
-func (w *writer) measure(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest) (e state.Estimate, err error) {
-	reserved, err := w.admission.Read(ctx, c.caller, func(step func(int) error) (_ int, err error) {
-		e, err = w.machine.ReadCost(id, txn, step)
-		return 0, err
-	})
+// respond encodes the result of a proposal. A large response counts against the caller's
+// memory until it is sent.
+func (w *writer) respond(c call, reply state.Reply, err error) (any, error) {
+	if errors.Is(err, state.ErrReadLimit) || errors.Is(err, state.ErrEntryFull) {
+		w.admission.StartMeasuring()
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case len(reply.Payload) <= wire.MaxCopiedBytes:
+		return w.encode.Reply(reply), nil
+	}
+	return w.encode.SharedReply(reply, w.admission.CountResponse(&c.Caller, reply.Payload)), nil
+}
+
+// admitReads measures what a write would read, and waits until there is memory for that.
+func (w *writer) admitReads(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest) (release func(), err error) {
+	var estimate state.Estimate
+	readCost := func(step func(int) error) (err error) {
+		estimate, err = w.machine.ReadCost(id, txn, step)
+		return err
+	}
+	if err = w.measure(ctx, c, readCost); errors.Is(err, state.ErrReadLimit) { // this member's state may be stale
+		w.admission.StartMeasuring()
+		if err = w.sync(ctx, time.Now()); err == nil {
+			err = w.measure(ctx, c, readCost)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return w.admission.AdmitWrite(ctx, &c.Caller, estimate)
+}
+
+// measure admits a read that has no response.
+func (w *writer) measure(ctx context.Context, c call, read func(step func(int) error) error) error {
+	reserved, err := w.admission.Read(ctx, &c.Caller, func(step func(int) error) (int, error) { return 0, read(step) })
 	reserved.Adjust(nil)
-	return e, err
+	return err
 }
 
 // reservedSpace is the part of the storage quota that a write uses.

@@ -28,8 +28,8 @@ type DeleteQuota interface {
 }
 
 // admitDeletes refuses a transaction if the disks have no space for its deletes.
-// Otherwise the caller calls done, unless it is nil, after the proposal. It may have
-// waited behind large reads then.
+// Otherwise the caller calls done, unless it is nil, after the proposal. If done is not nil,
+// admitDeletes may have waited behind large reads.
 func (w *writer) admitDeletes(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest) (done func(deleted bool), err error) {
 	limit, short := w.deleteLimit()
 	if limit == 0 {
@@ -78,11 +78,10 @@ func (w *writer) admitMeasured(ctx context.Context, c call, short bool, measure 
 		}
 	}
 	var cost int64
-	reserved, err := w.admission.Read(ctx, c.caller, func(step func(int) error) (_ int, err error) {
+	err = w.measure(ctx, c, func(step func(int) error) (err error) {
 		cost, err = measure(step)
-		return 0, err
+		return err
 	})
-	reserved.Adjust(nil)
 	if err != nil {
 		return nil, err
 	}

@@ -121,12 +121,12 @@ func (a *Controller) removeConn(u *connUsage) {
 // Admit reserves the memory of a request until Release, and returns how
 // much that is. Once half of the listener's quota is used, no connection may
 // have more than an eighth of it.
-func (a *Controller) Admit(from *Peer, bytes int) (int64, error) {
+func (a *Controller) Admit(from *Caller, bytes int) (int64, error) {
 	return a.admitCost(from.usage, int64(requestOverheadBytes+requestCopies*bytes))
 }
 
 // Release returns what Admit or AdmitTxn has reserved.
-func (a *Controller) Release(from *Peer, cost int64) { from.usage.requests.release(cost) }
+func (a *Controller) Release(from *Caller, cost int64) { from.usage.requests.release(cost) }
 
 func (a *Controller) admitCost(u *connUsage, cost int64) (int64, error) {
 	listener := u.requests.shared

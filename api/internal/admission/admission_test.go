@@ -21,8 +21,8 @@ func (a *Controller) change(edit func(*Limits)) {
 	a.SetLimits(l)
 }
 
-func (a *Controller) user(name string) *Peer {
-	return a.NetworkPeer(state.Identity{Name: name}, "")
+func (a *Controller) user(name string) *Caller {
+	return &Caller{Peer: a.NetworkPeer(state.Identity{Name: name}, "")}
 }
 
 // expectReleased fails the test if reserved memory and slots are not released.

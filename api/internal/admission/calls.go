@@ -88,7 +88,7 @@ func (kinds Methods) Add(service *grpc.ServiceDesc) {
 // trackCall adds a call to its connection's table, or refuses it. gRPC calls it in
 // the connection's reader, right after the headers.
 func (a *Controller) trackCall(ctx context.Context, info *tap.Info, kind callKind) (context.Context, error) {
-	from, _ := PeerOf(ctx) // the handler reports a refusal
+	from, _ := connPeer(ctx) // the handler reports a refusal
 	t := &from.usage.calls
 	c := &Call{Context: ctx, table: t, kind: kind}
 	t.mu.Lock()

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/tap"
 )
 
-// Conn is a connection whose caller is known. Closing it releases what its
+// Conn is a connection whose peer is known. Closing it releases what its
 // requests had reserved.
 type Conn struct {
 	net.Conn

@@ -29,7 +29,7 @@ var ErrTooManyTxnParts = status.Error(codes.ResourceExhausted,
 
 // AdmitTxn reserves the memory that decoding a transaction takes beyond its size,
 // and returns how much that is.
-func (a *Controller) AdmitTxn(from *Peer, encoded []byte) (int64, error) {
+func (a *Controller) AdmitTxn(from *Caller, encoded []byte) (int64, error) {
 	u := from.usage
 	parts := countTxnParts(encoded, 0)
 	if parts <= freeTxnParts {

@@ -3,11 +3,11 @@
 // Package admission keeps one client from taking the memory or the CPU time of the
 // others. A [Controller] decides whether a request starts now, waits or is refused.
 //
-// The invariant: memory is reserved in the name of a [Peer], which belongs to one
-// [Conn], and closing that connection releases whatever gRPC did not return.
+// The invariant: memory is reserved in the name of a [Caller], whose [Peer] belongs to
+// one [Conn]. Closing that connection releases whatever gRPC did not return.
 //
-// Neighbours: listener and gateway create the callers and connections; api's handlers
-// reserve memory; wire encodes the responses that release it.
+// Neighbours: listener and gateway create the peers and connections; api identifies the
+// callers and reserves memory; wire encodes the responses that release it.
 //
 // # Reads
 //

@@ -58,9 +58,9 @@ func (q *eventQuota) newClaim(from *Peer, bytes int64) *Claim {
 
 // Claim reserves the memory of a response of that size, or queues for it. It
 // replaces an earlier claim, which may be nil. The caller releases the result.
-func (a *Controller) Claim(from *Peer, size int, earlier *Claim) (_ *Claim, granted bool) {
+func (a *Controller) Claim(from *Caller, size int, earlier *Claim) (_ *Claim, granted bool) {
 	q := &a.events
-	c := q.newClaim(from, int64(wire.Capacity(size))*from.usage.copies)
+	c := q.newClaim(from.Peer, int64(wire.Capacity(size))*from.usage.copies)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	covered := earlier != nil && earlier.held && earlier.bytes >= c.bytes

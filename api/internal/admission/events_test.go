@@ -6,14 +6,12 @@ import (
 	"net"
 	"testing"
 	"time"
-
-	"github.com/cleatd/cleat/state"
 )
 
 func TestEventQuota_KeepsRoomForOtherUsers(t *testing.T) {
 	a := newController()
 	claim := func(user string) bool {
-		_, granted := a.Claim(&Peer{Identity: state.Identity{Name: user}, usage: a.newUsage(&a.network, 1)}, 2<<20, nil)
+		_, granted := a.Claim(a.user(user), 2<<20, nil)
 		return granted
 	}
 	for claim("alice") {
@@ -38,7 +36,7 @@ func TestCloseStalledWatchers_SparesReadersAndTheGateway(t *testing.T) {
 	if _, err := reader.Write([]byte{0}); err != nil {
 		t.Fatal(err)
 	}
-	a.Claim(&Peer{usage: a.newUsage(&a.network, 1)}, 1<<20, nil)
+	a.Claim(a.user(""), 1<<20, nil)
 	a.CloseStalledWatchers(time.Hour)
 	for _, c := range []*Conn{reader, gateway, stalled} {
 		if closed := c.Conn.(*fakeConn).closed; closed != (c == stalled) {

@@ -133,9 +133,9 @@ func (h *Holding) Close() {
 
 // OpenCall reserves the memory of a stream or of a call that waits for other
 // clients. The caller closes the holding.
-func (a *Controller) OpenCall(ctx context.Context, from *Peer, requestBytes int) (*Holding, error) {
-	h := a.newHolding(from)
-	return h, h.Grow(openCallBytes(ctx, from) + int64(openRequestCopies*requestBytes))
+func (a *Controller) OpenCall(ctx context.Context, from *Caller, requestBytes int) (*Holding, error) {
+	h := a.newHolding(from.Peer)
+	return h, h.Grow(openCallBytes(ctx, from.Peer) + int64(openRequestCopies*requestBytes))
 }
 
 // HoldRequest reserves the memory of a request that stays with its open call.
@@ -144,12 +144,12 @@ func (h *Holding) HoldRequest(bytes int) error { return h.Grow(int64(openRequest
 // OpenKeepAlive is OpenCall for a stream that renews leases. Leases must not expire
 // because watchers have used up the quota, so then a few streams count as a part of
 // their connection.
-func (a *Controller) OpenKeepAlive(ctx context.Context, from *Peer) (*Holding, error) {
-	bytes := openCallBytes(ctx, from)
-	if h := a.newHolding(from); h.tryGrow(bytes) {
+func (a *Controller) OpenKeepAlive(ctx context.Context, from *Caller) (*Holding, error) {
+	bytes := openCallBytes(ctx, from.Peer)
+	if h := a.newHolding(from.Peer); h.tryGrow(bytes) {
 		return h, nil
 	}
-	h := &Holding{quota: &a.connections, from: from}
+	h := &Holding{quota: &a.connections, from: from.Peer}
 	if h.quota.heldBy(from.usage) >= maxConnBytes {
 		return nil, a.shed.refuse(shedOpen, ErrTooManyOpen)
 	}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"net"
 	"strconv"
+	"sync/atomic"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -15,53 +16,78 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// Peer is who opened a connection. The listener that accepted it decides this
-// before it reads a request. A caller is immutable.
+// Peer is who opened a connection. The listener that accepted the connection decides
+// this before it reads a request. A peer is immutable.
 type Peer struct {
 	Identity state.Identity
-	// refusal is the response to every request of this caller. The listener
-	// accepts a refused caller so that the refusal arrives in the protocol that
-	// the caller speaks.
+	Remote   string // address and port on the network; empty at the Unix socket
+	UID      int64  // of the process at the Unix socket; otherwise -1
+	Host     string // an IP address, or "uid N"; empty for a peer in this process
+
+	// refusal is the response to every request of this peer. The listener accepts
+	// a refused peer so that the refusal arrives in the protocol that the peer speaks.
 	refusal error
 	usage   *connUsage
-
-	// For the access log: the address on the network, and the user ID of the process at
-	// the Unix socket, else -1. Requests over a connection of the gateway have their own.
-	remote  string
-	uid     int64
 	gateway bool
-	host    string // see Host
 }
 
-// NetworkPeer returns the caller of a new TLS connection.
+// Caller is who makes one call: a peer, and the user of the call's token if it has a
+// valid one. Package api identifies it before it asks for admission. The quotas
+// are still divided by peer. A caller's methods may be called concurrently.
+type Caller struct {
+	*Peer
+	tokenUser atomic.Pointer[string]
+}
+
+// User returns the user of the call's token, or else that of its connection.
+func (c *Caller) User() string {
+	if name := c.tokenUser.Load(); name != nil {
+		return *name
+	}
+	return c.Peer.Identity.Name
+}
+
+// SetTokenUser records whom the call's token names.
+func (c *Caller) SetTokenUser(name string) { c.tokenUser.Store(&name) }
+
+// NetworkPeer returns the peer of a new TLS connection.
 func (a *Controller) NetworkPeer(id state.Identity, remote string) *Peer {
-	return &Peer{Identity: id, usage: a.newUsage(&a.network, 1), remote: remote, uid: -1, host: hostOf(remote, -1)}
+	return &Peer{Identity: id, usage: a.newUsage(&a.network, 1), Remote: remote, UID: -1, Host: hostOf(remote, -1)}
 }
 
-// SocketPeer returns the caller of a new connection to the Unix socket. uid is -1
-// for a caller in this process.
+// SocketPeer returns the peer of a new connection to the Unix socket. uid is -1
+// for a peer in this process.
 func (a *Controller) SocketPeer(id state.Identity, uid int64) *Peer {
-	return &Peer{Identity: id, usage: a.newUsage(&a.socket, 1), uid: uid, host: hostOf("", uid)}
+	return &Peer{Identity: id, usage: a.newUsage(&a.socket, 1), UID: uid, Host: hostOf("", uid)}
 }
 
-// RefusedPeer returns a caller at the Unix socket whose requests all fail with refusal.
+// RefusedPeer returns a peer at the Unix socket whose requests all fail with refusal.
 func (a *Controller) RefusedPeer(refusal error) *Peer {
 	return &Peer{usage: a.newUsage(&a.socket, 1), refusal: refusal}
 }
 
-// GatewayPeer returns the caller of a new connection over which the gateway sends
+// GatewayPeer returns the peer of a new connection over which the gateway sends
 // the HTTP requests of one identity.
 func (a *Controller) GatewayPeer(id state.Identity) *Peer {
 	return &Peer{Identity: id, usage: a.newUsage(&a.network, gatewayCopies), gateway: true}
 }
 
-// AuthType makes a caller gRPC's AuthInfo of a connection.
+// AuthType makes a peer gRPC's AuthInfo of a connection.
 func (*Peer) AuthType() string { return "cleat" }
 
-var errNoCaller = status.Error(codes.Unauthenticated, "cleat: this connection has no caller")
+var errNoPeer = status.Error(codes.Unauthenticated, "cleat: this connection has no caller")
 
-// PeerOf returns who sent the request of this context, or the refusal.
+// PeerOf returns the peer of a gRPC call, or its refusal. For a call from the gateway,
+// the peer has the address of the HTTP request.
 func PeerOf(ctx context.Context) (*Peer, error) {
+	from, err := connPeer(ctx)
+	if err != nil || !from.gateway {
+		return from, err
+	}
+	return from.forwarded(ctx), nil
+}
+
+func connPeer(ctx context.Context) (*Peer, error) {
 	if p, known := peer.FromContext(ctx); known {
 		if from, known := p.AuthInfo.(*Peer); known {
 			return from, from.refusal
@@ -70,28 +96,28 @@ func PeerOf(ctx context.Context) (*Peer, error) {
 	return HTTPPeerOf(ctx) // a gRPC request that came through net/http
 }
 
-type callerKey struct{}
+type peerKey struct{}
 
 // WithPeer is the HTTP server's ConnContext hook: it puts a connection's
-// caller in the context of its requests.
+// peer in the context of its requests.
 func WithPeer(ctx context.Context, c net.Conn) context.Context {
 	if admitted, ok := c.(*Conn); ok {
-		return context.WithValue(ctx, callerKey{}, admitted.Peer)
+		return context.WithValue(ctx, peerKey{}, admitted.Peer)
 	}
 	return ctx
 }
 
 // HTTPPeerOf is PeerOf for requests that came through net/http.
 func HTTPPeerOf(ctx context.Context) (*Peer, error) {
-	from, known := ctx.Value(callerKey{}).(*Peer)
+	from, known := ctx.Value(peerKey{}).(*Peer)
 	if !known {
-		return nil, errNoCaller
+		return nil, errNoPeer
 	}
 	return from, from.refusal
 }
 
-// The gateway's requests come over connections of its own. It tells in the metadata who
-// has sent them, after all that the client may have put there.
+// The gateway's requests come over connections of its own. The gateway appends their
+// origin to the metadata, after any values that the client has put there.
 const (
 	forwardedRemote = "cleat-forwarded-remote"
 	forwardedUID    = "cleat-forwarded-uid"
@@ -99,14 +125,11 @@ const (
 
 // WithForwardedPeer adds the origin of an HTTP request to its gRPC call.
 func WithForwardedPeer(ctx context.Context, from *Peer) context.Context {
-	return metadata.AppendToOutgoingContext(ctx, forwardedRemote, from.remote, forwardedUID, strconv.FormatInt(from.uid, 10))
+	return metadata.AppendToOutgoingContext(ctx, forwardedRemote, from.Remote, forwardedUID, strconv.FormatInt(from.UID, 10))
 }
 
-// Origin returns the address or the user ID from which a request came.
-func (c *Peer) Origin(ctx context.Context) (remote string, uid int64) {
-	if !c.gateway {
-		return c.remote, c.uid
-	}
+// forwarded returns a copy of the gateway's peer with what WithForwardedPeer has added.
+func (p Peer) forwarded(ctx context.Context) *Peer {
 	last := func(key string) string {
 		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) > 0 {
 			return values[len(values)-1]
@@ -117,16 +140,9 @@ func (c *Peer) Origin(ctx context.Context) (remote string, uid int64) {
 	if err != nil {
 		uid = -1
 	}
-	return last(forwardedRemote), uid
-}
-
-// Host returns the origin without what changes from one connection to the next: an IP
-// address, or "uid N". It is empty for a caller in this process.
-func (c *Peer) Host(ctx context.Context) string {
-	if c.gateway {
-		return hostOf(c.Origin(ctx))
-	}
-	return c.host
+	p.Remote, p.UID = last(forwardedRemote), uid
+	p.Host = hostOf(p.Remote, uid)
+	return &p
 }
 
 func hostOf(remote string, uid int64) string {

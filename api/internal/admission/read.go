@@ -15,7 +15,7 @@ import (
 // returns the response's size. do is called twice if the read turns out to be
 // large. The caller must call Adjust of the reservation, which may be nil, with
 // the final response.
-func (a *Controller) Read(ctx context.Context, from *Peer, do func(step func(int) error) (int, error)) (*Reservation, error) {
+func (a *Controller) Read(ctx context.Context, from *Caller, do func(step func(int) error) (int, error)) (*Reservation, error) {
 	r := &readAdmission{admission: a, request: ctx, ctx: ctx, usage: from.usage}
 	defer r.end()
 	size, err := do(r.step)
@@ -39,7 +39,7 @@ func (a *Controller) Read(ctx context.Context, from *Peer, do func(step func(int
 
 // ReserveSmall reserves the memory of a response that was read without admission. It
 // returns nil if the small quota has too little left.
-func (a *Controller) ReserveSmall(from *Peer, bytes int) *Reservation {
+func (a *Controller) ReserveSmall(from *Caller, bytes int) *Reservation {
 	return from.usage.reserveSmall(bytes)
 }
 
@@ -180,7 +180,7 @@ type ChunkedRead struct {
 
 // ReadChunks returns the admission of a stream's read. The caller closes it, and passes
 // the error of the read through [Controller.Refusal].
-func (a *Controller) ReadChunks(ctx context.Context, from *Peer) *ChunkedRead {
+func (a *Controller) ReadChunks(ctx context.Context, from *Caller) *ChunkedRead {
 	return &ChunkedRead{admission: a, ctx: ctx, usage: from.usage, quota: &from.usage.streams}
 }
 

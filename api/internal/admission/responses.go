@@ -105,7 +105,7 @@ func (w *writeResponses) add(bytes int64) {
 // CountResponse counts a write's response until gRPC returns it to the pool. gRPC
 // drops the response of a canceled call without that, so it is also released when the pool
 // is garbage.
-func (a *Controller) CountResponse(from *Peer, payload []byte) mem.BufferPool {
+func (a *Controller) CountResponse(from *Caller, payload []byte) mem.BufferPool {
 	u, bytes := from.usage, cap(payload)
 	u.addUnsent(bytes)
 	return newResponsePool(func() { u.addUnsent(-bytes) })

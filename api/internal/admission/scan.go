@@ -43,7 +43,7 @@ type Scan struct {
 
 // Scan returns the admission of a scan. revision returns the store's current one. The
 // caller closes the scan, and passes its errors through [Controller.Refusal].
-func (a *Controller) Scan(ctx context.Context, from *Peer, revision func() int64) *Scan {
+func (a *Controller) Scan(ctx context.Context, from *Caller, revision func() int64) *Scan {
 	now := time.Now()
 	read := &ChunkedRead{admission: a, ctx: ctx, usage: from.usage, quota: &from.usage.scans}
 	return &Scan{read: read, revision: revision, lastRevision: revision(), burstAt: now, turnEnd: now.Add(firstScanTurn)}

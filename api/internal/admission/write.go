@@ -48,27 +48,27 @@ func (a *Controller) StartMeasuring() {
 	a.writes.measureUntil.Store(time.Now().Add(measureTime).UnixNano())
 }
 
-// Measuring reports whether a write that began at start must be measured, because a
-// recent one was over its budget.
-func (a *Controller) Measuring(start time.Time) bool {
-	return start.UnixNano() <= a.writes.measureUntil.Load()
-}
-
-// TryUnmeasured admits a write without measuring it, if its connection has room for a
-// response of unknown size. The caller then passes weight to ReleaseUnmeasured.
-func (a *Controller) TryUnmeasured(from *Peer, txn *pb.TxnRequest) (weight int64, ok bool) {
+// TryUnmeasured admits a write that began at start without measuring it, if its connection
+// has room for a response of unknown size. The caller then passes weight to
+// ReleaseUnmeasured. A write that may read many keys is refused unless Apply has a budget,
+// and no recent write was over it.
+func (a *Controller) TryUnmeasured(from *Caller, txn *pb.TxnRequest, start time.Time, hasBudget bool) (weight int64, ok bool) {
+	calm := hasBudget && start.UnixNano() > a.writes.measureUntil.Load()
+	if !calm && !state.ReadsFewKeys(txn) {
+		return 0, false
+	}
 	weight = unmeasuredWeight(txn)
 	return weight, from.usage.responses.tryUnmeasured(weight)
 }
 
 // ReleaseUnmeasured is called once the response of such a write is counted.
-func (a *Controller) ReleaseUnmeasured(from *Peer, weight int64) {
+func (a *Controller) ReleaseUnmeasured(from *Caller, weight int64) {
 	from.usage.responses.unmeasured.Add(-weight)
 }
 
 // AdmitWrite waits until a measured write may be proposed: for the memory of its
 // response, and then for other costly writes.
-func (a *Controller) AdmitWrite(ctx context.Context, from *Peer, e state.Estimate) (release func(), err error) {
+func (a *Controller) AdmitWrite(ctx context.Context, from *Caller, e state.Estimate) (release func(), err error) {
 	u := from.usage
 	if e.Cost <= state.SmallReadCost {
 		return func() {}, nil

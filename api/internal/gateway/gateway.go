@@ -7,7 +7,7 @@
 // a client's connection does. So an HTTP request has exactly its caller's permissions,
 // whatever its headers say.
 //
-// Neighbours: listener puts the caller in the request's context and accepts the
+// Neighbours: listener puts the peer in the request's context and accepts the
 // in-process connections; admission counts request bodies and responses.
 package gateway
 
