@@ -3,14 +3,12 @@
 package api
 
 import (
-	"slices"
-	"strings"
-
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/internal/keyrange"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -105,13 +103,13 @@ func checkOp(op *pb.RequestOp, budget int) error {
 
 // etcd refuses a transaction that changes a key twice on a path through it, with
 // two gaps: it does not see that a range ending in "\x00" is open, nor that a
-// nested transaction deletes what an earlier sibling has put. Programs rely on
+// nested transaction deletes what an earlier sibling has put. Applications rely on
 // the second. The strict check has no gaps; it is for clusters whose format
 // cannot store such a transaction (see state.RepeatsFormat).
 
 type writeSet struct {
 	puts    map[string]struct{}
-	deletes keyRanges
+	deletes keyrange.Set
 	strict  bool
 }
 
@@ -134,7 +132,7 @@ func checkOverlap(ops []*pb.RequestOp, strict bool) (writeSet, error) {
 			continue
 		}
 		key := string(put.Key)
-		if _, twice := t.puts[key]; twice || t.deletes.contains(key) {
+		if _, twice := t.puts[key]; twice || t.deletes.Contains(put.Key) {
 			return t, rpctypes.ErrGRPCDuplicateKey
 		}
 		t.puts[key] = struct{}{}
@@ -157,7 +155,7 @@ func (t *writeSet) addNested(nested *pb.TxnRequest) error {
 		return rpctypes.ErrGRPCDuplicateKey
 	}
 	for key := range success.puts {
-		if _, twice := t.puts[key]; twice || t.deletes.contains(key) {
+		if _, twice := t.puts[key]; twice || t.deletes.Contains([]byte(key)) {
 			return rpctypes.ErrGRPCDuplicateKey
 		}
 		t.puts[key] = struct{}{}
@@ -165,101 +163,41 @@ func (t *writeSet) addNested(nested *pb.TxnRequest) error {
 	for key := range failure.puts {
 		_, twice := t.puts[key]
 		_, exclusive := success.puts[key]
-		if (twice && !exclusive) || t.deletes.contains(key) {
+		if (twice && !exclusive) || t.deletes.Contains([]byte(key)) {
 			return rpctypes.ErrGRPCDuplicateKey
 		}
 		t.puts[key] = struct{}{}
 	}
-	t.deletes = union(t.deletes, union(success.deletes, failure.deletes))
+	t.deletes = keyrange.Union(t.deletes, keyrange.Union(success.deletes, failure.deletes))
 	return nil
 }
 
-func (t *writeSet) putsAny(deleted keyRanges) bool {
+func (t *writeSet) putsAny(deleted keyrange.Set) bool {
 	if len(deleted) == 0 {
 		return false
 	}
 	for key := range t.puts {
-		if deleted.contains(key) {
+		if deleted.Contains([]byte(key)) {
 			return true
 		}
 	}
 	return false
 }
 
-func deletedRanges(ops []*pb.RequestOp, withOpen bool) keyRanges {
-	var out keyRanges
+// deletedRanges returns a set, because a list would take quadratic time for a request
+// that is full of nested deletions.
+func deletedRanges(ops []*pb.RequestOp, withOpen bool) keyrange.Set {
+	var all []keyrange.Interval
 	for _, op := range ops {
 		r := op.GetRequestDeleteRange()
 		if r == nil {
 			continue
 		}
-		s := keyRange{string(r.Key), string(r.RangeEnd)}
-		switch s.end {
-		case "":
-			s.end = s.start + "\x00"
-		case "\x00":
-			s.end = ""
-		}
-		if s.extendsPast(s.start) && (withOpen || s.end != "") {
-			out = append(out, s)
+		if keys := keyrange.Of(r.Key, r.RangeEnd); !keys.Empty() && (withOpen || keys.To != nil) {
+			all = append(all, keys)
 		}
 	}
-	slices.SortFunc(out, func(a, b keyRange) int { return strings.Compare(a.start, b.start) })
-	return out.merged()
-}
-
-// keyRange is the keys from start up to, not including, end. An empty end means
-// no end.
-type keyRange struct{ start, end string }
-
-func (s keyRange) extendsPast(key string) bool { return s.end == "" || key < s.end }
-
-// keyRanges are sorted and do not touch, so lookups are binary searches.
-// Otherwise a request full of nested deletions would take quadratic time.
-type keyRanges []keyRange
-
-func (s keyRanges) contains(key string) bool {
-	i, at := slices.BinarySearchFunc(s, key, func(x keyRange, key string) int { return strings.Compare(x.start, key) })
-	return at || (i > 0 && s[i-1].extendsPast(key))
-}
-
-// merged joins ranges that overlap or touch; s is sorted by start.
-func (s keyRanges) merged() keyRanges {
-	var out keyRanges
-	for _, x := range s {
-		n := len(out)
-		if n == 0 || (!out[n-1].extendsPast(x.start) && x.start != out[n-1].end) {
-			out = append(out, x)
-			continue
-		}
-		out[n-1].end = laterEnd(out[n-1].end, x.end)
-	}
-	return out
-}
-
-func laterEnd(a, b string) string {
-	if a == "" || b == "" {
-		return ""
-	}
-	return max(a, b)
-}
-
-func union(a, b keyRanges) keyRanges {
-	if len(a) == 0 {
-		return b
-	}
-	if len(b) == 0 {
-		return a
-	}
-	all := make(keyRanges, 0, len(a)+len(b))
-	for len(a) > 0 && len(b) > 0 {
-		if a[0].start <= b[0].start {
-			all, a = append(all, a[0]), a[1:]
-		} else {
-			all, b = append(all, b[0]), b[1:]
-		}
-	}
-	return append(append(all, a...), b...).merged()
+	return keyrange.Merge(all)
 }
 
 func (r *replica) checkTxn(txn *pb.TxnRequest) error {

@@ -6,6 +6,8 @@ import (
 	"bytes"
 	"maps"
 	"slices"
+
+	"github.com/cleatd/cleat/internal/keyrange"
 )
 
 // Writer receives the records of a change. [Load] reads them.
@@ -216,7 +218,7 @@ func (r *Rules) RevokePermission(w Writer, name string, key, end []byte) (*Rules
 }
 
 func validRange(p Permission) bool {
-	return len(p.Key) > 0 && (len(p.End) == 0 || unboundedEnd(p.End) || bytes.Compare(p.Key, p.End) < 0)
+	return len(p.Key) > 0 && !keyrange.Of(p.Key, p.End).Empty()
 }
 
 func (p Permission) sameRange(other Permission) bool {

@@ -7,6 +7,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"github.com/cleatd/cleat/internal/keyrange"
 )
 
 // allKeys returns all keys of up to two letters from a small alphabet, so that
@@ -26,7 +28,7 @@ func within(key, from, end []byte) bool {
 	switch {
 	case len(end) == 0:
 		return bytes.Equal(key, from)
-	case unboundedEnd(end):
+	case keyrange.Unbounded(end):
 		return bytes.Compare(key, from) >= 0
 	}
 	return bytes.Compare(key, from) >= 0 && bytes.Compare(key, end) < 0
@@ -60,12 +62,12 @@ func TestRangeSet_ContainsARangeIfItContainsEachKey(t *testing.T) {
 	for range 20_000 {
 		type granted struct{ from, end []byte }
 		var grants []granted
-		var all []keyRange
+		var all []keyrange.Interval
 		for range random.IntN(4) {
 			from := pick()
 			g := granted{from, end(from)}
 			grants = append(grants, g)
-			all = append(all, newKeyRange(g.from, g.end))
+			all = append(all, keyrange.Of(g.from, g.end))
 		}
 		from := pick()
 		to := end(from)
@@ -77,7 +79,7 @@ func TestRangeSet_ContainsARangeIfItContainsEachKey(t *testing.T) {
 			}
 			want = want && (allowed || !within(p, from, to))
 		}
-		if got := mergeRanges(all).contains(newKeyRange(from, to)); got != want {
+		if got := keyrange.Merge(all).Covers(keyrange.Of(from, to)); got != want {
 			t.Fatalf("%q to %q with %q: %t, want %t", from, to, grants, got, want)
 		}
 	}
@@ -87,20 +89,20 @@ func TestRangeSet_FindsTheFirstKeyOutside(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	key := func(i int) []byte { return []byte{byte(i)} }
 	for range 2000 {
-		var ranges []keyRange
+		var ranges []keyrange.Interval
 		for range random.IntN(4 * fewRanges) {
 			from := 1 + random.IntN(250)
 			ends := [][]byte{nil, key(from + 1), key(from + 4), key(from - 1)}
 			if random.IntN(100) == 0 {
 				ends = [][]byte{{0}}
 			}
-			ranges = append(ranges, newKeyRange(key(from), ends[random.IntN(len(ends))]))
+			ranges = append(ranges, keyrange.Of(key(from), ends[random.IntN(len(ends))]))
 		}
-		set := mergeRanges(ranges)
+		set := keyrange.Merge(ranges)
 		var keys [][]byte
 		var want []byte
 		for i := range 256 {
-			inside := set.contains(newKeyRange(key(i), nil))
+			inside := set.Covers(keyrange.Of(key(i), nil))
 			if inside && random.IntN(2) == 0 || random.IntN(300) == 0 {
 				if keys = append(keys, key(i)); !inside && want == nil {
 					want = key(i)
@@ -108,7 +110,7 @@ func TestRangeSet_FindsTheFirstKeyOutside(t *testing.T) {
 			}
 		}
 		steps := 0
-		got, err := set.firstOutside(func(from, to []byte) ([]byte, error) {
+		got, err := firstOutside(set, func(from, to []byte) ([]byte, error) {
 			steps++
 			i, _ := slices.BinarySearchFunc(keys, from, bytes.Compare)
 			if i == len(keys) || to != nil && bytes.Compare(keys[i], to) >= 0 {

@@ -3,8 +3,9 @@
 package auth
 
 import (
-	"bytes"
 	"errors"
+
+	"github.com/cleatd/cleat/internal/keyrange"
 )
 
 // Readable returns the parts of a range that the caller may read, sorted and without
@@ -18,21 +19,15 @@ func (r *Rules) Readable(c Caller, key, end []byte) ([]Permission, error) {
 	if !errors.Is(err, ErrDenied) {
 		return nil, err
 	}
-	wanted := newKeyRange(key, end)
+	wanted := keyrange.Of(key, end)
 	var parts []Permission
-	for _, part := range r.rightsOf(c.Name).reads {
-		if bytes.Compare(part.from, wanted.from) < 0 {
-			part.from = wanted.from
-		}
-		if compareEnds(part.to, wanted.to) > 0 {
-			part.to = wanted.to
-		}
-		switch {
-		case part.to == nil:
-			parts = append(parts, Permission{Key: part.from, End: []byte{0}})
-		case unboundedEnd(part.to): // only the empty key, which cannot exist
-		case bytes.Compare(part.from, part.to) < 0:
-			parts = append(parts, Permission{Key: part.from, End: part.to})
+	for _, allowed := range r.rightsOf(c.Name).reads {
+		switch part := allowed.Intersect(wanted); {
+		case part.To == nil:
+			parts = append(parts, Permission{Key: part.From, End: []byte{0}})
+		case keyrange.Unbounded(part.To): // only the empty key, which cannot exist
+		case !part.Empty():
+			parts = append(parts, Permission{Key: part.From, End: part.To})
 		}
 	}
 	if len(parts) == 0 {

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/authpb"
+
+	"github.com/cleatd/cleat/internal/keyrange"
 )
 
 func TestReadable_AgreesWithCheckRead(t *testing.T) {
@@ -19,7 +21,7 @@ func TestReadable_AgreesWithCheckRead(t *testing.T) {
 		return Permission{[]byte(keys[i]), []byte(ends[random.IntN(len(ends))]), authpb.Permission_Type(random.IntN(3))}
 	}
 	has := func(p Permission, key string) bool {
-		return rangeSet{newKeyRange(p.Key, p.End)}.contains(newKeyRange([]byte(key), nil))
+		return keyrange.Set{keyrange.Of(p.Key, p.End)}.Covers(keyrange.Of([]byte(key), nil))
 	}
 	for range 2000 {
 		r, c, wanted := NewRules(), Caller{Name: "u", Revision: firstRevision}, pick()

@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"go.etcd.io/etcd/api/v3/authpb"
+
+	"github.com/cleatd/cleat/internal/keyrange"
 )
 
 // rootName is the user that must exist, and the role with all permissions.
@@ -154,11 +156,11 @@ func (r *Rules) CheckWriteAll(c Caller, first FirstKey) error {
 	return r.checkAll(c, first, r.rightsOf(c.Name).writes, r.CheckWrite)
 }
 
-func (r *Rules) checkAll(c Caller, first FirstKey, allowed rangeSet, check func(c Caller, key, end []byte) error) error {
+func (r *Rules) checkAll(c Caller, first FirstKey, allowed keyrange.Set, check func(c Caller, key, end []byte) error) error {
 	if c.Revision < r.Revision {
 		allowed = nil // check refuses any key
 	}
-	key, err := allowed.firstOutside(first)
+	key, err := firstOutside(allowed, first)
 	if key == nil || err != nil {
 		return err
 	}
@@ -182,10 +184,10 @@ func (r *Rules) check(c Caller, key, end []byte, may func(*userRights, []byte, [
 }
 
 // userRights contains the permissions of all roles of a user.
-type userRights struct{ reads, writes rangeSet }
+type userRights struct{ reads, writes keyrange.Set }
 
-func (r *userRights) mayRead(key, end []byte) bool  { return r.reads.contains(newKeyRange(key, end)) }
-func (r *userRights) mayWrite(key, end []byte) bool { return r.writes.contains(newKeyRange(key, end)) }
+func (r *userRights) mayRead(key, end []byte) bool  { return r.reads.Covers(keyrange.Of(key, end)) }
+func (r *userRights) mayWrite(key, end []byte) bool { return r.writes.Covers(keyrange.Of(key, end)) }
 
 func (r *Rules) rightsOf(user string) *userRights {
 	if known, ok := r.rights.Load(user); ok {
@@ -195,10 +197,10 @@ func (r *Rules) rightsOf(user string) *userRights {
 	if !known {
 		return &userRights{} // not cached, because callers may send any name
 	}
-	var reads, writes []keyRange
+	var reads, writes []keyrange.Interval
 	for _, name := range u.Roles {
 		for _, p := range r.roles[name].Permissions {
-			s := newKeyRange(p.Key, p.End)
+			s := keyrange.Of(p.Key, p.End)
 			if p.Type == authpb.Permission_READ || p.Type == authpb.Permission_READWRITE {
 				reads = append(reads, s)
 			}
@@ -207,7 +209,7 @@ func (r *Rules) rightsOf(user string) *userRights {
 			}
 		}
 	}
-	rights := &userRights{mergeRanges(reads), mergeRanges(writes)}
+	rights := &userRights{keyrange.Merge(reads), keyrange.Merge(writes)}
 	r.rights.Store(user, rights)
 	return rights
 }

@@ -3,11 +3,11 @@
 package state
 
 import (
-	"bytes"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/internal/keyrange"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -19,8 +19,8 @@ type measurer struct {
 	budget     *budget
 	plan       *plan
 	compressed compressedPuts
-	deleted    keyInterval // contains all keys that earlier requests delete
-	deletes    bool        // there are such requests
+	deleted    keyrange.Interval // contains all keys that earlier requests delete
+	deletes    bool              // there are such requests
 }
 
 // measure charges for executing the plan and for its response.
@@ -58,9 +58,9 @@ func (m *measurer) latest(key []byte, returned bool) error {
 }
 
 func (m *measurer) rangeOp(r *pb.RangeRequest) error {
-	keys := intervalOf(r.Key, r.RangeEnd)
+	keys := keyrange.Of(r.Key, r.RangeEnd)
 	for _, put := range m.plan.putsFrom(r.Key) {
-		if !keys.contains(put.Key) {
+		if !keys.Contains(put.Key) {
 			break
 		}
 		size := len(put.Key) + m.compressed.valueLen(put)
@@ -77,7 +77,7 @@ func (m *measurer) rangeOp(r *pb.RangeRequest) error {
 		least = sortedKeyCost
 	}
 	filtered := r.MinModRevision != 0 || r.MaxModRevision != 0 || r.MinCreateRevision != 0 || r.MaxCreateRevision != 0
-	limited := r.Limit > 0 && !sorted && !filtered && !(m.deletes && m.deleted.overlaps(keys))
+	limited := r.Limit > 0 && !sorted && !filtered && !(m.deletes && m.deleted.Overlaps(keys))
 	var count, total, largest int64
 	err := m.budget.visit(m.view, rangeOf(r.Key, r.RangeEnd), r.Revision, func(k kv.Visited) error {
 		if count++; len(r.RangeEnd) > 0 && (r.CountOnly || limited && count > r.Limit) {
@@ -98,9 +98,9 @@ func (m *measurer) rangeOp(r *pb.RangeRequest) error {
 }
 
 func (m *measurer) deleteOp(r *pb.DeleteRangeRequest) error {
-	keys := intervalOf(r.Key, r.RangeEnd)
+	keys := keyrange.Of(r.Key, r.RangeEnd)
 	if m.deletes {
-		keys = keys.hull(m.deleted)
+		keys = keys.Hull(m.deleted)
 	}
 	m.deleted, m.deletes = keys, true
 	if len(r.RangeEnd) == 0 {
@@ -178,39 +178,4 @@ func ReadsFewKeys(r *pb.TxnRequest) bool {
 	return len(r.Compare)+max(len(r.Success), len(r.Failure)) <= few &&
 		!slices.ContainsFunc(r.Compare, func(c *pb.Compare) bool { return len(c.GetRangeEnd()) > 0 }) &&
 		!slices.ContainsFunc(r.Success, wide) && !slices.ContainsFunc(r.Failure, wide)
-}
-
-// keyInterval is the keys from start up to, not including, end. A nil end means
-// no end.
-type keyInterval struct{ start, end []byte }
-
-func intervalOf(key, end []byte) keyInterval {
-	switch {
-	case len(end) == 0:
-		return keyInterval{key, append(slices.Clip(key), 0)}
-	case len(end) == 1 && end[0] == 0:
-		return keyInterval{key, nil}
-	}
-	return keyInterval{key, end}
-}
-
-func (i keyInterval) endsAfter(key []byte) bool { return i.end == nil || bytes.Compare(key, i.end) < 0 }
-
-func (i keyInterval) contains(key []byte) bool {
-	return bytes.Compare(i.start, key) <= 0 && i.endsAfter(key)
-}
-
-func (i keyInterval) overlaps(o keyInterval) bool {
-	return i.endsAfter(o.start) && o.endsAfter(i.start)
-}
-
-// hull returns an interval that contains both.
-func (i keyInterval) hull(o keyInterval) keyInterval {
-	if bytes.Compare(o.start, i.start) < 0 {
-		i.start = o.start
-	}
-	if i.end != nil && o.endsAfter(i.end) {
-		i.end = o.end
-	}
-	return i
 }

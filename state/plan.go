@@ -8,6 +8,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/internal/keyrange"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -52,7 +53,7 @@ func newPlan(r *pb.TxnRequest, b branches) *plan {
 // containsPut reports whether the range of a deletion contains a key that is put.
 func (p *plan) containsPut(d *pb.DeleteRangeRequest) bool {
 	puts := p.putsFrom(d.Key)
-	return len(puts) > 0 && intervalOf(d.Key, d.RangeEnd).contains(puts[0].Key)
+	return len(puts) > 0 && keyrange.Of(d.Key, d.RangeEnd).Contains(puts[0].Key)
 }
 
 // repeats reports whether a key is both put and deleted.
@@ -120,7 +121,7 @@ func divideDeletes(deletes []*pb.DeleteRangeRequest) map[*pb.DeleteRangeRequest]
 	var bounds [][]byte // segment i starts at bounds[i]; the last one has no end
 	for _, d := range deletes {
 		bounds = append(bounds, d.Key)
-		if end := intervalOf(d.Key, d.RangeEnd).end; end != nil {
+		if end := keyrange.Of(d.Key, d.RangeEnd).To; end != nil {
 			bounds = append(bounds, end)
 		}
 	}
@@ -138,9 +139,9 @@ func divideDeletes(deletes []*pb.DeleteRangeRequest) map[*pb.DeleteRangeRequest]
 	}
 	parts := make(map[*pb.DeleteRangeRequest][]kv.Range, len(deletes))
 	for _, d := range deletes {
-		keys := intervalOf(d.Key, d.RangeEnd)
+		keys := keyrange.Of(d.Key, d.RangeEnd)
 		first, _ := slices.BinarySearchFunc(bounds, d.Key, bytes.Compare)
-		for i := free(first); i < len(bounds) && keys.endsAfter(bounds[i]); i = free(i) {
+		for i := free(first); i < len(bounds) && keys.EndsAfter(bounds[i]); i = free(i) {
 			next[i] = i + 1
 			parts[d] = append(parts[d], segment(bounds, i))
 		}
