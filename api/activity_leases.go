@@ -37,11 +37,7 @@ func (s *activityServer) leases(ctx context.Context, c call, r *admin.LeasesRequ
 	if err := checkListing(r.Limit, nil); err != nil {
 		return nil, err
 	}
-	var reply *admin.LeasesResponse
-	err := s.read(ctx, c, func(reserve func(int) error) (_ proto.Message, err error) {
-		reply, err = s.leasePage(r, reserve)
-		return reply, err
-	})
+	reply, err := readAsAdmin(ctx, s, c, r, s.leasePage)
 	if err != nil {
 		return nil, err
 	}
@@ -49,20 +45,20 @@ func (s *activityServer) leases(ctx context.Context, c call, r *admin.LeasesRequ
 	return reply, nil
 }
 
-// read admits a linearizable read by an administrator. list calls reserve for each item
+// readAsAdmin admits a linearizable read by an administrator. list calls reserve for each item
 // that it visits, and may be called again. The read is over before other members are
 // asked, so that one which is down holds up no other reads.
-func (s *activityServer) read(ctx context.Context, c call, list func(reserve func(bytes int) error) (proto.Message, error)) error {
+func readAsAdmin[R, M proto.Message](ctx context.Context, s *activityServer, c call, r R, list func(r R, reserve func(bytes int) error) (M, error)) (reply M, _ error) {
 	if err := s.sync(ctx, c.start); err != nil {
-		return err
+		return reply, err
 	}
 	if _, err := c.requireAdmin(ctx); err != nil { // the rules may have changed
-		return err
+		return reply, err
 	}
 	const itemsPerStep, bytesPerStep = 256, 64 << 10
-	reserved, err := s.admission.Read(ctx, &c.Caller, func(step func(int) error) (int, error) {
+	reserved, err := s.admission.Read(ctx, &c.Caller, func(step func(int) error) (_ int, err error) {
 		var items, unreserved int
-		reply, err := list(func(bytes int) error {
+		reply, err = list(r, func(bytes int) error {
 			if items, unreserved = items+1, unreserved+bytes; items < itemsPerStep && unreserved < bytesPerStep {
 				return nil
 			}
@@ -72,7 +68,7 @@ func (s *activityServer) read(ctx context.Context, c call, list func(reserve fun
 		return proto.Size(reply), err
 	})
 	reserved.Adjust(nil)
-	return err
+	return reply, err
 }
 
 // leaseOrder has the sorted IDs of the leases at a log index. It is immutable.
@@ -164,11 +160,7 @@ func (s *activityServer) locks(ctx context.Context, c call, r *admin.LocksReques
 	if err := checkListing(r.Limit, r.Prefix); err != nil {
 		return nil, err
 	}
-	var reply *admin.LocksResponse
-	err := s.read(ctx, c, func(reserve func(int) error) (_ proto.Message, err error) {
-		reply, err = s.findLocks(r, reserve)
-		return reply, err
-	})
+	reply, err := readAsAdmin(ctx, s, c, r, s.findLocks)
 	if err != nil {
 		return nil, err
 	}

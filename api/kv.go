@@ -38,11 +38,7 @@ func (s *kvServer) rangeKeys(ctx context.Context, c call, r *pb.RangeRequest) (a
 	var result kv.Result
 	var reserved *admission.Reservation
 	err = s.traceStep(ctx, "read", func(context.Context) (err error) {
-		if len(r.RangeEnd) == 0 {
-			result, reserved, err = s.readOne(ctx, c, id, r)
-			return err
-		}
-		result, reserved, err = s.readMany(ctx, c, id, r)
+		result, reserved, err = s.read(ctx, c, id, r)
 		return err
 	})
 	if err != nil {
@@ -51,8 +47,11 @@ func (s *kvServer) rangeKeys(ctx context.Context, c call, r *pb.RangeRequest) (a
 	return reserved.Adjust(s.encode.Range(result, reserved.Pools())), nil
 }
 
-// readOne is readMany for a single key, which is rarely large.
-func (s *kvServer) readOne(ctx context.Context, c call, id state.Identity, r *pb.RangeRequest) (kv.Result, *admission.Reservation, error) {
+// read is readMany with a shortcut for a single key, which is rarely large.
+func (s *kvServer) read(ctx context.Context, c call, id state.Identity, r *pb.RangeRequest) (kv.Result, *admission.Reservation, error) {
+	if len(r.RangeEnd) > 0 {
+		return s.readMany(ctx, c, id, r)
+	}
 	result, err := s.machine.Range(id, r, nil)
 	if err != nil {
 		return result, nil, err
@@ -175,22 +174,14 @@ func (s *kvServer) compact(ctx context.Context, c call, r *pb.CompactionRequest)
 	if err != nil {
 		return nil, err
 	}
-	if r.Physical {
-		if err := s.waitFor(ctx, s.machine.CompactionDone(r.Revision)); err != nil {
-			return nil, err
+	if r.Physical { // which may take longer than consensus
+		select {
+		case <-s.machine.CompactionDone(r.Revision):
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		case <-s.deadlines.lifetime.Done():
+			return nil, admission.ErrStopping
 		}
 	}
 	return s.encode.Reply(reply), nil
-}
-
-// waitFor waits for something that may take longer than consensus.
-func (s *kvServer) waitFor(ctx context.Context, done <-chan struct{}) error {
-	select {
-	case <-done:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-s.deadlines.lifetime.Done():
-		return admission.ErrStopping
-	}
 }

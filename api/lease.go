@@ -84,7 +84,8 @@ func (s *leaseServer) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevoke
 	return response, err
 }
 
-// errRegranted makes a request start over whose keys may belong to a newer grant than its TTLs.
+// errRegranted makes leaseTimeToLive start over. The keys that it has read may belong to a
+// newer grant of the ID than the TTLs.
 var errRegranted = errors.New("api: the lease was granted anew")
 
 func (s *leaseServer) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToLiveRequest) (_ any, err error) {
@@ -135,7 +136,7 @@ func (s *leaseServer) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTi
 func (s *leaseServer) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLiveResponse, error) {
 	leases := s.machine.Leases()
 	for l, known := leases.Lookup(id); known; {
-		remaining, err := s.forwarder.remainingTTL(ctx, id)
+		remaining, err := s.forwarder.askKeeper(ctx, forwardRemaining, id)
 		if err == nil {
 			err = s.node.AwaitReadIndex(ctx)
 		}
@@ -144,7 +145,7 @@ func (s *leaseServer) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeTo
 		}
 		asked := l
 		if l, known = leases.Lookup(id); known && l.Granted == asked.Granted {
-			return &pb.LeaseTimeToLiveResponse{ID: id, TTL: int64(remaining / time.Second), GrantedTTL: l.TTL}, nil
+			return &pb.LeaseTimeToLiveResponse{ID: id, TTL: remaining / int64(time.Second), GrantedTTL: l.TTL}, nil
 		}
 	}
 	return nil, lease.ErrNotFound
@@ -214,7 +215,7 @@ func (s *leaseServer) keepAlive(stream *rpcStream) error {
 			return err
 		}
 		now := time.Now()
-		ttl, err := s.forwarder.renewLease(s.deadlines.context(stream.ctx, now), r.ID)
+		ttl, err := s.forwarder.askKeeper(s.deadlines.context(stream.ctx, now), forwardRenew, r.ID)
 		switch {
 		case errors.Is(err, lease.ErrNotFound):
 			ttl = 0

@@ -33,7 +33,10 @@ const (
 	forwardedNotLeading // or its lease clocks have not started yet
 )
 
-var errMalformedForward = errors.New("api: malformed forwarded lease request or response")
+var (
+	errMalformedForward = errors.New("api: malformed forwarded lease request or response")
+	errKeeperNotReady   = errors.New("api: the leader's lease clocks are not running")
+)
 
 // HandleForwardedLease serves a lease request that another member forwarded.
 func HandleForwardedLease(ctx context.Context, keeper LeaseKeeper, request []byte) ([]byte, error) {
@@ -44,20 +47,7 @@ func HandleForwardedLease(ctx context.Context, keeper LeaseKeeper, request []byt
 	if n != len(request)-1 {
 		return nil, errMalformedForward
 	}
-	values := make([]int64, 1)
-	var err error
-	switch request[0] {
-	case forwardRenew:
-		values[0], err = keeper.Renew(ctx, id)
-	case forwardRemaining:
-		var left time.Duration
-		left, err = keeper.Remaining(id)
-		values[0] = int64(left)
-	case forwardByExpiry:
-		values, err = keeper.ByExpiry()
-	default:
-		return nil, fmt.Errorf("%w: unknown kind %d", errMalformedForward, request[0])
-	}
+	values, err := askLocalKeeper(ctx, keeper, request[0], id)
 	switch {
 	case err == nil:
 		response := []byte{forwardedOK}
@@ -73,6 +63,21 @@ func HandleForwardedLease(ctx context.Context, keeper LeaseKeeper, request []byt
 	return nil, err
 }
 
+// askLocalKeeper returns the values of the response to a request.
+func askLocalKeeper(ctx context.Context, keeper LeaseKeeper, kind byte, id int64) ([]int64, error) {
+	switch kind {
+	case forwardRenew:
+		ttl, err := keeper.Renew(ctx, id)
+		return []int64{ttl}, err
+	case forwardRemaining:
+		left, err := keeper.Remaining(id)
+		return []int64{int64(left)}, err
+	case forwardByExpiry:
+		return keeper.ByExpiry()
+	}
+	return nil, fmt.Errorf("%w: unknown kind %d", errMalformedForward, kind)
+}
+
 // leaseForwarder asks whichever member's lease keeper has the clocks.
 type leaseForwarder struct {
 	*replica
@@ -80,27 +85,17 @@ type leaseForwarder struct {
 	toLeader func(context.Context, []byte) ([]byte, error) // nil if this is the only member
 }
 
-func (f *leaseForwarder) renewLease(ctx context.Context, id int64) (ttl int64, err error) {
-	return f.askKeeper(ctx, forwardRenew, id, func() (int64, error) { return f.keeper.Renew(ctx, id) })
-}
-
-func (f *leaseForwarder) remainingTTL(ctx context.Context, id int64) (time.Duration, error) {
-	nanos, err := f.askKeeper(ctx, forwardRemaining, id, func() (int64, error) {
-		left, err := f.keeper.Remaining(id)
-		return int64(left), err
-	})
-	return time.Duration(nanos), err
-}
-
-// askKeeper asks this member's lease keeper, and the leader's if that is another.
+// askKeeper sends forwardRenew or forwardRemaining to this member's lease keeper, and to
+// the leader's if that is another one.
 //
 // A client gives up a lease that is reported as gone, so only a linearizable read
 // of the lease table leads to [lease.ErrNotFound]. A keeper alone may miss a live
 // lease: a follower can apply a grant before the leader does, and a leader of an
 // older version responds without confirming its leadership.
-func (f *leaseForwarder) askKeeper(ctx context.Context, kind byte, id int64, local func() (int64, error)) (int64, error) {
+func (f *leaseForwarder) askKeeper(ctx context.Context, kind byte, id int64) (int64, error) {
 	for {
-		value, err := local()
+		values, err := askLocalKeeper(ctx, f.keeper, kind, id)
+		value := values[0]
 		if errors.Is(err, lease.ErrNotLeading) && f.toLeader != nil {
 			value, err = f.forwardLease(ctx, kind, id)
 		}
@@ -132,7 +127,7 @@ func (f *leaseForwarder) sortByExpiry(ctx context.Context, leases []lease.Lease)
 	}
 	ids, err := f.keeper.ByExpiry()
 	if errors.Is(err, lease.ErrNotLeading) && f.toLeader != nil && f.node.Status().Leader != 0 {
-		ids, err = f.forwardByExpiry(ctx)
+		ids, err = f.askLeader(ctx, forwardByExpiry, 0)
 	}
 	if err != nil {
 		return
@@ -144,23 +139,29 @@ func (f *leaseForwarder) sortByExpiry(ctx context.Context, leases []lease.Lease)
 	slices.SortStableFunc(leases, func(a, b lease.Lease) int { return cmp.Compare(position[a.ID], position[b.ID]) })
 }
 
-func (f *leaseForwarder) forwardByExpiry(ctx context.Context) ([]int64, error) {
-	response, err := f.toLeader(ctx, []byte{forwardByExpiry, 0})
-	if err != nil {
+// askLeader is askLocalKeeper at the leader.
+func (f *leaseForwarder) askLeader(ctx context.Context, kind byte, id int64) (values []int64, _ error) {
+	response, err := f.toLeader(ctx, binary.AppendVarint([]byte{kind}, id))
+	switch {
+	case err != nil:
 		return nil, err
+	case len(response) == 0:
+		return nil, errMalformedForward
+	case response[0] == forwardedNotFound:
+		return nil, lease.ErrNotFound
+	case response[0] == forwardedNotLeading:
+		return nil, errKeeperNotReady
+	case response[0] != forwardedOK:
+		return nil, fmt.Errorf("%w: unknown outcome %d", errMalformedForward, response[0])
 	}
-	if len(response) == 0 || response[0] != forwardedOK {
-		return nil, lease.ErrNotLeading
-	}
-	var ids []int64
 	for response = response[1:]; len(response) > 0; {
-		id, n := binary.Varint(response)
+		value, n := binary.Varint(response)
 		if n <= 0 {
 			return nil, errMalformedForward
 		}
-		ids, response = append(ids, id), response[n:]
+		values, response = append(values, value), response[n:]
 	}
-	return ids, nil
+	return values, nil
 }
 
 // forwardRetryDelay is the delay before asking a leader again whose lease
@@ -175,25 +176,15 @@ func awaitKeeper(ctx context.Context) error {
 	return nil
 }
 
+// forwardLease asks the leader for one value, and repeats that until its clocks run.
 func (f *leaseForwarder) forwardLease(ctx context.Context, kind byte, id int64) (int64, error) {
-	request := binary.AppendVarint([]byte{kind}, id)
 	for {
-		response, err := f.toLeader(ctx, request)
-		switch {
-		case err != nil:
-			return 0, err
-		case len(response) == 0:
-			return 0, errMalformedForward
-		case response[0] == forwardedNotFound:
-			return 0, lease.ErrNotFound
-		case response[0] == forwardedOK:
-			value, n := binary.Varint(response[1:])
-			if n <= 0 {
-				return 0, errMalformedForward
-			}
-			return value, nil
-		case response[0] != forwardedNotLeading:
-			return 0, fmt.Errorf("%w: unknown outcome %d", errMalformedForward, response[0])
+		values, err := f.askLeader(ctx, kind, id)
+		if len(values) > 0 {
+			return values[0], nil
+		}
+		if !errors.Is(err, errKeeperNotReady) {
+			return 0, cmp.Or(err, errMalformedForward)
 		}
 		if err := awaitKeeper(ctx); err != nil {
 			return 0, err

@@ -83,11 +83,11 @@ func TestLeaseForward_ReportsNoLiveLeaseAsGone(t *testing.T) {
 	if r, err := leases.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 7}); err != nil || r.TTL != 100 {
 		t.Errorf("remaining: %v, %v", r, err)
 	}
-	if ttl, err := s.services.lease.forwarder.renewLease(t.Context(), 7); err != nil || ttl != 100 {
+	if ttl, err := s.services.lease.forwarder.askKeeper(t.Context(), forwardRenew, 7); err != nil || ttl != 100 {
 		t.Errorf("renewed: %d, %v", ttl, err)
 	}
 	s.node.fail(nodeFaults{sync: raft.ErrNoLeader})
-	if _, err := s.services.lease.forwarder.renewLease(t.Context(), 8); !errors.Is(err, raft.ErrNoLeader) {
+	if _, err := s.services.lease.forwarder.askKeeper(t.Context(), forwardRenew, 8); !errors.Is(err, raft.ErrNoLeader) {
 		t.Errorf("an unknown lease without a quorum: %v", err)
 	}
 }

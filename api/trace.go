@@ -4,8 +4,6 @@ package api
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
@@ -13,7 +11,6 @@ import (
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
 
@@ -60,9 +57,9 @@ func (d *dispatcher) tracedStream(service, name string, serve func(grpc.ServerSt
 func (d *dispatcher) spanStarter(service, name string) func(context.Context, time.Time) (context.Context, trace.Span) {
 	attributes := trace.WithAttributes(attribute.String("rpc.system", "grpc"), attribute.String("rpc.service", service), attribute.String("rpc.method", name))
 	return func(ctx context.Context, start time.Time) (context.Context, trace.Span) {
-		if md, has := metadata.FromIncomingContext(ctx); has {
-			ctx = propagation.TraceContext{}.Extract(ctx, metadataCarrier(md))
-		}
+		parent, _ := metadataValue(ctx, "traceparent")
+		vendors, _ := metadataValue(ctx, "tracestate")
+		ctx = propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier{"traceparent": parent, "tracestate": vendors})
 		return d.tracer.Start(ctx, service+"/"+name, trace.WithSpanKind(trace.SpanKindServer), trace.WithTimestamp(start), attributes)
 	}
 }
@@ -86,15 +83,3 @@ func (r *replica) traceStep(ctx context.Context, name string, do func(context.Co
 	recordError(span, err)
 	return err
 }
-
-type metadataCarrier metadata.MD
-
-func (c metadataCarrier) Get(key string) string {
-	if values := metadata.MD(c).Get(key); len(values) > 0 {
-		return values[0]
-	}
-	return ""
-}
-
-func (c metadataCarrier) Set(key, value string) { metadata.MD(c).Set(key, value) }
-func (c metadataCarrier) Keys() []string        { return slices.Collect(maps.Keys(c)) }

@@ -55,10 +55,15 @@ func (s *watchServer) groups(yield func(activity.Client, *watch.Group) bool) {
 // reloadProgressInterval makes the running streams read the interval again.
 func (s *watchServer) reloadProgressInterval() {
 	for key := range s.open.Range {
-		select {
-		case key.(*watchStream).reloaded <- struct{}{}:
-		default:
-		}
+		signal(key.(*watchStream).reloaded)
+	}
+}
+
+// signal puts a token into a channel of capacity one, unless it has one.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
 	}
 }
 
@@ -95,12 +100,7 @@ func (s *watchServer) serveWatch(stream *rpcStream) error {
 		watchers: make(map[int64]*watcher), active: make(map[*watch.Cursor]*watcher),
 		revoked: make(chan struct{}, 1), reloaded: make(chan struct{}, 1),
 	}
-	w.notify = func() {
-		select {
-		case w.revoked <- struct{}{}:
-		default:
-		}
-	}
+	w.notify = func() { signal(w.revoked) }
 	defer w.close()
 	s.open.Store(w, nil)
 	defer s.open.Delete(w)

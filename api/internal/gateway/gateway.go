@@ -77,14 +77,14 @@ func New(handOff func(*admission.Conn), maxBytes func() int64, a *admission.Cont
 	}), runtime.WithErrorHandler(writeError))
 	ctx := context.Background() // only passed on by the registrations
 	err := errors.Join(
-		gw.RegisterKVHandlerClient(ctx, g.mux, pb.NewKVClient(g)),
-		gw.RegisterWatchHandlerClient(ctx, g.mux, pb.NewWatchClient(g)),
-		gw.RegisterLeaseHandlerClient(ctx, g.mux, pb.NewLeaseClient(g)),
-		gw.RegisterClusterHandlerClient(ctx, g.mux, pb.NewClusterClient(g)),
-		gw.RegisterMaintenanceHandlerClient(ctx, g.mux, pb.NewMaintenanceClient(g)),
-		gw.RegisterAuthHandlerClient(ctx, g.mux, pb.NewAuthClient(g)),
-		recipe.RegisterLockHandlerClient(ctx, g.mux, recipe.NewLockClient(g)),
-		recipe.RegisterElectionHandlerClient(ctx, g.mux, recipe.NewElectionClient(g)),
+		gw.RegisterKVHandlerClient(ctx, g.mux, pb.NewKVClient(router{})),
+		gw.RegisterWatchHandlerClient(ctx, g.mux, pb.NewWatchClient(router{})),
+		gw.RegisterLeaseHandlerClient(ctx, g.mux, pb.NewLeaseClient(router{})),
+		gw.RegisterClusterHandlerClient(ctx, g.mux, pb.NewClusterClient(router{})),
+		gw.RegisterMaintenanceHandlerClient(ctx, g.mux, pb.NewMaintenanceClient(router{})),
+		gw.RegisterAuthHandlerClient(ctx, g.mux, pb.NewAuthClient(router{})),
+		recipe.RegisterLockHandlerClient(ctx, g.mux, recipe.NewLockClient(router{})),
+		recipe.RegisterElectionHandlerClient(ctx, g.mux, recipe.NewElectionClient(router{})),
 	)
 	return g, err
 }
@@ -112,15 +112,14 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	defer g.release(from.Identity, c)
 	if websocket.IsWebSocketUpgrade(r) {
-		g.serveWebsocket(w, r, from)
+		g.serveWebsocket(w, r, from, c)
 		return
 	}
-	g.forward(w, r, from)
+	g.forward(w, r, from, c)
 }
 
-// forward calls the gRPC method of an HTTP request. The caller's connection
-// must be acquired.
-func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, from *admission.Peer) {
+// forward calls the gRPC method of an HTTP request over its peer's connection.
+func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, from *admission.Peer, c *identityConn) {
 	switch r.URL.Path {
 	case "/v3/watch", "/v3/lease/keepalive":
 		// The client may still be sending when the response starts, so only the
@@ -133,7 +132,7 @@ func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, from *admissio
 	defer end()
 	memory := admission.NewGatewayResponse(from)
 	defer memory.Release()
-	g.mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), responseMemoryKey{}, memory)))
+	g.mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), routeKey{}, &route{from, c, memory})))
 }
 
 // countedStream counts a large response like one of a watch, until the next one is
@@ -150,16 +149,6 @@ func (s countedStream) RecvMsg(m any) error {
 		s.memory.CountStreamed(proto.Size(message))
 	}
 	return err
-}
-
-type responseMemoryKey struct{}
-
-// countResponse counts a response's memory until its HTTP request has finished.
-func countResponse(ctx context.Context, response any) {
-	memory, known := ctx.Value(responseMemoryKey{}).(*admission.GatewayResponse)
-	if message, ok := response.(proto.Message); known && ok {
-		memory.Count(proto.Size(message))
-	}
 }
 
 // boundedJSON limits the size of each message of a request stream, since it
@@ -241,22 +230,14 @@ func (g *Gateway) Close(ctx context.Context) {
 	g.mu.Lock()
 	g.closed = true
 	g.mu.Unlock()
-	ended := make(chan struct{})
-	go func() {
-		g.websockets.Wait()
-		close(ended)
-	}()
-	select {
-	case <-ended:
-	case <-ctx.Done():
-	}
-	g.endLifetime()
-	g.closeConns()
-	<-ended
+	defer context.AfterFunc(ctx, g.cutOff)()
+	g.websockets.Wait()
+	g.cutOff()
 }
 
-// closeConns closes the connections, which cancels the calls on them.
-func (g *Gateway) closeConns() {
+// cutOff closes the websockets and the connections, which cancels the calls on them.
+func (g *Gateway) cutOff() {
+	g.endLifetime()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, c := range g.conns {
@@ -265,44 +246,33 @@ func (g *Gateway) closeConns() {
 	clear(g.conns)
 }
 
-// Invoke and NewStream implement grpc.ClientConnInterface for the generated
-// clients. Each call uses its caller's connection.
-func (g *Gateway) Invoke(ctx context.Context, method string, request, reply any, opts ...grpc.CallOption) error {
-	ctx, c, err := g.connOf(ctx)
-	if err != nil {
-		return err
-	}
-	if err := c.Invoke(ctx, method, request, reply, opts...); err != nil {
-		return err
-	}
-	countResponse(ctx, reply)
-	return nil
+// route is what the gRPC calls of one HTTP request need. The generated handlers pass on
+// only the request's context, so forward puts it there.
+type route struct {
+	from   *admission.Peer
+	conn   *identityConn
+	memory *admission.GatewayResponse
 }
 
-func (g *Gateway) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	ctx, c, err := g.connOf(ctx)
+type routeKey struct{}
+
+// router is the connection of the generated clients. It sends each call by its route.
+type router struct{}
+
+func (router) Invoke(ctx context.Context, method string, request, reply any, opts ...grpc.CallOption) error {
+	r := ctx.Value(routeKey{}).(*route)
+	err := r.conn.Invoke(admission.WithForwardedPeer(ctx, r.from), method, request, reply, opts...)
+	if message, ok := reply.(proto.Message); ok && err == nil {
+		r.memory.Count(proto.Size(message))
+	}
+	return err
+}
+
+func (router) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	r := ctx.Value(routeKey{}).(*route)
+	stream, err := r.conn.NewStream(admission.WithForwardedPeer(ctx, r.from), desc, method, opts...)
 	if err != nil {
 		return nil, err
 	}
-	stream, err := c.NewStream(ctx, desc, method, opts...)
-	memory, known := ctx.Value(responseMemoryKey{}).(*admission.GatewayResponse)
-	if err == nil && known {
-		stream = countedStream{stream, memory}
-	}
-	return stream, err
-}
-
-// connOf returns the connection for a request, and the request's context there.
-func (g *Gateway) connOf(ctx context.Context) (context.Context, *identityConn, error) {
-	from, err := admission.HTTPPeerOf(ctx)
-	if err != nil {
-		return nil, nil, err
-	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	c := g.conns[from.Identity]
-	if c == nil {
-		return nil, nil, admission.ErrStopping
-	}
-	return admission.WithForwardedPeer(ctx, from), c, nil
+	return countedStream{stream, r.memory}, nil
 }

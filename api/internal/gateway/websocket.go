@@ -34,7 +34,7 @@ var upgrader = websocket.Upgrader{Subprotocols: []string{"Bearer"}}
 
 // serveWebsocket serves one request over a websocket. The only header it passes
 // on is the token.
-func (g *Gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *admission.Peer) {
+func (g *Gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *admission.Peer, c *identityConn) {
 	if !g.beginWebsocket() {
 		http.Error(w, admission.ErrStopping.Error(), http.StatusServiceUnavailable)
 		return
@@ -63,7 +63,7 @@ func (g *Gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *a
 	}
 	request.Method, request.Header, request.Body, request.ContentLength = http.MethodPost, header, body, -1
 	response := &messageWriter{conn: conn, header: http.Header{}}
-	g.forward(response, request, from)
+	g.forward(response, request, from, c)
 	_ = response.send() // the client may have disconnected
 	_ = conn.Close()    // without a close message, as in etcd
 	_ = body.Close()    // unblocks readMessages
