@@ -135,13 +135,8 @@ func newAlarmState(alarms []Alarm) (a alarmState) {
 // forbids returns the reason why a command is refused. Internal commands are
 // always allowed.
 func (a alarmState) forbids(k kind, body []byte) error {
-	switch k {
-	case kindPut, kindDeleteRange, kindTxn, kindCompact, kindLeaseGrant, kindLeaseRevoke:
-	default:
-		return nil
-	}
 	switch {
-	case a.corrupt:
+	case a.corrupt && k.isClientWrite():
 		return ErrCorrupt
 	case a.noSpace && k == kindTxn:
 		_, err := with(body, new(pb.TxnRequest), func(r *pb.TxnRequest) (Reply, error) {

@@ -102,8 +102,8 @@ func (m *Machine) applyBatchLocked(results [][]byte, entries []Entry) (_ [][]byt
 	return results, rest
 }
 
-// applier is a batch of Apply, and what has to wait for
-// its commit.
+// applier applies the commands of one batch. It also collects what must be done after the
+// batch is committed.
 type applier struct {
 	machine        *Machine
 	batch          *kv.Batch
@@ -185,23 +185,17 @@ func (a *applier) apply(command []byte) (result []byte, err error) {
 func (a *applier) dispatch(k kind, body []byte) (Reply, error) {
 	switch k {
 	case kindPut:
-		var r pb.PutRequest
-		return withValues(a, body, &r, a.put)
+		return withValues(a, body, new(pb.PutRequest), a.put)
 	case kindTxn:
-		var r pb.TxnRequest
-		return withValues(a, body, &r, a.txn)
+		return withValues(a, body, new(pb.TxnRequest), a.txn)
 	case kindDeleteRange:
-		var r pb.DeleteRangeRequest
-		return with(body, &r, a.deleteRange)
+		return with(body, new(pb.DeleteRangeRequest), a.deleteRange)
 	case kindCompact:
-		var r pb.CompactionRequest
-		return with(body, &r, a.compact)
+		return with(body, new(pb.CompactionRequest), a.compact)
 	case kindLeaseGrant:
-		var r pb.LeaseGrantRequest
-		return with(body, &r, a.grant)
+		return with(body, new(pb.LeaseGrantRequest), a.grant)
 	case kindLeaseRevoke:
-		var r pb.LeaseRevokeRequest
-		return with(body, &r, a.revokeRequest)
+		return with(body, new(pb.LeaseRevokeRequest), a.revokeRequest)
 	case kindLeaseExpire:
 		return a.expire(body)
 	case kindLeaseCheckpoint:

@@ -20,12 +20,10 @@ import (
 
 // needsAdmin reports whether a command requires the root role.
 func (k kind) needsAdmin() bool {
-	switch k {
-	case kindCompact, kindAlarmOn, kindAlarmOff:
-		return true
-	}
-	return k.isAuth() && k != kindAuthenticate
+	return k == kindCompact || k == kindAlarmOn || k == kindAlarmOff || k.changesRules()
 }
+
+func (k kind) changesRules() bool { return k.isAuth() && k != kindAuthenticate }
 
 func (k kind) isAuth() bool { return k >= kindAuthEnable && k <= kindRoleRevoke }
 

@@ -90,6 +90,9 @@ const (
 	kindReplayParts
 )
 
+// isClientWrite reports whether a command is a client's change of keys or leases.
+func (k kind) isClientWrite() bool { return k >= kindPut && k <= kindLeaseRevoke }
+
 const (
 	flagRoot     = 1
 	flagRevision = 2 // the auth revision follows the name

@@ -193,12 +193,12 @@ func (a *applier) follow(body []byte) (Reply, error) {
 		return Reply{}, fmt.Errorf("%w: source of %d bytes", ErrCommand, len(body))
 	}
 	source := binary.BigEndian.Uint64(body)
-	switch rules := a.rules.Content(); {
+	switch {
 	case a.source == source:
 		return Reply{Revision: a.revision()}, nil
 	case a.source != 0:
 		return Reply{}, ErrFollowing
-	case a.revision() != 1 || a.machine.leases.Len() > 0 || len(rules.Users)+len(rules.Roles) > 0:
+	case a.revision() != 1 || a.machine.leases.Len() > 0 || countRules(a.rules) > 0:
 		return Reply{}, ErrNotEmpty
 	}
 	a.source = source
@@ -207,7 +207,7 @@ func (a *applier) follow(body []byte) (Reply, error) {
 }
 
 func (a *applier) takeOver() (Reply, error) {
-	if err := a.deleteParts(); err != nil {
+	if err := a.deleteAll(tableMeta, metaPart); err != nil {
 		return Reply{}, err
 	}
 	if a.format >= attachedFormat && a.machine.leases.Len() > 0 {
@@ -363,24 +363,15 @@ func (a *applier) removeReplayedLease(id int64) error {
 }
 
 func (a *applier) replayRules(body []byte) (Reply, error) {
-	w := authTable{a.batch}
-	var old [][]byte
-	err := authReader{a.batch}.Scan(nil, func(key, _ []byte) error {
-		old = append(old, slices.Clone(key))
-		return nil
-	})
-	if err != nil {
+	if err := a.deleteAll(tableAuth, nil); err != nil {
 		return Reply{}, err
-	}
-	for _, key := range old {
-		w.Delete(key)
 	}
 	for f := (fieldReader{rest: body}); len(f.rest) > 0; {
 		key, value := f.bytes(), f.bytes()
 		if f.err != nil {
 			return Reply{}, f.err
 		}
-		w.Set(key, value)
+		a.batch.Set(tableAuth, key, value)
 	}
 	a.machine.tokens.Clear() // they may be of users who are gone
 	return a.changedRules(auth.Load(authReader{a.batch}))
@@ -389,11 +380,7 @@ func (a *applier) replayRules(body []byte) (Reply, error) {
 // forbiddenWhileFollowing reports whether a command is a change that only the source
 // may make.
 func (k kind) forbiddenWhileFollowing() bool {
-	switch k {
-	case kindPut, kindDeleteRange, kindTxn, kindCompact, kindLeaseGrant, kindLeaseRevoke:
-		return true
-	}
-	return k.isAuth() && k != kindAuthenticate
+	return k.isClientWrite() || k.changesRules()
 }
 
 // isReplay reports whether a command is valid only while the cluster follows another.

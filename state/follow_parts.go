@@ -15,8 +15,8 @@ import (
 //
 //	tableMeta part <SHA-256 of the command> <number> -> bytes
 //
-// Parts that an interrupted follower has left go with the next such command, or
-// with the take-over.
+// An interrupted follower may leave parts behind. The next such command deletes them,
+// and so does the take-over.
 
 // partsFormat is the format that the commands of this file require.
 const partsFormat = 6
@@ -65,20 +65,21 @@ func (a *applier) replayParts(sum []byte) (Reply, error) {
 	if err != nil || !k.isReplay() || k >= kindStorePart {
 		return Reply{}, fmt.Errorf("%w: parts of a command of kind %d", ErrCommand, k)
 	}
-	if err := a.deleteParts(); err != nil {
+	if err := a.deleteAll(tableMeta, metaPart); err != nil {
 		return Reply{}, err
 	}
 	return a.dispatchFollow(k, body)
 }
 
-func (a *applier) deleteParts() error {
+// deleteAll deletes the records of a side table whose keys have the prefix.
+func (a *applier) deleteAll(table byte, prefix []byte) error {
 	var keys [][]byte
-	err := a.batch.Scan(tableMeta, metaPart, func(key, _ []byte) error {
+	err := a.batch.Scan(table, prefix, func(key, _ []byte) error {
 		keys = append(keys, bytes.Clone(key))
 		return nil
 	})
 	for _, key := range keys {
-		a.batch.Delete(tableMeta, key)
+		a.batch.Delete(table, key)
 	}
 	return err
 }

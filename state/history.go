@@ -2,10 +2,7 @@
 
 package state
 
-import (
-	"github.com/cleatd/cleat/auth"
-	"github.com/cleatd/cleat/kv"
-)
+import "github.com/cleatd/cleat/kv"
 
 // A chunk of the history has at most this many changes and about this many
 // bytes.
@@ -31,19 +28,7 @@ func (m *Machine) OldestRevision() int64 { return max(m.store.Compacted(), 1) }
 // History calls fn with the changes of a range, newest first, in chunks. It
 // fails with an error of [auth.Rules.CheckRead] or of fn.
 func (m *Machine) History(id Identity, r HistoryRequest, fn func([]kv.Event) error) error {
-	var allowed *activeRules
-	check := func() error {
-		for allowed == nil || !m.rulesUnchanged(allowed) {
-			allowed = m.currentRules()
-			if err := allowed.CheckRead(auth.Caller(id), r.Keys.Key, r.Keys.End); err != nil {
-				return err
-			}
-			if err := allowed.CheckRevision(auth.Caller(id)); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
+	check := m.readGuard(id, r.Keys.Key, r.Keys.End)
 	if err := check(); err != nil {
 		return err
 	}

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cleatd/cleat/kv"
 )
 
 // The ledger is a replicated table of key-value items in buckets, for data of
@@ -203,19 +205,11 @@ func (a *applier) ledgerCheck(now int64, op Op) error {
 	if op.If == Always {
 		return nil
 	}
-	raw, err := a.batch.Get(tableLedger, ledgerKey(op.Bucket, op.Key))
+	expires, value, err := getItem(a.batch, ledgerKey(op.Bucket, op.Key))
 	if err != nil {
 		return err
 	}
-	var value []byte
-	present := raw != nil
-	if present {
-		expires, v, err := decodeItem(raw)
-		if err != nil {
-			return err
-		}
-		value, present = v, !expired(expires, now)
-	}
+	present := value != nil && !expired(expires, now)
 	if (op.If == Absent && present) || (op.If == Equals && (!present || !bytes.Equal(value, op.Old))) {
 		return ErrConflict
 	}
@@ -225,29 +219,40 @@ func (a *applier) ledgerCheck(now int64, op Op) error {
 func (a *applier) ledgerSet(op Op) error {
 	a.bucketChanged(op.Bucket)
 	item := ledgerKey(op.Bucket, op.Key)
-	raw, err := a.batch.Get(tableLedger, item)
+	expires, _, err := getItem(a.batch, item)
 	if err != nil {
 		return err
 	}
-	if raw != nil {
-		expires, _, err := decodeItem(raw)
-		if err != nil {
-			return err
-		}
-		if expires != 0 {
-			a.batch.Delete(tableExpiry, expiryKey(expires, item))
-		}
+	if expires != 0 {
+		a.batch.Delete(tableExpiry, expiryKey(expires, item))
 	}
 	if op.Value == nil {
 		a.batch.Delete(tableLedger, item)
 		return nil
 	}
-	expires := unixOrZero(op.Expires)
-	a.batch.Set(tableLedger, item, encodeItem(expires, op.Value))
-	if expires != 0 {
-		a.batch.Set(tableExpiry, expiryKey(expires, item), nil)
-	}
+	setItem(a.batch, item, op.Value, unixOrZero(op.Expires))
 	return nil
+}
+
+// getter reads side tables: of the store, or of the current batch.
+type getter interface {
+	Get(table byte, key []byte) ([]byte, error)
+}
+
+// getItem returns an item, even if it has expired. The value is nil only if it is missing.
+func getItem(from getter, item []byte) (expires int64, value []byte, err error) {
+	raw, err := from.Get(tableLedger, item)
+	if err != nil || raw == nil {
+		return 0, nil, err
+	}
+	return decodeItem(raw)
+}
+
+func setItem(b *kv.Batch, item, value []byte, expires int64) {
+	b.Set(tableLedger, item, encodeItem(expires, value))
+	if expires != 0 {
+		b.Set(tableExpiry, expiryKey(expires, item), nil)
+	}
 }
 
 // ledgerExpire deletes expired items, oldest first.
@@ -295,11 +300,7 @@ func (m *Machine) LedgerHasExpired(now time.Time) (due bool, err error) {
 // LedgerGet returns the value of an item, or nil if it is missing or has
 // expired at now.
 func (m *Machine) LedgerGet(now time.Time, bucket string, key []byte) ([]byte, error) {
-	raw, err := m.store.Get(tableLedger, ledgerKey(bucket, key))
-	if err != nil || raw == nil {
-		return nil, err
-	}
-	expires, value, err := decodeItem(raw)
+	expires, value, err := getItem(m.store, ledgerKey(bucket, key))
 	if err != nil || expired(expires, now.Unix()) {
 		return nil, err
 	}

@@ -25,11 +25,8 @@ const attachBatchBytes = 1 << 20
 func (m *Machine) LoadLeases(leases []lease.Lease) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.failed != nil {
-		return m.failed
-	}
-	if m.store.AppliedIndex() != 0 || m.leases.Len() != 0 {
-		return errors.New("state: leases can only be loaded into an unused state")
+	if err := m.checkUnusedLocked("leases", m.leases.Len()); err != nil {
+		return err
 	}
 	err := m.loadLocked(func(b *kv.Batch) error {
 		w := leaseTable{b}
@@ -87,11 +84,8 @@ func (m *Machine) LoadLeases(leases []lease.Lease) error {
 func (m *Machine) LoadRules(c auth.Content) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.failed != nil {
-		return m.failed
-	}
-	if existing := m.Rules().Content(); m.store.AppliedIndex() != 0 || len(existing.Users)+len(existing.Roles) > 0 {
-		return errors.New("state: users and roles can only be loaded into an unused state")
+	if err := m.checkUnusedLocked("users and roles", countRules(m.Rules())); err != nil {
+		return err
 	}
 	err := m.loadLocked(func(b *kv.Batch) error {
 		c.Write(authTable{b})
@@ -102,6 +96,17 @@ func (m *Machine) LoadRules(c auth.Content) error {
 	}
 	return m.reloadRules()
 }
+
+// checkUnusedLocked fails if a command was applied, or if there are items of the kind that
+// is about to be loaded.
+func (m *Machine) checkUnusedLocked(what string, existing int) error {
+	if m.failed == nil && (m.store.AppliedIndex() != 0 || existing > 0) {
+		return fmt.Errorf("state: %s can only be loaded into an unused state", what)
+	}
+	return m.failed
+}
+
+func countRules(r *auth.Rules) int { return len(r.Users()) + len(r.Roles()) }
 
 // loadLocked commits what fill writes.
 func (m *Machine) loadLocked(fill func(*kv.Batch) error) error {
@@ -121,20 +126,14 @@ const ledgerBatchBytes = 1 << 20
 func (m *Machine) LoadLedger(walk func(add func(LedgerItem) error) error) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.failed != nil {
-		return m.failed
-	}
-	if m.store.AppliedIndex() != 0 {
-		return errors.New("state: the ledger can only be loaded into an unused state")
+	if err := m.checkUnusedLocked("the ledger", 0); err != nil {
+		return err
 	}
 	b, size := m.store.NewBatch(), 0
 	defer func() { b.Close() }()
 	err := walk(func(i LedgerItem) error {
-		key, expires := ledgerKey(i.Bucket, i.Key), unixOrZero(i.Expires)
-		b.Set(tableLedger, key, encodeItem(expires, i.Value))
-		if expires != 0 {
-			b.Set(tableExpiry, expiryKey(expires, key), nil)
-		}
+		key := ledgerKey(i.Bucket, i.Key)
+		setItem(b, key, i.Value, unixOrZero(i.Expires))
 		if size += len(key) + len(i.Value); size < ledgerBatchBytes {
 			return nil
 		}
@@ -154,11 +153,8 @@ func (m *Machine) LoadLedger(walk func(add func(LedgerItem) error) error) error 
 func (m *Machine) LoadOrigins(walk func(add func(key, value []byte) error) error) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.failed != nil {
-		return m.failed
-	}
-	if m.store.AppliedIndex() != 0 {
-		return errors.New("state: times and users can only be loaded into an unused state")
+	if err := m.checkUnusedLocked("times and users", 0); err != nil {
+		return err
 	}
 	err := m.loadLocked(func(b *kv.Batch) error {
 		return walk(func(key, value []byte) error {

@@ -168,11 +168,7 @@ func (m *Machine) RevisionAt(at time.Time) (int64, bool, error) {
 	if failed != nil {
 		return 0, false, failed
 	}
-	last, _, err := m.store.Around(tableTime, revisionKey(int64(from)))
-	if err != nil || last.Key == nil {
-		return 0, false, err
-	}
-	revision, _, err := decodeTime(last)
+	revision, err := m.lastTimedBefore(int64(from))
 	return revision, revision >= m.OldestRevision(), err
 }
 
@@ -194,8 +190,10 @@ func (m *Machine) RecordsTimes() bool {
 }
 
 // LastTimed returns the newest revision with a recorded time; zero if there is none.
-func (m *Machine) LastTimed() (int64, error) {
-	last, _, err := m.store.Around(tableTime, revisionKey(math.MaxInt64))
+func (m *Machine) LastTimed() (int64, error) { return m.lastTimedBefore(math.MaxInt64) }
+
+func (m *Machine) lastTimedBefore(end int64) (int64, error) {
+	last, _, err := m.store.Around(tableTime, revisionKey(end))
 	if err != nil || last.Key == nil {
 		return 0, err
 	}

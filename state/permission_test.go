@@ -45,7 +45,7 @@ func TestPermission_ReadersNeverSeeKeysWithOldRules(t *testing.T) {
 	}
 	look(func(id Identity) ([]byte, error) {
 		r, err := m.Range(id, &pb.RangeRequest{Key: []byte("a")}, nil)
-		return appendRange(nil, r), err
+		return encodeRange(r), err
 	})
 	look(func(id Identity) ([]byte, error) {
 		r, err := m.Txn(id, &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("a")}}}}}, nil)

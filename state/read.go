@@ -113,7 +113,7 @@ func (m *Machine) Range(id Identity, r *pb.RangeRequest, reserve func(bytes int)
 	o.FramesOnly, o.Reserve = true, reserve
 	for {
 		rules := m.currentRules()
-		if err := rules.checkRange(id, r); err != nil {
+		if err := rules.checkRange(id, r.Key, r.RangeEnd); err != nil {
 			return kv.Result{}, err
 		}
 		result, err := m.store.Range(rangeOf(r.Key, r.RangeEnd), o)
@@ -123,27 +123,39 @@ func (m *Machine) Range(id Identity, r *pb.RangeRequest, reserve func(bytes int)
 	}
 }
 
-func (r *activeRules) checkRange(id Identity, q *pb.RangeRequest) error {
-	if err := r.CheckRead(auth.Caller(id), q.Key, q.RangeEnd); err != nil {
+func (r *activeRules) checkRange(id Identity, key, end []byte) error {
+	if err := r.CheckRead(auth.Caller(id), key, end); err != nil {
 		return err
 	}
 	return r.CheckRevision(auth.Caller(id))
 }
 
+// readGuard returns the permission check of a read in chunks. The reader calls it before it
+// starts, and after it has read each chunk. It is cheap while the rules stay the same.
+func (m *Machine) readGuard(id Identity, key, end []byte) func() error {
+	var allowed *activeRules
+	return func() error {
+		for !m.rulesUnchanged(allowed) {
+			allowed = m.currentRules()
+			if err := allowed.checkRange(id, key, end); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
 // Stream is Range in chunks, all at one revision.
 func (m *Machine) Stream(id Identity, r *pb.RangeRequest, reserve func(bytes int) error, fn func(kv.Result) error) error {
-	rules := m.currentRules()
-	if err := rules.checkRange(id, r); err != nil {
+	check := m.readGuard(id, r.Key, r.RangeEnd)
+	if err := check(); err != nil {
 		return err
 	}
 	o := readOptions(r)
 	o.Reserve = reserve
 	return m.store.Stream(rangeOf(r.Key, r.RangeEnd), o, func(result kv.Result) error {
-		if !m.rulesUnchanged(rules) {
-			rules = m.currentRules()
-			if err := rules.checkRange(id, r); err != nil {
-				return err
-			}
+		if err := check(); err != nil {
+			return err
 		}
 		return fn(result)
 	})

@@ -54,7 +54,10 @@ func (r *response) addRange(result kv.Result) {
 	for _, frame := range result.Frames {
 		r.add(frame)
 	}
-	r.add(appendRange(nil, kv.Result{More: result.More, Count: result.Count}))
+	if result.More {
+		r.addInt(rangeMore, 1)
+	}
+	r.addInt(rangeCount, result.Count)
 }
 
 // opStart is the place of a ResponseOp whose length is not known yet.

@@ -224,7 +224,7 @@ func query(t *testing.T, m *Machine, line string) string {
 		if err != nil {
 			return fmt.Sprintf("  error: %v\n", err)
 		}
-		return fmt.Sprintf("  rev=%d %s\n", r.Revision, textOf(t, appendRange(nil, r), &pb.RangeResponse{}))
+		return fmt.Sprintf("  rev=%d %s\n", r.Revision, textOf(t, encodeRange(r), &pb.RangeResponse{}))
 	case "read":
 		r, err := m.Txn(who, parse(t, body, &pb.TxnRequest{}), nil)
 		if err != nil {
@@ -308,4 +308,11 @@ func numbers(t *testing.T, text string) []int64 {
 		out = append(out, n)
 	}
 	return out
+}
+
+// encodeRange returns a RangeResponse without its header.
+func encodeRange(result kv.Result) []byte {
+	r := newResponse()
+	r.addRange(result)
+	return r.appendTo(nil)
 }
