@@ -47,7 +47,7 @@ func (c *caller) checkAdmin(id state.Identity) error {
 		"cleat: user %q may not administer the cluster (administrators = \"root\"): use a member's Unix socket, or a certificate of the user root", id.Name)
 }
 
-// awaitAdmin is requireAdmin for requests that need no quorum otherwise.
+// awaitAdmin is requireAdmin for requests that need no quorum otherwise. See awaitRules.
 func (c *caller) awaitAdmin(ctx context.Context) error {
 	if err := c.awaitRules(ctx); err != nil {
 		return err

@@ -79,7 +79,7 @@ type scanStream struct {
 	machine  *state.Machine
 	id       state.Identity
 	readable []kv.Range
-	checked  *auth.Rules // allow all of readable
+	checked  *auth.Rules // the newest rules that are known to allow all of readable
 }
 
 func (s *browseServer) newScanStream(stream *rpcStream, keys kv.Range) (*scanStream, error) {

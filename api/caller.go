@@ -46,7 +46,7 @@ type tokens interface {
 	User(d auth.Digest, index uint64) (name string, ok bool)
 }
 
-// authorizer has what identifying and authorizing callers needs.
+// authorizer identifies callers, and holds what their permission checks share.
 type authorizer struct {
 	*replica
 	tokens   tokens
@@ -108,8 +108,8 @@ func requestToken(ctx context.Context) (token string, given bool) {
 // this one.
 var errTokenAhead = fmt.Errorf("%w: this member has not applied its login", auth.ErrInvalidToken)
 
-// tokenIdentity fails with auth.ErrInvalidToken. The rules must have been read before
-// the call: a token is deleted with its user, and under later rules the name may belong
+// tokenIdentity fails with auth.ErrInvalidToken. The rules must be read before the token is
+// looked up: a token is deleted with its user, and under later rules the name may belong
 // to somebody else.
 func (a *authorizer) tokenIdentity(token string, rules *auth.Rules) (state.Identity, error) {
 	if a.jwt != nil {

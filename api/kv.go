@@ -80,8 +80,8 @@ func (s *kvServer) readMany(ctx context.Context, c call, id state.Identity, r *p
 	return result, reserved, err
 }
 
-// rangeStreamAtOnce serves a RangeStream that has no chunks or can be cut into
-// chunks only after all of it was read and sorted.
+// rangeStreamAtOnce serves a RangeStream that must be read completely before anything
+// is sent, because it only counts or is sorted.
 func (s *kvServer) rangeStreamAtOnce(stream *rpcStream, id state.Identity, r *pb.RangeRequest) error {
 	result, reserved, err := s.readMany(stream.ctx, stream.call, id, r)
 	if err != nil {

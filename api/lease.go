@@ -40,11 +40,11 @@ func (s *leaseServer) describe(d *description) {
 // leaseGrant chooses the ID and raises the TTL before the proposal: applying a
 // command must be deterministic.
 func (s *leaseServer) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRequest) (_ any, err error) {
-	space, err := s.writer.reserveSpace(ctx, state.LeaseCost)
+	releaseSpace, err := s.writer.reserveSpace(ctx, state.LeaseCost)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { space.settle(err) }()
+	defer func() { settleSpace(releaseSpace, err) }()
 	id, err := c.requireUser(ctx)
 	if err != nil {
 		return nil, err

@@ -17,8 +17,8 @@ import (
 )
 
 // A watcher, an observer and a waiting contender outlive the check of their
-// request, so each holds a permit. It belongs to the user, not to the token, and
-// is revoked for good when the user no longer has its permissions.
+// request, so each holds a permit. A permit belongs to the user, not to the token.
+// It is revoked when the user loses a permission that it needs, and is never restored.
 //
 // New rules become visible no later than the keys committed after them (see
 // package state). So a holder that reads events, then calls refresh, and still has
@@ -51,7 +51,7 @@ func (p *permit) allowedBy(rules *auth.Rules) bool {
 // administrator.
 type permits struct {
 	rules   func() *state.RulesChange
-	checked atomic.Pointer[state.RulesChange] // allow all permits in byUser; written under mu
+	checked atomic.Pointer[state.RulesChange] // the rules that allow all permits in byUser; written under mu
 
 	mu     sync.Mutex
 	byUser map[string]map[*permit]struct{}

@@ -25,9 +25,8 @@ import (
 
 // The services are registered with our own descriptions instead of the
 // generated ones. Handlers return encoded messages, which the generated
-// interfaces do not allow. And what all calls share (metrics, identity,
-// metadata, errors) is one function with its counters at hand, instead of
-// interceptors that look them up.
+// interfaces do not allow. Our descriptions also resolve a method's counters once,
+// whereas an interceptor would look them up for each call.
 
 // dispatcher does what all calls share, and calls their handlers:
 //
@@ -100,7 +99,7 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 	d, service := to.dispatcher, to.service.ServiceName
 	m := d.metrics.method(service, name, "unary")
 	latency := d.metrics.durations(name)
-	handle = traced(d, service, name, handle)
+	handle = traced(to, name, handle)
 	_, isTxn := any(P(nil)).(*pb.TxnRequest)
 	waits := waitsByDesign(service, name)
 	serve := func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
@@ -155,47 +154,46 @@ func (d *dispatcher) admitRequest(c call, bytes int, handle func() (any, error))
 // The kinds of streams, as labels of gRPC's metrics.
 const serverStream, bidiStream = "server_stream", "bidi_stream"
 
+// stream adds a streaming RPC.
 func (d *description) stream(name, kind string, handle func(*rpcStream) error) {
 	m := d.metrics.method(d.service.ServiceName, name, kind)
-	serve := d.tracedStream(d.service.ServiceName, name, func(ss grpc.ServerStream) error {
+	run := traced(d, name, func(ctx context.Context, c call, ss grpc.ServerStream) (any, error) {
+		stream := &rpcStream{
+			call: c, ss: ss, method: m, failures: d.metrics.streamFailures, meter: streamMeter{tracker: d.tracker, caller: c.caller},
+			tracked: admission.CallOf(ctx), body: admission.BodyOf(ctx), clientStreams: kind == bidiStream,
+		}
+		return nil, clientError(d.log, name, d.serveStream(ctx, name, stream, handle))
+	})
+	serve := func(_ any, ss grpc.ServerStream) error {
 		m.started.Inc()
-		err := clientError(d.log, name, d.serveStream(ss, name, m, kind == bidiStream, handle))
+		_, err := run(ss.Context(), call{&caller{stream: true}, time.Now()}, ss)
 		m.done(status.Code(err))
 		return err
-	})
-	d.service.Streams = append(d.service.Streams, grpc.StreamDesc{
-		StreamName: name, Handler: func(_ any, ss grpc.ServerStream) error { return serve(ss) },
-		ClientStreams: kind == bidiStream, ServerStreams: true,
-	})
+	}
+	d.service.Streams = append(d.service.Streams, grpc.StreamDesc{StreamName: name, Handler: serve, ClientStreams: kind == bidiStream, ServerStreams: true})
 }
 
-func (d *description) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, clientStreams bool, handle func(*rpcStream) error) error {
-	c := call{&caller{stream: true}, time.Now()}
-	err := d.begin(ss.Context(), c.caller, &d.metrics.streamClients)
+func (d *description) serveStream(ctx context.Context, name string, stream *rpcStream, handle func(*rpcStream) error) error {
+	err := d.begin(ctx, stream.caller, &d.metrics.streamClients)
 	if err != nil {
 		return err
 	}
-	var held *admission.Holding
 	if name == "LeaseKeepAlive" {
-		held, err = d.admission.OpenKeepAlive(ss.Context(), &c.Caller)
+		stream.held, err = d.admission.OpenKeepAlive(ctx, &stream.Caller)
 	} else {
-		held, err = d.admission.OpenCall(ss.Context(), &c.Caller, 0)
+		stream.held, err = d.admission.OpenCall(ctx, &stream.Caller, 0)
 	}
 	if err != nil {
 		return err
 	}
-	tracked := admission.CallOf(ss.Context())
-	defer tracked.CloseAtEnd(held)
-	return d.streams.run(ss.Context(), requiresLeader(ss.Context()), func(ctx context.Context) error {
-		stream := &rpcStream{
-			call: c, ss: ss, ctx: ctx, method: m, meter: streamMeter{tracker: d.tracker, caller: c.caller}, failures: d.metrics.streamFailures,
-			held: held, tracked: tracked, body: admission.BodyOf(ctx), clientStreams: clientStreams,
-		}
+	defer stream.tracked.CloseAtEnd(stream.held)
+	return d.streams.run(ctx, requiresLeader(ctx), func(ctx context.Context) error {
+		stream.ctx = ctx
 		err := handle(stream)
 		stream.meter.count(0)
 		if stream.first != nil {
-			d.report(c, &finishedCall{
-				name: name, request: stream.first, waits: waitsByDesign(d.service.ServiceName, name), took: time.Since(c.start),
+			d.report(stream.call, &finishedCall{
+				name: name, request: stream.first, waits: waitsByDesign(d.service.ServiceName, name), took: time.Since(stream.start),
 				received: stream.receiving.bytes, sent: stream.meter.sent.Load(), err: err,
 			})
 		}

@@ -4,13 +4,11 @@ package api
 
 import (
 	"context"
-	"time"
 
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/trace"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 )
 
@@ -24,43 +22,23 @@ import (
 // A stream is one span, as in etcd. Spans contain no keys, values or users.
 // Without a tracer the cost is one comparison.
 
-// traced wraps a handler so that each request is a span. Without a tracer it
+// traced wraps a handler so that each call is a span. Without a tracer it
 // returns the handler itself.
-func traced[P any](d *dispatcher, service, name string, handle handler[P]) handler[P] {
+func traced[P any](d *description, name string, handle handler[P]) handler[P] {
 	if d.tracer == nil {
 		return handle
 	}
-	begin := d.spanStarter(service, name)
+	service := d.service.ServiceName
+	attributes := trace.WithAttributes(attribute.String("rpc.system", "grpc"), attribute.String("rpc.service", service), attribute.String("rpc.method", name))
 	return func(ctx context.Context, c call, r P) (any, error) {
-		ctx, span := begin(ctx, c.start)
+		parent, _ := metadataValue(ctx, "traceparent")
+		vendors, _ := metadataValue(ctx, "tracestate")
+		ctx = propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier{"traceparent": parent, "tracestate": vendors})
+		ctx, span := d.tracer.Start(ctx, service+"/"+name, trace.WithSpanKind(trace.SpanKindServer), trace.WithTimestamp(c.start), attributes)
 		defer span.End()
 		reply, err := handle(ctx, c, r)
 		recordError(span, err)
 		return reply, err
-	}
-}
-
-func (d *dispatcher) tracedStream(service, name string, serve func(grpc.ServerStream) error) func(grpc.ServerStream) error {
-	if d.tracer == nil {
-		return serve
-	}
-	begin := d.spanStarter(service, name)
-	return func(ss grpc.ServerStream) error {
-		ctx, span := begin(ss.Context(), time.Now())
-		defer span.End()
-		err := serve(streamWithContext{ss, ctx})
-		recordError(span, err)
-		return err
-	}
-}
-
-func (d *dispatcher) spanStarter(service, name string) func(context.Context, time.Time) (context.Context, trace.Span) {
-	attributes := trace.WithAttributes(attribute.String("rpc.system", "grpc"), attribute.String("rpc.service", service), attribute.String("rpc.method", name))
-	return func(ctx context.Context, start time.Time) (context.Context, trace.Span) {
-		parent, _ := metadataValue(ctx, "traceparent")
-		vendors, _ := metadataValue(ctx, "tracestate")
-		ctx = propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier{"traceparent": parent, "tracestate": vendors})
-		return d.tracer.Start(ctx, service+"/"+name, trace.WithSpanKind(trace.SpanKindServer), trace.WithTimestamp(start), attributes)
 	}
 }
 

@@ -213,8 +213,8 @@ func (w *watchStream) deliver() error {
 	return nil
 }
 
-// take returns the next delivery with responses in place of its events. A batch has
-// no claim yet, so only a few streams at a time may have a large one.
+// take returns the next delivery with responses in place of its events. No claim covers a
+// batch until it is encoded, so only a few streams at a time may take a large one.
 func (w *watchStream) take() (d watch.Delivery, responses []wire.Buffers, ready bool) {
 	turns := w.server.batchReads
 	select {
@@ -238,9 +238,9 @@ func (w *watchStream) take() (d watch.Delivery, responses []wire.Buffers, ready 
 	return d, responses, ready
 }
 
-// encodeBatch returns one response, or its fragments. It puts back the events that
-// there is no memory for, and those that previous values have pushed out: the limit
-// of a batch does not count them.
+// encodeBatch returns one response, or its fragments. It puts the events back if there is
+// no memory for them. It also puts back those that no longer fit with the previous values,
+// which the limit of a batch does not count.
 func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []wire.Buffers, err error) {
 	limit := w.server.limits.Load().MaxRequestBytes + grpcOverheadBytes
 	changes, n, err := target.selectEvents(b.Events, limit)
@@ -266,14 +266,13 @@ func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []w
 	if !target.fragment {
 		limit = math.MaxInt
 	}
-	err = wire.Fragments(changes, limit, func(piece []wire.Event, more bool) error {
+	for piece, more := range wire.Fragments(changes, limit) {
 		responses = append(responses, w.server.encode.Watch(target.id, b.Revision, piece, more))
-		return nil
-	})
+	}
 	if size > wire.MaxCopiedBytes {
 		w.sent, w.claim = w.claim.Attach(responses[len(responses)-1]), nil
 	}
-	return responses, err
+	return responses, nil
 }
 
 // selectEvents returns the events that the watcher wants. It stops between two

@@ -10,7 +10,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/state"
@@ -41,11 +40,11 @@ type write struct {
 // submit admits and proposes a write, and returns its response. The order of the steps is
 // the order of etcd's errors. command encodes the request.
 func (w *writer) submit(ctx context.Context, c call, r write, command func(state.Identity) []byte) (_ any, err error) {
-	space, err := w.reserveSpace(ctx, r.stores)
+	releaseSpace, err := w.reserveSpace(ctx, r.stores)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { space.settle(err) }()
+	defer func() { settleSpace(releaseSpace, err) }()
 	if r.invalid != nil {
 		return nil, r.invalid
 	}
@@ -142,33 +141,26 @@ func (w *writer) measure(ctx context.Context, c call, read func(step func(int) e
 	return err
 }
 
-// reservedSpace is the part of the storage quota that a write uses.
-type reservedSpace struct {
-	release func() // may be nil
-}
-
-// reserveSpace refuses writes that this member has no disk space for. If
-// another member has none, the write is refused when it is applied.
-func (w *writer) reserveSpace(ctx context.Context, bytes int) (reservedSpace, error) {
+// reserveSpace refuses writes that this member has no disk space for. If another member
+// has none, the write is refused when it is applied. The caller passes release to settleSpace.
+func (w *writer) reserveSpace(ctx context.Context, bytes int) (release func(), err error) {
 	if bytes == 0 || w.reserve == nil {
-		return reservedSpace{}, nil
+		return nil, nil
 	}
 	release, ok := w.reserve(ctx, bytes)
 	if !ok {
-		return reservedSpace{}, rpctypes.ErrGRPCNoSpace
+		return nil, rpctypes.ErrGRPCNoSpace
 	}
-	return reservedSpace{release}, nil
+	return release, nil
 }
 
-// settle releases the space if the write's error says that nothing was stored.
-func (r reservedSpace) settle(err error) {
-	if err == nil || r.release == nil {
-		return
-	}
-	translated, _ := statusOf(err)
-	switch status.Code(translated) {
-	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Internal: // it may have been
+// settleSpace calls release, unless it is nil, if the write's error says that nothing was stored.
+func settleSpace(release func(), err error) {
+	switch resultCode(err) {
+	case codes.OK, codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Internal: // it may have been
 	default:
-		r.release()
+		if release != nil {
+			release()
+		}
 	}
 }

@@ -17,12 +17,12 @@ type plan struct {
 	leaves []*pb.RequestOp  // the requests in order, without the transactions around them
 	puts   []*pb.PutRequest // sorted by key; nil until putsFrom needs them
 
-	// parts contains, if there are several deletions of ranges, the parts of
-	// each that no earlier one covers. A key is then visited once, however often
+	// parts is nil unless there are several deletions of ranges. It has the parts of
+	// each deletion that no earlier one covers. A key is then visited once, however often
 	// the transaction deletes it.
 	parts map[*pb.DeleteRangeRequest][]kv.Range
-	// overlapping: there are several deletions of ranges, and one contains a key
-	// that is put. Each then visits its whole range.
+	// overlapping is set if there are several deletions of ranges, and one contains a
+	// key that is put. Each deletion then visits its whole range.
 	overlapping bool
 }
 
@@ -65,7 +65,8 @@ func (p *plan) repeats() bool {
 }
 
 // keepsDeleted reports whether a put keeps the value or the lease of a key that an
-// earlier request deletes. Only a range without an end passes the API in that place.
+// earlier request deletes. The API refuses such a transaction unless the deleted range is
+// unbounded, so only those ranges are checked.
 func (p *plan) keepsDeleted() bool {
 	var from []byte // all keys from it on are deleted; nil: none
 	for _, op := range p.leaves {

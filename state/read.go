@@ -183,9 +183,9 @@ func (m *Machine) Txn(id Identity, r *pb.TxnRequest, reserve func(bytes int) err
 	}
 }
 
-// readAtOneRevision calls read with the current revision. The compact revision that it
-// sees may be of a later commit. So after kv.ErrCompacted it starts again on a view of
-// the store, which is slower but has both from one commit.
+// readAtOneRevision calls read with the current revision. The compact revision that read
+// sees may belong to a later commit. So after kv.ErrCompacted it is called again with a view
+// of the store, which is slower but has both revisions from the same commit.
 func (m *Machine) readAtOneRevision(read func(revisionView) error) error {
 	if err := read(revisionView{m.store, m.store.Revision()}); !errors.Is(err, kv.ErrCompacted) {
 		return err

@@ -50,8 +50,8 @@ func (a *Controller) StartMeasuring() {
 
 // TryUnmeasured admits a write that began at start without measuring it, if its connection
 // has room for a response of unknown size. The caller then passes weight to
-// ReleaseUnmeasured. A write that may read many keys is refused unless Apply has a budget,
-// and no recent write was over it.
+// ReleaseUnmeasured. A write that may read many keys must be measured if Apply has no
+// budget, or if a recent write was over it.
 func (a *Controller) TryUnmeasured(from *Caller, txn *pb.TxnRequest, start time.Time, hasBudget bool) (weight int64, ok bool) {
 	calm := hasBudget && start.UnixNano() > a.writes.measureUntil.Load()
 	if !calm && !state.ReadsFewKeys(txn) {

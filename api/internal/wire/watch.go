@@ -4,6 +4,7 @@ package wire
 
 import (
 	"encoding/binary"
+	"iter"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
@@ -81,23 +82,18 @@ func (e Encoder) Watch(watch, revision int64, changes []Event, fragment bool) Bu
 }
 
 // Fragments splits events into responses smaller than limit, but with at least
-// one event each, and calls send for each; more is false for the last.
-func Fragments(changes []Event, limit int, send func(piece []Event, more bool) error) error {
-	for {
-		size, n := MaxWatchHeadBytes, 0
-		for n < len(changes) {
-			size += changes[n].Size()
-			if n > 0 && size >= limit {
-				break
+// one event each. It yields each piece, and whether more follow.
+func Fragments(changes []Event, limit int) iter.Seq2[[]Event, bool] {
+	return func(yield func([]Event, bool) bool) {
+		start, size := 0, MaxWatchHeadBytes
+		for i, c := range changes {
+			if size += c.Size(); i > start && size >= limit {
+				if !yield(changes[start:i], true) {
+					return
+				}
+				start, size = i, MaxWatchHeadBytes+c.Size()
 			}
-			n++
 		}
-		if err := send(changes[:n], n < len(changes)); err != nil {
-			return err
-		}
-		if n == len(changes) {
-			return nil
-		}
-		changes = changes[n:]
+		yield(changes[start:], false)
 	}
 }

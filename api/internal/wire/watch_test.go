@@ -65,12 +65,11 @@ func TestWatchResponse_FragmentsStayBelowTheLimit(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			var got []int
 			last := false
-			err := Fragments(c.changes, 1000, func(piece []Event, more bool) error {
+			for piece, more := range Fragments(c.changes, 1000) {
 				got, last = append(got, len(piece)), !more
-				return nil
-			})
-			if err != nil || !slices.Equal(got, c.want) || !last {
-				t.Fatalf("got fragments of %v, last %v, %v; want %v", got, last, err, c.want)
+			}
+			if !slices.Equal(got, c.want) || !last {
+				t.Fatalf("got fragments of %v, last %v; want %v", got, last, c.want)
 			}
 		})
 	}
