@@ -222,7 +222,7 @@ func (l changeLog) changesOfKey(r Range, from, to int64, maxBytes int) (changes 
 // readHistoryStep reads up to compactionStep history entries, from a revision
 // up to rev.
 func (l changeLog) readHistoryStep(from revision, rev int64) (changes []change, next revision, err error) {
-	it, err := source{db: l.db, direct: true}.newIter(&pebble.IterOptions{LowerBound: historyKey(from), UpperBound: historyKey(revision{main: rev + 1})})
+	it, err := l.newIter(&pebble.IterOptions{LowerBound: historyKey(from), UpperBound: historyKey(revision{main: rev + 1})})
 	if err != nil {
 		return nil, from, err
 	}
@@ -245,7 +245,7 @@ func (l changeLog) readHistoryStep(from revision, rev int64) (changes []change, 
 // only find a tombstone, which has a history entry of its own.
 func (l changeLog) previousVersions(changes []change) (found []oldVersion, err error) {
 	found = make([]oldVersion, len(changes))
-	it, err := source{db: l.db, direct: true}.spaceIter(spaceKeys)
+	it, err := l.spaceIter(spaceKeys)
 	if err != nil {
 		return nil, err
 	}

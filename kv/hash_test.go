@@ -224,3 +224,33 @@ func TestHash_OfTheCurrentRevisionAwaitsAnInstallation(t *testing.T) {
 		hashing.Wait()
 	})
 }
+
+// A hash reads a chunk of the history, and then looks up which of its versions are the newest.
+// An installation may begin in between. If the look-up saw neither the old nor the new
+// content, the hash would leave the versions out without an error.
+func TestHash_FindsTheNewestVersionsDuringAnInstallation(t *testing.T) {
+	s := newStore(t)
+	put(t, s, 1, "key", "value")
+	stream := checkpointOf(t, s)
+	chunk, _, err := s.changes.history(everything, 0, s.Revision(), maxChunkBytes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var hashing sync.WaitGroup
+	defer hashing.Wait()
+	defer cancel()
+	hashing.Go(func() {
+		for ctx.Err() == nil {
+			if kept, err := s.changes.newestAt(chunk, s.Revision()); err != nil || len(kept) != 1 {
+				t.Errorf("%d newest versions, %v; want 1", len(kept), err)
+				return
+			}
+		}
+	})
+	for i := 0; i < 200 && !t.Failed(); i++ {
+		if err := restore(s, bytes.NewReader(stream)); err != nil {
+			t.Fatal(err)
+		}
+	}
+}

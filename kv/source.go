@@ -17,7 +17,7 @@ type source struct {
 	db     *engine.DB
 	view   *pebble.Iterator // if set, the read sees what this iterator sees
 	tables *pebble.Batch    // if set, the read includes this batch's writes
-	direct bool             // the read does not wait for an installation or an ingestion
+	direct bool             // the read takes no lock; only for a batch, which never overlaps an installation
 }
 
 func (src source) newIter(o *pebble.IterOptions) (it diskIter, err error) {
