@@ -135,6 +135,11 @@ func (t *acmeDatabase) checkMemberNames(ctx context.Context, ids []acme.Identifi
 
 // CreateOrder writes the order with its authorizations and challenges.
 func (t *acmeDatabase) CreateOrder(ctx context.Context, o *acme.Order) error {
+	for _, at := range []time.Time{o.NotBefore, o.NotAfter} { // the client chose them, and ledger.Encode would panic
+		if _, err := at.MarshalJSON(); err != nil {
+			return acme.NewDetailedError(acme.ErrorMalformedType, "the certificate cannot begin or end at %s: correct notBefore and notAfter", at.Format(time.RFC3339))
+		}
+	}
 	now := time.Now().UTC().Truncate(time.Second)
 	recent, err := t.recentOrders(ctx, o.AccountID)
 	if err != nil {

@@ -225,6 +225,16 @@ func TestACMEOrders_OfOneAccountCanBeConcurrent(t *testing.T) {
 	}
 }
 
+// Without notAfter, smallstep adds the default lifetime to notBefore.
+func TestACMEOrders_CannotEndAfterTheYear9999(t *testing.T) {
+	c := registered(t, cluster(t, 1, local(t)))
+	last := time.Date(9999, time.December, 31, 23, 59, 59, 0, time.UTC)
+	_, err := c.AuthorizeOrder(t.Context(), acme.IPIDs("127.0.0.2"), acme.WithOrderNotBefore(last))
+	if problem := problemOf(t, err); problem.ProblemType != "urn:ietf:params:acme:error:malformed" || !strings.Contains(problem.Detail, " 10000-") {
+		t.Errorf("%+v", problem)
+	}
+}
+
 func TestACME_StoresNothingWithoutAnExpiry(t *testing.T) {
 	p := local(t)
 	s := cluster(t, 1, p)
@@ -329,6 +339,7 @@ func FuzzACMEPayload(f *testing.F) {
 	}
 	account := path.Base(mustAccount(f, c).URI)
 	f.Add([]byte(`{"identifiers":[{"type":"ip","value":"127.0.0.2"}],"notAfter":"2026-01-01T00:00:00Z"}`), "new-order")
+	f.Add([]byte(`{"identifiers":[{"type":"ip","value":"127.0.0.2"}],"notAfter":"2026-01-01T00:00:00+24:00"}`), "new-order")
 	f.Add([]byte(`{"csr":"MAA"}`), "order/"+path.Base(order.URI)+"/finalize")
 	f.Add([]byte(`{"contact":["mailto:a@example.org"],"status":"valid"}`), "account/"+account)
 	f.Add([]byte(`{"certificate":"MAA","reason":1}`), "revoke-cert")
