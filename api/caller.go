@@ -62,10 +62,15 @@ type caller struct {
 	authorizer *authorizer // nil: the call was refused before identify
 	stream     bool        // the token must be verified for each request
 
-	rules *auth.Rules    // by which id and err were determined
-	id    state.Identity // the last valid one
-	err   error          // why the token is not valid
+	rules    *auth.Rules    // by which id and err were determined
+	id       state.Identity // the last valid one
+	err      error          // why the token is not valid
+	verified time.Time      // when the token was last found valid; zero if it never was
 }
+
+// maxVerificationAge is how long a call may wait before its token is verified again.
+// Tokens expire without a change of the rules, and their lifetimes are given in seconds.
+const maxVerificationAge = time.Second
 
 // identify sets the caller of a call that begins.
 func (a *authorizer) identify(ctx context.Context, c *caller, from *admission.Peer) {
@@ -90,7 +95,7 @@ func (c *caller) resolve(ctx context.Context) {
 	}
 	id, err := c.authorizer.tokenIdentity(token, c.rules)
 	if c.err = err; err == nil {
-		c.id = id
+		c.id, c.verified = id, time.Now()
 		c.SetTokenUser(id.Name)
 	}
 }
@@ -143,11 +148,16 @@ func (c *caller) identity(ctx context.Context) (state.Identity, error) {
 	return c.localIdentity(ctx)
 }
 
-// localIdentity is identity with rules that may be older than the replay. It repeats
-// the identification if that may be outdated: the rules have changed, the login may have
-// been applied, or the call is a stream, whose token can expire between two requests.
+// outdated reports whether the identification must be repeated: the token may have expired,
+// the rules have changed, or the login may have been applied.
+func (c *caller) outdated() bool {
+	mayHaveExpired := c.stream || !c.verified.IsZero() && time.Since(c.verified) > maxVerificationAge
+	return mayHaveExpired || c.rules != c.authorizer.machine.Rules() || errors.Is(c.err, errTokenAhead)
+}
+
+// localIdentity is identity with rules that may be older than the replay.
 func (c *caller) localIdentity(ctx context.Context) (state.Identity, error) {
-	if c.stream || c.rules != c.authorizer.machine.Rules() || errors.Is(c.err, errTokenAhead) {
+	if c.outdated() {
 		c.resolve(ctx)
 	}
 	if errors.Is(c.err, errTokenAhead) {

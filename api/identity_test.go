@@ -230,6 +230,21 @@ func TestIdentity_FollowsRulesThatChangeDuringTheCall(t *testing.T) {
 	wantStatus(t, "her password changes", getDuring(&pb.AuthUserChangePasswordRequest{Name: "alice"}), rpctypes.ErrGRPCInvalidAuthToken)
 }
 
+// Like etcd, a member that has waited for the read index refuses a token that expired meanwhile.
+func TestIdentity_TokenExpiresWhileTheCallWaits(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	alice, client := s.asAlice(t), pb.NewKVClient(s.dial(t))
+	wantStatus(t, "before", errorOf(client.Range(alice, &pb.RangeRequest{Key: []byte("a")})), nil)
+	s.node.fail(nodeFaults{hold: func(context.Context) error {
+		s.node.fail(nodeFaults{})
+		s.config.Machine.Tokens().SetTTL(time.Second)
+		time.Sleep(1100 * time.Millisecond)
+		return nil
+	}})
+	wantStatus(t, "after the wait", errorOf(client.Range(alice, &pb.RangeRequest{Key: []byte("a")})), rpctypes.ErrGRPCInvalidAuthToken)
+}
+
 // Tokens expire without a change of the rules.
 func TestIdentity_StreamVerifiesItsTokenForEachRequest(t *testing.T) {
 	s := startServer(t, nil)
