@@ -14,7 +14,8 @@ import (
 	"github.com/cleatd/cleat/raft"
 )
 
-// ReadFacts reads what decides the state of the member or the agent.
+// ReadFacts reads what decides the state of the member or the agent. It stops at a note that
+// refuses the start: an unreadable later one must not hide that reason, or prevent a rejoin.
 func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
 	f, log := d.layout(), filepath.Join(d.path, "raft")
 	removal, err := d.ReadRemoval()
@@ -24,8 +25,9 @@ func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
 	if removal != nil {
 		f.Removed, f.Peers = true, removal.Addresses
 		f.Recovering = removal.Recovering || raft.IsRecovering(log) // older versions do not set Recovering
+		return f, nil
 	}
-	if f.WhyOutdated, f.Outdated, err = d.ReadNote(OutdatedNote); err != nil {
+	if f.WhyOutdated, f.Outdated, err = d.ReadNote(OutdatedNote); err != nil || f.State() == lifecycle.Outdated {
 		return f, err
 	}
 	if f.Superseded, _, err = d.ReadNote(SupersededNote); err != nil || raft.HasFiles(log) { // raft checks those files

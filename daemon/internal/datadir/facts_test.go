@@ -282,3 +282,21 @@ func TestTransitions_LeadWhereTheTableSays(t *testing.T) {
 		}
 	}
 }
+
+func TestReadFacts_ReadsNoNoteAfterTheDecidingOne(t *testing.T) {
+	for note, want := range map[string]lifecycle.State{RemovedNote: lifecycle.Removed, OutdatedNote: lifecycle.Outdated} {
+		path := testprocess.MemoryDir(t)
+		f := files{"member.json": founderJSON, "state/": "", note: ownNote}
+		for _, later := range []string{OutdatedNote, SupersededNote, StartedNote} {
+			if later != note {
+				f[later+"/"] = "" // a folder is unreadable even for root
+			}
+		}
+		f.writeTo(t, path)
+		d := mustOpenDir(t, path)
+		if facts, err := d.ReadFacts(); err != nil || facts.State() != want {
+			t.Errorf("%q: %v, want %v: %v", f, facts.State(), want, err)
+		}
+		d.Close()
+	}
+}
