@@ -38,13 +38,13 @@ var Table = [...]Row{
 	},
 	LoggedOut: {
 		Name: "logged out", mode: forward, status: "agent, logged out", holds: func(f Facts) bool { return f.LoggedOut },
-		When:   "`agent/` has no `agent.json`, or one that names nobody.",
+		When:   "`agent/` has no `agent.json`, or one that names nobody, and the machine is not joining.",
 		Serves: "status, login and join",
 		WayOut: "Run `cleatctl login --agent`, or join a cluster.",
 	},
 	Agent: {
 		Name: "agent", mode: forward, status: "agent of", holds: func(f Facts) bool { return f.Agent },
-		When:   "`agent/` exists.",
+		When:   "`agent/` exists, and the machine is not joining.",
 		Serves: "etcd's API, which it forwards to a member",
 	},
 	Joining: {
@@ -75,7 +75,7 @@ var Table = [...]Row{
 	Removed: {
 		Name: "removed", mode: refuse, holds: func(f Facts) bool { return f.Removed },
 		When:   "`removed` exists: the cluster has removed the member.",
-		WayOut: "Empty the directory and join again. With `on-removal = \"rejoin\"`, cleatd joins by itself instead of exiting.",
+		WayOut: "Empty the directory, except for `kept/`, and join again. A running member exits at its removal. With `on-removal = \"rejoin\"`, `join` and a cluster token, its next start joins by itself.",
 	},
 	Outdated: {
 		Name: "outdated", mode: refuse, holds: func(f Facts) bool { return f.Outdated && !f.Blank },
