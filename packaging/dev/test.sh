@@ -33,7 +33,8 @@ quick_packages() { run -p $(($(nproc) + 1)) ./daemon ./raft ./api ./...; }
 
 quick_programs() { run -parallel $((2 * $(nproc))) -run "$core" ./test/compat; }
 
-quick_computations() { run -run KeepsAllRules ./test/simulation -runs 4; }
+# The search starts a seed on each processor at once, and each keeps its disks in /dev/shm.
+quick_computations() { run -run KeepsAllRules ./test/simulation -runs 4 -processors 2; }
 
 rest_packages() {
 	local code=0 cgo=0 race overlay package name names='' packages=''
