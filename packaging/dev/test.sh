@@ -82,7 +82,7 @@ rest_computations() {
 lane() {
 	local skipped=.build/skipped.$1
 	: >"$skipped"
-	renice -n "$2" -p $BASHPID >/dev/null 2>&1
+	[ "$2" = 0 ] || renice -n "$2" -p $BASHPID >/dev/null 2>&1
 	[ "${half}_$1" = quick_packages ] || export GOFLAGS="$GOFLAGS -tags=$tags,integration"
 	"${half}_$1"
 }
