@@ -67,7 +67,7 @@ type member struct {
 	liveness liveness
 
 	// openExistingPeers or acceptPeers
-	admission   *membership.Admission
+	joins       *membership.Admission
 	adminServer *adminserver.Server
 
 	// openTracing and serve

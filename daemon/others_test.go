@@ -106,7 +106,7 @@ func TestOtherClusters_OldImageOfARemovedFounderIsReported(t *testing.T) {
 	image.Config.DataDir, image.Config.Join = copyOptions(t, image).Config.DataDir, nil
 	members := startRejoining(t, options)
 	members[1].remove(members[0])
-	if err := startMember(t, image).member().admission.CheckAdmitted(testContext(t), members[1].d.dir.MemberID()); err == nil {
+	if err := startMember(t, image).member().joins.CheckAdmitted(testContext(t), members[1].d.dir.MemberID()); err == nil {
 		t.Error("the old image would add a member that it has not admitted")
 	}
 	members[1].awaitFinding(doctor.Fault, image.Config.ListenPeer+" on copies")

@@ -26,12 +26,12 @@ import (
 // openPeers starts the peer listener and lets this member call others.
 func (m *member) openPeers() {
 	m.adminServer = m.newAdminServer()
-	m.admission = membership.NewAdmission(m.members, m.pki, m.incarnations)
+	m.joins = membership.NewAdmission(m.members, m.pki, m.incarnations)
 	if m.peers == nil {
 		return
 	}
-	join := adminserver.NewJoinServer(m.pki, m.admission.Check, adminserver.Discovery{
-		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(m.config()) }, Check: m.admission.CheckDiscovery,
+	join := adminserver.NewJoinServer(m.pki, m.joins.Check, adminserver.Discovery{
+		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(m.config()) }, Check: m.joins.CheckDiscovery,
 	}, m.log)
 	m.peers.Start(m.pki, peer.Services{
 		HandleCall:       m.node.HandleCall,
@@ -54,7 +54,7 @@ type peerServer struct {
 
 // Arrive adds a member that was admitted.
 func (s peerServer) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.ArriveResponse, error) {
-	return s.admission.Arrive(ctx, r)
+	return s.joins.Arrive(ctx, r)
 }
 
 // Identify exchanges incarnations with another member.

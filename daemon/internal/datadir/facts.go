@@ -24,7 +24,7 @@ func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
 	}
 	if removal != nil {
 		f.Removed, f.Peers = true, removal.Addresses
-		f.Recovering = removal.Recovering || raft.IsRecovering(log) // older versions do not set Recovering
+		f.RemovalSuspended = removal.Recovering || raft.IsRecovering(log) // older versions do not set Recovering
 		return f, nil
 	}
 	if f.WhyOutdated, f.Outdated, err = d.ReadNote(OutdatedNote); err != nil || f.State() == lifecycle.Outdated {

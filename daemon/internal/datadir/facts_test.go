@@ -256,6 +256,9 @@ func cause(t *testing.T, path string, from, to lifecycle.State) error {
 			files{"state/": "", "raft/stable.db": ""}.writeTo(t, path)
 			return d.NoteStart()
 		}
+		if from == lifecycle.Superseded {
+			return os.Remove(filepath.Join(path, SupersededNote))
+		}
 		if from != lifecycle.Joining { // which Open has finished
 			return errors.Join(os.RemoveAll(filepath.Join(path, "raft/recovering")), d.SetCluster(9))
 		}

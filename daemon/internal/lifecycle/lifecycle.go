@@ -55,20 +55,21 @@ type Facts struct {
 	Orphan    string // a folder with data, if member.json is missing
 	Blank     bool   // nothing has run here or joined a cluster, so the machine may join one
 
-	Removed     bool
-	Recovering  bool     // the recovery of a removed member has begun
-	Peers       []string // the addresses of the other members at the removal
-	Outdated    bool
-	WhyOutdated string
-	LogMissing  bool
-	Superseded  string // names the recovered member; empty: there is none
+	Removed          bool
+	RemovalSuspended bool     // the recovery of the removed member has begun
+	Peers            []string // the addresses of the other members at the removal
+	Outdated         bool
+	WhyOutdated      string
+	LogMissing       bool
+	Superseded       string // names the recovered member; empty: there is none
 
 	// Salvage is known once the store is open. Package kv alone decides whether its
 	// marker file still applies.
 	Salvage bool
 }
 
-// State returns the first state in [Table] whose condition holds.
+// State returns the first state in [Table] whose condition holds. It never returns one
+// without a condition, such as Corrupt: the start finds those when it opens the files.
 func (f Facts) State() State {
 	return State(slices.IndexFunc(Table[:], func(r Row) bool { return r.holds != nil && r.holds(f) }))
 }

@@ -68,7 +68,7 @@ var Table = [...]Row{
 		WayOut: "Install a newer cleatd.",
 	},
 	RemovedRecovering: {
-		Name: "removed, recovering", mode: refuse, holds: func(f Facts) bool { return f.Removed && f.Recovering },
+		Name: "removed, recovering", mode: refuse, holds: func(f Facts) bool { return f.Removed && f.RemovalSuspended },
 		When:   "The recovery of a removed member was interrupted. It may have the last copy, so it does not rejoin.",
 		WayOut: "Repeat `cleatd recover --force-new-cluster`, or move the directory away and join again.",
 	},
@@ -117,7 +117,7 @@ var Table = [...]Row{
 	Superseded: {
 		Name: "superseded", mode: isolate, status: supersededStatus, holds: func(f Facts) bool { return f.Superseded != "" },
 		When:   "`superseded` exists: another member of its cluster was [recovered](../operate/quorum-loss.md) as a new cluster.",
-		Serves: "what a member without a quorum serves",
+		Serves: "serializable reads, but no writes: it connects to no other member",
 		WayOut: "Join the new cluster with `--discard`, which keeps the data in `kept/`.",
 	},
 	New: {
@@ -139,7 +139,7 @@ type Transition struct {
 	To    State
 }
 
-// Transitions has the changes that cleatd makes, and the one that begins a salvage.
+// Transitions has the changes that cleatd makes, and those that the manual asks an administrator to make.
 var Transitions = []Transition{
 	{"the first start founds a cluster", []State{New}, Active},
 	{"a cluster admits the machine", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Removed, Agent, LoggedOut}, Joining},
@@ -150,11 +150,13 @@ var Transitions = []Transition{
 	{"the cluster removes the member", []State{Active}, Removed},
 	{"the member finds that it is a copy, or has diverged", []State{Active}, Outdated},
 	{"the member finds one that was recovered without it", []State{Active}, Superseded},
+	{"an administrator deletes `superseded`, to keep the old cluster", []State{Superseded}, Active},
 	{"the store finds a corrupt block", []State{Active, Superseded}, Corrupt},
 	{"an administrator renames `state/CORRUPT` to `state/SALVAGE`", []State{Corrupt}, Salvaging},
 	{"a recovery begins", []State{Active, Superseded, SupersededAlone}, Recovering},
 	{"a recovery begins", []State{Removed}, RemovedRecovering},
-	{"a recovery finishes", []State{Recovering, RemovedRecovering, Outdated}, Active},
+	{"a recovery finishes", []State{Recovering, RemovedRecovering}, Active},
+	{"`cleatd recover --force-new-cluster`; the state holds until it finishes", []State{Outdated}, Active},
 	{"a restore begins", []State{New}, Restoring},
 	{"a restore finishes", []State{Restoring}, Active},
 }
