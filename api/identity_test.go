@@ -15,6 +15,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/authpb"
@@ -230,19 +231,30 @@ func TestIdentity_FollowsRulesThatChangeDuringTheCall(t *testing.T) {
 	wantStatus(t, "her password changes", getDuring(&pb.AuthUserChangePasswordRequest{Name: "alice"}), rpctypes.ErrGRPCInvalidAuthToken)
 }
 
+// expiringTokens knows every token as alice's, until a point in time.
+type expiringTokens struct{ at time.Time }
+
+func (e expiringTokens) User(auth.Digest, uint64) (string, bool) {
+	return "alice", time.Now().Before(e.at)
+}
+
 // Like etcd, a member that has waited for the read index refuses a token that expired meanwhile.
 func TestIdentity_TokenExpiresWhileTheCallWaits(t *testing.T) {
 	s := startServer(t, nil)
 	s.enableAuth(t)
-	alice, client := s.asAlice(t), pb.NewKVClient(s.dial(t))
-	wantStatus(t, "before", errorOf(client.Range(alice, &pb.RangeRequest{Key: []byte("a")})), nil)
-	s.node.fail(nodeFaults{hold: func(context.Context) error {
-		s.node.fail(nodeFaults{})
-		s.config.Machine.Tokens().SetTTL(time.Second)
-		time.Sleep(1100 * time.Millisecond)
-		return nil
-	}})
-	wantStatus(t, "after the wait", errorOf(client.Range(alice, &pb.RangeRequest{Key: []byte("a")})), rpctypes.ErrGRPCInvalidAuthToken)
+	letters, _ := auth.NewToken()
+	synctest.Test(t, func(t *testing.T) {
+		a := &authorizer{replica: s.replica, tokens: expiringTokens{time.Now().Add(time.Second)}}
+		ctx, c := metadata.NewIncomingContext(t.Context(), metadata.Pairs("token", auth.TokenText(letters, 1))), new(caller)
+		a.identify(ctx, c, new(admission.Peer))
+		if id, err := c.identity(ctx); err != nil || id.Name != "alice" {
+			t.Errorf("before the wait: %+v, %v", id, err)
+		}
+		time.Sleep(2 * time.Second) // in synctest's time
+		if id, err := c.identity(ctx); !errors.Is(err, auth.ErrInvalidToken) {
+			t.Errorf("after the wait: %+v, %v", id, err)
+		}
+	})
 }
 
 // Tokens expire without a change of the rules.

@@ -72,7 +72,7 @@ func TestPassword_IsTypedOnceAndWithoutADeadline(t *testing.T) {
 			}
 			stderr := bufio.NewReader(pipe)
 			prompt, _ := stderr.ReadString(':')
-			time.Sleep(timeout)
+			time.Sleep(timeout) // the user types slowly; the other process has no fake clock
 			if _, err := terminal.WriteString("secret\n"); err != nil {
 				t.Error(err)
 			}
