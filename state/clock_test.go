@@ -9,6 +9,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/internal/unraced"
 )
 
 const (
@@ -56,6 +58,7 @@ func TestClock_ConfirmsNoWrongTimeOfDay(t *testing.T) {
 }
 
 func TestClock_FollowsACorrectionAndDowntime(t *testing.T) {
+	unraced.Skip(t, "one goroutine applies months of commands")
 	synctest.Test(t, func(t *testing.T) {
 		m := newMachine(t)
 		runClock(t, m, 20*day, -25*year)
@@ -74,6 +77,7 @@ func TestClock_FollowsACorrectionAndDowntime(t *testing.T) {
 }
 
 func TestClock_AgesRevisionsByUptime(t *testing.T) {
+	unraced.Skip(t, "one goroutine applies months of commands")
 	synctest.Test(t, func(t *testing.T) {
 		m := newMachine(t)
 		for i := range 200 {

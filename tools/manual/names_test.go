@@ -22,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/ctl"
 	"github.com/cleatd/cleat/daemon/command"
 	"github.com/cleatd/cleat/internal/etcdflags"
+	"github.com/cleatd/cleat/internal/unraced"
 )
 
 var (
@@ -51,6 +52,7 @@ type text struct {
 }
 
 func TestTexts_NameOnlyExistingCommandsAndFlags(t *testing.T) {
+	unraced.Skip(t, "one goroutine parses all sources")
 	p, mentions := newPrograms(), 0
 	for _, each := range allTexts(t) {
 		mentions += len(mention.FindAllString(each.text, -1))
