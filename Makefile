@@ -20,8 +20,8 @@ FOREIGN_GO := GOFLAGS='-buildvcs=false -trimpath' go
 # GO_TEST includes the integration tests, and fails if no test ran.
 GO_TEST := bash packaging/dev/named.sh -tags $(TAGS),integration
 
-# Only root can run the fault tests.
-FAULTY = $(if $(filter 0,$(shell id -u)),faulty)
+# Only root can run the fault tests and the lab, which need these targets.
+FOR_ROOT = $(if $(filter 0,$(shell id -u)),faulty image)
 
 # Targets that need setup name it first, because it may install Go. The go command
 # itself uses all cores.
@@ -108,7 +108,8 @@ test: build peers ## the tests that need only Go: real clusters, the comparison 
 	@bash packaging/dev/test.sh quick '$(TAGS)'
 
 .PHONY: test-all
-test-all: setup test build peers tools packages versions $(FAULTY) ## `make test`, then all other tests, the race detector and `make check`; installs test tools
+test-all: ARCHES = $(shell go env GOHOSTARCH)
+test-all: setup test build peers tools packages versions $(FOR_ROOT) ## `make test`, then all other tests, the race detector, `make check` and as root the lab; installs test tools
 	@bash packaging/dev/test.sh rest '$(TAGS)'
 
 .PHONY: lab

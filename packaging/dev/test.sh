@@ -66,12 +66,14 @@ rest_programs() {
 	run -parallel $((2 * $(nproc))) -skip "$core" ./test/compat || code=1
 	run ./test/session ./test/crash ./test/ui $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|ui|simulation|model)$') || code=1
 	go test -C packaging/tools -vet=off ./... || code=1
+	# The lab comes last, because it installs podman and test/packages watches the machine.
+	[ "$(id -u)" != 0 ] || sh packaging/dev/lab.sh "$tags" || code=1
 	return $code
 }
 
 rest_computations() {
 	local code=0
-	make --no-print-directory check || code=1
+	make --no-print-directory --keep-going check elsewhere || code=1
 	# The skipped tests need flags; docs/internals/simulation.md has their commands.
 	run -skip '^(TestReplay|TestMutants_AreCaught|TestSimulation_CoversTheCore)$' ./test/simulation ./test/model || code=1
 	return $code
