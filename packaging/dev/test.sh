@@ -20,6 +20,11 @@ uninstrumented=(
 	golang.org/x/crypto/{blowfish,scrypt} regexp github.com/cockroachdb/pebble/v2/internal/invariants
 )
 
+# By default, the race detector sleeps for a second before a program exits. It also clears
+# its records of a large allocation by mapping new pages, which then fault one by one; below
+# this threshold it overwrites them. A detector that does not know an option ignores it.
+race_options="atexit_sleep_ms=0 clear_shadow_mmap_threshold=$((64 << 20))"
+
 # run tests packages, with the reasons of skipped tests in the file $skipped.
 run() {
 	echo "go test $*" | sed 's|github.com/cleatd/cleat|.|g'
@@ -40,8 +45,7 @@ rest_packages() {
 	local code=0 cgo=0 race overlay package name names='' packages=''
 	race=$(sh packaging/dev/setup.sh race)
 	[ -z "$race" ] || cgo=1
-	# By default, a program with the race detector sleeps for a second before it exits.
-	CGO_ENABLED=$cgo GORACE=atexit_sleep_ms=0 GOFLAGS="$GOFLAGS$(printf ' -gcflags=%s=-race=false' "${uninstrumented[@]}")" \
+	CGO_ENABLED=$cgo GORACE=$race_options GOFLAGS="$GOFLAGS$(printf ' -gcflags=%s=-race=false' "${uninstrumented[@]}")" \
 		run $race ./daemon ./api ./raft $(go list ./... | grep -vE '/cleat/(test/.*|packaging/lab|daemon|api|raft)$') || code=1
 	# Tests that skip themselves under the race detector (internal/unraced) run here
 	# without it, unless they have no build tag and so are part of make test.
