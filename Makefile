@@ -109,7 +109,8 @@ test: build peers ## the tests that need only Go: real clusters, the comparison 
 
 .PHONY: test-all
 test-all: ARCHES = $(shell go env GOHOSTARCH)
-test-all: setup test build peers tools packages versions $(FOR_ROOT) ## `make test`, then all other tests, the race detector, `make check` and as root the lab; installs test tools
+test-all: setup test build peers tools packages versions $(FOR_ROOT) ## `make test`, then all other tests, the race detector, check, elsewhere and as root lab; installs test tools
+	@[ "$$(id -u)" != 0 ] || sh packaging/dev/setup.sh podman
 	@bash packaging/dev/test.sh rest '$(TAGS)'
 
 .PHONY: lab

@@ -22,7 +22,7 @@ uninstrumented=(
 
 # By default, the race detector sleeps for a second before a program exits. It also clears
 # its records of a large allocation by mapping new pages, which then fault one by one; below
-# this threshold it overwrites them. A detector that does not know an option ignores it.
+# this threshold it overwrites them, which needs up to a fifth more memory.
 race_options="atexit_sleep_ms=0 clear_shadow_mmap_threshold=$((64 << 20))"
 
 # run tests packages, with the reasons of skipped tests in the file $skipped.
@@ -70,7 +70,6 @@ rest_programs() {
 	run -parallel $((2 * $(nproc))) -skip "$core" ./test/compat || code=1
 	run ./test/session ./test/crash ./test/ui $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|ui|simulation|model)$') || code=1
 	go test -C packaging/tools -vet=off ./... || code=1
-	# The lab comes last, because it installs podman and test/packages watches the machine.
 	[ "$(id -u)" != 0 ] || sh packaging/dev/lab.sh "$tags" || code=1
 	return $code
 }
@@ -87,6 +86,7 @@ rest_computations() {
 # the packages of make test. The tag is in GOFLAGS because go list needs it too.
 lane() {
 	local skipped=.build/skipped.$1
+	trap 'exit 130' INT # a lane in the background would otherwise ignore Ctrl-C
 	: >"$skipped"
 	[ "$2" = 0 ] || renice -n "$2" -p $BASHPID >/dev/null 2>&1
 	[ "${half}_$1" = quick_packages ] || export GOFLAGS="$GOFLAGS -tags=$tags,integration"
