@@ -1,0 +1,218 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package fair shares a resource between users when they want more of it than there is.
+//
+// The waiters of a [Semaphore] are served round-robin by user, within a user
+// round-robin by connection, and within a connection in the order of arrival:
+//
+//	alice ─┬─ connection 1: a b c
+//	       └─ connection 2: d          served as a x d y b c
+//	bob ───── connection 3: x y
+//
+// The invariant: a user's next request waits for at most one request of each other user,
+// however many connections and requests those have.
+//
+// Neighbours: admission and api decide what a semaphore counts, and who bypasses it.
+package fair
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+)
+
+// ErrQueueFull means that a client has its share of a semaphore's waiters.
+var ErrQueueFull = errors.New("fair: too many requests are waiting")
+
+// Client is who waits.
+type Client struct {
+	User string
+	Conn any // any comparable value that identifies the connection
+}
+
+// Semaphore is a weighted semaphore with a fair queue. A request that is heavier than
+// the whole semaphore runs alone. Its methods may be called concurrently.
+type Semaphore struct {
+	maxWaiting int
+	waiting    atomic.Int64 // written under mu
+
+	mu    sync.Mutex // guards the fields below, and the queues
+	size  int64
+	held  int64
+	turns []*userQueue // the first is served next
+	users map[string]*userQueue
+	conns map[Client]*connQueue
+}
+
+// A queue exists only while it has waiters.
+type userQueue struct {
+	waiting int
+	turns   []*connQueue // the first is served next
+}
+
+type connQueue struct {
+	client  Client
+	user    *userQueue
+	waiters []*waiter
+}
+
+type waiter struct {
+	weight  int64
+	conn    *connQueue    // nil once the waiter has left the queue
+	granted chan struct{} // closed when the waiter holds its weight
+}
+
+// NewSemaphore returns a semaphore with at most maxWaiting waiters. A client may queue
+// only while more places are free than its user and its connection occupy together. So
+// one user gets at most half of the places and one connection a third, and some remain
+// for the next.
+func NewSemaphore(size int64, maxWaiting int) *Semaphore {
+	return &Semaphore{
+		size: size, maxWaiting: maxWaiting,
+		users: make(map[string]*userQueue), conns: make(map[Client]*connQueue),
+	}
+}
+
+// TryAcquire acquires weight if it is free and nobody waits.
+func (s *Semaphore) TryAcquire(weight int64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.turns) > 0 || !s.fitsLocked(weight) {
+		return false
+	}
+	s.held += weight
+	return true
+}
+
+// Acquire waits for the client's turn and for weight. It fails with ErrQueueFull or
+// with the cause of ctx, and then holds nothing.
+func (s *Semaphore) Acquire(ctx context.Context, from Client, weight int64) error {
+	if s.TryAcquire(weight) {
+		return nil
+	}
+	w, err := s.enqueue(from, weight)
+	if err != nil {
+		return err
+	}
+	select {
+	case <-w.granted:
+		return nil
+	case <-ctx.Done():
+		s.cancel(w)
+		return context.Cause(ctx)
+	}
+}
+
+// Release returns weight that was acquired.
+func (s *Semaphore) Release(weight int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.held -= weight
+	s.grantLocked()
+}
+
+// Resize changes the size. Holders keep their weight.
+func (s *Semaphore) Resize(size int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.size = size
+	s.grantLocked()
+}
+
+// Waiting returns the number of waiters. It takes no lock.
+func (s *Semaphore) Waiting() int { return int(s.waiting.Load()) }
+
+// Free returns the weight that nobody holds. It is negative while the holders exceed the size.
+func (s *Semaphore) Free() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.size - s.held
+}
+
+func (s *Semaphore) fitsLocked(weight int64) bool { return s.held == 0 || s.held+weight <= s.size }
+
+func (s *Semaphore) enqueue(from Client, weight int64) (*waiter, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	user, conn := s.users[from.User], s.conns[from]
+	if user == nil {
+		user = new(userQueue)
+	}
+	if conn == nil {
+		conn = &connQueue{client: from, user: user}
+	}
+	if s.maxWaiting-s.Waiting() <= user.waiting+len(conn.waiters) {
+		return nil, ErrQueueFull
+	}
+	if user.waiting == 0 {
+		s.users[from.User], s.turns = user, append(s.turns, user)
+	}
+	if len(conn.waiters) == 0 {
+		s.conns[from], user.turns = conn, append(user.turns, conn)
+	}
+	w := &waiter{weight: weight, conn: conn, granted: make(chan struct{})}
+	conn.waiters = append(conn.waiters, w)
+	user.waiting++
+	s.waiting.Add(1)
+	s.grantLocked() // the weight may have been released since TryAcquire
+	return w, nil
+}
+
+func (s *Semaphore) cancel(w *waiter) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if w.conn == nil { // it was granted at the same moment
+		s.held -= w.weight
+	} else {
+		s.dequeueLocked(w)
+	}
+	s.grantLocked()
+}
+
+// grantLocked serves waiters until the next one does not fit. Lighter waiters do not
+// pass that one, because they could starve it.
+func (s *Semaphore) grantLocked() {
+	for len(s.turns) > 0 {
+		user := s.turns[0]
+		conn := user.turns[0]
+		w := conn.waiters[0]
+		if !s.fitsLocked(w.weight) {
+			return
+		}
+		s.held += w.weight
+		close(w.granted)
+		s.dequeueLocked(w)
+		if len(conn.waiters) > 0 {
+			user.turns = append(user.turns[1:], conn)
+		}
+		if user.waiting > 0 {
+			s.turns = append(s.turns[1:], user)
+		}
+	}
+}
+
+func (s *Semaphore) dequeueLocked(w *waiter) {
+	conn, user := w.conn, w.conn.user
+	w.conn = nil
+	s.waiting.Add(-1)
+	if conn.waiters = without(conn.waiters, w); len(conn.waiters) == 0 {
+		delete(s.conns, conn.client)
+		user.turns = without(user.turns, conn)
+	}
+	if user.waiting--; user.waiting == 0 {
+		delete(s.users, conn.client.User)
+		s.turns = without(s.turns, user)
+	}
+}
+
+// without removes an element of a queue. Removing the first takes constant time.
+func without[T any](queue []*T, element *T) []*T {
+	i := slices.Index(queue, element)
+	if i == 0 {
+		queue[0] = nil
+		return queue[1:]
+	}
+	return slices.Delete(queue, i, i+1)
+}

@@ -1,0 +1,173 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package fair
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+)
+
+// line is a semaphore that is held completely, and records whom it serves.
+type line struct {
+	*Semaphore
+	served chan string
+}
+
+func newLine(size int64, maxWaiting int) line {
+	l := line{NewSemaphore(size, maxWaiting), make(chan string, maxWaiting)}
+	l.TryAcquire(size)
+	return l
+}
+
+// join returns when the request waits, or with the error that refused it.
+func (l line) join(ctx context.Context, from Client, weight int64, name string) error {
+	failed := make(chan error, 1)
+	go func() {
+		if err := l.Acquire(ctx, from, weight); err != nil {
+			failed <- err
+			return
+		}
+		l.served <- name
+	}()
+	synctest.Wait()
+	if len(failed) > 0 {
+		return <-failed
+	}
+	return nil
+}
+
+// release returns the names of the requests that were served since its last call.
+func (l line) release(weight int64) (names string) {
+	l.Release(weight)
+	synctest.Wait()
+	for len(l.served) > 0 {
+		names += <-l.served
+	}
+	return names
+}
+
+func TestSemaphore_ServesUsersAndTheirConnectionsInTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLine(1, 100)
+		for _, r := range []struct {
+			from  Client
+			names string
+		}{{Client{"alice", 1}, "abc"}, {Client{"alice", 2}, "d"}, {Client{"bob", 3}, "xy"}} {
+			for _, name := range strings.Split(r.names, "") {
+				l.join(t.Context(), r.from, 1, name)
+			}
+		}
+		var order string
+		for l.Waiting() > 0 {
+			order += l.release(1)
+		}
+		if order != "axdybc" {
+			t.Errorf("served as %s, want axdybc", order)
+		}
+		if len(l.users)+len(l.conns)+len(l.turns) != 0 {
+			t.Errorf("queues remain: %v, %v, %v", l.users, l.conns, l.turns)
+		}
+	})
+}
+
+func TestSemaphore_ConnectionsGainAUserNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLine(1, 4000)
+		for conn := range 1000 {
+			l.join(t.Context(), Client{"flood", conn}, 1, "f")
+		}
+		l.join(t.Context(), Client{"quiet", 0}, 1, "q")
+		if order := l.release(1) + l.release(1); order != "fq" {
+			t.Errorf("served as %s, want fq", order)
+		}
+	})
+}
+
+func TestSemaphore_NobodyExhaustsTheQueueForOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLine(1, 60)
+		fill := func(from func(i int) Client) (n int) {
+			for !errors.Is(l.join(t.Context(), from(n), 1, ""), ErrQueueFull) {
+				n++
+			}
+			return n
+		}
+		if n := fill(func(int) Client { return Client{"alice", -1} }); n != 20 {
+			t.Errorf("one connection got %d of 60 places, want 20", n)
+		}
+		if n := fill(func(i int) Client { return Client{"alice", i} }); n != 10 {
+			t.Errorf("the user's other connections got %d places, want 10", n)
+		}
+		if n := fill(func(i int) Client { return Client{"bob", i} }); n != 15 {
+			t.Errorf("the next user got %d places, want 15", n)
+		}
+		fill(func(i int) Client { return Client{strings.Repeat("u", i), 0} })
+		if l.Waiting() != 60 {
+			t.Errorf("%d wait, want 60", l.Waiting())
+		}
+	})
+}
+
+func TestSemaphore_LightRequestsDoNotPassAHeavyOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLine(4, 100)
+		l.join(t.Context(), Client{"alice", 1}, 9, "heavy")
+		l.join(t.Context(), Client{"bob", 2}, 1, "light")
+		if served := l.release(3); served != "" || l.TryAcquire(1) {
+			t.Fatalf("served %q, or TryAcquire passed the queue", served)
+		}
+		if served := l.release(1); served != "heavy" {
+			t.Fatalf("served %q, want the heavy request alone", served)
+		}
+		if served := l.release(9); served != "light" {
+			t.Fatalf("served %q, want the light request", served)
+		}
+	})
+}
+
+func TestSemaphore_CanceledWaiterUnblocksTheNext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLine(2, 100)
+		ctx, cancel := context.WithCancel(t.Context())
+		l.join(ctx, Client{"alice", 1}, 2, "a")
+		l.join(t.Context(), Client{"bob", 2}, 1, "b")
+		l.join(ctx, Client{"bob", 2}, 1, "")
+		l.release(1)
+		cancel()
+		if served := l.release(0); served != "b" || l.Waiting() != 0 || l.Free() != 0 {
+			t.Errorf("served %q with %d waiting and %d free, want b, 0 and 0", served, l.Waiting(), l.Free())
+		}
+	})
+}
+
+func TestSemaphore_CancellationAtTheGrantLosesNoWeight(t *testing.T) {
+	l := newLine(1, 100)
+	w, err := l.enqueue(Client{"alice", 1}, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.Release(1)
+	l.cancel(w)
+	if l.Free() != 1 {
+		t.Errorf("%d free, want 1", l.Free())
+	}
+}
+
+func TestSemaphore_Resize(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLine(3, 100)
+		l.join(t.Context(), Client{"alice", 1}, 1, "a")
+		l.Resize(1)
+		if served := l.release(1); served != "" || l.Free() != -1 {
+			t.Fatalf("after shrinking: served %q with %d free, want nobody and -1", served, l.Free())
+		}
+		l.Resize(3)
+		synctest.Wait()
+		if len(l.served) != 1 {
+			t.Error("growing served nobody")
+		}
+	})
+}
