@@ -1,0 +1,216 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package budget divides the memory of a member or an agent into pools, and shares each pool
+// between users and their connections. In sixteenths:
+//
+//	4  Sessions   what clients keep open: connections, streams, watchers, leases
+//	2  Requests   calls, from their headers until their last frame is written
+//	3  Responses  large responses, from reading them until they are sent
+//	2  Events     what watchers have yet to receive
+//	2  caches
+//	3  the program, raft's buffers, and room for the garbage collector
+//
+// One rule admits everything: a reservation must leave a part of its pool free, and that
+// part grows with its [Rank] and with what its user and its connection hold. So nobody can
+// fill a pool, those who hold little find room, and more connections gain a user little.
+//
+// The invariant: every byte belongs to an [Account], and closing a connection's account
+// returns all its bytes. gRPC does not report the buffers that it drops.
+//
+// Neighbours: api's admission and the agent's proxy estimate the bytes; inflow reserves
+// those of arriving requests.
+package budget
+
+import (
+	"sync"
+	"time"
+)
+
+// Pool is a part of the memory.
+type Pool uint8
+
+const (
+	Sessions Pool = iota
+	Requests
+	Responses
+	Events
+)
+
+// Bytes has a figure for each pool.
+type Bytes [Events + 1]int64
+
+// Divide returns the limits of the pools of a process that may use that much memory.
+func Divide(memory int64) Bytes {
+	part := memory / 16
+	return Bytes{Sessions: 4 * part, Requests: 2 * part, Responses: 3 * part, Events: 2 * part}
+}
+
+// Caches returns the most that all caches of such a process may hold together.
+func Caches(memory int64) int64 { return memory / 16 * 2 }
+
+// Rank is how much room a reservation leaves for others. It is a multiple of 1/64 of the
+// pool, 1/32 of what the user holds, and 1/16 of what the connection holds.
+type Rank int64
+
+// The comments say how much of a pool one connection and one user can fill.
+const (
+	Urgent Rank = 1  // 90 %, 95 %: lease renewals and health checks
+	Small  Rank = 2  // 82 %, 91 %
+	Medium Rank = 3  // 74 %, 87 %
+	Large  Rank = 4  // 68 %, 83 %
+	Spare  Rank = 16 // 30 %, 50 %: work that runs for minutes, or has a cheap alternative
+)
+
+// RankOf returns the rank of a message of that size.
+func RankOf(size int64) Rank {
+	switch {
+	case size <= 16<<10:
+		return Small
+	case size <= 256<<10:
+		return Medium
+	}
+	return Large
+}
+
+// Most returns the largest reservation that an empty pool with that limit admits.
+func (r Rank) Most(limit int64) int64 { return limit / (64 + 6*int64(r)) * (64 - int64(r)) }
+
+// User is who a connection belongs to. Whatever others hold, an administrator finds a
+// quarter of each pool free.
+type User struct {
+	Name          string
+	Administrator bool
+}
+
+// Budget is the memory of one process. Its methods and those of its accounts may be called
+// concurrently.
+type Budget struct {
+	mu     sync.Mutex // guards the fields below, and all accounts and claims
+	limits Bytes
+	used   Bytes
+	byUser map[User]*Bytes // of those who hold anything
+	queues [len(Bytes{})]queue
+	timer  *time.Timer // ends the priority of waiting claims; nil before the first
+}
+
+// New returns a budget with those limits.
+func New(limits Bytes) *Budget { return &Budget{limits: limits, byUser: make(map[User]*Bytes)} }
+
+// Resize changes the limits. Accounts keep what they hold.
+func (b *Budget) Resize(limits Bytes) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.limits = limits
+	b.dispatchAllLocked()
+}
+
+// Limit returns the size of a pool.
+func (b *Budget) Limit(p Pool) int64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.limits[p]
+}
+
+// Used returns what all accounts hold.
+func (b *Budget) Used() Bytes {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.used
+}
+
+// Account is the memory of a connection, or a part of that, such as a stream's.
+type Account struct {
+	budget *Budget
+	user   User
+	conn   *Account // itself, unless it is a part
+	held   Bytes    // a connection's includes its parts
+	closed bool
+}
+
+// Connect returns the empty account of a connection.
+func (b *Budget) Connect(user User) *Account {
+	a := &Account{budget: b, user: user}
+	a.conn = a
+	return a
+}
+
+// Part returns an empty account that counts for the same connection, and can be closed alone.
+func (a *Account) Part() *Account { return &Account{budget: a.budget, user: a.user, conn: a.conn} }
+
+// Take reserves n bytes if they fit now.
+func (a *Account) Take(p Pool, r Rank, n int64) bool {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	if !a.fitsLocked(p, r, n) || a.budget.queues[p].blocks(a, r) {
+		return false
+	}
+	a.addLocked(p, n)
+	return true
+}
+
+// Force counts n bytes that are in use already, even beyond the limit.
+func (a *Account) Force(p Pool, n int64) {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	if a.addLocked(p, n); n < 0 {
+		a.budget.dispatchLocked(p)
+	}
+}
+
+// Give returns n bytes.
+func (a *Account) Give(p Pool, n int64) { a.Force(p, -n) }
+
+// Held returns what the account holds.
+func (a *Account) Held() Bytes {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	return a.held
+}
+
+// Close returns all that the account holds. Later reservations and returns of it and of its
+// parts are not counted. It may be called more than once.
+func (a *Account) Close() {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	held := a.held
+	for p, n := range held {
+		a.addLocked(Pool(p), -n)
+	}
+	a.closed = true
+	for p, n := range held {
+		if n > 0 {
+			a.budget.dispatchLocked(Pool(p))
+		}
+	}
+}
+
+func (a *Account) fitsLocked(p Pool, r Rank, n int64) bool {
+	b := a.budget
+	limit, used, byUser := b.limits[p], b.used[p]+n, n
+	if held := b.byUser[a.user]; held != nil {
+		byUser += held[p]
+	}
+	if a.user.Administrator {
+		used = min(used, byUser+limit/4*3)
+	}
+	return limit-used >= int64(r)*(limit/64+byUser/32+(a.conn.held[p]+n)/16)
+}
+
+func (a *Account) addLocked(p Pool, n int64) {
+	if n == 0 || a.closed || a.conn.closed {
+		return
+	}
+	b := a.budget
+	byUser := b.byUser[a.user]
+	if byUser == nil {
+		byUser = new(Bytes)
+		b.byUser[a.user] = byUser
+	}
+	if byUser[p] += n; *byUser == (Bytes{}) {
+		delete(b.byUser, a.user)
+	}
+	if a.held[p] += n; a.conn != a {
+		a.conn.held[p] += n
+	}
+	b.used[p] += n
+}

@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package budget
+
+import (
+	"context"
+	"slices"
+	"time"
+)
+
+// priorityTime is how long a claim for a response keeps later large reservations of its user
+// behind it, counted from the last service of an older claim. Then they overtake it, because
+// the memory that it needs may belong to a stalled client.
+const priorityTime = time.Second
+
+// Claim is a reservation that waits until it fits.
+type Claim struct {
+	account *Account
+	pool    Pool
+	rank    Rank
+	bytes   int64
+	since   time.Time
+	granted chan struct{}
+	held    bool
+}
+
+// queue has the claims that wait for one pool.
+type queue struct {
+	claims  []*Claim     // oldest first
+	blocked map[any]bool // the users and connections of claims that have priority
+}
+
+func (q *queue) blocks(a *Account, r Rank) bool {
+	return r >= Large && len(q.blocked) > 0 && (q.blocked[a.user] || q.blocked[a.conn])
+}
+
+// Claim reserves n bytes, or queues for them. It replaces an earlier claim, which may be nil,
+// and is granted at once if that held as much. The caller releases the result.
+func (a *Account) Claim(p Pool, r Rank, n int64, earlier *Claim) (_ *Claim, granted bool) {
+	b, q := a.budget, &a.budget.queues[p]
+	c := &Claim{account: a, pool: p, rank: r, bytes: n, granted: make(chan struct{})}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	covered := earlier != nil && earlier.held && earlier.bytes >= n
+	earlier.removeLocked()
+	if covered || a.fitsLocked(p, r, n) && !q.blocks(a, r) {
+		c.grantLocked()
+	} else {
+		c.since, q.claims = time.Now(), append(q.claims, c)
+	}
+	if earlier != nil || !c.held {
+		b.dispatchLocked(p)
+	}
+	return c, c.held
+}
+
+// Await reserves n bytes when they fit, or returns ctx's cause. They never fit if they
+// exceed [Rank.Most].
+func (a *Account) Await(ctx context.Context, p Pool, r Rank, n int64) error {
+	c, granted := a.Claim(p, r, n, nil)
+	if granted {
+		return nil
+	}
+	select {
+	case <-c.granted:
+		return nil
+	case <-ctx.Done():
+		c.Release()
+		return context.Cause(ctx)
+	}
+}
+
+// Granted returns a channel that is closed when the memory is reserved.
+func (c *Claim) Granted() <-chan struct{} { return c.granted }
+
+// Release returns the memory, or leaves the queue. It may be called more than once, and on nil.
+func (c *Claim) Release() {
+	if c == nil {
+		return
+	}
+	b := c.account.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	c.removeLocked()
+	b.dispatchLocked(c.pool)
+}
+
+func (c *Claim) grantLocked() {
+	c.account.addLocked(c.pool, c.bytes)
+	c.held = true
+	close(c.granted)
+}
+
+func (c *Claim) removeLocked() {
+	if c == nil {
+		return
+	}
+	q := &c.account.budget.queues[c.pool]
+	if c.held {
+		c.held = false
+		c.account.addLocked(c.pool, -c.bytes)
+	} else if i := slices.Index(q.claims, c); i >= 0 {
+		q.claims = slices.Delete(q.claims, i, i+1)
+	}
+}
+
+// Waiting returns how many claims wait for a pool, and whether one of them starves: its
+// connection holds nothing of that pool.
+func (b *Budget) Waiting(p Pool) (claims int, starving bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	waiting := b.queues[p].claims
+	return len(waiting), slices.ContainsFunc(waiting, func(c *Claim) bool { return c.account.conn.held[p] == 0 })
+}
+
+func (b *Budget) dispatchAllLocked() {
+	for p := range b.queues {
+		b.dispatchLocked(Pool(p))
+	}
+}
+
+// dispatchLocked grants the claims that fit, oldest first.
+func (b *Budget) dispatchLocked(p Pool) {
+	q := &b.queues[p]
+	if q.blocked = nil; len(q.claims) == 0 {
+		return
+	}
+	now, served := time.Now(), map[User]bool{}
+	q.blocked = map[any]bool{}
+	q.claims = slices.DeleteFunc(q.claims, func(c *Claim) bool {
+		a := c.account
+		if a.fitsLocked(p, c.rank, c.bytes) && !q.blocks(a, c.rank) {
+			c.grantLocked()
+			served[a.user] = true
+			return true
+		}
+		if served[a.user] {
+			c.since = now
+		}
+		switch {
+		case p != Responses || now.Sub(c.since) >= priorityTime:
+		case a.conn.held[p]+c.bytes > c.rank.Most(b.limits[p]): // it waits for its own connection
+			q.blocked[a.conn] = true
+		default:
+			q.blocked[a.user] = true
+		}
+		return false
+	})
+	if len(q.blocked) > 0 {
+		b.dispatchSoonLocked()
+	}
+}
+
+func (b *Budget) dispatchSoonLocked() {
+	if b.timer != nil {
+		b.timer.Stop()
+	}
+	b.timer = time.AfterFunc(priorityTime/10, func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.dispatchLocked(Responses)
+	})
+}

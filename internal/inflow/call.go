@@ -1,0 +1,237 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package inflow
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/metadata"
+
+	"github.com/cleatd/cleat/internal/budget"
+)
+
+const (
+	// FreeBytes of unread requests, and as many of a response, are a part of a call's fixed
+	// cost. So most calls use the budget only when they begin and end.
+	FreeBytes = 2 << 10
+
+	// A connection stops reading while a call has no room, and is closed after stallTimeout.
+	stallTimeout, retryInterval = 5 * time.Second, 10 * time.Millisecond
+)
+
+var (
+	// ErrNoRoom is the error of Receive for a request that does not fit.
+	ErrNoRoom = errors.New("inflow: no memory for the request")
+	// ErrStalled closes a connection.
+	ErrStalled = errors.New("inflow: the client sends requests that cannot be handled or refused")
+)
+
+// Call is the context of a call at a server. It holds the call's part of the pool of
+// requests. Its methods may be called concurrently. All but those of [Stream] may be called
+// on nil, which stands for a call that no meter follows.
+type Call struct {
+	context.Context
+	conn *budget.Account
+	rank budget.Rank // of the fixed cost, and of a backlog that is not large
+
+	mu       sync.Mutex // guards the fields below
+	messages Messages
+	unread   int64
+	fixed    int64           // the bytes that it holds besides those of unread
+	session  *budget.Account // closed at the end; may be nil
+	refused  chan struct{}   // closed when a frame has found no room; see channelLocked
+	ended    chan struct{}
+}
+
+// Begin reserves the fixed cost of a call whose headers gRPC has just read, or returns nil.
+// The caller adds the call to the connection's meter.
+func Begin(ctx context.Context, conn *budget.Account, r budget.Rank, bytes int64) *Call {
+	if !conn.Take(budget.Requests, r, bytes) {
+		return nil
+	}
+	return &Call{Context: ctx, conn: conn, rank: r, fixed: bytes}
+}
+
+// MetadataBytes returns the memory of a call's decoded headers.
+func MetadataBytes(md metadata.MD) (bytes int64) {
+	const fieldBytes = 64
+	for name, values := range md {
+		for _, value := range values {
+			bytes += int64(fieldBytes + len(name) + len(value))
+		}
+	}
+	return bytes
+}
+
+type callKey struct{}
+
+func (c *Call) Value(key any) any {
+	if key == (callKey{}) {
+		return c
+	}
+	return c.Context.Value(key)
+}
+
+// CallOf returns the call of a handler's context, or nil.
+func CallOf(ctx context.Context) *Call {
+	c, _ := ctx.Value(callKey{}).(*Call)
+	return c
+}
+
+// Data returns when the bytes are reserved, or the call has ended so that gRPC discards them.
+func (c *Call) Data(b []byte) error {
+	ended := c.tryData(b)
+	if ended == nil {
+		return nil
+	}
+	for deadline := time.Now().Add(stallTimeout); ended != nil; ended = c.tryData(b) {
+		if time.Now().After(deadline) {
+			return ErrStalled
+		}
+		select {
+		case <-ended:
+		case <-time.After(retryInterval):
+		}
+	}
+	return nil
+}
+
+// tryData returns nil, or else refuses the call and returns the channel of its end.
+func (c *Call) tryData(b []byte) (ended <-chan struct{}) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ended == closed {
+		return nil
+	}
+	unread := c.unread + int64(len(b))
+	rank := budget.RankOf(unread)
+	if c.rank == budget.Urgent && rank < budget.Large {
+		rank = c.rank
+	}
+	if n := charged(unread) - charged(c.unread); n > 0 && !c.conn.Take(budget.Requests, rank, n) {
+		signalLocked(&c.refused)
+		return channelLocked(&c.ended)
+	}
+	c.unread = unread
+	c.messages.Scan(b)
+	return nil
+}
+
+func charged(bytes int64) int64 { return max(bytes-FreeBytes, 0) }
+
+// Receive calls receive, which waits for the call's only request. If that does not fit, it
+// returns ErrNoRoom, and the handler must return without touching what receive uses. Only
+// that interrupts gRPC's wait for the rest of a message.
+func (c *Call) Receive(receive func() error) error {
+	if c == nil {
+		return receive()
+	}
+	c.mu.Lock()
+	if c.messages.hasWhole() {
+		c.mu.Unlock()
+		return receive()
+	}
+	refused := channelLocked(&c.refused)
+	c.mu.Unlock()
+	received := make(chan error, 1)
+	go func() { received <- receive() }()
+	select {
+	case err := <-received:
+		return err
+	case <-refused:
+		return ErrNoRoom
+	}
+}
+
+// Received records that the handler has taken a request of that size.
+func (c *Call) Received(bytes int) {
+	c.change(func() {
+		unread := max(c.unread-c.messages.Take(bytes), 0)
+		c.give(charged(c.unread) - charged(unread))
+		c.unread = unread
+	})
+}
+
+// Hold reserves the memory of a response until the call ends, if there is room.
+func (c *Call) Hold(bytes int) (ok bool) {
+	n := charged(int64(bytes))
+	ok = true
+	c.change(func() {
+		if ok = n == 0 || c.conn.Take(budget.Requests, budget.RankOf(n), n); ok {
+			c.fixed += n
+		}
+	})
+	return ok
+}
+
+// Force is Hold for a response that cannot be refused.
+func (c *Call) Force(bytes int) {
+	if n := charged(int64(bytes)); n > 0 {
+		c.change(func() {
+			c.conn.Force(budget.Requests, n)
+			c.fixed += n
+		})
+	}
+}
+
+// StayOpen replaces the call's fixed cost by an account of the pool of sessions. It reports
+// whether it will close that account at the call's end.
+func (c *Call) StayOpen(session *budget.Account) (closes bool) {
+	c.change(func() {
+		c.give(c.fixed)
+		c.fixed, c.session, closes = 0, session, true
+	})
+	return closes
+}
+
+// End releases all memory of the call.
+func (c *Call) End() {
+	c.change(func() {
+		c.give(c.fixed + charged(c.unread))
+		if c.session != nil {
+			c.session.Close()
+		}
+		signalLocked(&c.ended)
+	})
+}
+
+// change calls do with the lock held, unless the call is nil or has ended.
+func (c *Call) change(do func()) {
+	if c == nil {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ended != closed {
+		do()
+	}
+}
+
+func (c *Call) give(n int64) {
+	if n > 0 {
+		c.conn.Give(budget.Requests, n)
+	}
+}
+
+// Most calls need no channel, so one is made when somebody waits for it, and replaced by
+// closed when it is signaled.
+var closed = make(chan struct{})
+
+func init() { close(closed) }
+
+func channelLocked(c *chan struct{}) <-chan struct{} {
+	if *c == nil {
+		*c = make(chan struct{})
+	}
+	return *c
+}
+
+func signalLocked(c *chan struct{}) {
+	if *c != nil && *c != closed {
+		close(*c)
+	}
+	*c = closed
+}

@@ -1,0 +1,195 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package inflow counts what gRPC buffers before a handler sees it. gRPC limits a message,
+// the window of a stream and the number of streams, but their product is gigabytes, and none
+// of its hooks sees a message before all of it has arrived. So a [Meter] follows the HTTP/2
+// frames of a connection, and a [Call] reserves memory for those of one stream:
+//
+//	headers ──────── DATA ───────── handler ── response ── trailers or reset
+//	   │ no room: refused  │ no room: the handler refuses the call,   └ all is released
+//	                         or the connection is closed
+//
+// The invariant: a meter changes no byte and validates nothing. gRPC closes a connection
+// that violates the protocol.
+//
+// Neighbours: api's admission and the agent's proxy wrap their connections; budget has
+// the memory.
+package inflow
+
+import (
+	"encoding/binary"
+	"io"
+	"sync"
+
+	"golang.org/x/net/http2"
+)
+
+// Stream is told about the frames of one HTTP/2 stream.
+type Stream interface {
+	// Data gets the next bytes of the stream's messages, before gRPC does. The connection
+	// waits for it, and is closed after an error.
+	Data([]byte) error
+	// End is called once, when gRPC has nothing left of the stream.
+	End()
+}
+
+// Meter follows the frames of one connection.
+type Meter struct {
+	from   io.Reader
+	in     position // only gRPC's reader uses it
+	opened uint32   // the stream of the last HEADERS frame that was read
+	out    position // only gRPC's writer uses it
+	server bool
+
+	mu      sync.Mutex
+	streams map[uint32]Stream // under mu; nil after Close
+}
+
+// NewServer returns the meter of a connection from a client. gRPC must read from the meter
+// instead of from r, which should be buffered.
+func NewServer(r io.Reader) *Meter {
+	m := NewClient(r)
+	m.server, m.in.payload = true, len(http2.ClientPreface)
+	m.in.padding, m.out.payload = m.in.payload, 0
+	return m
+}
+
+// NewClient is NewServer for a connection to a server.
+func NewClient(r io.Reader) *Meter {
+	return &Meter{from: r, streams: make(map[uint32]Stream), out: position{payload: len(http2.ClientPreface)}}
+}
+
+// position is a place in a sequence of frames.
+//
+//	frame:  length (3) ─ type (1) ─ flags (1) ─ stream (4) ─ payload
+//	DATA:   [padding length (1)] ─ a part of the stream's messages ─ [padding]
+type position struct {
+	header      [9]byte
+	headerBytes int // of the next frame
+	payload     int // bytes of the current frame that are missing
+	padding     int // the end of payload that is no data; -1 until its length is read
+}
+
+// addHeader takes bytes of a header from b, and reports whether they complete it.
+func (p *position) addHeader(b []byte) (n int, complete bool) {
+	n = copy(p.header[p.headerBytes:], b)
+	if p.headerBytes += n; p.headerBytes < len(p.header) {
+		return n, false
+	}
+	p.headerBytes, p.payload = 0, int(binary.BigEndian.Uint32(p.header[:])>>8)
+	return n, true
+}
+
+func (p *position) is(t http2.FrameType) bool { return http2.FrameType(p.header[3]) == t }
+func (p *position) has(f http2.Flags) bool    { return http2.Flags(p.header[4]).Has(f) }
+func (p *position) stream() uint32            { return binary.BigEndian.Uint32(p.header[5:]) &^ (1 << 31) }
+
+// Read returns at most the rest of a frame's header or payload. So however gRPC buffers, it
+// has handled one frame before the meter sees the next.
+func (m *Meter) Read(b []byte) (int, error) {
+	p := &m.in
+	if p.payload == 0 {
+		n, err := m.from.Read(b[:min(len(b), len(p.header)-p.headerBytes)])
+		if _, complete := p.addHeader(b[:n]); complete {
+			m.beginFrame()
+		}
+		return n, err
+	}
+	n, err := m.from.Read(b[:min(len(b), p.payload)])
+	data := b[:n]
+	if p.padding < 0 && n > 0 {
+		p.padding, data = int(data[0]), data[1:]
+	}
+	p.payload -= n
+	if data = data[:max(len(data)-max(p.padding-p.payload, 0), 0)]; len(data) > 0 {
+		if s := m.find(p.stream()); s != nil { // or gRPC discards them
+			if err := s.Data(data); err != nil {
+				return 0, err
+			}
+		}
+	}
+	return n, err
+}
+
+func (m *Meter) beginFrame() {
+	p := &m.in
+	p.padding = p.payload
+	switch {
+	case p.is(http2.FrameData) && p.has(http2.FlagDataPadded):
+		p.padding = -1
+	case p.is(http2.FrameData):
+		p.padding = 0
+	case p.is(http2.FrameHeaders):
+		m.opened = p.stream()
+	case p.is(http2.FrameRSTStream):
+		m.End(p.stream())
+	}
+}
+
+// Sent follows the next bytes that gRPC writes, and ends the streams whose resets or
+// trailers are among them.
+func (m *Meter) Sent(b []byte) {
+	for p := &m.out; len(b) > 0; {
+		if p.payload > 0 {
+			n := min(p.payload, len(b))
+			p.payload, b = p.payload-n, b[n:]
+			continue
+		}
+		n, complete := p.addHeader(b)
+		b = b[n:]
+		if complete && (p.is(http2.FrameRSTStream) || m.server && p.is(http2.FrameHeaders) && p.has(http2.FlagHeadersEndStream)) {
+			m.End(p.stream())
+		}
+	}
+}
+
+// Add follows the stream whose headers gRPC has just read, and returns its ID. It must be
+// called from gRPC's reader, as a tap handle is, and the InHeader event of a client. If the
+// meter is closed, the stream ends at once.
+func (m *Meter) Add(s Stream) (id uint32) {
+	m.mu.Lock()
+	open := m.streams != nil
+	if open {
+		m.streams[m.opened] = s
+	}
+	m.mu.Unlock()
+	if !open {
+		s.End()
+	}
+	return m.opened
+}
+
+func (m *Meter) find(id uint32) Stream {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.streams[id]
+}
+
+// End ends a stream, unless it has ended.
+func (m *Meter) End(id uint32) {
+	m.mu.Lock()
+	s := m.streams[id]
+	delete(m.streams, id)
+	m.mu.Unlock()
+	if s != nil {
+		s.End()
+	}
+}
+
+// Streams returns how many streams have not ended.
+func (m *Meter) Streams() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return len(m.streams)
+}
+
+// Close ends all streams. It may be called more than once.
+func (m *Meter) Close() {
+	m.mu.Lock()
+	streams := m.streams
+	m.streams = nil
+	m.mu.Unlock()
+	for _, s := range streams {
+		s.End()
+	}
+}
