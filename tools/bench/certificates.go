@@ -10,6 +10,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"math/big"
 	"net"
@@ -22,47 +23,57 @@ import (
 // its own CA. All keys are P-256, like cleat's.
 type credentials struct{ ca, cert, key string }
 
-// makeCredentials writes a CA, and one certificate for servers and clients, into dir.
+// The users' names. Only the flood has a quiet user.
+const benchName, quietName = "bench", "quiet"
+
+// of returns the files of a user, which are beside that of the CA.
+func (c credentials) of(user string) credentials {
+	base := filepath.Join(filepath.Dir(c.ca), user)
+	return credentials{c.ca, base + ".crt", base + ".key"}
+}
+
+// makeCredentials writes a CA and a certificate for each user into dir. It returns the
+// one that servers and most clients use.
 func makeCredentials(dir string) (credentials, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return credentials{}, err
 	}
-	c := credentials{
-		ca:   filepath.Join(dir, "ca.crt"),
-		cert: filepath.Join(dir, "bench.crt"),
-		key:  filepath.Join(dir, "bench.key"),
-	}
+	c := credentials{ca: filepath.Join(dir, "ca.crt")}
 	root := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "bench CA"},
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	}
+	rootKey, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return credentials{}, err
+	}
+	return c.of(benchName), errors.Join(
+		sign(c.ca, root, root, &rootKey.PublicKey, rootKey),
+		c.issue(benchName, 2, root, rootKey),
+		c.issue(quietName, 3, root, rootKey))
+}
+
+func (c credentials) issue(user string, serial int64, root *x509.Certificate, rootKey *ecdsa.PrivateKey) error {
 	leaf := &x509.Certificate{
-		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "bench"},
+		SerialNumber: big.NewInt(serial), Subject: pkix.Name{CommonName: user},
 		NotBefore: root.NotBefore, NotAfter: root.NotAfter,
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, DNSNames: []string{"localhost"},
 	}
-	rootKey, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return credentials{}, err
+		return err
 	}
-	leafKey, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err := sign(c.of(user).cert, leaf, root, &key.PublicKey, rootKey); err != nil {
+		return err
+	}
+	private, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		return credentials{}, err
+		return err
 	}
-	if err := sign(c.ca, root, root, &rootKey.PublicKey, rootKey); err != nil {
-		return credentials{}, err
-	}
-	if err := sign(c.cert, leaf, root, &leafKey.PublicKey, rootKey); err != nil {
-		return credentials{}, err
-	}
-	private, err := x509.MarshalPKCS8PrivateKey(leafKey)
-	if err != nil {
-		return credentials{}, err
-	}
-	return c, writePEM(c.key, "PRIVATE KEY", private)
+	return writePEM(c.of(user).key, "PRIVATE KEY", private)
 }
 
 func sign(path string, subject, issuer *x509.Certificate, public *ecdsa.PublicKey, private *ecdsa.PrivateKey) error {

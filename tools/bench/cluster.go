@@ -189,6 +189,7 @@ type member struct {
 	cluster        cluster     // includes this member
 	tls            *tls.Config // nil: plaintext
 	joining        bool        // its cluster exists before it starts
+	cgroup         cgroup      // zero if bench may not create one; a restart keeps it
 
 	cmd    *exec.Cmd
 	stderr bytes.Buffer  // to be read only after done is closed
@@ -202,6 +203,7 @@ func newMember(c contender, root string) (*member, error) {
 		return nil, err
 	}
 	m := &member{contender: c, dir: dir}
+	m.cgroup, _ = newCgroup() // The report says why there is none.
 	if m.address, err = unusedAddress(); err == nil {
 		m.peerAddress, err = unusedAddress()
 	}
@@ -231,7 +233,10 @@ func (m *member) start() error {
 		_ = cmd.Wait() // The exit status says nothing: signals end it.
 	}()
 	m.cmd, m.done = cmd, done
-	return nil
+	if m.cgroup.dir == "" {
+		return nil
+	}
+	return m.cgroup.add(m.pid())
 }
 
 // waitReady returns when the member serves a linearizable get.
@@ -287,6 +292,7 @@ func (m *member) close() {
 		<-m.done
 	}
 	_ = os.RemoveAll(m.dir) // The run removes the root as well.
+	m.cgroup.remove()
 }
 
 // memberName is unique in the cluster.

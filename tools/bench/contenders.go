@@ -33,6 +33,8 @@ type contender struct {
 	// clientTLS returns the client's TLS configuration, or nil for plaintext.
 	// The member's process runs by then.
 	clientTLS func(context.Context, *member) (*tls.Config, error)
+	// quietUser returns the certificate of a second user.
+	quietUser func(context.Context, *member) (credentials, error)
 	// add starts a new member of a session's cluster and waits until it serves.
 	add func(context.Context, *session, *member) (caughtUp time.Time, err error)
 	// drop removes a member by its ID.
@@ -54,9 +56,20 @@ func contenders(s settings, root string) ([]contender, error) {
 	}
 	mutual := func(context.Context, *member) (*tls.Config, error) { return config, nil }
 	plaintext := func(context.Context, *member) (*tls.Config, error) { return nil, nil }
+	quiet := func(context.Context, *member) (credentials, error) { return files.of(quietName), nil }
+	issued := func(ctx context.Context, m *member) (*tls.Config, error) {
+		files, err := m.issueCertificate(ctx, s, benchName)
+		if err != nil {
+			return nil, err
+		}
+		return files.load()
+	}
+	issuedQuiet := func(ctx context.Context, m *member) (credentials, error) {
+		return m.issueCertificate(ctx, s, quietName)
+	}
 	return []contender{
-		{name: cleatTLS, command: cleatCommand(s), bootstrap: bootstrapCleat(s), clientTLS: issueClientCertificate(s), add: addCleat, drop: dropCleat},
-		{name: etcdTLS, command: etcdCommand(s, &files), bootstrap: startAll, clientTLS: mutual, add: addEtcd, drop: dropEtcd},
+		{name: cleatTLS, command: cleatCommand(s), bootstrap: bootstrapCleat(s), clientTLS: issued, quietUser: issuedQuiet, add: addCleat, drop: dropCleat},
+		{name: etcdTLS, command: etcdCommand(s, &files), bootstrap: startAll, clientTLS: mutual, quietUser: quiet, add: addEtcd, drop: dropEtcd},
 		{name: etcdPlain, command: etcdCommand(s, nil), bootstrap: startAll, clientTLS: plaintext},
 	}, nil
 }
@@ -75,24 +88,14 @@ func cleatCommand(s settings) func(*member) (*exec.Cmd, error) {
 	}
 }
 
-// issueClientCertificate gets a client certificate from a running cleatd through
-// its socket, as an administrator does.
-func issueClientCertificate(s settings) func(context.Context, *member) (*tls.Config, error) {
-	return func(ctx context.Context, m *member) (*tls.Config, error) {
-		dir := filepath.Join(m.dir, "client")
-		issue := func() error {
-			_, err := m.ctl(ctx, s, "cert", "issue", "bench", "--out", dir)
-			return err
-		}
-		if err := m.retry(ctx, issue); err != nil {
-			return nil, err
-		}
-		return credentials{
-			ca:   filepath.Join(dir, "ca.crt"),
-			cert: filepath.Join(dir, "bench.crt"),
-			key:  filepath.Join(dir, "bench.key"),
-		}.load()
-	}
+// issueCertificate gets a client certificate from a running cleatd through its socket,
+// as an administrator does.
+func (m *member) issueCertificate(ctx context.Context, s settings, user string) (credentials, error) {
+	dir := filepath.Join(m.dir, user)
+	return credentials{ca: filepath.Join(dir, "ca.crt")}.of(user), m.retry(ctx, func() error {
+		_, err := m.ctl(ctx, s, "cert", "issue", user, "--out", dir)
+		return err
+	})
 }
 
 // etcdCommand serves plaintext without credentials. It raises the quota, since

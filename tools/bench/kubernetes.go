@@ -31,6 +31,7 @@ type kubernetesStats struct {
 	ReadP99    float64 `json:"consistent_read_p99_ms"`
 	Cores      float64 `json:"server_cores"`
 	Anonymous  float64 `json:"rss_anonymous_bytes"`
+	WorkingSet float64 `json:"working_set_bytes"`
 	FileBacked float64 `json:"rss_file_backed_bytes"`
 	Disk       float64 `json:"disk_bytes"`
 	List       float64 `json:"list_all_pods_s"` // beside the updates
@@ -146,7 +147,7 @@ func (p *controlPlane) measure(ctx context.Context, window time.Duration) (k kub
 	k.EventP50, k.EventP99 = delivered.P50, delivered.P99
 	reads := measurement{usage: used, latencies: p.reads.take()}.stats()
 	k.ReadP50, k.ReadP99 = reads.P50, reads.P99
-	k.Anonymous, k.FileBacked = steady.Anonymous, steady.FileBacked
+	k.Anonymous, k.WorkingSet, k.FileBacked = steady.Anonymous, steady.WorkingSet, steady.FileBacked
 	for _, m := range p.cluster {
 		disk, err := diskUsage(m.dataDir())
 		if err != nil {
@@ -205,6 +206,7 @@ func (r *report) kubernetesTable() table {
 		{"consistent read, p99", " ms", 1, func(k kubernetesStats) float64 { return k.ReadP99 }},
 		{"CPU, cores", "", 2, func(k kubernetesStats) float64 { return k.Cores }},
 		{"anonymous memory", " MB", 0, func(k kubernetesStats) float64 { return k.Anonymous / 1e6 }},
+		{"working set", " MB", 0, func(k kubernetesStats) float64 { return k.WorkingSet / 1e6 }},
 		{"file-backed memory", " MB", 0, func(k kubernetesStats) float64 { return k.FileBacked / 1e6 }},
 		{"disk", " MB", 0, func(k kubernetesStats) float64 { return k.Disk / 1e6 }},
 		{"a starting apiserver lists all pods", " s", 1, func(k kubernetesStats) float64 { return k.List }},

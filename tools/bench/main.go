@@ -35,6 +35,9 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), stopSignals()...)
 	defer stop()
+	if user := os.Getenv(quietVariable); user != "" {
+		exit(runQuietUser(ctx, user, os.Stdout))
+	}
 	exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
 }
 
@@ -81,6 +84,11 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	all = slices.DeleteFunc(all, func(c contender) bool { return !s.contenderFilter.MatchString(c.name) })
 	report := newReport(ctx, s)
+	if probe, err := newCgroup(); err != nil {
+		report.NoCgroup = err.Error()
+	} else {
+		probe.remove()
+	}
 	b := bench{settings: s, root: root, contenders: all, log: stderr}
 	failed := b.measureAll(ctx, report)
 	if ctx.Err() != nil {
@@ -134,6 +142,9 @@ func (b bench) measureAll(ctx context.Context, r *report) error {
 		return b.kubernetes(ctx, r)
 	}
 	if err := b.runScenarios(ctx, scenarios(), r); err != nil {
+		return err
+	}
+	if err := b.flood(ctx, r); err != nil {
 		return err
 	}
 	if err := b.storage(ctx, r); err != nil {

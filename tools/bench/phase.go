@@ -16,7 +16,8 @@ type cost struct {
 	usage
 	seconds float64 // without the background work
 	written int64   // bytes, to disk
-	peak    int64   // of anonymous memory
+	peak    memory
+	last    memory // before the background work
 }
 
 func (c cost) microsecondsPer(operations int) float64 {
@@ -29,9 +30,9 @@ func (s *session) costOf(ctx context.Context, do func(context.Context) error) (c
 	if err != nil {
 		return c, err
 	}
-	sample := func() error {
-		now, err := residentMemory(s.cluster.pids()...)
-		c.peak = max(c.peak, now.anonymous)
+	sample := func() (err error) {
+		c.last, err = residentMemory(s.cluster.pids()...)
+		c.peak = c.peak.max(c.last)
 		return err
 	}
 	c.usage, err = s.meterWhile(func() error {

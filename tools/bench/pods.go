@@ -10,19 +10,22 @@ import (
 
 // podStats are the costs of Kubernetes' pods in one member.
 type podStats struct {
-	Contender     string  `json:"contender"`
-	Pods          int     `json:"pods"`
-	CreateCPU     float64 `json:"server_cpu_us_per_create"`
-	UpdateCPU     float64 `json:"server_cpu_us_per_update"`
-	ListCPU       float64 `json:"server_cpu_us_per_listed_pod"`
-	Written       float64 `json:"written_bytes_per_update"`
-	Anonymous     float64 `json:"rss_anonymous_peak_bytes"` // during the updates
-	CompactionCPU float64 `json:"compaction_cpu_s"`
-	Snapshot      float64 `json:"snapshot_s"`
-	Delete        float64 `json:"delete_prefix_s"`
-	CaughtUp      float64 `json:"caught_up_s"`
-	Join          float64 `json:"join_s"`              // to the new member's first linearizable get
-	OtherCPU      float64 `json:"cpu_share_of_others"` // the highest of all phases but the join
+	Contender        string  `json:"contender"`
+	Pods             int     `json:"pods"`
+	CreateCPU        float64 `json:"server_cpu_us_per_create"`
+	UpdateCPU        float64 `json:"server_cpu_us_per_update"`
+	ListCPU          float64 `json:"server_cpu_us_per_listed_pod"`
+	Written          float64 `json:"written_bytes_per_update"`
+	Anonymous        float64 `json:"rss_anonymous_peak_bytes"` // during the updates
+	WorkingSet       float64 `json:"working_set_peak_bytes"`
+	ListedAnonymous  float64 `json:"rss_anonymous_bytes_after_lists"`
+	ListedWorkingSet float64 `json:"working_set_bytes_after_lists"`
+	CompactionCPU    float64 `json:"compaction_cpu_s"`
+	Snapshot         float64 `json:"snapshot_s"`
+	Delete           float64 `json:"delete_prefix_s"`
+	CaughtUp         float64 `json:"caught_up_s"`
+	Join             float64 `json:"join_s"`              // to the new member's first linearizable get
+	OtherCPU         float64 `json:"cpu_share_of_others"` // the highest of all phases but the join
 }
 
 func (p podStats) noise() float64    { return p.OtherCPU }
@@ -100,13 +103,15 @@ func (b bench) measurePodPhases(ctx context.Context, s *session, second *member)
 			return podStats{}, fmt.Errorf("%s: %w", phase.name, err)
 		}
 		fmt.Fprintf(b.log, "pods  %-10s  %-8s  %.3f s, CPU %.2f s, peak %d MB; per pod %.1f µs, %d bytes written\n", s.member.name, phase.name,
-			c.seconds, c.cpu.Seconds(), c.peak/1e6, c.microsecondsPer(phase.operations), c.written/int64(phase.operations))
+			c.seconds, c.cpu.Seconds(), c.peak.anonymous/1e6, c.microsecondsPer(phase.operations), c.written/int64(phase.operations))
 		*phase.cost = c
 	}
 	return podStats{
 		Contender: s.member.name, Pods: b.pods,
 		CreateCPU: created.microsecondsPer(b.pods), UpdateCPU: updated.microsecondsPer(podUpdates * b.pods), ListCPU: listed.microsecondsPer(podLists * b.pods),
-		Written: float64(updated.written) / float64(podUpdates*b.pods), Anonymous: float64(updated.peak),
+		Written:   float64(updated.written) / float64(podUpdates*b.pods),
+		Anonymous: float64(updated.peak.anonymous), WorkingSet: float64(updated.peak.workingSet),
+		ListedAnonymous: float64(listed.last.anonymous), ListedWorkingSet: float64(listed.last.workingSet),
 		CompactionCPU: compacted.cpu.Seconds(), Snapshot: saved.seconds, Delete: deleted.seconds, CaughtUp: caughtUp.Seconds(), Join: joined.seconds,
 		OtherCPU: max(created.otherCPU, updated.otherCPU, listed.otherCPU, compacted.otherCPU, saved.otherCPU, deleted.otherCPU),
 	}, nil
@@ -135,16 +140,19 @@ func (r *report) podsTable() table {
 		return table{}
 	}
 	note := fmt.Sprintf("One member has %s pods of %.1f KB, with a gzip compression ratio of about 6:1. %d writers on one connection create them and update each %d times "+
-		"with compare-and-swap, while one watch receives all events with prev_kv. CPU time and written bytes include background work. "+
+		"with compare-and-swap, while one watch receives all events with prev_kv. Then they are listed %d times. CPU time and written bytes include background work. "+
 		"Snapshot, join and delete follow the compaction and a defragmentation, so both stores hold the same data. The new member joins as a learner, beside 20 puts a second. "+
 		"cleat's has caught up at its first linearizable get, and etcd's when it has applied the snapshot, because it may then wait for a timeout of 7 s.",
-		formatCount(float64(r.Pods[0].Pods)), podBytes/1e3, podWriters, podUpdates)
+		formatCount(float64(r.Pods[0].Pods)), podBytes/1e3, podWriters, podUpdates, podLists)
 	return sideBySide("Pods", note, r.Pods, []row[podStats]{
 		{"server CPU per create", " µs", 0, func(p podStats) float64 { return p.CreateCPU }},
 		{"server CPU per update", " µs", 0, func(p podStats) float64 { return p.UpdateCPU }},
 		{fmt.Sprint("server CPU per pod of a list in pages of ", pageSize), " µs", 1, func(p podStats) float64 { return p.ListCPU }},
 		{"written to disk per update", " KB", 1, func(p podStats) float64 { return p.Written / 1e3 }},
 		{"peak anonymous memory during updates", " MB", 0, func(p podStats) float64 { return p.Anonymous / 1e6 }},
+		{"peak working set during updates", " MB", 0, func(p podStats) float64 { return p.WorkingSet / 1e6 }},
+		{"anonymous memory right after the updates and lists", " MB", 0, func(p podStats) float64 { return p.ListedAnonymous / 1e6 }},
+		{"working set right after the updates and lists", " MB", 0, func(p podStats) float64 { return p.ListedWorkingSet / 1e6 }},
 		{"CPU of a history compaction", " s", 2, func(p podStats) float64 { return p.CompactionCPU }},
 		{"snapshot of the idle member", " s", 2, func(p podStats) float64 { return p.Snapshot }},
 		{"delete the prefix", " s", 3, func(p podStats) float64 { return p.Delete }},

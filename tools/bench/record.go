@@ -23,7 +23,7 @@ type recordStats struct {
 }
 
 // A recordPhase has the stats of the lease updates beside a task, or those of the load.
-// Anonymous is the peak.
+// Its figures of memory are peaks.
 type recordPhase struct {
 	Name    string  `json:"name"`
 	Seconds float64 `json:"seconds"`
@@ -121,7 +121,8 @@ func (r recordRun) tasks(second *member) []recordTask {
 
 // measure stops a task before it fills the disk.
 func (r recordRun) measure(ctx context.Context, task recordTask) (recordPhase, error) {
-	var peakMemory, peakDisk int64
+	var peakMemory memory
+	var peakDisk int64
 	sample := func() error {
 		now, err := residentMemory(r.member.pid())
 		if err != nil {
@@ -131,7 +132,7 @@ func (r recordRun) measure(ctx context.Context, task recordTask) (recordPhase, e
 		if err != nil {
 			return err
 		}
-		peakMemory, peakDisk = max(peakMemory, now.anonymous), max(peakDisk, disk)
+		peakMemory, peakDisk = peakMemory.max(now), max(peakDisk, disk)
 		return checkFree(r.member.dir, diskReserve)
 	}
 	var m measurement
@@ -142,7 +143,7 @@ func (r recordRun) measure(ctx context.Context, task recordTask) (recordPhase, e
 		})
 	})
 	m.usage = used
-	m.memory.anonymous = max(m.memory.anonymous, peakMemory)
+	m.memory = m.memory.max(peakMemory)
 	return recordPhase{task.name, used.elapsed.Seconds(), float64(peakDisk), m.stats()}, err
 }
 
@@ -216,10 +217,10 @@ func (r *report) recordTable() table {
 			"CPU time includes the phase's task. Memory and disk are sampled every second; disk excludes the backup's temporary files. The member that joins shares the machine, and counts as other CPU.",
 			recordMemory>>30, formatCount(float64(r.Record.Objects)), float64(r.Record.Objects)*objectBytes/1e9,
 			formatCount(recordWriters), writersBesideBulk, formatCount(float64(r.Record.Leases)), leaseBytes),
-		head: []string{"phase", "seconds", "writes/s", "CPU µs/op", "p99 ms", "peak anonymous MB", "peak disk GB", "other CPU", "clients' CPU µs/op"}}
+		head: []string{"phase", "seconds", "writes/s", "CPU µs/op", "p99 ms", "peak anonymous MB", "peak working set MB", "peak disk GB", "other CPU", "clients' CPU µs/op"}}
 	for _, p := range r.Record.Phases {
 		t.rows = append(t.rows, []string{p.Name, formatFloat(p.Seconds, 1), formatCount(p.Throughput), formatFloat(p.CPU, 1), latencyCell(p.P99),
-			formatFloat(p.Anonymous/1e6, 0), formatFloat(p.Disk/1e9, 2), formatPercent(p.OtherCPU), formatFloat(p.ClientCPU, 1)})
+			formatFloat(p.Anonymous/1e6, 0), workingSetCell(p.WorkingSet), formatFloat(p.Disk/1e9, 2), formatPercent(p.OtherCPU), formatFloat(p.ClientCPU, 1)})
 	}
 	return t
 }

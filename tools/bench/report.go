@@ -24,8 +24,10 @@ type report struct {
 	Rounds     int               `json:"rounds"`
 	Seconds    float64           `json:"seconds_per_phase"`
 	Quick      bool              `json:"quick,omitempty"`
+	NoCgroup   string            `json:"no_cgroup,omitempty"` // why the working set was not measured
 	Results    []result          `json:"rows"`
 	Ratios     []comparison      `json:"ratios"`
+	Floods     []floodStats      `json:"flood,omitempty"`
 	Storage    []storageStats    `json:"storage,omitempty"`
 	Pods       []podStats        `json:"pods,omitempty"`
 	CatchUps   []catchUpStats    `json:"catch_up,omitempty"`
@@ -217,6 +219,14 @@ func moduleVersion(path string) string {
 		}
 	}
 	return "unknown"
+}
+
+// workingSetNote says what the working set is, or why it is missing.
+func (r *report) workingSetNote() string {
+	if r.NoCgroup != "" {
+		return "The working set was not measured, because the benchmark could not create a cgroup (" + r.NoCgroup + ")."
+	}
+	return "The working set is what a member's cgroup counts: its usage less its inactive file pages, as the kubelet reports it."
 }
 
 // environment describes machine, versions and length of the run in one line.

@@ -23,6 +23,7 @@ type stats struct {
 	P99        float64 `json:"p99_ms"`
 	CPU        float64 `json:"server_cpu_us_per_op"`
 	Anonymous  float64 `json:"rss_anonymous_bytes"`
+	WorkingSet float64 `json:"working_set_bytes"`
 	FileBacked float64 `json:"rss_file_backed_bytes"`
 	OtherCPU   float64 `json:"cpu_share_of_others"` // see usage
 	ClientCPU  float64 `json:"client_cpu_us_per_op"`
@@ -37,6 +38,7 @@ func (p measurement) stats() stats {
 		P99:        milliseconds(percentile(p.latencies, 99)),
 		CPU:        float64(p.cpu.Microseconds()) / max(n, 1),
 		Anonymous:  float64(p.memory.anonymous),
+		WorkingSet: float64(p.memory.workingSet),
 		FileBacked: float64(p.memory.fileBacked),
 		OtherCPU:   p.otherCPU,
 		ClientCPU:  float64(p.clientCPU.Microseconds()) / max(n, 1),

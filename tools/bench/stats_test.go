@@ -45,8 +45,8 @@ func TestMedian(t *testing.T) {
 }
 
 func TestMedians_OfEachField(t *testing.T) {
-	got := medians([]stats{{1, 30, 100, 7, 2, 40, 0.5, 5}, {2, 10, 300, 9, 3, 60, 0, 4}, {3, 20, 200, 8, 1, 50, 0.25, 6}})
-	if want := (stats{2, 20, 200, 8, 2, 50, 0.25, 5}); got != want {
+	got := medians([]stats{{1, 30, 100, 7, 2, 13, 40, 0.5, 5}, {2, 10, 300, 9, 3, 12, 60, 0, 4}, {3, 20, 200, 8, 1, 11, 50, 0.25, 6}})
+	if want := (stats{2, 20, 200, 8, 2, 12, 50, 0.25, 5}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
@@ -62,8 +62,8 @@ func TestNoise_DropsNoisyRoundsUnlessAllAre(t *testing.T) {
 }
 
 func TestStats_OfMeasurement(t *testing.T) {
-	m := measurement{usage{2 * time.Second, 8 * time.Millisecond, 0.5, memory{5, 6}, 12 * time.Millisecond}, []time.Duration{3e6, 1e6, 2e6, 4e6}, 0}
-	if got, want := m.stats(), (stats{2, 2, 4, 2000, 5, 6, 0.5, 3000}); got != want {
+	m := measurement{usage{2 * time.Second, 8 * time.Millisecond, 0.5, memory{5, 6, 7}, 12 * time.Millisecond}, []time.Duration{3e6, 1e6, 2e6, 4e6}, 0}
+	if got, want := m.stats(), (stats{2, 2, 4, 2000, 5, 7, 6, 0.5, 3000}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 	if got := (measurement{usage: usage{elapsed: time.Second, cpu: time.Millisecond}}).stats(); got.Throughput != 0 || got.CPU != 1000 {

@@ -21,7 +21,8 @@ type storageStats struct {
 
 	LoadPerSecond float64 `json:"load_keys_per_s"`
 	CPU           float64 `json:"server_cpu_us_per_key"`
-	Anonymous     float64 `json:"rss_anonymous_bytes"` // right after the load, like the next two
+	Anonymous     float64 `json:"rss_anonymous_bytes"` // right after the load, like the next three
+	WorkingSet    float64 `json:"working_set_bytes"`
 	FileBacked    float64 `json:"rss_file_backed_bytes"`
 	Disk          float64 `json:"disk_bytes"`
 	Amplification float64 `json:"written_per_byte_loaded"` // with all background writes
@@ -34,8 +35,9 @@ type storageStats struct {
 	Start       float64 `json:"start_s"`            // to the first linearizable get
 	StartKilled float64 `json:"start_after_kill_s"` // the same after SIGKILL
 
-	Delete       float64 `json:"delete_s"`
-	DeleteMemory float64 `json:"rss_anonymous_growth_bytes_during_delete"`
+	Delete           float64 `json:"delete_s"`
+	DeleteMemory     float64 `json:"rss_anonymous_growth_bytes_during_delete"`
+	DeleteWorkingSet float64 `json:"working_set_growth_bytes_during_delete"`
 }
 
 func (h storageStats) noise() float64    { return h.OtherCPU }
@@ -105,7 +107,8 @@ func (s *session) measureDelete(ctx context.Context, h *storageStats) error {
 			return err
 		})
 	})
-	h.Delete, h.DeleteMemory = c.seconds, float64(max(c.peak-before.anonymous, 0))
+	h.Delete, h.DeleteMemory = c.seconds, float64(max(c.peak.anonymous-before.anonymous, 0))
+	h.DeleteWorkingSet = float64(max(c.peak.workingSet-before.workingSet, 0))
 	h.OtherCPU = max(h.OtherCPU, c.otherCPU)
 	return err
 }
@@ -120,7 +123,7 @@ func (s *session) measureLoad(ctx context.Context, h *storageStats) error {
 	}
 	h.LoadPerSecond = float64(s.keys) / used.elapsed.Seconds()
 	h.CPU, h.OtherCPU = float64(used.cpu.Microseconds())/float64(s.keys), used.otherCPU
-	h.Anonymous, h.FileBacked = float64(used.memory.anonymous), float64(used.memory.fileBacked)
+	h.Anonymous, h.WorkingSet, h.FileBacked = float64(used.memory.anonymous), float64(used.memory.workingSet), float64(used.memory.fileBacked)
 	disk, err := diskUsage(s.member.dataDir())
 	if err != nil {
 		return err
@@ -232,6 +235,7 @@ func (r *report) storageTable() table {
 		{"load", " keys/s", 0, func(h storageStats) float64 { return h.LoadPerSecond }},
 		{"server CPU per key", " µs", 1, func(h storageStats) float64 { return h.CPU }},
 		{"anonymous memory after the load", " MB", 0, func(h storageStats) float64 { return h.Anonymous / 1e6 }},
+		{"working set after the load", " MB", 0, func(h storageStats) float64 { return h.WorkingSet / 1e6 }},
 		{"file-backed memory after the load", " MB", 0, func(h storageStats) float64 { return h.FileBacked / 1e6 }},
 		{"disk after the load", " MB", 0, func(h storageStats) float64 { return h.Disk / 1e6 }},
 		{"write amplification", "", 2, func(h storageStats) float64 { return h.Amplification }},
@@ -243,5 +247,6 @@ func (r *report) storageTable() table {
 		{"the same after SIGKILL", " s", 2, func(h storageStats) float64 { return h.StartKilled }},
 		{"delete all keys", " s", 2, func(h storageStats) float64 { return h.Delete }},
 		{"growth of anonymous memory during it", " MB", 0, func(h storageStats) float64 { return h.DeleteMemory / 1e6 }},
+		{"growth of the working set during it", " MB", 0, func(h storageStats) float64 { return h.DeleteWorkingSet / 1e6 }},
 	})
 }

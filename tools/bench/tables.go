@@ -18,7 +18,7 @@ type table struct {
 
 // tables returns all tables that have rows.
 func (r *report) tables() (all []table) {
-	for _, t := range []table{r.ratioTable(), r.resultTable(), r.storageTable(), r.podsTable(), r.catchUpTable(), r.kubernetesTable(), r.recordTable()} {
+	for _, t := range []table{r.ratioTable(), r.resultTable(), r.floodTable(), r.storageTable(), r.podsTable(), r.catchUpTable(), r.kubernetesTable(), r.recordTable()} {
 		if len(t.rows) > 0 {
 			all = append(all, t)
 		}
@@ -41,11 +41,11 @@ func (r *report) resultTable() table {
 	t := table{title: "Results",
 		note: "With three members, CPU time and memory are sums over them. Other CPU is the share of the machine's CPU time that other processes used. " +
 			"Rounds with 8 % or more are left out; if all have it, the result is marked as noisy.",
-		head: []string{"workload", "contender", "throughput/s", "p50 ms", "p99 ms", "CPU µs/op", "anonymous MB", "file-backed MB", "other CPU", "clients' CPU µs/op"}}
+		head: []string{"workload", "contender", "throughput/s", "p50 ms", "p99 ms", "CPU µs/op", "anonymous MB", "working set MB", "file-backed MB", "other CPU", "clients' CPU µs/op"}}
 	for _, each := range r.Results {
 		m := each.Median
 		t.rows = append(t.rows, []string{each.Workload, each.Contender, throughputCell(m.Throughput, each.Unit), latencyCell(m.P50), latencyCell(m.P99),
-			formatFloat(m.CPU, 1), formatFloat(m.Anonymous/1e6, 0), formatFloat(m.FileBacked/1e6, 0), noiseCell(m.OtherCPU), formatFloat(m.ClientCPU, 1)})
+			formatFloat(m.CPU, 1), formatFloat(m.Anonymous/1e6, 0), workingSetCell(m.WorkingSet), formatFloat(m.FileBacked/1e6, 0), noiseCell(m.OtherCPU), formatFloat(m.ClientCPU, 1)})
 	}
 	return t
 }
@@ -83,6 +83,9 @@ func sideBySide[T column](title, note string, columns []T, rows []row[T]) table 
 	t.head = line("", T.contender, "ratio")
 	for _, r := range rows {
 		t.rows = append(t.rows, line(r.name, func(c T) string {
+			if r.of(c) == 0 && strings.Contains(r.name, "working set") {
+				return workingSetCell(0)
+			}
 			if r.decimals == 0 && r.of(c) >= 100 {
 				return formatCount(r.of(c)) + r.unit
 			}
@@ -105,14 +108,14 @@ func (r *report) text() string {
 		}
 		_ = w.Flush() // A strings.Builder never fails.
 	}
-	fmt.Fprintf(&b, "\n%s\n", r.environment())
+	fmt.Fprintf(&b, "\n%s\n%s\n", r.environment(), r.workingSetNote())
 	return b.String()
 }
 
 // markdown returns the content of bench.md.
 func (r *report) markdown() string {
 	var b strings.Builder
-	b.WriteString("# Benchmark results\n\nMeasured by `" + r.command() + "`. " + r.environment() + ".\n")
+	b.WriteString("# Benchmark results\n\nMeasured by `" + r.command() + "`. " + r.environment() + ".\n\n" + r.workingSetNote() + "\n")
 	for _, t := range r.tables() {
 		fmt.Fprintf(&b, "\n## %s\n\n", t.title)
 		if t.note != "" {
@@ -150,6 +153,14 @@ func latencyCell(v float64) string {
 		return "–"
 	}
 	return formatFloat(v, 2)
+}
+
+// workingSetCell has a dash if the member had no cgroup.
+func workingSetCell(bytes float64) string {
+	if bytes == 0 {
+		return "–"
+	}
+	return formatFloat(bytes/1e6, 0)
 }
 
 func ratioCell(v float64) string {

@@ -134,8 +134,14 @@ func parseStat(raw []byte) (time.Duration, error) {
 }
 
 // memory is resident memory in bytes. The kernel can evict file-backed pages, such as
-// those of the executable and of a mapped database, but not anonymous ones.
-type memory struct{ anonymous, fileBacked int64 }
+// those of the executable and of a mapped database, but not anonymous ones. The
+// working set is the cgroup's figure, and 0 without a cgroup.
+type memory struct{ anonymous, fileBacked, workingSet int64 }
+
+// max returns the higher value of each figure.
+func (m memory) max(other memory) memory {
+	return memory{max(m.anonymous, other.anonymous), max(m.fileBacked, other.fileBacked), max(m.workingSet, other.workingSet)}
+}
 
 // residentMemory returns the sum over processes. Pages that they share count for each.
 func residentMemory(pids ...int) (memory, error) {
@@ -144,7 +150,11 @@ func residentMemory(pids ...int) (memory, error) {
 		return memory{}, err
 	}
 	fileBacked, err := sum(pids, func(pid int) (int64, error) { return procStatus(pid, "RssFile:") })
-	return memory{anonymous, fileBacked}, err
+	if err != nil {
+		return memory{}, err
+	}
+	working, err := sum(pids, workingSet)
+	return memory{anonymous, fileBacked, working}, err
 }
 
 func procStatus(pid int, line string) (int64, error) {

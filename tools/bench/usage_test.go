@@ -85,8 +85,8 @@ func TestMeter_SeparatesOtherProcesses(t *testing.T) {
 }
 
 func TestUsage_ScalesToTheWindow(t *testing.T) {
-	got := usage{elapsed: 900 * time.Millisecond, cpu: 450 * time.Millisecond, clientCPU: 90 * time.Millisecond, memory: memory{7, 8}}.scaledTo(time.Second)
-	if got.elapsed != time.Second || got.cpu.Round(time.Millisecond) != 500*time.Millisecond || got.clientCPU.Round(time.Millisecond) != 100*time.Millisecond || got.memory != (memory{7, 8}) {
+	got := usage{elapsed: 900 * time.Millisecond, cpu: 450 * time.Millisecond, clientCPU: 90 * time.Millisecond, memory: memory{7, 8, 9}}.scaledTo(time.Second)
+	if got.elapsed != time.Second || got.cpu.Round(time.Millisecond) != 500*time.Millisecond || got.clientCPU.Round(time.Millisecond) != 100*time.Millisecond || got.memory != (memory{7, 8, 9}) {
 		t.Errorf("%+v", got)
 	}
 }
