@@ -101,7 +101,9 @@ func (b *Budget) Resize(limits Bytes) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.limits = limits
-	b.dispatchAllLocked()
+	for p := range limits {
+		b.dispatchLocked(Pool(p))
+	}
 }
 
 // Limit returns the size of a pool.

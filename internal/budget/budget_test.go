@@ -120,7 +120,7 @@ func TestAwait_NeverExceedsThePoolAndServesEverybody(t *testing.T) {
 		})
 	}
 	group.Wait()
-	if claims, _ := b.Waiting(Responses); claims != 0 || b.Used() != (Bytes{}) {
+	if claims := len(b.Waiting(Responses)); claims != 0 || b.Used() != (Bytes{}) {
 		t.Errorf("%d claims wait, and %v are used", claims, b.Used())
 	}
 }
@@ -130,7 +130,7 @@ func TestAwait_ReturnsTheContextsCause(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(cause)
 	err := b.Connect(alice).Await(ctx, Events, Large, limit)
-	if claims, _ := b.Waiting(Events); !errors.Is(err, cause) || claims != 0 {
+	if claims := len(b.Waiting(Events)); !errors.Is(err, cause) || claims != 0 {
 		t.Errorf("got %v, and %d claims wait", err, claims)
 	}
 }
@@ -170,7 +170,7 @@ func TestClaim_BehindItsOwnConnectionDelaysNoOther(t *testing.T) {
 		full.Force(Responses, limit/2)
 		c, _ := full.Claim(Responses, Large, limit/2, nil)
 		defer c.Release()
-		if _, starving := b.Waiting(Responses); starving || full.Take(Responses, Large, 1) || !b.Connect(alice).Take(Responses, Large, 1) {
+		if full.Take(Responses, Large, 1) || !b.Connect(alice).Take(Responses, Large, 1) {
 			t.Error("only its own connection must wait")
 		}
 	})

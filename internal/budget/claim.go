@@ -104,19 +104,14 @@ func (c *Claim) removeLocked() {
 	}
 }
 
-// Waiting returns how many claims wait for a pool, and whether one of them starves: its
-// connection holds nothing of that pool.
-func (b *Budget) Waiting(p Pool) (claims int, starving bool) {
+// Waiting returns the connection of each claim that waits for a pool.
+func (b *Budget) Waiting(p Pool) (conns []*Account) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	waiting := b.queues[p].claims
-	return len(waiting), slices.ContainsFunc(waiting, func(c *Claim) bool { return c.account.conn.held[p] == 0 })
-}
-
-func (b *Budget) dispatchAllLocked() {
-	for p := range b.queues {
-		b.dispatchLocked(Pool(p))
+	for _, c := range b.queues[p].claims {
+		conns = append(conns, c.account.conn)
 	}
+	return conns
 }
 
 // dispatchLocked grants the claims that fit, oldest first.
