@@ -154,7 +154,7 @@ func (a *Account) Take(p Pool, r Rank, n int64) bool {
 func (a *Account) Force(p Pool, n int64) {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	if a.addLocked(p, n); n < 0 {
+	if a.addLocked(p, n); n < 0 && a.budget.queues[p].mayFitAfter(-n) {
 		a.budget.dispatchLocked(p)
 	}
 }
@@ -186,7 +186,10 @@ func (a *Account) Close() {
 	}
 }
 
-func (a *Account) fitsLocked(p Pool, r Rank, n int64) bool {
+func (a *Account) fitsLocked(p Pool, r Rank, n int64) bool { return a.shortfallLocked(p, r, n) <= 0 }
+
+// shortfallLocked returns how many more bytes of the pool must be free for a reservation.
+func (a *Account) shortfallLocked(p Pool, r Rank, n int64) int64 {
 	b := a.budget
 	limit, used, byUser := b.limits[p], b.used[p]+n, n
 	if held := b.byUser[a.user]; held != nil {
@@ -195,7 +198,7 @@ func (a *Account) fitsLocked(p Pool, r Rank, n int64) bool {
 	if a.user.Administrator {
 		used = min(used, byUser+limit/4*3)
 	}
-	return limit-used >= int64(r)*(limit/64+byUser/32+(a.conn.held[p]+n)/16)
+	return int64(r)*(limit/64+byUser/32+(a.conn.held[p]+n)/16) - (limit - used)
 }
 
 func (a *Account) addLocked(p Pool, n int64) {

@@ -175,3 +175,19 @@ func TestClaim_BehindItsOwnConnectionDelaysNoOther(t *testing.T) {
 		}
 	})
 }
+
+func TestGive_GrantsAClaimAsSoonAsItFits(t *testing.T) {
+	for _, rank := range []Rank{Urgent, Large, Spare} {
+		for _, step := range []int64{7, 512} {
+			a := newBudget().Connect(alice)
+			a.Force(Events, limit)
+			c, granted := a.Claim(Events, rank, limit/8, nil)
+			for ; !granted; granted = c.held {
+				if a.fitsLocked(Events, rank, limit/8) {
+					t.Fatalf("rank %d, returns of %d bytes: the claim fits, but waits", rank, step)
+				}
+				a.Give(Events, step)
+			}
+		}
+	}
+}

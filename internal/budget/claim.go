@@ -4,6 +4,7 @@ package budget
 
 import (
 	"context"
+	"math"
 	"slices"
 	"time"
 )
@@ -28,6 +29,15 @@ type Claim struct {
 type queue struct {
 	claims  []*Claim     // oldest first
 	blocked map[any]bool // the users and connections of claims that have priority
+
+	shortfall int64 // no claim lacks less
+}
+
+// mayFitAfter notes that n bytes were returned, and reports whether a claim may fit now. So
+// small returns rarely scan the claims. A return also shrinks the part that must stay free.
+func (q *queue) mayFitAfter(n int64) bool {
+	q.shortfall -= n + int64(Spare)*(n/32+1+n/16+1)
+	return q.shortfall <= 0
 }
 
 func (q *queue) blocks(a *Account, r Rank) bool {
@@ -121,14 +131,16 @@ func (b *Budget) dispatchLocked(p Pool) {
 		return
 	}
 	now, served := time.Now(), map[User]bool{}
-	q.blocked = map[any]bool{}
+	q.blocked, q.shortfall = map[any]bool{}, math.MaxInt64
 	q.claims = slices.DeleteFunc(q.claims, func(c *Claim) bool {
 		a := c.account
-		if a.fitsLocked(p, c.rank, c.bytes) && !q.blocks(a, c.rank) {
+		shortfall := a.shortfallLocked(p, c.rank, c.bytes)
+		if shortfall <= 0 && !q.blocks(a, c.rank) {
 			c.grantLocked()
 			served[a.user] = true
 			return true
 		}
+		q.shortfall = min(q.shortfall, shortfall)
 		if served[a.user] {
 			c.since = now
 		}
