@@ -34,6 +34,10 @@ var (
 // on nil, which stands for a call that no meter follows.
 type Call struct {
 	context.Context
+	// OnRefusal may be set before the call is added to a meter. It is called when a frame finds
+	// no room. If it makes the handler return, the connection need not wait or be closed.
+	OnRefusal func()
+
 	conn *budget.Account
 	rank budget.Rank // of the fixed cost, and of a backlog that is not large
 
@@ -86,6 +90,9 @@ func (c *Call) Data(b []byte) error {
 	ended := c.tryData(b)
 	if ended == nil {
 		return nil
+	}
+	if c.OnRefusal != nil {
+		c.OnRefusal()
 	}
 	for deadline := time.Now().Add(stallTimeout); ended != nil; ended = c.tryData(b) {
 		if time.Now().After(deadline) {

@@ -6,7 +6,7 @@ import "encoding/binary"
 
 const messagePrefixBytes = 5
 
-// Messages follows the gRPC messages that a client sends on one stream.
+// Messages follows the gRPC messages that arrive on one stream.
 //
 //	message:  compressed (1) ─ length (4) ─ protobuf
 //
@@ -48,6 +48,9 @@ func (m *Messages) Scan(b []byte) {
 		b = b[int64(n)+body:]
 	}
 }
+
+// Announced returns the full length of the messages that have begun to arrive and are not taken.
+func (m *Messages) Announced() int64 { return m.taking.bytes + m.arriving.bytes }
 
 // hasWhole reports whether all of the next message has arrived.
 func (m *Messages) hasWhole() bool {
