@@ -21,6 +21,7 @@ import (
 
 	"github.com/cleatd/cleat/api/internal/activity"
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/api/internal/fair"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/state"
 )
@@ -199,6 +200,15 @@ func (c *caller) isLocalAdmin(ctx context.Context) bool {
 	_, given := requestToken(ctx)
 	return c.Peer.Identity.Root && !given
 }
+
+// isAdmin reports whether the caller is the local administrator or has the role root.
+// Without authentication, nobody on the network is.
+func (c *caller) isAdmin() bool {
+	return c.id.Root || c.rules.Enabled && c.rules.CheckAdmin(auth.Caller(c.id)) == nil
+}
+
+// fairClient returns the name under which the caller waits for its turn.
+func (c *caller) fairClient() fair.Client { return fair.Client{User: c.User(), Conn: c.Peer} }
 
 // client returns the name under which the activity counters know the caller.
 func (c *caller) client() activity.Client { return activity.Client{User: c.User(), Address: c.Host} }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/api/internal/fair"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/state"
 )
@@ -24,6 +25,7 @@ type replica struct {
 	node      Node
 	machine   *state.Machine
 	admission *admission.Controller
+	window    *fair.Window // of the proposals in flight
 	encode    wire.Encoder
 	deadlines *deadlines
 	tracer    trace.Tracer // may be nil
@@ -33,9 +35,9 @@ type replica struct {
 	replayed atomic.Bool            // spares requests the node's status; see replaying
 }
 
-func newReplica(lifetime context.Context, c Config, a *admission.Controller) *replica {
+func newReplica(lifetime context.Context, c Config, a *admission.Controller, cores int) *replica {
 	r := &replica{
-		node: c.Node, machine: c.Machine, admission: a, tracer: c.Tracer, log: c.Logger,
+		node: c.Node, machine: c.Machine, admission: a, window: fair.NewWindow(cores), tracer: c.Tracer, log: c.Logger,
 		encode:    wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term }),
 		deadlines: &deadlines{lifetime: lifetime, timeout: c.RequestTimeout},
 	}
@@ -59,7 +61,7 @@ func (r *replica) propose(ctx context.Context, c call, command []byte) (state.Re
 	}
 	var reply state.Reply
 	err := r.traceStep(ctx, "agree", func(ctx context.Context) error {
-		result, err := r.node.Propose(r.deadlines.context(ctx, c.start), r.machine.Compress(command))
+		result, err := r.proposeInTurn(r.deadlines.context(ctx, c.start), c, r.machine.Compress(command))
 		if err != nil {
 			return r.deadlines.waitError(ctx, err)
 		}
@@ -67,6 +69,18 @@ func (r *replica) propose(ctx context.Context, c call, command []byte) (state.Re
 		return err
 	})
 	return reply, err
+}
+
+// proposeInTurn waits for the caller's turn if the member is overloaded. Administrators do
+// not wait. Neither do lease renewals and health checks, which propose nothing.
+func (r *replica) proposeInTurn(ctx context.Context, c call, command []byte) ([]byte, error) {
+	if !c.isAdmin() {
+		if err := r.window.Enter(ctx, c.fairClient(), len(command)); err != nil {
+			return nil, err
+		}
+		defer r.window.Leave(len(command))
+	}
+	return r.node.Propose(ctx, command)
 }
 
 // sync returns when the local state includes everything committed before the

@@ -285,6 +285,7 @@ func (d *dispatcher) begin(ctx context.Context, c *caller, count *clientVersions
 		return rpctypes.ErrGRPCNoLeader
 	}
 	d.authorizer.identify(ctx, c, from)
+	d.window.Observe(c.User())
 	return nil
 }
 

@@ -194,7 +194,7 @@ func New(c Config) (*Server, error) {
 	}
 	s.admission = admission.New(quotas, c.MaxRequestBytes+grpcOverheadBytes, c.Registerer, c.Logger)
 	m := newMetrics(c.Registerer)
-	s.replica = newReplica(s.lifetime, c, s.admission)
+	s.replica = newReplica(s.lifetime, c, s.admission, s.cores)
 	s.authorizer = &authorizer{replica: s.replica, tokens: c.Machine.Tokens(), jwt: c.JWT, permits: newPermits(c.Machine.LastRulesChange)}
 	s.recorder = &recorder{machine: c.Machine}
 	tracker := activity.New(c.Machine.Leases())
@@ -273,6 +273,7 @@ func (s *Server) start() {
 		s.http.Start()
 		s.group.Go(func() { s.streams.watchLeader(s.lifetime, s.config.Node) })
 		s.group.Go(s.sweep)
+		s.group.Go(func() { s.replica.window.Run(s.lifetime) })
 	})
 }
 

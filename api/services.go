@@ -2,7 +2,13 @@
 
 package api
 
-import "google.golang.org/grpc"
+import (
+	"math"
+
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/api/internal/fair"
+)
 
 // services are the gRPC services that every listener offers. All gRPC servers share them.
 type services struct {
@@ -28,7 +34,7 @@ func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 	}
 	watches := &watchServer{
 		replica: r, permits: s.authorizer.permits, recorder: s.recorder, hub: c.Hub,
-		group: &s.group, batchReads: make(chan struct{}, 4*s.cores),
+		group: &s.group, batchReads: fair.NewSemaphore(int64(4*s.cores), math.MaxInt), // each stream has reserved its memory
 	}
 	return services{
 		kv:    &kvServer{replica: r, writer: w},

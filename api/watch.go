@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatd/cleat/api/internal/activity"
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/api/internal/fair"
 	"github.com/cleatd/cleat/watch"
 )
 
@@ -36,7 +37,7 @@ type watchServer struct {
 	recorder   *recorder
 	hub        *watch.Hub
 	group      *sync.WaitGroup // Stop waits for it
-	batchReads chan struct{}   // has a token for each stream that prepares a batch
+	batchReads *fair.Semaphore // counts the streams that prepare a batch
 	open       sync.Map        // its keys are the running *watchStream
 }
 

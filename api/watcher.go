@@ -214,17 +214,17 @@ func (w *watchStream) deliver() error {
 }
 
 // take returns the next delivery with responses in place of its events. No claim covers a
-// batch until it is encoded, so only a few streams at a time may take a large one.
+// batch until it is encoded, so only a few streams at a time may take a large one. The others
+// are served in turn by user, administrators too: the limit protects memory.
 func (w *watchStream) take() (d watch.Delivery, responses []wire.Buffers, ready bool) {
 	turns := w.server.batchReads
-	select {
-	case turns <- struct{}{}:
-		defer func() { <-turns }()
-	default:
-		if !w.group.NextFits(wire.MaxCopiedBytes) {
-			turns <- struct{}{} // no holder waits for a client
-			defer func() { <-turns }()
+	if turns.TryAcquire(1) {
+		defer turns.Release(1)
+	} else if !w.group.NextFits(wire.MaxCopiedBytes) {
+		if turns.Acquire(w.stream.ctx, w.stream.fairClient(), 1) != nil { // no holder waits for a client
+			return d, nil, false // the stream was canceled
 		}
+		defer turns.Release(1)
 	}
 	d, ready = w.group.Take()
 	claim, claimant := w.claim, w.claimant
