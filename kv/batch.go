@@ -142,6 +142,7 @@ func (b *Batch) compactFrom(rev, previous int64) (done <-chan struct{}, err erro
 // visible and, unless it is ErrUnreadable, the store accepts no more writes.
 func (b *Batch) Commit(applied uint64) error {
 	s := b.store
+	s.batchReader.closeIter() // the commit may wait for the disk space of the files that it holds
 	if err := s.db.Err(); err != nil {
 		return err
 	}

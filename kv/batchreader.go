@@ -5,38 +5,27 @@ package kv
 import (
 	"bytes"
 	"maps"
-	"sync"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
-// batchReader reads keys for the open batch, including what the batch has
-// written. A new Pebble iterator for each look-up would cost more than the put
-// itself, so it keeps one and combines four sources:
+// batchReader reads keys for the open batch, including what the batch has written. Only the
+// batch's goroutine uses it. The first of four sources that has the key wins:
 //
 //	pending       the versions that the open batch has written
 //	deletes       its large deletes
-//	record cache  the newest versions committed since the iterator was created, and more
-//	iterator      the committed data at the time the iterator was created
+//	record cache  some of the newest committed records
+//	iterator      all committed data
 //
-// The first source that has the key wins. If the record cache may have dropped
-// something that was committed since, the iterator is replaced.
-//
-// An iterator keeps the files that it reads on the disk after Pebble has
-// replaced them. So it is closed as soon as that happens: the next batch may
-// never come, if it waits for free disk space.
+// A new Pebble iterator for each look-up would cost more than the put itself, so the
+// look-ups of a batch share one. It does not outlast the batch: it would miss the commit,
+// and keep files on the disk that Pebble has replaced.
 type batchReader struct {
-	store   *Store
-	quit    chan struct{} // closed by stop
-	running sync.WaitGroup
+	store *Store
 
-	mu          sync.Mutex // guards the fields below
-	iter        diskIter   // over all committed data; zero until the first look-up
-	generation  uint64     // of the record cache when the iterator was created
-	behind      bool       // something was committed after the iterator was created
+	iter        diskIter // zero until the batch's first look-up in Pebble
 	pending     map[string]codec.Versions
 	pendingKeys pendingKeys // of pending
 	mostPending int         // the most keys that this map has held
@@ -57,67 +46,20 @@ const (
 )
 
 func newBatchReader(s *Store) *batchReader {
-	return &batchReader{store: s, quit: make(chan struct{}), pending: make(map[string]codec.Versions)}
-}
-
-// run closes the iterator when Pebble has replaced files, and updates what
-// depends on the files, until stop.
-func (b *batchReader) run() {
-	for {
-		var again <-chan time.Time
-		if !b.store.db.Retune() {
-			again = time.After(statisticsDelay)
-		}
-		b.closeIter()
-		select {
-		case <-b.store.db.FilesChanged():
-		case <-again:
-		case <-b.quit:
-			return
-		}
-	}
-}
-
-// statisticsDelay is the time after which run looks again for statistics of
-// files that Pebble has not loaded yet.
-const statisticsDelay = 200 * time.Millisecond
-
-// stop makes run return and closes the iterator.
-func (b *batchReader) stop() {
-	close(b.quit)
-	b.running.Wait()
-	b.closeIter()
-}
-
-// reset drops everything after the store's content was replaced.
-func (b *batchReader) reset() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.closeIterLocked()
-	clear(b.pending)
-	b.pendingKeys = pendingKeys{}
+	return &batchReader{store: s, pending: make(map[string]codec.Versions)}
 }
 
 func (b *batchReader) closeIter() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.closeIterLocked()
-}
-
-// closeIterLocked closes the iterator. The next one includes everything committed.
-func (b *batchReader) closeIterLocked() {
 	if b.iter.Iterator != nil {
 		_ = b.iter.Close() // errors were checked while reading
 		b.iter = diskIter{}
 	}
-	b.behind = false
 }
 
-func (b *batchReader) iterLocked() (diskIter, error) {
+func (b *batchReader) iterator() (diskIter, error) {
 	if b.iter.Iterator != nil {
 		return b.iter, nil
 	}
-	_, _, b.generation = b.store.recordCache.Find(nil, false)
 	it, err := source{db: b.store.db, direct: true}.newIter(&pebble.IterOptions{
 		LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: b.store.db.Filters.Useful(),
 	})
@@ -129,8 +71,6 @@ func (b *batchReader) iterLocked() (diskIter, error) {
 // may lack the value, which takes longer to read.
 func (b *batchReader) latest(key []byte, headOnly bool) (codec.Stored, error) {
 	b.store.batchSteps.Add(1)
-	b.mu.Lock()
-	defer b.mu.Unlock()
 	if p, known := b.pending[string(key)]; known {
 		return p.Newest.Record, nil
 	}
@@ -140,23 +80,20 @@ func (b *batchReader) latest(key []byte, headOnly bool) (codec.Stored, error) {
 	if headOnly && len(key) > 0 && bytes.Equal(key, b.lastKey) {
 		return b.lastHead, nil
 	}
-	record, err := b.committedLocked(key, headOnly)
+	record, err := b.latestCommitted(key, headOnly)
 	if err == nil {
 		b.lastKey, b.lastHead = append(b.lastKey[:0], key...), record
 	}
 	return record, err
 }
 
-// committedLocked is latest without the batch's own changes.
-func (b *batchReader) committedLocked(key []byte, headOnly bool) (codec.Stored, error) {
-	v, known, generation := b.store.recordCache.Find(key, headOnly)
-	if known {
-		return v.Record, nil
+// latestCommitted is latest without the batch's own changes.
+func (b *batchReader) latestCommitted(key []byte, headOnly bool) (codec.Stored, error) {
+	cached, generation := b.store.recordCache.Find(key, headOnly)
+	if cached != nil {
+		return cached, nil
 	}
-	if generation > b.generation+1 {
-		b.closeIterLocked()
-	}
-	it, err := b.iterLocked()
+	it, err := b.iterator()
 	if err != nil {
 		return nil, err
 	}
@@ -176,6 +113,7 @@ func (b *batchReader) committedLocked(key []byte, headOnly bool) (codec.Stored, 
 		return nil, err
 	}
 	if !headOnly {
+		b.store.recordCache.AddRead(generation, key, record)
 		return bytes.Clone(record), nil
 	}
 	return record.CloneWithoutValue(), nil
@@ -184,8 +122,6 @@ func (b *batchReader) committedLocked(key []byte, headOnly bool) (codec.Stored, 
 // reserve makes room for many more pending keys at once. Growing step by step leaves more
 // garbage than they take.
 func (b *batchReader) reserve(keys int) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
 	if keys > max(maxPending, len(b.pending)) {
 		larger := make(map[string]codec.Versions, len(b.pending)+keys)
 		maps.Copy(larger, b.pending)
@@ -194,8 +130,6 @@ func (b *batchReader) reserve(keys int) {
 }
 
 func (b *batchReader) addPending(key []byte, v codec.Version) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
 	p, known := b.pending[string(key)]
 	if !known {
 		b.pendingKeys.add(key)
@@ -206,8 +140,6 @@ func (b *batchReader) addPending(key []byte, v codec.Version) {
 // addLargeDelete adds a version to the keys that are pending, so that those have all
 // versions from their first on.
 func (b *batchReader) addLargeDelete(d *largeDelete) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
 	for key := range d.keys.Within(everythingAndEmptyKey.set()) {
 		b.store.batchSteps.Add(1)
 		if p, known := b.pending[string(key)]; known {
@@ -217,34 +149,20 @@ func (b *batchReader) addLargeDelete(d *largeDelete) {
 	b.deletes = append(b.deletes, d)
 }
 
-func (b *batchReader) largeDeletes() largeDeletes {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.deletes
-}
-
 // committed moves the batch's versions to the record cache. After a large delete it empties
 // the cache instead.
 func (b *batchReader) committed() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
 	if len(b.deletes) > 0 {
 		b.store.recordCache.Reset()
-		b.closeIterLocked()
 	} else if len(b.pending) > 0 {
 		b.store.recordCache.AddCommitted(b.pending)
-		b.behind = true
 	}
-	b.discardLocked()
+	b.discard()
 }
 
+// discard prepares the reader for the next batch.
 func (b *batchReader) discard() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.discardLocked()
-}
-
-func (b *batchReader) discardLocked() {
+	b.closeIter()
 	b.lastKey, b.lastHead = b.lastKey[:0], nil
 	keys := len(b.pending)
 	b.pendingKeys, b.deletes = pendingKeys{}, nil
@@ -259,12 +177,7 @@ func (b *batchReader) discardLocked() {
 // walk calls fn for the keys of r at revision main, as Txn.Visit defines them. It
 // includes what the open batch has written. fn must not use the batchReader.
 func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) error) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.behind {
-		b.closeIterLocked() // so that it includes everything committed
-	}
-	it, err := b.iterLocked()
+	it, err := b.iterator()
 	if err != nil {
 		return err
 	}

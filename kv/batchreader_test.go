@@ -13,7 +13,7 @@ import (
 func TestBatchReader_PutFindsThePreviousVersion(t *testing.T) {
 	const keys = 400
 	s := newStore(t)
-	limitRecordCache(s, oneVersion, defaultRecordCacheBytes) // so small that it forgets everything
+	limitRecordCache(s) // too small for all keys
 	versions := make([]int64, keys)
 	for index := range uint64(3000) {
 		b := s.NewBatch()

@@ -25,7 +25,7 @@ func TestBlobRewrite_NamesADamagedFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	const keys, size = 2000, 4 << 10 // all records are cached, so deleting reads none
+	const keys, size = 2000, 4000
 	compactAll := func(b *Batch, index uint64) (done <-chan struct{}) {
 		t.Helper()
 		done, err := b.Compact(b.revision)
@@ -41,6 +41,9 @@ func TestBlobRewrite_NamesADamagedFile(t *testing.T) {
 	for i := range keys {
 		_, _ = chance.Read(value) // never fails
 		put(t, s, uint64(i+1), fmt.Sprintf("%04d", i), string(value))
+		if _, err := s.Range(Range{Key: fmt.Appendf(nil, "%04d", i)}, ReadOptions{}); err != nil { // caches the record, so that deleting need not read it
+			t.Fatal(err)
+		}
 	}
 	b := s.NewBatch()
 	<-compactAll(b, keys+1) // reads the records for HashKV, so that the next compaction need not

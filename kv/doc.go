@@ -34,10 +34,9 @@
 //	engine       Pebble, its background work and its failures
 //	pebblefs     the file system wrappers under Pebble
 //	damage       the checks for corrupt files, and the note that records one
-//	recordcache  the newest version of recent keys
+//	recordcache  the newest record of keys in use
 //	eventcache   the events of recent revisions
 //	countcache   the number of keys in large ranges
-//	blockcache   the size of Pebble's block cache
 //	codec        the encoding of records
 //	keyset       ranges and lists of keys
 //

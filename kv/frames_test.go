@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"sync"
 	"testing"
-
-	"github.com/cleatd/cleat/kv/internal/recordcache"
 )
 
 // Each size has a pool of its own, and no block is a quarter larger than its record.
@@ -39,13 +37,11 @@ func TestBlockSize_HasItsOwnPool(t *testing.T) {
 // Readers that release the frames of large records do not see each other's.
 func TestRange_LargeRecordsUseReleasedMemory(t *testing.T) {
 	s := newStore(t)
-	s.recordCache = recordcache.New(recordcache.Limits{Generation: 8 << 20}) // no large records, so all reads go to Pebble
 	value := func(i int) []byte { return bytes.Repeat([]byte{byte('a' + i)}, 60<<10+i) }
 	const keys = 8
 	for i := range keys {
 		put(t, s, uint64(i+1), fmt.Sprint(i), string(value(i)))
 	}
-	s.recordCache.Reset() // it has what was written last
 	var readers sync.WaitGroup
 	for i := range keys {
 		readers.Go(func() {

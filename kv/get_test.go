@@ -12,29 +12,26 @@ import (
 )
 
 // Otherwise slow readers of one large value would each hold a copy that no quota counts.
-func TestGet_ReservesALargeCopyAndThenSharesIt(t *testing.T) {
+func TestGet_ReservesALargeCopy(t *testing.T) {
 	s, key, random := newStore(t), []byte("k"), rand.New(rand.NewPCG(1, 1))
-	for _, c := range []struct{ compressed, cached bool }{{true, true}, {true, true}, {true, false}, {false, false}} {
+	for _, compress := range []bool{true, false} {
 		value := compressible(random, 100<<10)
 		commit(t, s, func(txn *Txn) {
-			if c.compressed {
+			if compress {
 				txn.PutCompressed(key, compressed.Compress(value), 0)
 			} else {
 				txn.Put(key, value, 0)
 			}
 		})
-		if !c.cached {
-			s.recordCache.Reset()
-		}
 		refused := errors.New("no memory")
 		if _, err := s.Range(Range{Key: key}, ReadOptions{Reserve: func(int) error { return refused }}); !errors.Is(err, refused) {
-			t.Errorf("%+v: %v without memory", c, err)
+			t.Errorf("compressed: %t: %v without memory", compress, err)
 		}
-		for _, copies := range []bool{true, false} {
+		for range 2 {
 			reserved := 0
 			r, err := s.Range(Range{Key: key}, ReadOptions{Reserve: func(n int) error { reserved += n; return nil }})
-			if err != nil || !bytes.Equal(r.Records[0].Value(), value) || copies != (r.Frames != nil) || copies != (reserved >= len(value)) {
-				t.Fatalf("%+v: %d frames, %d bytes reserved, %v; want the value, copied: %t", c, len(r.Frames), reserved, err, copies)
+			if err != nil || !bytes.Equal(r.Records[0].Value(), value) || r.Frames == nil || reserved < len(value) {
+				t.Fatalf("compressed: %t: %d frames, %d bytes reserved, %v; want a copy of the value", compress, len(r.Frames), reserved, err)
 			}
 			for _, frame := range r.Frames {
 				clear(frame) // the caller recycles it

@@ -53,7 +53,7 @@ func (b *Batch) writeTables(w *engine.TableWriter) error {
 		*next, points = points[0], points[1:]
 		return true
 	}}
-	for _, d := range b.store.batchReader.largeDeletes() {
+	for _, d := range b.store.batchReader.deletes {
 		sources = append(sources, d.writes(encodeTombstone), d.writes(encodeDeletion))
 	}
 	for p := range mergeWrites(sources) {

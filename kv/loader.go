@@ -96,7 +96,6 @@ func (l *Loader) Finish(revision, compacted int64) error {
 	if err := s.loadMeta(); err != nil {
 		return s.db.Fail(fmt.Errorf("load: %w", err))
 	}
-	s.batchReader.reset()
 	s.resetEvents(revision + 1)
 	if compacted >= 0 {
 		s.compactor.enqueue(newCompaction(compacted, unknownRevision))

@@ -92,7 +92,7 @@ func (p *pair) write() {
 func (p *pair) put(txn *Txn, key string) {
 	value, lease := fmt.Append(nil, p.rand.IntN(1000)), p.rand.Int64N(2)
 	if p.index > 30 && p.rand.IntN(3) == 0 {
-		value = compressible(p.rand, compressed.MinLen+p.rand.IntN(5)/4*recordcache.MaxSmallRead)
+		value = compressible(p.rand, compressed.MinLen+p.rand.IntN(5)/4*recordcache.MaxRecord)
 		txn.PutCompressed([]byte(key), compressed.Compress(value), lease)
 	} else {
 		txn.Put([]byte(key), value, lease)

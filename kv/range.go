@@ -254,7 +254,6 @@ func (s *Store) Range(r Range, o ReadOptions) (_ Result, err error) {
 		if err != nil {
 			return Result{Revision: rev}, err
 		}
-		s.db.Blocks.NoteRead(c.bytes)
 		return c.result(rev), nil
 	}
 }

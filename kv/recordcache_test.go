@@ -15,27 +15,22 @@ import (
 	"github.com/cleatd/cleat/kv/internal/recordcache"
 )
 
-const (
-	oneVersion = 96  // the bytes that the cache counts for a version beside its key and record
-	beyondHead = 256 // the size of a value that the ring keeps only after a read
-)
+const beyondHead = 256 // the size of a value that the cache keeps only after a read
 
-// limitRecordCache replaces the cache of a new store.
-func limitRecordCache(s *Store, generation int, ring int64) {
-	limits := recordcache.LimitsFor(defaultRecordCacheBytes)
-	limits.Generation, limits.Ring = generation, ring
-	s.recordCache = recordcache.New(limits)
-}
+// limitRecordCache gives a new store the smallest cache, which holds 256 short records.
+func limitRecordCache(s *Store) { s.recordCache = recordcache.New(1) }
+
+func leaseKey(i int) []byte { return fmt.Appendf(nil, "/registry/leases/kube-node-lease/node-%07d", i) }
 
 // Each revision changes one of a few keys, in turn, and some revisions delete
 // theirs. So the expected result follows from the revision in the response.
 func TestRecordCache_ReadsMatchTheRevision(t *testing.T) {
-	t.Run("with a ring", func(t *testing.T) { testReadsOfRevisions(t, 1<<10, 5) })
-	t.Run("without a ring", func(t *testing.T) { testReadsOfRevisions(t, 0, 5) })
-	t.Run("large records", func(t *testing.T) { testReadsOfRevisions(t, 1<<10, recordcache.MaxSmallRead) })
+	t.Run("small records", func(t *testing.T) { testReadsOfRevisions(t, 5) })
+	t.Run("records that evict each other", func(t *testing.T) { testReadsOfRevisions(t, recordcache.MaxRecord-100) })
+	t.Run("large records", func(t *testing.T) { testReadsOfRevisions(t, recordcache.MaxRecord) })
 }
 
-func testReadsOfRevisions(t *testing.T, ringBytes int64, valueBytes int) {
+func testReadsOfRevisions(t *testing.T, valueBytes int) {
 	const keys, revisions = 7, 3000
 	name := func(i int64) []byte { return fmt.Append(nil, "key", i) }
 	deletes := func(rev int64) bool { return rev%5 == 0 }
@@ -58,7 +53,7 @@ func testReadsOfRevisions(t *testing.T, ringBytes int64, valueBytes int) {
 		return nil
 	}
 	s := newStore(t)
-	limitRecordCache(s, oneVersion+50, ringBytes) // so it forgets everything else
+	limitRecordCache(s)
 	var readers errgroup.Group
 	for range 3 {
 		readers.Go(func() error {
@@ -130,7 +125,7 @@ func TestRecordCache_IsEmptyAfterARestore(t *testing.T) {
 func TestRecordCache_FindsTheNewestRecord(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	s := newStore(t)
-	limitRecordCache(s, oneVersion, 1) // so small that it forgets everything
+	limitRecordCache(s)
 	newest := map[string]Record{}
 	check := func(key []byte, got Record) {
 		t.Helper()
@@ -189,11 +184,10 @@ func TestRecordCache_FindsTheNewestRecord(t *testing.T) {
 	}
 }
 
-// Gets run while the cache takes the keys of a large commit, and rotates several times.
+// Gets run while the cache takes the keys of a large commit.
 func TestRecordCache_ShowsALargeCommitAtOnce(t *testing.T) {
 	const keys, last = 5 << 10, 7 // a commit lets readers in after every 1024 keys
 	s := newStore(t)
-	limitRecordCache(s, 128<<10, defaultRecordCacheBytes)
 	var reader sync.WaitGroup
 	defer reader.Wait()
 	check := func(i int) {
@@ -213,6 +207,9 @@ func TestRecordCache_ShowsALargeCommitAtOnce(t *testing.T) {
 				txn.Put(leaseKey(i), []byte("v"), 0)
 			}
 		})
+		for i := range keys {
+			check(i) // fills the cache
+		}
 		commit(t, s, func(txn *Txn) {
 			txn.Delete(everything, false)
 			if r, err := txn.Range(everything, ReadOptions{}); err != nil || r.Count != 0 {

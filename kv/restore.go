@@ -107,7 +107,6 @@ func (p *PreparedRestore) Install() error {
 	s.metrics.installing.Set(1)
 	defer s.metrics.installing.Set(0)
 	left := s.compactor.stop()
-	s.batchReader.reset()
 	newest := newCompaction(int64(p.tables.numbers[metaCompacted]), unknownRevision)
 	if _, compacted := p.tables.numbers[metaCompacted]; compacted {
 		s.newestCompaction.Store(newest) // its hash may be missing in the new content

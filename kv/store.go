@@ -43,12 +43,12 @@ type Options struct {
 	Dir string
 	FS  vfs.FS // nil: the operating system's
 
-	CacheBytes           int64 // size to which the block cache may grow; zero: 96 MiB
+	CacheBytes           int64 // size of the block cache, beside two memtables; zero: 64 MiB
 	MemtableBytes        int64 // zero: 32 MiB
 	TableBytes           int64 // limits tables, and with them the space that a Pebble compaction needs; zero: 64 MiB
 	ValueSeparationBytes int   // records of at least this size are stored in blob files; zero: 256
 	EventCacheBytes      int   // size of the cache of recent events; zero: 16 MiB
-	RecordCacheBytes     int64 // size of the cache of records, outside of Go's heap; zero: 64 MiB
+	RecordCacheBytes     int64 // size to which the cache of records may grow; zero: 64 MiB
 	LargeDeleteBytes     int   // range deletes that write this much bypass the memtable; zero: an eighth of that
 
 	Space Space // until SetSpace; Pebble may compact before Open returns
@@ -104,7 +104,9 @@ type Store struct {
 
 	batchSteps atomic.Uint64 // see BatchSteps
 
-	closed atomic.Bool
+	closed  atomic.Bool
+	closing chan struct{} // closed by Close, to stop tuning
+	tuning  sync.WaitGroup
 
 	mu              sync.Mutex
 	revisionChanged chan struct{} // guarded by mu; closed and replaced at every new revision
@@ -124,7 +126,7 @@ func Open(o Options) (*Store, error) {
 		o.Fatal = func(error) {}
 	}
 	o.Logger, o.FS = cmp.Or(o.Logger, slog.New(slog.DiscardHandler)), cmp.Or(o.FS, vfs.Default)
-	s := &Store{revisionChanged: make(chan struct{}), recordCache: recordcache.New(recordcache.LimitsFor(cmp.Or(o.RecordCacheBytes, defaultRecordCacheBytes)))}
+	s := &Store{revisionChanged: make(chan struct{}), closing: make(chan struct{}), recordCache: recordcache.New(cmp.Or(o.RecordCacheBytes, defaultRecordCacheBytes))}
 	if err := s.open(o); err != nil {
 		return nil, fmt.Errorf("open the store in %s: %w", o.Dir, err)
 	}
@@ -133,7 +135,7 @@ func Open(o Options) (*Store, error) {
 	s.events = eventcache.New(cmp.Or(o.EventCacheBytes, 16<<20), s.revision.Load()+1)
 	s.rangeCounts = countcache.New(s.events)
 	s.metrics = newMetrics(o.Registerer, s)
-	s.batchReader.running.Go(s.batchReader.run)
+	s.tuning.Go(func() { s.db.Tune(s.closing) })
 	var left []*compaction
 	if s.db.Corruption.Salvaging {
 		o.Logger.Warn("salvaging a corrupt store: reads of corrupt blocks fail; save the data, then replace the data directory",
@@ -286,8 +288,8 @@ func (s *Store) Close() error {
 
 func (s *Store) close() error {
 	s.compactor.stop()
-	s.batchReader.stop()
-	s.recordCache.Close()
+	close(s.closing)
+	s.tuning.Wait()
 	err := s.Flush()
 	if errors.Is(err, ErrFailed) {
 		err = nil // Fatal has reported it

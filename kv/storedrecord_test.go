@@ -106,7 +106,7 @@ func readAfter(t *testing.T, reader string, write func(*Txn)) (string, error) {
 }
 
 func TestCompressedRecord_ReadsLikeAPlainOne(t *testing.T) {
-	for _, size := range []int{compressed.MinLen, 8 * recordcache.MaxSmallRead} {
+	for _, size := range []int{compressed.MinLen, 8 * recordcache.MaxRecord} {
 		value := compressible(rand.New(rand.NewPCG(1, 1)), size)
 		for name := range readers {
 			want, wantErr := readAfter(t, name, func(txn *Txn) { txn.Put([]byte("k"), value, -7) })

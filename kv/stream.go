@@ -63,7 +63,6 @@ func (s *Store) Stream(r Range, o ReadOptions, fn func(Result) error) error {
 		if err != nil {
 			return err
 		}
-		s.db.Blocks.NoteRead(c.bytes)
 		res := Result{Records: c.records, Frames: c.frames.blocks, Revision: rev}
 		count, left = count+int64(len(c.records)), left-int64(len(c.records))
 		more := c.count > int64(len(c.records))

@@ -162,7 +162,6 @@ func (t *Txn) write(key []byte, record, replaced codec.Stored) {
 	b := t.batch
 	deleted := record == nil
 	event := eventcache.NewEvent(key, t.base+1, deleted, record)
-	event.Previous = t.carried(replaced)
 	b.store.batchReader.addPending(key, codec.Version{Main: t.base + 1, Record: record})
 	if t.changed == nil {
 		entry := historyEntry{key: key, deleted: deleted, created: !deleted && replaced == nil}

@@ -52,7 +52,7 @@ func (e *Event) Previous() (kv.Record, error) {
 	return r, nil
 }
 
-// previousSource is a Source that finds previous records faster than by Range.
+// previousSource is a Source that reads previous records without counting them as clients' ranges.
 type previousSource interface {
 	Previous(key []byte, rev int64) (kv.Record, error)
 }

@@ -41,8 +41,9 @@ const (
 	// MinKeys is the number of keys from which a range is worth
 	// remembering.
 	MinKeys = 256
-	// rangeCountsPerGeneration limits the ranges of one generation.
-	rangeCountsPerGeneration = 2048
+	// rangeCountsPerGeneration limits the ranges of one generation. Together with
+	// maxCountedKeyBytes it keeps the cache below 1 MiB.
+	rangeCountsPerGeneration = 400
 	// maxCountDistance limits the revisions between a cached count and the
 	// wanted one.
 	maxCountDistance = 16 << 10

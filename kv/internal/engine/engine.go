@@ -23,11 +23,11 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatd/cleat/kv/internal/blockcache"
 	"github.com/cleatd/cleat/kv/internal/damage"
 	"github.com/cleatd/cleat/kv/internal/pebblefs"
 )
@@ -61,11 +61,10 @@ type DB struct {
 	Scheduler  Scheduler
 	Throttle   Throttle
 	Filters    BloomFilters
-	Blocks     blockcache.Sizer
 
 	dir          string
 	log          *slog.Logger
-	filesChanged chan struct{} // capacity 1
+	filesChanged chan struct{} // capacity 1; has a token for Tune after Pebble has added or replaced files
 
 	// Bytes of batches: committed, covered by the running flush, and on disk.
 	// Pebble's flush events write the last two, one flush at a time.
@@ -117,9 +116,6 @@ func (d *DB) openPebble(o Options) (*pebble.DB, error) {
 		if err := pebblefs.RemoveOrphans(o.Dir, d.Options); err != nil {
 			d.log.Warn("cannot delete unused files of the store before opening it", "cause", err)
 		}
-		d.Options.Cache = pebble.NewCache(d.Options.CacheSize)
-		defer d.Options.Cache.Unref() // Pebble has a reference of its own
-		d.Blocks.Reserve(d.Options.Cache, o.CacheBytes)
 		release := d.Scheduler.holdWhileOpening()
 		db, err := pebble.Open(o.Dir, d.Options)
 		if err == nil {
@@ -183,10 +179,6 @@ func (d *DB) CopyValue(v []byte, closer io.Closer, err error) ([]byte, error) {
 	return v, nil
 }
 
-// FilesChanged returns a channel that has a token after Pebble has added or replaced files.
-// Its one receiver calls Retune, and closes the iterators that keep old files on the disk.
-func (d *DB) FilesChanged() <-chan struct{} { return d.filesChanged }
-
 // noteFilesChanged does not block, because Pebble calls it with locks held.
 func (d *DB) noteFilesChanged() {
 	select {
@@ -195,17 +187,24 @@ func (d *DB) noteFilesChanged() {
 	}
 }
 
-// Retune adapts the throttle, the block cache and the use of Bloom filters to the present
-// files. It returns false if it has to be called again soon.
-//
-// Pebble reports a compaction with its lock held, and then changes the files that iterators
-// read. Retune waits for that lock, so later iterators read the new files.
-func (d *DB) Retune() (complete bool) {
-	d.measureFiles()
-	return d.Filters.update(d.DB)
-}
+// statisticsDelay is the time after which Tune looks again for the statistics of files that
+// Pebble has not loaded yet.
+const statisticsDelay = 200 * time.Millisecond
 
-func (d *DB) measureFiles() {
-	d.Throttle.update(d.DB)
-	d.Blocks.SetTableBytes(d.Metrics().Total().TablesSize)
+// Tune adapts the throttle and the use of Bloom filters whenever Pebble has changed its files.
+// It returns when stop is closed.
+func (d *DB) Tune(stop <-chan struct{}) {
+	for {
+		d.Throttle.update(d.DB)
+		var again <-chan time.Time
+		if !d.Filters.update(d.DB) {
+			again = time.After(statisticsDelay)
+		}
+		select {
+		case <-d.filesChanged:
+		case <-again:
+		case <-stop:
+			return
+		}
+	}
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
 	"github.com/cockroachdb/pebble/v2/sstable"
 
-	"github.com/cleatd/cleat/kv/internal/blockcache"
 	"github.com/cleatd/cleat/kv/internal/damage"
 	"github.com/cleatd/cleat/kv/internal/pebblefs"
 )
@@ -42,7 +41,7 @@ const maxFileSize = 64 << 20
 
 func (d *DB) pebbleOptions(o Options) *pebble.Options {
 	table := min(cmp.Or(o.TableBytes, maxFileSize), maxFileSize)
-	memtable, cache := cmp.Or(o.MemtableBytes, min(2*table, 32<<20)), cmp.Or(o.CacheBytes, blockcache.DefaultBytes)
+	memtable, cache := cmp.Or(o.MemtableBytes, min(2*table, 32<<20)), cmp.Or(o.CacheBytes, 64<<20)
 	d.Filters.maxBytes, d.Filters.keySpace = cache/4, o.KeySpace
 	p := &pebble.Options{
 		FS:                          d.FS,
@@ -50,10 +49,10 @@ func (d *DB) pebbleOptions(o Options) *pebble.Options {
 		KeySchema:                   cockroachkvs.KeySchema.Name,
 		KeySchemas:                  sstable.MakeKeySchemas(&cockroachkvs.KeySchema),
 		FormatMajorVersion:          pebbleFormat,
-		DisableWAL:                  true,             // the raft log is the write-ahead log
-		CacheSize:                   cache + memtable, // Pebble subtracts the memtable from the cache
+		DisableWAL:                  true,               // the raft log is the write-ahead log
+		CacheSize:                   cache + 2*memtable, // Pebble subtracts all memtables, including the one that it keeps for reuse
 		MemTableSize:                uint64(memtable),
-		MemTableStopWritesThreshold: 4,
+		MemTableStopWritesThreshold: 3,
 		L0CompactionThreshold:       2 * L0CompactionFiles,                                           // Pebble counts each file twice
 		L0StopWritesThreshold:       1000,                                                            // Throttle limits writers instead
 		CompactionConcurrencyRange:  func() (int, int) { return 1, max(1, runtime.GOMAXPROCS(0)/2) }, // more than one if compactions are behind

@@ -130,7 +130,7 @@ func (w *TableWriter) Replace() error {
 		return err
 	})
 	if err == nil {
-		d.measureFiles()
+		d.Throttle.update(d.DB)
 	}
 	return err
 }

@@ -11,7 +11,6 @@
 package eventcache
 
 import (
-	"bytes"
 	"sort"
 	"sync"
 	"sync/atomic"
@@ -22,10 +21,9 @@ import (
 
 // Event is one change of one key. A deletion's record has only the key and the revision.
 type Event struct {
-	Deleted  bool
-	Record   codec.Stored
-	Previous codec.Stored // nil if it has to be looked up; see Cache.Previous
-	Large    *keyset.List // if set, the event stands for the deletion of all these keys
+	Deleted bool
+	Record  codec.Stored
+	Large   *keyset.List // if set, the event stands for the deletion of all these keys
 }
 
 // NewEvent returns the event of a change. It ignores the record of a deletion.
@@ -54,9 +52,8 @@ type Cache struct {
 
 const (
 	retainedFactor = 4
-	// MaxCarrying is how many events of a revision may carry their previous record, which
-	// limits the search for one.
-	MaxCarrying = 128
+	// eventOverhead is the memory of an event and its revision, beside the record.
+	eventOverhead = 128
 )
 
 type cachedRevision struct {
@@ -99,7 +96,7 @@ func (c *Cache) Append(events []Event, last int64) {
 		}
 		part := cachedRevision{main: main, events: events[:n:n]}
 		for _, e := range part.events {
-			part.bytes += len(e.Record) + len(e.Previous) + 64 // memory of an event beside its records
+			part.bytes += len(e.Record) + eventOverhead
 			if e.Large != nil {
 				part.bytes, part.large = part.bytes+e.Large.Bytes(), true
 			}
@@ -173,35 +170,15 @@ func (c *Cache) CountDelta(r keyset.Range, from, to int64) (keys int64, ok bool)
 // LargeRevision returns the events of a cached revision that has a large delete, and
 // otherwise nil. The caller must not change them.
 func (c *Cache) LargeRevision(main int64) []Event {
-	if cached := c.revision(main); cached.large {
-		return cached.events
-	}
-	return nil
-}
-
-// revision returns the zero value if the revision is not cached. Its events never change.
-func (c *Cache) revision(main int64) cachedRevision {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	if i := c.searchLocked(main); i < len(c.revisions) && c.revisions[i].main == main {
-		return c.revisions[i]
+	if i := c.searchLocked(main); i < len(c.revisions) && c.revisions[i].main == main && c.revisions[i].large {
+		return c.revisions[i].events
 	}
-	return cachedRevision{}
+	return nil
 }
 
 // searchLocked returns the index of the first cached revision from a revision on.
 func (c *Cache) searchLocked(from int64) int {
 	return sort.Search(len(c.revisions), func(i int) bool { return c.revisions[i].main >= from })
-}
-
-// Previous returns the record that a key's change at a revision has replaced. It is nil
-// unless the event is cached and carries that record.
-func (c *Cache) Previous(key []byte, main int64) codec.Stored {
-	events := c.revision(main).events
-	for _, e := range events[:min(len(events), MaxCarrying)] {
-		if e.Previous != nil && bytes.Equal(e.Previous.Head().Key(), key) {
-			return e.Previous
-		}
-	}
-	return nil
 }

@@ -9,20 +9,51 @@ import (
 	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
+func record(key string, version int64, valueBytes int) codec.Stored {
+	return codec.Stored(codec.NewRecord([]byte(key), make([]byte, valueBytes), 2, version+1, version, 0))
+}
+
+func commit(c *Cache, key string, r codec.Stored) {
+	c.AddCommitted(map[string]codec.Versions{key: {Newest: codec.Version{Main: 2, Record: r}}})
+}
+
 func TestCache_IsLimitedInSize(t *testing.T) {
-	r := New(LimitsFor(64 << 10))
-	r.limit = 64 << 10
-	most := 0
+	const limit, indexEntry = 64 << 10, 21
+	c := New(limit)
 	for i := range 10_000 {
-		r.AddRead(r.generation, fmt.Append(nil, "read", i), codec.Version{Main: 1, Record: make(codec.Stored, 100)})
-		r.AddCommitted(map[string]codec.Versions{fmt.Sprint("written", i): {Newest: codec.Version{Main: 2, Record: make(codec.Stored, 100)}}})
-		most = max(most, len(r.current)+len(r.previous))
+		read, written := fmt.Sprint("read", i), fmt.Sprint(i)
+		c.AddRead(c.generation, []byte(read), record(read, 1, i%2*i))
+		commit(c, written, record(written, 2, 0))
+		if size := cap(c.ring.memory) + indexEntry*len(c.ring.positions); size > limit {
+			t.Fatalf("the cache has %d bytes, want %d at most", size, limit)
+		}
 	}
-	if bound := 2*r.limit/(100+entryOverhead) + 2; most > bound {
-		t.Errorf("%d versions were kept at once, want %d at most", most, bound)
+}
+
+func TestCache_DoesNotGrowWithCreatedKeys(t *testing.T) {
+	c := New(1 << 20)
+	commit(c, "k", record("k", 1, 10))
+	if size := cap(c.ring.memory); size > 0 {
+		t.Errorf("a new key takes %d bytes", size)
 	}
-	r.AddCommitted(map[string]codec.Versions{"huge": {Newest: codec.Version{Main: 3, Record: make(codec.Stored, 3*r.limit)}}})
-	if _, known, _ := r.Find([]byte("huge"), false); known {
-		t.Error("a record larger than the cache is cached")
+	commit(c, "k", record("k", 2, 10))
+	if r, _ := c.Find([]byte("k"), false); r.Head().Version() != 2 {
+		t.Errorf("an updated key has the record %x", r)
+	}
+}
+
+func TestAddRead_IgnoresARecordThatWasReplacedMeanwhile(t *testing.T) {
+	for name, replace := range map[string]func(*Cache){
+		"deleted": func(c *Cache) { commit(c, "k", nil) },
+		"updated": func(c *Cache) { commit(c, "k", record("k", 2, 1000)) },
+		"reset":   (*Cache).Reset,
+	} {
+		c := New(1 << 20)
+		_, generation := c.Find([]byte("k"), false)
+		replace(c)
+		c.AddRead(generation, []byte("k"), record("k", 1, 10))
+		if r, _ := c.Find([]byte("k"), true); r.Head().Version() == 1 {
+			t.Errorf("%s: the old record is cached", name)
+		}
 	}
 }

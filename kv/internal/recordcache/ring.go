@@ -7,14 +7,11 @@ import (
 	"encoding/binary"
 	"hash/maphash"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
-// ring holds the newest records of millions of keys. New ones overwrite
-// the oldest. The records lie in memory outside of Go's heap: there the garbage
-// collector would keep twice as much.
+// ring holds records in one buffer without pointers, which costs the garbage collector
+// nothing. The buffer grows up to a limit; then new records overwrite the oldest.
 //
 // Of larger records it holds the head, the record without its value: the next put
 // needs no more of the record that it replaces. The value is there, too, if the key
@@ -28,6 +25,7 @@ import (
 // The ring contains the entries of two rounds. The current round has written
 // up to next; what remains of the previous one lies from oldest to end.
 type ring struct {
+	limit             int // of memory
 	memory            []byte
 	next, oldest, end int
 	hash              func(key []byte) uint32
@@ -37,28 +35,20 @@ type ring struct {
 const (
 	ringUnit       = 8
 	ringHeader     = 4
-	maxRingRecord  = 4 << 10
+	minRingEntry   = 64  // three times what a position takes
 	smallRecord    = 128 // no head is much smaller
 	headMark       = 1 << 15
-	maxRingEntry   = ringHeader + maxRingRecord + ringUnit
+	maxRingEntry   = ringHeader + MaxRecord + ringUnit
 	maxRingBytes   = ringUnit << 32
 	minRingEntries = 4 // of the largest size
 )
 
-// newRing returns nil if the memory is not available.
 func newRing(size int64) *ring {
-	size = min(max(size, minRingEntries*maxRingEntry), maxRingBytes) / ringUnit * ringUnit
-	memory, err := unix.Mmap(-1, 0, int(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
-	if err != nil {
-		return nil
-	}
+	size = min(max(size, minRingEntries*maxRingEntry), maxRingBytes)
 	seed := maphash.MakeSeed()
 	hash := func(key []byte) uint32 { return uint32(maphash.Bytes(seed, key)) }
-	return &ring{memory: memory, hash: hash, positions: make(map[uint32]uint32)}
+	return &ring{limit: int(size), hash: hash, positions: make(map[uint32]uint32)}
 }
-
-// close frees the memory. The ring must not be used afterwards.
-func (r *ring) close() { _ = unix.Munmap(r.memory) } // fails only for other addresses
 
 // at returns the record at an offset, in the ring's memory, whether it is only a
 // head, and the size of its entry.
@@ -98,16 +88,16 @@ func (r *ring) get(key []byte, headOnly bool) codec.Stored {
 	return bytes.Clone(record)
 }
 
-// replace notes what a commit has made of a key; nil is a deletion.
+// replace records what a commit has made of a key; nil is a deletion. It ignores a new key.
 func (r *ring) replace(key []byte, record codec.Stored) {
 	offset, room := r.find(key)
 	switch {
-	case record == nil:
-	case len(record) <= max(smallRecord, min(room-ringHeader, maxRingRecord)):
+	case record == nil, room == 0 && record.Head().Version() == 1:
+	case len(record) <= max(smallRecord, min(room-ringHeader, MaxRecord)):
 		r.write(key, record, false, offset, room)
 		return
 	default:
-		if head := record.CloneWithoutValue(); len(head) <= maxRingRecord {
+		if head := record.CloneWithoutValue(); len(head) <= MaxRecord {
 			r.write(key, head, true, offset, room)
 			return
 		}
@@ -117,7 +107,7 @@ func (r *ring) replace(key []byte, record codec.Stored) {
 	}
 }
 
-// set keeps the newest record of a key with its value, of at most maxRingRecord
+// set keeps the newest record of a key with its value, of at most MaxRecord
 // bytes.
 func (r *ring) set(key []byte, record codec.Stored) {
 	offset, room := r.find(key)
@@ -126,7 +116,7 @@ func (r *ring) set(key []byte, record codec.Stored) {
 
 // write writes a record over the key's entry, if there is room, or into a new one.
 func (r *ring) write(key []byte, record codec.Stored, head bool, offset, room int) {
-	size := max(room, (ringHeader+len(record)+ringUnit-1)/ringUnit*ringUnit)
+	size := max(room, minRingEntry, (ringHeader+len(record)+ringUnit-1)/ringUnit*ringUnit)
 	if size > room {
 		offset = r.reserve(size)
 		r.positions[r.hash(key)] = uint32(offset / ringUnit)
@@ -143,6 +133,11 @@ func (r *ring) write(key []byte, record codec.Stored, head bool, offset, room in
 
 // reserve returns the offset of the next entry.
 func (r *ring) reserve(size int) int {
+	if r.next+size > len(r.memory) && len(r.memory) < r.limit {
+		larger := make([]byte, min(2*(r.next+size), r.limit))
+		copy(larger, r.memory)
+		r.memory = larger
+	}
 	if r.next+size > len(r.memory) {
 		r.forget(len(r.memory))
 		r.next, r.oldest, r.end = 0, 0, r.next

@@ -17,9 +17,6 @@ func TestRing_HasOnlyTheNewestRecords(t *testing.T) {
 	for seed := range uint64(20) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		r := newRing(int64(rng.IntN(200 << 10)))
-		if r == nil {
-			t.Fatal("no memory")
-		}
 		if hash := r.hash; seed%2 == 0 { // many keys have the same
 			r.hash = func(key []byte) uint32 { return hash(key) % 500 }
 		}
@@ -35,7 +32,7 @@ func TestRing_HasOnlyTheNewestRecords(t *testing.T) {
 					if !bytes.Equal(got, want) && !(headOnly && bytes.Equal(got, codec.Record(codec.Stored(want).CloneWithoutValue()))) {
 						t.Fatalf("seed %d, step %d: %s has the record %x, want %x", seed, i, key, got, want)
 					}
-				} else if want != nil && len(want) <= maxRingRecord && rng.IntN(2) == 0 {
+				} else if want != nil && len(want) <= MaxRecord && rng.IntN(2) == 0 {
 					r.set(key, codec.Stored(want)) // after a read
 				}
 			case 1:
@@ -44,9 +41,9 @@ func TestRing_HasOnlyTheNewestRecords(t *testing.T) {
 			default:
 				size := rng.IntN(2 * smallRecord)
 				if rng.IntN(50) == 0 {
-					size = rng.IntN(2 * maxRingRecord)
+					size = rng.IntN(2 * MaxRecord)
 				}
-				record := codec.NewRecord(key, make([]byte, size), 1, int64(i+2), 1, rng.Int64N(2))
+				record := codec.NewRecord(key, make([]byte, size), 1, int64(i+2), 2, rng.Int64N(2))
 				newest[string(key)] = record
 				r.replace(key, codec.Stored(record))
 				if got := r.get(key, len(record) > smallRecord).Head(); got.ModRevision() != int64(i+2) || got.Lease() != record.Lease() {
@@ -57,7 +54,6 @@ func TestRing_HasOnlyTheNewestRecords(t *testing.T) {
 		if hits == 0 {
 			t.Errorf("seed %d: no record was found", seed)
 		}
-		r.close()
 	}
 }
 
@@ -65,11 +61,10 @@ func TestRing_HasOnlyTheNewestRecords(t *testing.T) {
 func TestRing_KeepsAsMuchAsFits(t *testing.T) {
 	const entry = 64
 	r := newRing(1 << 20)
-	defer r.close()
 	r.hash = func(key []byte) uint32 { return crc32.ChecksumIEEE(key) } // which differs for all these keys
 	name := func(i int) []byte { return binary.BigEndian.AppendUint32(nil, uint32(i)) }
 	for i := range 100_000 {
-		r.replace(name(i), codec.Stored(codec.NewRecord(name(i), make([]byte, entry-ringHeader-4-10), 1, 1, 1, 0)))
+		r.replace(name(i), codec.Stored(codec.NewRecord(name(i), make([]byte, entry-ringHeader-4-10), 1, 2, 2, 0)))
 	}
 	kept := 0
 	for i := range 100_000 {
