@@ -151,11 +151,14 @@ func (p *process) hasPeers(node *raft.Node) bool {
 // memoryLimit returns how much memory the process may use, and tells the garbage collector.
 func (p *process) memoryLimit(setting int64) int64 {
 	setGoLimit := debug.SetMemoryLimit
-	if p.embedded || p.probe != nil { // the runtime is shared
+	if p.sharesRuntime() {
 		setGoLimit = func(int64) int64 { return p.goMemLimit }
 	}
 	return memory.Limit(setting, p.goMemLimit, setGoLimit, p.log)
 }
+
+// sharesRuntime reports whether the settings of Go's runtime belong to another program.
+func (p *process) sharesRuntime() bool { return p.embedded || p.probe != nil }
 
 // advisor explains errors with what is known at this moment.
 func (p *process) advisor() diagnosis.Advisor {

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"runtime/debug"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -13,6 +14,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/memory"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -110,8 +112,13 @@ func (m *member) reload(next settings.Config) reloadResult {
 	install()
 	m.replaceAccessLog(accesses)
 	m.applyConfig(next, moves)
+	if m.caches.Excess(m.memoryBytes) > 0 { // Pebble cannot shrink its memtables
+		r.pending = append(r.pending, settingChange{"memory-bytes", cachesText(m.caches), cachesText(memory.CachesFor(m.memoryBytes))})
+	}
 	return r
 }
+
+func cachesText(c memory.Caches) string { return fmt.Sprintf("%d MiB for caches", c.Bytes()>>20) }
 
 // checkFixedSettings refuses settings with which the next start would fail.
 func (p *process) checkFixedSettings(next *settings.Config) error {
@@ -159,6 +166,9 @@ func (m *member) applyConfig(next settings.Config, moves []listen.Move) {
 	m.tracing.SetRate(next.TracingRate)
 	if old.MemoryBytes != next.MemoryBytes {
 		m.memoryBytes = m.memoryLimit(next.MemoryBytes)
+		if excess := m.caches.Excess(m.memoryBytes); excess > 0 && !m.sharesRuntime() {
+			debug.SetMemoryLimit(m.memoryBytes + excess) // or the collector would thrash until the restart
+		}
 	}
 	m.server.SetLimits(m.limits())
 	m.server.RestrictAdministration(next.Administrators == settings.RootAdministrator)

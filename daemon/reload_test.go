@@ -123,7 +123,7 @@ var effects = map[string]struct {
 		}
 		return errors.Join(want(s.DbSizeQuota, 1), wantError(r.put("k", 1), rpctypes.ErrNoSpace))
 	}},
-	"memory-bytes": {"268435456", func(r *reloadableMember) error { return want(debug.SetMemoryLimit(-1), 268435456) }},
+	"memory-bytes": {"17179869184", func(r *reloadableMember) error { return want(debug.SetMemoryLimit(-1), 16<<30) }},
 	"distributed-tracing-sampling-rate": {"7", func(r *reloadableMember) error {
 		return want(r.member().tracing.String(), "TraceIDRatioBased{7e-06}")
 	}},

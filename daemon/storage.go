@@ -23,20 +23,23 @@ import (
 type storage struct {
 	store       *kv.Store
 	machine     *state.Machine
-	memoryBytes int64 // the limit of the process; used only by Open and Run
+	memoryBytes int64         // the limit of the process; used only by Open and Run
+	caches      memory.Caches // fixed until the store is opened again
 }
 
 // open opens the store and loads the machine, which reports a failure to fatal. The caller
 // must close the store unless it is nil, also after an error.
 func (s *storage) open(p *process, r prometheus.Registerer, fatal func(error)) (err error) {
 	s.memoryBytes = p.memoryLimit(p.config().MemoryBytes)
+	s.caches = memory.CachesFor(s.memoryBytes)
 	o := kv.Options{
 		Dir: filepath.Join(p.dir.Path(), "state"), FS: p.faults.state, Space: p.reserve.InitialStoreSpace(),
-		CacheBytes: memory.CacheBytes(s.memoryBytes), RecordCacheBytes: memory.RecordCacheBytes(s.memoryBytes),
+		CacheBytes: s.caches.Blocks, MemtableBytes: s.caches.Memtable, RecordCacheBytes: s.caches.Records, EventCacheBytes: int(s.caches.Events),
 		Logger: p.log, Registerer: r, Fatal: p.fail, OpenFiles: listen.StoreFiles(),
 	}
 	if _, total, err := diskspace.Measure(p.dir.Path()); err == nil {
 		o.TableBytes = disk.TableBytes(total)
+		o.MemtableBytes = min(o.MemtableBytes, 2*o.TableBytes) // a flush must fit into the reserve of a small disk
 	}
 	if p.faults.kv != nil {
 		p.faults.kv(&o)

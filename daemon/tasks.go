@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/memory"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -33,6 +34,9 @@ type tasks struct {
 func startTasks(ctx context.Context, p *process) (t *tasks, run context.Context) {
 	t = &tasks{process: p, registry: p.newRegistry()}
 	run, t.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	if !p.sharesRuntime() {
+		t.running.Go(func() { memory.TuneCollector(run) })
+	}
 	return t, run
 }
 

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package memory finds out how much memory the process may use, and divides it among
-// the caches. Package daemon passes the limit on to packages api, agent and kv.
+// Package memory finds out how much memory the process may use, sizes the store's caches
+// by it, and tunes the garbage collector. Package daemon passes the limit on to packages api
+// and agent, and the sizes to kv.
 package memory
 
 import (
@@ -18,7 +19,7 @@ import (
 // Limit returns how much memory the member may use, and sets the soft
 // limit of Go's garbage collector. In this order it takes the setting,
 // GOMEMLIMIT (which Go has read), 90 % of the cgroup's limit (the rest is
-// for memory outside of Go's heap, such as the cache of records), or half of the
+// for the program's code and the kernel's buffers), or half of the
 // machine's memory. The last is no limit for the garbage collector, because the
 // machine may run other programs.
 func Limit(setting, goMemLimit int64, setGoLimit func(int64) int64, log *slog.Logger) int64 {
@@ -42,14 +43,6 @@ func memoryLimitIn(setting, goMemLimit int64, root string, setGoLimit func(int64
 	}
 	return machineMemory(root) / 2
 }
-
-// CacheBytes returns the size to which the cache of the store's files may grow. It
-// grows with the data that is read.
-func CacheBytes(memory int64) int64 { return min(max(memory/32, 96<<20), 1<<30) }
-
-// RecordCacheBytes returns the size to which the cache of records may grow. It
-// grows with the keys that are written, or read one by one.
-func RecordCacheBytes(memory int64) int64 { return min(memory/16, 4<<30) }
 
 // machineMemory returns the machine's memory, zero if it is unknown.
 func machineMemory(root string) int64 {

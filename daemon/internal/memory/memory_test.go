@@ -60,11 +60,3 @@ func TestMemoryLimit_Precedence(t *testing.T) {
 		})
 	}
 }
-
-func TestMemoryLimit_CacheIsAPartOfIt(t *testing.T) {
-	for memory, want := range map[int64]int64{256 << 20: 96 << 20, 1 << 30: 96 << 20, 4 << 30: 128 << 20, 64 << 30: 1 << 30} {
-		if got := CacheBytes(memory); got != want {
-			t.Errorf("with %d MiB of memory the cache has %d MiB, want %d", memory>>20, got>>20, want>>20)
-		}
-	}
-}
