@@ -28,7 +28,7 @@ type Entry struct {
 // maxBatchBytes is the size from which Apply commits a batch before the next
 // entry, so that a member that replays its log needs no more memory than one that
 // follows it.
-const maxBatchBytes = 64 << 20
+const maxBatchBytes = 4 << 20
 
 // Apply applies entries in order and commits their effects together with the
 // newest index, in one batch unless they are very large. It returns one result

@@ -46,6 +46,33 @@ func (r *response) addRecords(field protowire.Number, records ...kv.Record) {
 	}
 }
 
+// recordBlocks encodes records as a repeated field. Many small records share a block, so
+// they need no memory beside their bytes.
+type recordBlocks struct {
+	field  protowire.Number
+	blocks [][]byte
+}
+
+const recordBlockBytes = 64 << 10
+
+// add copies the record of a key, if that exists.
+func (b *recordBlocks) add(k kv.Visited) error {
+	if !k.Exists {
+		return nil
+	}
+	record, err := k.Record()
+	if err != nil {
+		return err
+	}
+	need := protowire.SizeTag(b.field) + protowire.SizeBytes(len(record))
+	if n := len(b.blocks); n == 0 || cap(b.blocks[n-1])-len(b.blocks[n-1]) < need {
+		b.blocks = append(b.blocks, make([]byte, 0, max(need, min(n*need, recordBlockBytes))))
+	}
+	last := &b.blocks[len(b.blocks)-1]
+	*last = append(appendLength(*last, b.field, len(record)), record...)
+	return nil
+}
+
 // addRange adds a RangeResponse without its header.
 func (r *response) addRange(result kv.Result) {
 	if result.Frames == nil {

@@ -248,35 +248,39 @@ func (w txnWriter) put(r *pb.PutRequest) error {
 	return nil
 }
 
+// deleteRange adds the DeleteRangeResponse. A range may have millions of keys, so their
+// records are held only in the response.
 func (w txnWriter) deleteRange(r *pb.DeleteRangeRequest) error {
 	previous := r.PrevKv && w.response != nil
-	if !previous && len(r.RangeEnd) > 0 {
-		w.deleteKeys(r)
+	if len(r.RangeEnd) == 0 {
+		w.deleteKey(r.Key, previous)
 		return nil
 	}
-	var removed []kv.Record
+	deleted, records := 0, recordBlocks{field: deletePrevKVs}
 	for _, part := range w.plan.deletedBy(r) {
-		removed = append(removed, w.txn.Delete(part, previous)...)
-	}
-	for _, record := range removed {
-		if err := w.applier.attach(record.Key(), record.Lease(), 0); err != nil {
-			return fmt.Errorf("detach a deleted key: %v", err)
+		if previous {
+			if err := w.txn.Visit(part, 0, records.add); err != nil {
+				return err
+			}
 		}
+		deleted += w.txn.DeleteKeys(part, w.applier.detach)
+	}
+	w.response.addInt(deleteDeleted, int64(deleted))
+	for _, block := range records.blocks {
+		w.response.add(block)
+	}
+	return nil
+}
+
+func (w txnWriter) deleteKey(key []byte, previous bool) {
+	removed := w.txn.Delete(kv.Range{Key: key}, previous)
+	if len(removed) > 0 && removed[0].Lease() != 0 {
+		w.applier.detach(key, removed[0].Lease())
 	}
 	w.response.addInt(deleteDeleted, int64(len(removed)))
 	if previous {
 		w.response.addRecords(deletePrevKVs, removed...)
 	}
-	return nil
-}
-
-// deleteKeys is deleteRange for a range whose records nobody gets. It may have millions.
-func (w txnWriter) deleteKeys(r *pb.DeleteRangeRequest) {
-	deleted := 0
-	for _, part := range w.plan.deletedBy(r) {
-		deleted += w.txn.DeleteKeys(part, w.applier.detach)
-	}
-	w.response.addInt(deleteDeleted, int64(deleted))
 }
 
 // isRequestError reports whether an error is caused by the request and the same
