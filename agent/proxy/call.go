@@ -5,14 +5,16 @@ package proxy
 import (
 	"context"
 	"errors"
-	"math"
 	"slices"
-	"sync"
-	"sync/atomic"
-	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/tap"
+
+	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/inflow"
 )
 
 const (
@@ -23,174 +25,139 @@ const (
 	maxMetadataBytes = 64 << 10
 	// requestWindow is how much a client may send on a stream ahead of the handler.
 	requestWindow = 64 << 10
-
-	messagePrefixBytes = 5 // of gRPC's framing
-
-	// refusalTimeout is how long a refused call may take to end before its connection is
-	// closed. It cannot end while its client reads no responses.
-	refusalTimeout = 5 * time.Second
 )
-
-var errRefusalIgnored = errors.New("proxy: the client sends requests but reads no responses")
 
 // call is a client's RPC with its memory.
 type call struct {
-	grpc.ServerStream          // set by the handler
-	memory            *account // closed when the call ends
-	connection        *account // for responses, which gRPC may hold for longer
-	pipelined         int      // how many bytes of small requests may wait for the handler
+	grpc.ServerStream // set by the handler
 
-	ended    <-chan struct{}
-	refused  context.Context // done if a request does not fit; the handler then returns the cause
-	refuse   context.CancelCauseFunc
-	unread   atomic.Int64 // bytes that were charged, and are in no received message
-	complete atomic.Bool  // all requests were charged
+	budget     *Budget
+	connection *budget.Account
+	memory     *budget.Account // a part of connection; closed when gRPC has nothing left of the call
+	arriving   *inflow.Call    // holds the requests that the handler has not received
+	pool       budget.Pool     // of a stream's responses
+	rank       budget.Rank     // of its small messages
+
+	refused context.Context         // done if a request does not fit; the handler then returns the cause
+	pinned  map[*watchResponse]*pin // under the lock of pins; nil after End
 }
 
-func newCall(ctx context.Context, connection *account) *call {
-	c := &call{memory: connection.open(connection.quarters), connection: connection, ended: ctx.Done()}
-	c.refused, c.refuse = context.WithCancelCause(context.Background())
-	return c
+// newCall reserves the fixed cost of a call, or fails with ErrMemory. The caller calls End.
+func newCall(ctx context.Context, b *Budget, connection *budget.Account, info *tap.Info) (*call, error) {
+	c := &call{budget: b, connection: connection, memory: connection.Part(), pool: budget.Responses, rank: budget.Small, pinned: map[*watchResponse]*pin{}}
+	method, sessionRank := info.FullMethodName, budget.Medium
+	switch method {
+	case pb.Watch_Watch_FullMethodName:
+		c.pool = budget.Events
+	case pb.Lease_LeaseKeepAlive_FullMethodName:
+		// With Urgent sessions, one user's streams would leave no room for the watchers of others.
+		c.pool, c.rank, sessionRank = budget.Requests, budget.Urgent, budget.Small
+	}
+	bytes := callBytes + int64(len(method)) + 3*inflow.MetadataBytes(info.Header) // received, copied and sent on
+	if !isUnary(method) || method == recipe.Lock_Lock_FullMethodName || method == recipe.Election_Campaign_FullMethodName {
+		if !c.memory.Take(budget.Sessions, sessionRank, bytes) {
+			return nil, ErrMemory
+		}
+		bytes = 0
+	}
+	if c.arriving = inflow.Begin(ctx, connection, c.rank, bytes); c.arriving == nil {
+		c.memory.Close()
+		return nil, ErrMemory
+	}
+	refused, refuse := context.WithCancelCause(context.Background())
+	c.refused, c.arriving.OnRefusal = refused, func() { refuse(errMessageMemory) }
+	return c, nil
 }
 
-// charge returns when the call may have more bytes of requests, or has ended so that gRPC
-// discards them.
-func (c *call) charge(size int, last bool) error {
-	if size == 0 || c.memory.take(messageClass(int(c.unread.Load())+size-c.pipelined), size) {
-		c.unread.Add(int64(size))
-		c.complete.Store(last)
-		return nil
-	}
-	c.refuse(errMessageMemory)
-	select {
-	case <-c.ended:
-		return nil
-	case <-time.After(refusalTimeout):
-		return errRefusalIgnored
-	}
+// Data and End implement [inflow.Stream].
+func (c *call) Data(b []byte) error { return c.arriving.Data(b) }
+
+func (c *call) End() {
+	c.arriving.End()
+	c.unpinAll()
+	c.memory.Close()
 }
 
 // receive returns the next request and its charge, which lasts until release or the end of
-// the call.
+// the call. A compressed request is charged with its full size only now.
 func (c *call) receive() (m *message, charge int, err error) {
 	m = new(message)
 	if err := c.RecvMsg(m); err != nil {
 		return nil, 0, err
 	}
-	charge = m.data.Len() + messagePrefixBytes
-	// With compression or padding, a message has another size than its frames. Flow
-	// control lets at most a window follow it.
-	left := int(c.unread.Add(-int64(charge)))
-	correction := min(max(left, 0), requestWindow) - left
-	c.unread.Add(int64(correction))
-	if correction < 0 {
-		c.release(-correction)
-	} else if correction > 0 && !c.memory.take(messageClass(charge), correction) {
+	charge = m.data.Len()
+	c.arriving.Received(charge)
+	if !c.charge(charge) {
 		m.free()
 		return nil, 0, errMessageMemory
 	}
 	return m, charge, nil
 }
 
-func (c *call) release(charge int) { c.memory.giveRequest(charge) }
-
-// park moves the request of a unary call from the messages pool to the waiting pool.
-func (c *call) park(request *message) bool {
-	c.release(math.MaxInt)
-	return c.memory.take(forWaiting, request.data.Len())
-}
-
-// receiveOnly returns the request of a unary call. Only the end of the handler interrupts
-// gRPC's wait for the rest of a message, so another goroutine waits.
-func (p *Proxy) receiveOnly(c *call) (*message, error) {
-	if c.complete.Load() {
-		m, _, err := c.receive()
-		return m, err
-	}
+// receiveOnly returns the request of a unary call.
+func (c *call) receiveOnly() (*message, error) {
 	var m *message
-	received := make(chan error, 1)
-	p.group.Go(func() {
-		var err error
+	err := c.arriving.Receive(func() (err error) {
 		m, _, err = c.receive()
-		received <- err
+		return err
 	})
-	select {
-	case err := <-received:
-		return m, err
-	case <-c.refused.Done():
-		return nil, context.Cause(c.refused)
+	if errors.Is(err, inflow.ErrNoRoom) {
+		return nil, errMessageMemory
+	} else if err != nil {
+		return nil, err
 	}
+	return m, nil
 }
 
-// send sends a response, or fails with errMessageMemory.
+// charge reserves the memory of a request. A tiny one is never refused: a call holds few.
+func (c *call) charge(size int) bool {
+	if size <= inflow.FreeBytes {
+		c.memory.Force(budget.Requests, int64(size))
+		return true
+	}
+	return c.memory.Take(budget.Requests, budget.RankOf(int64(size)), int64(size))
+}
+
+func (c *call) release(charge int) { c.memory.Give(budget.Requests, int64(charge)) }
+
+// send sends a small response of a stream, or fails with errStreamMemory.
 func (c *call) send(m *message) error {
-	size := responseBytes(m)
-	if !c.connection.take(messageClass(size), size) {
-		return errMessageMemory
+	size := int64(m.data.Len() + messageOverheadBytes)
+	if !c.memory.Take(c.pool, c.rank, size) {
+		return errStreamMemory
 	}
-	return c.sendCharged(m)
+	return sendMessage(c.SendMsg, m, func() { c.memory.Give(c.pool, size) })
 }
 
-func responseBytes(m *message) int { return m.data.Len() + messageOverheadBytes }
-
-// sendCharged sends a response whose responseBytes were charged to the connection.
-func (c *call) sendCharged(m *message) error {
-	size := responseBytes(m)
-	return c.sendThen(m, func() { c.connection.give(messageClass(size), size) })
-}
-
-// sendStreamed sends a response of a forwarded stream when it fits, whatever its size. It
-// fails with errStreamMemory if the waiting pool is full too.
+// sendStreamed sends a response of a forwarded stream when it fits, whatever its size. Until
+// then it counts as a session. If that pool is full too, it fails with errStreamMemory.
 func (c *call) sendStreamed(ctx context.Context, m *message) error {
-	class, weight := streamClass(responseBytes(m)), c.connection.weight(responseBytes(m))
+	if c.rank == budget.Urgent {
+		return c.send(m)
+	}
+	weight, rank := c.budget.weight(c.pool, m.data.Len()+messageOverheadBytes)
 	switch {
-	case !c.connection.mustQueue(responseBytes(m)) && c.connection.take(class, weight):
-	case c.memory.take(forWaiting, weight):
-		err := c.connection.await(ctx, class, weight)
-		c.memory.give(forWaiting, weight)
+	case c.memory.Take(c.pool, rank, weight):
+	case c.memory.Take(budget.Sessions, budget.Large, weight):
+		err := c.memory.Await(ctx, c.pool, rank, weight)
+		c.memory.Give(budget.Sessions, weight)
 		if err != nil {
-			return resumable(err)
+			return err
 		}
-	case !c.connection.take(class, weight): // overtaking is better than closing the stream
+	case !c.memory.Take(c.pool, budget.Medium, weight): // overtaking is better than closing the stream
 		return errStreamMemory
 	}
-	return c.sendThen(m, func() { c.connection.give(class, weight) })
-}
-
-// resumable replaces the refusal of a response by an error after which clients resume
-// their watches.
-func resumable(err error) error {
-	if errors.Is(err, errMessageMemory) {
-		return errStreamMemory
-	}
-	return err
+	return sendMessage(c.SendMsg, m, func() { c.memory.Give(c.pool, weight) })
 }
 
 // sendEvents sends a message that shares the bytes of admitted events.
 func (c *call) sendEvents(m *message, events *watchResponse) error {
-	c.connection.pin(events)
-	c.connection.force(forEvents, messageOverheadBytes)
-	return c.sendThen(m, func() {
-		c.connection.unpin(events)
-		c.connection.give(forEvents, messageOverheadBytes)
-	})
-}
-
-// sendThen is sendMessage to the client. gRPC does not free a message that it queues behind
-// the reset of its stream, but it cancels the call before it queues a reset.
-func (c *call) sendThen(m *message, freed func()) error {
-	freed = sync.OnceFunc(freed)
-	err := sendMessage(c.SendMsg, m, freed)
-	select {
-	case <-c.ended:
-		freed()
-	default:
-	}
-	return err
+	c.pin(events)
+	return sendMessage(c.SendMsg, m, func() { c.unpin(events) })
 }
 
 // sendMessage calls freed when gRPC has written or discarded a message, which it learns from
-// an empty buffer at the message's end.
+// an empty buffer at the message's end. gRPC may skip that when it closes the stream.
 func sendMessage(send func(any) error, m *message, freed func()) error {
 	end := mem.NewBuffer(&noBytes, onFree(freed))
 	defer end.Free()

@@ -22,7 +22,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/recipe"
-	"github.com/cleatd/cleat/internal/rpcerror"
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 // knownMethods are those of etcd's services and of cleat's own.
@@ -90,21 +90,18 @@ func hasToken(ctx context.Context) bool {
 }
 
 func (p *Proxy) forwardUnary(method string, down *call) error {
-	m, err := p.receiveOnly(down)
+	m, err := down.receiveOnly()
 	if err != nil {
 		return err
 	}
 	if method == pb.KV_Range_FullMethodName {
 		if reply := p.reads.answer(down.Context(), m); reply != nil {
-			err := errMessageMemory
-			if !down.connection.mustQueue(responseBytes(reply)) {
-				err = down.send(reply)
-			}
-			reply.free()
-			if !errors.Is(err, errMessageMemory) { // a forwarded read waits for memory
+			if size := int64(reply.data.Len()); size <= smallResponseBytes || down.memory.Take(budget.Responses, budget.RankOf(size), size) {
+				defer reply.free()
 				m.free()
-				return err
+				return down.SendMsg(reply)
 			}
+			reply.free() // a forwarded read waits for memory
 		}
 	}
 	ctx, t := outgoing(down.Context()), p.newTranslator(method, down)
@@ -112,28 +109,27 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 		return err
 	}
 	defer m.free()
-	for reserved := 0; ; {
-		attempt, d := newDownload(ctx, down.connection, reserved)
-		d.isRead = sync.OnceValue(func() bool { return isRead(method, m) })
+	repeatable := sync.OnceValue(func() bool { return isRead(method, m) })
+	for reserved := int64(0); ; {
+		attempt, d := newDownload(ctx, down.memory, reserved, repeatable)
 		err := p.invoke(attempt, t, m, d, down)
-		size := d.end()
+		size := d.close()
 		if !errors.Is(err, errResponseDropped) {
 			return err
 		}
-		if !isRead(method, m) {
+		if !repeatable() {
 			p.answered.NoteUnknown()
 			return err
 		}
-		if reserved == 0 && !down.park(m) {
+		// A read is repeated when the size of its response is reserved.
+		rank := budget.RankOf(size)
+		if size > rank.Most(p.budget.pools.Limit(budget.Responses)) {
 			return errMessageMemory
 		}
-		// A read is repeated with a reservation, which grows until the response fits.
-		// If stalled clients hold the memory, the size so far is reserved: the read may
-		// have been dropped only to let others go first.
-		want := nextReservation(size, down.connection.limit(forLarge))
-		if reserved, err = down.connection.reserve(ctx, size, want); err != nil {
-			return err
+		if err := down.memory.Await(ctx, budget.Responses, rank, size); err != nil {
+			return status.FromContextError(err).Err()
 		}
+		reserved = size
 	}
 }
 
@@ -141,17 +137,11 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 func (p *Proxy) invoke(ctx context.Context, t *translator, m *message, d *download, down *call) error {
 	var header, trailer metadata.MD
 	options := append(slices.Clip(callOptions), grpc.Header(&header), grpc.Trailer(&trailer))
-	isRange := t.method == pb.KV_Range_FullMethodName
-	if isRange {
-		options = append(options, grpc.MaxCallRecvMsgSize(down.connection.limit(forLarge)))
-	}
 	reply := new(message)
 	switch err := p.conn.Invoke(ctx, t.method, m, reply, options...); {
 	case err == nil:
 	case errors.Is(context.Cause(ctx), errResponseDropped):
 		return errResponseDropped
-	case isRange && rpcerror.TooLarge(err) && m.data.Len() <= maxWatchKeyBytes:
-		return errMessageMemory // the response was too large, because every member accepts a request of this size
 	default:
 		down.SetTrailer(trailer)
 		return err
@@ -165,10 +155,9 @@ func (p *Proxy) invoke(ctx context.Context, t *translator, m *message, d *downlo
 	if !d.keep(reply) {
 		return errResponseDropped
 	}
-	d.end()
 	down.SetTrailer(trailer)
 	_ = down.SetHeader(header) // if the call has ended, sending fails too
-	return down.sendCharged(reply)
+	return down.SendMsg(reply)
 }
 
 // readMethods are the unary methods that change nothing and may have large responses.
@@ -215,7 +204,7 @@ var anyStream = &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
 // forwardStream has a goroutine for each direction. The stream lasts until the member closes
 // it.
 func (p *Proxy) forwardStream(method string, down *call) error {
-	if !down.memory.take(forWatchers, streamWindow) {
+	if !down.memory.Take(budget.Sessions, budget.Large, streamWindow) {
 		return ErrMemory
 	}
 	t := p.newTranslator(method, down)

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 // Keep-alives of all programs go to the member over a few streams:
@@ -170,7 +171,7 @@ func (r *renewals) begin(lease int64, gather bool) (*renewal, error) {
 	if n := r.waiting[lease]; n != nil {
 		return n, nil
 	}
-	if !r.proxy.memory.take(forSmall, renewalBytes) {
+	if !r.proxy.memory.Take(budget.Requests, budget.Urgent, renewalBytes) {
 		return nil, errMessageMemory
 	}
 	if !r.watched {
@@ -216,7 +217,7 @@ func (r *renewals) run(n *renewal, gather bool) {
 	r.mu.Lock()
 	delete(r.running, n.lease)
 	r.mu.Unlock()
-	r.proxy.memory.give(forSmall, renewalBytes)
+	r.proxy.memory.Give(budget.Requests, renewalBytes)
 	close(n.done)
 }
 

@@ -17,28 +17,21 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/tap"
 
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
-// fill charges an account until it refuses a class.
-func (a *account) fill(c *class) {
-	for a.take(c, 1<<10) {
-	}
-}
-
 func TestBudget_HugeRevisionLeavesRoomForOthers(t *testing.T) {
 	b := NewBudget(smallMemory)
-	tenant := b.all.open(3)
-	slow, huge := tenant.open(2), &watchResponse{fields: make([]byte, smallMemory)}
-	if !slow.admits(huge) {
+	slow := b.connect("alice")
+	if !startWatchCall(t, b, slow).tryPin(&watchResponse{fields: make([]byte, smallMemory)}) {
 		t.Fatal("a revision is refused for its size")
 	}
-	slow.pin(huge)
-	for name, a := range map[string]*account{"the connection": slow, "the tenant": tenant.open(2), "another tenant": b.all.open(3).open(2)} {
-		if !a.take(forSmall, smallMessageBytes) || !a.take(forLarge, 100<<10) || !a.admits(new(watchResponse)) {
+	for name, a := range map[string]*budget.Account{"the connection": slow, "the tenant": b.connect("alice"), "another tenant": b.connect("bob")} {
+		c := startWatchCall(t, b, a)
+		if !c.charge(100<<10) || !c.tryPin(&watchResponse{fields: make([]byte, 100<<10)}) {
 			t.Errorf("%s is refused", name)
 		}
 	}
@@ -46,61 +39,63 @@ func TestBudget_HugeRevisionLeavesRoomForOthers(t *testing.T) {
 
 func TestBudget_UnreadEventsLeaveRoomForSmallRequests(t *testing.T) {
 	b := NewBudget(smallMemory)
-	for range 8 {
-		slow := b.all.open(3).open(2)
+	for i := range 8 {
+		slow := startWatchCall(t, b, b.connect(fmt.Sprint(i)))
 		for _, size := range []int{1 << 20, 1 << 10} {
-			for r := (watchResponse{fields: make([]byte, size)}); slow.admits(&r); {
-				slow.pin(new(r))
+			for r := (watchResponse{fields: make([]byte, size)}); slow.tryPin(new(r)); {
 			}
 		}
-		if !slow.take(forSmall, smallMessageBytes) {
-			t.Fatal("a small request is refused")
-		}
-	}
-}
-
-func TestBudget_NoAccountExhaustsAClassOfItsParent(t *testing.T) {
-	classes := []*class{forCalls, forWatchers, forSmall, forEvents, forLarge, forWaiting}
-	for _, filled := range classes {
-		for _, wanted := range classes {
-			b := NewBudget(smallMemory)
-			tenant := b.all.open(3)
-			tenant.open(2).fill(filled)
-			if !tenant.open(2).take(wanted, streamWindow) {
-				t.Errorf("a connection full of class %d denies class %d to another", filled.index, wanted.index)
-			}
-			tenant.fill(filled)
-			if !b.all.open(3).open(2).take(wanted, streamWindow) {
-				t.Errorf("a tenant full of class %d denies class %d to another", filled.index, wanted.index)
-			}
+		slow.ServerStream = droppingStream{}
+		if !startCall(t, b, slow.connection, pb.KV_Put_FullMethodName).charge(16<<10) || slow.send(new(message)) != nil {
+			t.Fatal("a small request or response is refused")
 		}
 	}
 }
 
-// resetStream drops a message as gRPC does if the client has just canceled the call.
-type resetStream struct {
-	grpc.ServerStream
-	cancel func()
+func TestBudget_CallsOfOneClientLeaveRoomForOthers(t *testing.T) {
+	methods := []string{pb.KV_Put_FullMethodName, pb.Watch_Watch_FullMethodName, pb.Lease_LeaseKeepAlive_FullMethodName}
+	for _, filled := range methods {
+		b := NewBudget(128 << 20)
+		admits := func(connection *budget.Account) bool {
+			_, err := newCall(t.Context(), b, connection, &tap.Info{FullMethodName: filled})
+			return err == nil
+		}
+		for connection := b.connect("alice"); admits(connection); {
+		}
+		if !admits(b.connect("alice")) {
+			t.Errorf("%s: a connection has left no room for another", filled)
+		}
+		for admits(b.connect("alice")) {
+		}
+		for _, wanted := range methods {
+			c := startCall(t, b, b.connect("bob"), wanted)
+			if !c.charge(256<<10) || !c.memory.Take(budget.Sessions, budget.Large, streamWindow) {
+				t.Errorf("%s: a tenant has left no room for %s of another", filled, wanted)
+			}
+			c.End()
+		}
+	}
 }
 
-func (s resetStream) SendMsg(m any) error {
-	s.cancel()
+// droppingStream never frees a message, as gRPC may if the client has just canceled the call.
+type droppingStream struct{ grpc.ServerStream }
+
+func (droppingStream) SendMsg(m any) error {
 	m.(*message).data.Ref()
 	return nil
 }
 
 func TestBudget_IsReleasedWhenGRPCDropsAResponse(t *testing.T) {
 	b := NewBudget(smallMemory)
-	ctx, cancel := context.WithCancel(t.Context())
-	c := newCall(ctx, b.all.open(2))
-	c.ServerStream = resetStream{cancel: cancel}
-	if err := c.send(new(message)); err != nil {
-		t.Fatal(err)
+	c := startWatchCall(t, b, b.connect("alice"))
+	c.ServerStream = droppingStream{}
+	for range 2 { // before and after the reset
+		if err := errors.Join(c.send(new(message)), c.sendEvents(new(message), new(watchResponse))); err != nil {
+			t.Fatal(err)
+		}
+		c.End()
+		b.awaitUnused(t)
 	}
-	if err := c.sendEvents(new(message), new(watchResponse)); err != nil {
-		t.Fatal(err)
-	}
-	b.awaitUnused(t)
 }
 
 // countingConn counts the unary calls that have returned.
@@ -126,8 +121,7 @@ func TestBudget_ReadsWaitForMemory(t *testing.T) {
 	t.Cleanup(func() { _ = metered.Close() })
 	member := &countingConn{ClientConnInterface: metered}
 	kv := pb.NewKVClient(startProxy(t, member, Options{Budget: b}))
-	others := b.all.open(4)
-	others.fill(forLarge)
+	others := b.fill(budget.Responses, budget.Large)
 
 	get := &pb.RangeRequest{Key: []byte("a")}
 	getOp := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: get}}
@@ -156,24 +150,18 @@ func TestBudget_ReadsWaitForMemory(t *testing.T) {
 		}
 		return nil
 	})
-	others.close()
+	others.Close()
 	reads.Wait()
 	b.awaitUnused(t)
 }
 
 func TestBudget_ManyKeepAlivesAreNoLargeMessage(t *testing.T) {
-	b := NewBudget(smallMemory)
-	b.all.open(4).fill(forLarge)
-	connection := newMeter(nil, b.all.open(2))
-	ctx, cancel := context.WithCancel(peer.NewContext(t.Context(), &peer.Peer{LocalAddr: meterAddr{meter: connection}}))
-	defer cancel()
-	ctx, err := admitCall(ctx, &tap.Info{FullMethodName: pb.Lease_LeaseKeepAlive_FullMethodName})
-	if err != nil {
-		t.Fatal(err)
-	}
+	b := NewBudget(128 << 20)
+	b.fill(budget.Requests, budget.Small)
+	c := startCall(t, b, b.connect("alice"), pb.Lease_LeaseKeepAlive_FullMethodName)
 	for range requestWindow / 16 {
-		if err := ctx.Value(callKey{}).(*call).charge(16, false); err != nil {
-			t.Fatal(err)
+		if err := c.Data(append([]byte{0, 0, 0, 0, 11}, make([]byte, 11)...)); err != nil || c.refused.Err() != nil {
+			t.Fatal(err, context.Cause(c.refused))
 		}
 	}
 }
@@ -191,7 +179,7 @@ func (paddedGzip) Do(w io.Writer, p []byte) error {
 }
 
 // gzip makes a renewal longer, and the difference adds up on a long stream.
-func TestBudget_CompressedRenewalsStaySmallMessages(t *testing.T) {
+func TestBudget_CompressedRenewalsPassAFullPool(t *testing.T) {
 	b := NewBudget(smallMemory)
 	//lint:ignore SA1019 its replacement is global, and would change the other tests too
 	padding := grpc.WithCompressor(paddedGzip{})
@@ -205,14 +193,12 @@ func TestBudget_CompressedRenewalsStaySmallMessages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	others := b.all.open(4)
-	defer others.close()
-	others.force(forLarge, others.limit(forLarge))
+	defer b.fill(budget.Requests, budget.Small).Close()
 	renewals, err := leases.LeaseKeepAlive(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i := range 200 { // their padding exceeds requestWindow + smallMessageBytes
+	for i := range 200 { // their padding exceeds the room that is left
 		_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: lease.ID}) // Recv has the error
 		if _, err := renewals.Recv(); err != nil {
 			t.Fatalf("renewal %d: %v", i, err)

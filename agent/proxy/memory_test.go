@@ -17,29 +17,50 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
-// smallMemory gives a connection 2 MiB of each pool, of which 1.5 MiB are for watchers and
-// large messages.
-const smallMemory = 16 << 20
+// smallMemory gives a connection 1 MiB for large requests, and 1.5 MiB for large responses.
+const smallMemory = 12 << 20
 
-func (b *Budget) inUse() (sessions, messages int) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.all.used[forCalls.index], b.all.used[forSmall.index]
+func (b *Budget) connect(user string) *budget.Account {
+	return b.pools.Connect(budget.User{Name: user})
+}
+
+// fill returns an account with all that many users can get of a pool with that rank.
+func (b *Budget) fill(p budget.Pool, r budget.Rank) *budget.Account {
+	a, limit := b.connect("others"), b.pools.Limit(p)
+	a.Force(p, limit-limit/64*int64(r)-b.pools.Used()[p])
+	return a
+}
+
+// startCall returns a call without gRPC.
+func startCall(t testing.TB, b *Budget, connection *budget.Account, method string) *call {
+	t.Helper()
+	c, err := newCall(t.Context(), b, connection, &tap.Info{FullMethodName: method})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+func startWatchCall(t testing.TB, b *Budget, connection *budget.Account) *call {
+	t.Helper()
+	return startCall(t, b, connection, pb.Watch_Watch_FullMethodName)
 }
 
 func (b *Budget) awaitUnused(t *testing.T) {
 	t.Helper()
 	testprocess.Eventually(t, "all memory is returned", func() error {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if b.all.used != (usage{}) {
-			return fmt.Errorf("bytes by class: %v", b.all.used)
+		b.pins.mu.Lock()
+		defer b.pins.mu.Unlock()
+		if used := b.pools.Used(); used != (budget.Bytes{}) || len(b.pins.byEvents) > 0 {
+			return fmt.Errorf("bytes by pool: %v, %d pins", used, len(b.pins.byEvents))
 		}
 		return nil
 	})
@@ -72,6 +93,30 @@ func TestBudget_RefusesLargeRequests(t *testing.T) {
 		t.Error(err)
 	}
 	b.awaitUnused(t)
+}
+
+func TestBudget_RefusesALargeRequestOfAStream(t *testing.T) {
+	b := NewBudget(smallMemory)
+	conn := startProxy(t, startMember(t).conn, Options{Budget: b})
+	stream, err := pb.NewWatchClient(conn).Watch(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = stream.Send(createRequest(&pb.WatchCreateRequest{Key: make([]byte, 4<<20)})) // Recv has the error
+	_, err = stream.Recv()
+	wantRefusal(t, err, errMessageMemory)
+	b.awaitUnused(t)
+}
+
+// A tenant's request is held three times while it is translated.
+func TestBudget_LeastMemoryAdmitsTheLargestDefaultRequest(t *testing.T) {
+	b := NewBudget(128 << 20)
+	kv := pb.NewKVClient(startProxy(t, startMember(t).conn, Options{Budget: b, Namespace: "tenant/"}))
+	for range 2 {
+		if _, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 1535<<10), PrevKv: true}); err != nil {
+			t.Error(err)
+		}
+	}
 }
 
 func TestBudget_RefusesLargeResponses(t *testing.T) {
@@ -114,6 +159,7 @@ func TestBudget_CountsResponsesUntilTheyAreRead(t *testing.T) {
 	}
 	_, err = pb.NewKVClient(stalled).Put(t.Context(), &pb.PutRequest{Key: request.Key, IgnoreValue: true, PrevKv: true})
 	wantRefusal(t, err, errResponseDropped)
+	m.put(t, "a", strings.Repeat("x", 700<<10)) // too large for the stalled connection
 	if _, err := pb.NewKVClient(conn).Range(t.Context(), request); err != nil {
 		t.Errorf("on another connection: %v", err)
 	}
@@ -181,20 +227,43 @@ func TestBudget_RefusesCalls(t *testing.T) {
 
 // The events of all streams together are many times the budget.
 func TestBudget_CountsSharedEventsOnce(t *testing.T) {
-	a, events := NewBudget(smallMemory).all.open(2), &watchResponse{fields: make([]byte, 2<<20)}
-	for range 100 {
-		if !a.admits(events) {
-			t.Fatal("the same events are refused")
+	b, events := NewBudget(smallMemory), &watchResponse{fields: make([]byte, 2<<20)}
+	var calls []*call
+	for range 20 {
+		connection := b.connect("alice")
+		for range 5 {
+			c := startWatchCall(t, b, connection)
+			if calls = append(calls, c); !c.tryPin(events) {
+				t.Fatal("the same events are refused")
+			}
 		}
-		a.pin(events)
 	}
-	a.force(forLarge, 1)
-	if a.admits(&watchResponse{fields: make([]byte, 1<<20)}) {
-		t.Error("further events are admitted")
+	weight, _ := b.weight(budget.Events, events.size())
+	for i, c := range calls {
+		if used, want := b.pools.Used()[budget.Events], weight+int64(len(calls)-i)*messageOverheadBytes; used != want {
+			t.Fatalf("%d bytes are used after %d calls have ended, want %d", used, i, want)
+		}
+		c.End()
+		c.unpin(events) // gRPC may free a message after its connection was closed
 	}
-	a.close()
-	a.unpin(events) // gRPC may free a message after its connection was closed
-	a.budget.awaitUnused(t)
+	b.awaitUnused(t)
+}
+
+// Another connection pays for the events at first.
+func TestBudget_StalledConnectionPaysForSharedEvents(t *testing.T) {
+	b := NewBudget(smallMemory)
+	fast, stalled := startWatchCall(t, b, b.connect("alice")), startWatchCall(t, b, b.connect("alice"))
+	for admitted := true; admitted; {
+		events := &watchResponse{fields: make([]byte, 20<<10)}
+		if !fast.tryPin(events) {
+			t.Fatal("the stalled connection has left no room")
+		}
+		admitted = stalled.tryPin(events)
+		fast.unpin(events)
+	}
+	if held := fast.connection.Held()[budget.Events]; held != 0 {
+		t.Errorf("the fast connection holds %d bytes", held)
+	}
 }
 
 func TestBudget_DelaysEventsThatDoNotFit(t *testing.T) {
@@ -204,13 +273,13 @@ func TestBudget_DelaysEventsThatDoNotFit(t *testing.T) {
 		p := m.programs[0]
 		m.request(p, &pb.WatchCreateRequest{Key: []byte("a")})
 		m.settle()
-		m.proxy.memory.force(forSmall, defaultMemory)
+		m.proxy.memory.Force(budget.Events, defaultMemory)
 		m.write("a")
 		m.write("a")
 		if n := m.read(p, 1); n > 0 {
 			t.Error("events were sent without memory")
 		}
-		m.proxy.memory.give(forSmall, defaultMemory)
+		m.proxy.memory.Give(budget.Events, defaultMemory)
 		m.finish()
 	})
 }
@@ -220,7 +289,7 @@ func TestBudget_DividesCachesBetweenProxies(t *testing.T) {
 	first := New(nil, Options{Budget: b})
 	defer first.Close(t.Context())
 	second := New(nil, Options{Budget: b})
-	h := newHub(false, first.memory)
+	h := newHub(false, first)
 	c, _ := h.attach(feedKey{key: "k"}, h.join(), nil, 0)
 	for _, r := range []*watchResponse{{created: true, revision: 1}, {revision: 2, events: []watchedEvent{{revision: 2}}, fields: make([]byte, 1<<20)}} {
 		if err := h.receive(h.timeline, r); err != nil {

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -33,7 +34,7 @@ func (c gatedConn) Invoke(ctx context.Context, method string, request, reply any
 	return c.ClientConnInterface.Invoke(ctx, method, request, reply, o...)
 }
 
-// No response fits beside the requests.
+// No two responses fit together.
 func TestBudget_WaitingReadsDoNotBlockEachOther(t *testing.T) {
 	for _, namespace := range []string{"", "tenant/"} {
 		m, b := startMember(t), NewBudget(smallMemory)
@@ -63,7 +64,7 @@ func TestBudget_CountsADecodedRequestOnlyDuringTranslation(t *testing.T) {
 	var put sync.WaitGroup
 	put.Go(func() { _, _ = kv.Put(t.Context(), request) })
 	<-member.arrived
-	if _, used := b.inUse(); used/len(request.Value) != 1 {
+	if used := int(b.pools.Used()[budget.Requests]); used/len(request.Value) != 1 {
 		t.Errorf("a value of %d bytes counts %d", len(request.Value), used)
 	}
 	close(member.gate)
@@ -92,21 +93,17 @@ func TestForward_WatchWaitsForMemoryForARevisionOfAnySize(t *testing.T) {
 	w := &testWatch{TB: t, stream: stream}
 	_ = stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true})) // receive fails too
 	w.receive()
-	others := b.all.open(4)
-	others.fill(forLarge)
-	filled := others.used[forSmall.index]
+	others, sessions := b.fill(budget.Events, budget.Large), b.pools.Used()[budget.Sessions]
 	if _, err := m.kv.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}); err != nil {
 		t.Fatal(err)
 	}
-	testprocess.Eventually(t, "the stream holds only the waiting pool", func() error {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if b.all.used[forWaiting.index] == 0 || b.all.used[forSmall.index] != filled {
-			return fmt.Errorf("bytes by class: %v", b.all.used)
+	testprocess.Eventually(t, "the waiting revision counts as a session", func() error {
+		if used := b.pools.Used(); len(b.pools.Waiting(budget.Events)) == 0 || used[budget.Sessions] <= sessions {
+			return fmt.Errorf("bytes by pool: %v", used)
 		}
 		return nil
 	})
-	others.close()
+	others.Close()
 	if n := len(w.receive().Events); n != 4 {
 		t.Errorf("got %d events, want 4", n)
 	}
@@ -115,11 +112,12 @@ func TestForward_WatchWaitsForMemoryForARevisionOfAnySize(t *testing.T) {
 }
 
 func TestBudget_ClosesStreamsResumablyIfTheyCannotWait(t *testing.T) {
-	c := newCall(t.Context(), NewBudget(smallMemory).all.open(2))
-	c.connection.force(forSmall, smallMemory)
-	c.connection.force(forWaiting, smallMemory)
+	b := NewBudget(smallMemory)
+	c := startWatchCall(t, b, b.connect("alice"))
+	c.connection.Force(budget.Events, smallMemory)
+	c.connection.Force(budget.Sessions, smallMemory)
 	wantRefusal(t, c.sendStreamed(t.Context(), new(message)), errStreamMemory)
-	wantRefusal(t, (&watchStream{down: c}).send(new(message)), errStreamMemory)
+	wantRefusal(t, c.send(new(message)), errStreamMemory)
 }
 
 func (*modelMemberStream) Header() (metadata.MD, error) { return nil, nil }
@@ -135,7 +133,7 @@ func TestForward_KeepsAStalledWatchStream(t *testing.T) {
 		defer cancel()
 		p := &modelProgram{ctx: ctx, requests: make(chan *message, 1), responses: make(chan []byte)}
 		p.requests <- encoded(t, createRequest(&pb.WatchCreateRequest{Key: []byte("a")}))
-		down := newCall(ctx, m.proxy.memory.open(2))
+		down := startWatchCall(t, m.proxy.budget, m.proxy.connect())
 		down.ServerStream = p
 		ended := make(chan error, 1)
 		go func() { ended <- m.proxy.forwardStream(pb.Watch_Watch_FullMethodName, down) }()

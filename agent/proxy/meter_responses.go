@@ -3,12 +3,16 @@
 package proxy
 
 import (
+	"bufio"
 	"context"
 	"net"
 	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/stats"
+
+	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/inflow"
 )
 
 const (
@@ -28,27 +32,28 @@ func DialOptions(dial func(context.Context, string) (net.Conn, error)) []grpc.Di
 			if err != nil {
 				return nil, err
 			}
-			return newMeter(c, nil), nil
+			return &meteredConn{Conn: c, meter: inflow.NewClient(bufio.NewReaderSize(c, readBufferBytes))}, nil
 		}),
-		grpc.WithReadBufferSize(0), grpc.WithStatsHandler(responseStats{}), // see meter
+		grpc.WithReadBufferSize(0), grpc.WithStatsHandler(responseStats{}),
 		grpc.WithStaticStreamWindowSize(streamWindow), grpc.WithStaticConnWindowSize(connWindow),
 	}
 }
 
 // download is the response of a unary call while it arrives. A member with more memory than
-// the agent may send many large ones at once.
+// the agent may send many large ones at once. Its first bytes tell its size, so all of it is
+// reserved then, and stays reserved until the client's call ends.
 type download struct {
-	memory   *account
-	cancel   context.CancelCauseFunc
-	isRead   func() bool // nil means no
-	reserved bool        // it has waited for its turn
+	memory *budget.Account
+	cancel context.CancelCauseFunc
+	isRead func() bool
 
-	mu      sync.Mutex // guards the fields below
-	meter   *meter
-	stream  uint32 // 0 before the response's header
-	size    int
-	charged int
-	ended   bool
+	mu       sync.Mutex // guards the fields below
+	meter    *inflow.Meter
+	stream   uint32 // 0 before the response's header
+	messages inflow.Messages
+	size     int64
+	reserved int64
+	ended    bool
 }
 
 type downloadKey struct{}
@@ -56,70 +61,60 @@ type downloadKey struct{}
 // newDownload returns the context for a call to the member. It is canceled with
 // errResponseDropped if the response does not fit. The download takes over the bytes
 // that were reserved for it.
-func newDownload(ctx context.Context, memory *account, reserved int) (context.Context, *download) {
-	d := &download{memory: memory, charged: reserved, reserved: reserved > 0}
+func newDownload(ctx context.Context, memory *budget.Account, reserved int64, isRead func() bool) (context.Context, *download) {
+	d := &download{memory: memory, reserved: reserved, isRead: isRead}
 	ctx, d.cancel = context.WithCancelCause(ctx)
 	return context.WithValue(ctx, downloadKey{}, d), d
 }
 
-func (d *download) charge(size int, _ bool) error {
+// Data and End implement [inflow.Stream].
+func (d *download) Data(b []byte) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.size += size; d.ended || d.size <= max(smallMessageBytes, d.charged) {
-		return nil
+	d.messages.Scan(b)
+	if !d.ended && !d.reserveLocked(d.messages.Announced()) {
+		d.ended = true
+		d.cancel(errResponseDropped)
 	}
-	if d.growLocked() {
-		d.charged = d.size
-		return nil
-	}
-	d.cancel(errResponseDropped)
-	d.endLocked() // at once, or the other responses would be dropped too
 	return nil
 }
 
-// growLocked charges the rest of the size. A read without a reservation yields to waiters.
-// A write does not, because it cannot be retried.
-func (d *download) growLocked() bool {
-	if !d.reserved && d.isRead != nil && d.memory.mustQueue(d.size) && d.isRead() {
-		return false
-	}
-	return d.memory.take(forLarge, d.size-d.charged)
-}
+func (*download) End() {}
 
-// keep replaces the download's charge by that of the complete response, which outlasts
-// end. A small response is never dropped.
+// keep reserves the complete response, which no meter may have seen.
 func (d *download) keep(m *message) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.size = responseBytes(m)
-	switch {
-	case d.size <= smallMessageBytes:
-		d.memory.force(forSmall, d.size)
-	case d.growLocked():
-		d.charged = 0
-	default:
-		return false
-	}
-	return true
+	return d.reserveLocked(int64(m.data.Len()))
 }
 
-// end returns how many bytes the response has at least.
-func (d *download) end() int {
+// reserveLocked raises the reservation to a size, or returns all of it. A large read yields to
+// those that wait, unless it has had its turn. A write does not, because it cannot be retried.
+func (d *download) reserveLocked(size int64) bool {
+	d.size = max(d.size, size)
+	missing := d.size - d.reserved
+	switch {
+	case d.size <= smallResponseBytes || missing <= 0:
+		return true
+	case d.memory.Take(budget.Responses, budget.RankOf(d.size), missing),
+		(d.reserved > 0 || !d.isRead()) && d.memory.Take(budget.Responses, budget.Medium, missing):
+		d.reserved = d.size
+		return true
+	}
+	d.memory.Give(budget.Responses, d.reserved)
+	d.reserved = 0
+	return false
+}
+
+// close returns the size of the response, if any of it has arrived.
+func (d *download) close() int64 {
 	d.cancel(nil)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.endLocked()
+	if d.ended = true; d.stream != 0 {
+		d.meter.End(d.stream)
+	}
 	return d.size
-}
-
-func (d *download) endLocked() {
-	if d.charged > 0 {
-		d.memory.give(forLarge, d.charged)
-	}
-	if d.stream != 0 {
-		d.meter.remove(d.stream)
-	}
-	d.ended, d.charged, d.stream = true, 0, 0
 }
 
 // responseStats finds the stream of a download. gRPC reports InHeader from its reader.
@@ -134,10 +129,10 @@ func (responseStats) HandleRPC(ctx context.Context, event stats.RPCStats) {
 	defer d.mu.Unlock()
 	switch e := event.(type) {
 	case *stats.OutHeader:
-		d.meter = e.LocalAddr.(meterAddr).meter
+		d.meter = e.LocalAddr.(meterAddr).conn.meter
 	case *stats.InHeader:
 		if d.meter != nil && !d.ended {
-			d.stream = d.meter.add(d)
+			d.stream = d.meter.Add(d)
 		}
 	}
 }

@@ -18,6 +18,8 @@ import (
 	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 // Each request fits, but none is ever completed.
@@ -60,8 +62,8 @@ func TestMeter_RefusesIncompleteRequestsThatDoNotFitTogether(t *testing.T) {
 			break
 		}
 	}
-	if _, messages := b.inUse(); messages > 2<<20 {
-		t.Errorf("the connection holds %d bytes", messages)
+	if held := b.pools.Used()[budget.Requests]; held > b.pools.Limit(budget.Requests) {
+		t.Errorf("the connection holds %d bytes", held)
 	}
 	_ = conn.Close() // its calls end
 	b.awaitUnused(t)
@@ -105,40 +107,4 @@ func (c stallingConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	c.received.Add(int64(n))
 	return n, err
-}
-
-// However reads divide the frames, the meter charges what an HTTP/2 parser finds.
-func FuzzMeter_ChargesTheDataOfAStream(f *testing.F) {
-	var seed bytes.Buffer
-	framer := http2.NewFramer(&seed, nil)
-	_ = framer.WriteSettings() // writes to a buffer cannot fail
-	_ = framer.WriteData(1, false, []byte("abc"))
-	_ = framer.WriteData(3, false, []byte("other"))
-	_ = framer.WriteDataPadded(1, true, nil, make([]byte, 20))
-	for _, size := range []uint8{0, 4, 200} {
-		f.Add(seed.Bytes(), size)
-	}
-	f.Fuzz(func(t *testing.T, frames []byte, size uint8) {
-		m := newMeter(nil, NewBudget(0).all.open(2))
-		m.payers[1] = newCall(t.Context(), m.memory)
-		want := 0
-		for r := bytes.NewReader(frames); ; {
-			h, err := http2.ReadFrameHeader(r)
-			if err != nil {
-				break
-			}
-			if h.Type == http2.FrameData && h.StreamID == 1 {
-				want += int(h.Length)
-			}
-			_, _ = r.Seek(int64(h.Length), io.SeekCurrent) // the offset is valid
-		}
-		for part := range slices.Chunk(append([]byte(http2.ClientPreface), frames...), 1+int(size)) {
-			if err := m.scan(part); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if _, got := m.memory.budget.inUse(); got != want {
-			t.Errorf("charged %d bytes, want %d", got, want)
-		}
-	})
 }

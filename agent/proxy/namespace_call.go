@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/protofield"
 )
 
@@ -18,12 +19,12 @@ import (
 type translator struct {
 	proxy  *Proxy
 	method string
-	memory *account
+	down   *call
 	leases chan int64 // as the tenant named them, for the responses that are due
 }
 
 func (p *Proxy) newTranslator(method string, down *call) *translator {
-	t := &translator{proxy: p, method: method, memory: down.memory}
+	t := &translator{proxy: p, method: method, down: down}
 	if p.namespace != "" && leaseMethods[method] {
 		t.leases = make(chan int64, maxQueuedRenewals)
 	}
@@ -43,11 +44,11 @@ func (t *translator) request(ctx context.Context, m *message) (*message, error) 
 	if t.method == pb.KV_Txn_FullMethodName {
 		size += (operationBytes + 4*len(n)) * countOperations(m.data.Materialize(), protowire.DefaultRecursionLimit)
 	}
-	if !t.memory.take(messageClass(size), size) {
+	if !t.down.charge(size) {
 		m.free()
 		return nil, errMessageMemory
 	}
-	defer t.memory.give(messageClass(size), size)
+	defer t.down.release(size)
 	received := m.data.Len()
 	m, err := n.translate(t.method, m, protoreflect.MethodDescriptor.Input, func(r proto.Message) error {
 		if err := n.addTo(r); err != nil {
@@ -63,7 +64,7 @@ func (t *translator) request(ctx context.Context, m *message) (*message, error) 
 		return t.proxy.leases.guard(ctx, r)
 	})
 	if err == nil && isUnary(t.method) { // a unary call holds its request until it ends
-		t.memory.force(messageClass(m.data.Len()), max(m.data.Len()-received, 0))
+		t.down.memory.Force(budget.Requests, int64(max(m.data.Len()-received, 0)))
 	}
 	return m, err
 }

@@ -214,7 +214,7 @@ func TestNamespace_TranslatesEveryKeyAndLeaseOfEveryMethod(t *testing.T) {
 		}
 		for choice := range 4 {
 			request, response := sample(m.Input(), "k", choice), sample(m.Output(), "tenant/k", choice)
-			translator := p.newTranslator(method, newCall(t.Context(), p.memory))
+			translator := p.newTranslator(method, startCall(t, p.budget, p.connect(), method))
 			up, err1 := translator.request(t.Context(), encoded(t, request))
 			down, err2 := translator.response(encoded(t, response))
 			if err := errors.Join(err1, err2); err != nil {

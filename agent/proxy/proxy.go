@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/cleatd/cleat/internal/accept"
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 // Options of a [Proxy]. The zero value serves all keys.
@@ -51,7 +52,11 @@ type Proxy struct {
 	reads     *readCache
 	answered  *Answered
 	leases    *tenantLeases
-	memory    *account
+
+	budget      *Budget
+	user        budget.User
+	memory      *budget.Account // of what outlives calls
+	leaveBudget func()
 
 	lifetime   context.Context // of streams; canceled by Close
 	endStreams context.CancelFunc
@@ -69,8 +74,9 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 	if o.Budget == nil {
 		o.Budget = NewBudget(defaultMemory)
 	}
-	p.memory = o.Budget.all.open(3)
-	o.Budget.addProxies(1)
+	p.budget = o.Budget
+	p.user, p.leaveBudget = p.budget.addProxy()
+	p.memory = p.connect()
 	if p.log == nil {
 		p.log = slog.New(slog.DiscardHandler)
 	}
@@ -88,7 +94,7 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 	p.server = grpc.NewServer(
 		grpc.ForceServerCodecV2(codec{}),
 		grpc.UnknownServiceHandler(func(_ any, down grpc.ServerStream) error { return p.forward(down) }),
-		grpc.InTapHandle(admitCall), grpc.ReadBufferSize(0), // see meter
+		grpc.InTapHandle(p.admitCall), grpc.ReadBufferSize(0), // see readBufferBytes
 		grpc.MaxRecvMsgSize(maxRequestBytes), grpc.MaxHeaderListSize(maxMetadataBytes),
 		//lint:ignore SA1019 its replacement is global, and would change the member too
 		grpc.RPCDecompressor(&o.Budget.inflater),
@@ -106,7 +112,7 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 // and returns nil after [Proxy.Close]. It may be called for any number of
 // listeners.
 func (p *Proxy) Serve(l net.Listener) error {
-	err := p.server.Serve(meteredListener{p.opening.Listener(l), p.memory})
+	err := p.server.Serve(meteredListener{p.opening.Listener(l), p})
 	if p.lifetime.Err() != nil {
 		return nil
 	}
@@ -116,11 +122,14 @@ func (p *Proxy) Serve(l net.Listener) error {
 // Reserve charges the memory of a client's connection until release is called. It fails
 // with [ErrMemory].
 func (p *Proxy) Reserve(bytes int) (release func(), err error) {
-	if !p.memory.take(forCalls, bytes) {
+	memory := p.connect()
+	if !memory.Take(budget.Sessions, budget.Small, int64(bytes)) {
 		return nil, ErrMemory
 	}
-	return func() { p.memory.give(forCalls, bytes) }, nil
+	return memory.Close, nil
 }
+
+func (p *Proxy) connect() *budget.Account { return p.budget.pools.Connect(p.user) }
 
 // Close closes the listeners and all streams, which clients open again elsewhere,
 // and waits for running requests. When ctx is done, it cancels them.
@@ -132,9 +141,8 @@ func (p *Proxy) Close(ctx context.Context) {
 	})()
 	p.opening.Drain(p.server.GracefulStop)
 	p.group.Wait()
-	if p.memory.close() {
-		p.memory.budget.addProxies(-1)
-	}
+	p.memory.Close()
+	p.leaveBudget()
 }
 
 // hub returns the shared watches. It is called by handlers only.
@@ -143,7 +151,7 @@ func (p *Proxy) hub(requiresLeader bool) *hub {
 	defer p.mu.Unlock()
 	h := p.hubs[requiresLeader]
 	if h == nil {
-		h = newHub(requiresLeader, p.memory)
+		h = newHub(requiresLeader, p)
 		p.hubs[requiresLeader] = h
 		p.group.Go(func() { p.runHub(h) })
 	}

@@ -363,7 +363,7 @@ func (s *readSession) store(c *rangeCopy, all records, grown int) {
 	if c.bytes > maxRangeBytes {
 		s.close(c)
 	}
-	for s.bytes > min(maxSessionBytes, s.proxy.memory.budget.cacheBytes()) {
+	for s.bytes > min(maxSessionBytes, s.proxy.budget.cacheBytes()) {
 		s.remove(s.recent.Back().Value.(*rangeCopy))
 	}
 }

@@ -26,7 +26,7 @@ func feedKeyOf(r *pb.WatchCreateRequest) feedKey {
 }
 
 // size is about the memory of a watcher with this key, which its feed may have a copy of.
-func (k feedKey) size() int { return watcherBytes + 2*(len(k.key)+len(k.end)) }
+func (k feedKey) size() int64 { return watcherBytes + 2*int64(len(k.key)+len(k.end)) }
 
 // create returns the request for a watch of the member. Revision 0 means from now
 // on.

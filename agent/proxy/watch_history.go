@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 // maxHistoryStreams limits the streams to the member that one client stream takes for
@@ -43,8 +45,7 @@ type historyReader struct {
 
 	closeStream context.CancelFunc // of the last stream to the member; may be nil
 
-	wanted   int // the weight of large events that did not fit, which the next attempt reserves
-	reserved int // charged to the connection until they arrive again
+	claim *budget.Claim // for events that did not fit, which the next attempt reads again; may be nil
 }
 
 // historyEvent is what a reader of history has for the handler of its stream.
@@ -91,12 +92,13 @@ func (w *watchStream) deliverHistory(e historyEvent) error {
 		w.askProgress()
 		end := *e.response
 		end.created = false // that was said before
-		return w.send(end.encode(e.target.id, nil, false))
+		return w.down.send(end.encode(e.target.id, nil, false))
 	}
 	return w.sendEvents(e.target, e.response)
 }
 
 func (r *historyReader) run(ctx context.Context) {
+	defer func() { r.claim.Release() }()
 	retry := newRetry()
 	for {
 		err := r.read(ctx, retry)
@@ -140,22 +142,22 @@ func (r *historyReader) read(ctx context.Context, retry *retry) error {
 		}
 		return errNotJoined // the next attempt checks the timeline before it uses the new cursor
 	}
-	if wanted := r.wanted; wanted > 0 {
-		r.wanted = 0
-		if err := r.stream.down.connection.await(ctx, forLarge, wanted); err != nil {
-			return err
+	if r.claim != nil {
+		defer r.claim.Release()
+		select {
+		case <-r.claim.Granted():
+		case <-ctx.Done():
+			return ctx.Err()
 		}
-		r.reserved = wanted
-		defer r.release()
 	}
 	select {
 	case r.stream.historySlots <- struct{}{}:
 		defer func() { <-r.stream.historySlots }()
 		memory := r.stream.down.memory
-		if !memory.take(forCalls, streamWindow) {
+		if !memory.Take(budget.Sessions, budget.Medium, streamWindow) {
 			return ErrMemory
 		}
-		defer memory.give(forCalls, streamWindow)
+		defer memory.Give(budget.Sessions, streamWindow)
 		return r.readStream(ctx, retry)
 	case <-ctx.Done():
 		return ctx.Err()
@@ -190,10 +192,10 @@ func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 		}
 		switch {
 		case response.canceled:
-			r.release()
+			r.claim.Release()
 			return r.end(ctx, response)
 		case response.id == allWatchers:
-			r.release()
+			r.claim.Release()
 			r.next = max(r.next, response.revision+1)
 			if done, err := r.join(ctx); done || err != nil {
 				return err
@@ -201,10 +203,10 @@ func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 			retry.wait(ctx)                   // the member may lag behind the feed
 			_ = up.SendMsg(progressRequest()) // as above
 		case len(response.events) > 0:
-			r.stream.down.connection.pin(response)
-			r.release()
+			r.stream.down.pin(response)
+			r.claim.Release()
 			err := r.emit(ctx, historyEvent{response: response})
-			r.stream.down.connection.unpin(response)
+			r.stream.down.unpin(response)
 			if err != nil {
 				return err
 			}
@@ -213,28 +215,12 @@ func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 	}
 }
 
-// admit reports whether events may be pinned. If not, the next attempt waits for their memory.
-func (r *historyReader) admit(events *watchResponse) bool {
-	memory := r.stream.down.connection
-	weight := memory.weight(events.size())
-	switch {
-	case r.reserved == 0:
-		if !memory.mustQueue(events.size()) && memory.admits(events) {
-			return true
-		}
-	case memory.take(forLarge, weight-r.reserved):
-		r.reserved = weight
-		return true
-	}
-	if eventClass(events) == forLarge {
-		r.wanted = weight
-	}
-	return false
-}
-
-func (r *historyReader) release() {
-	r.stream.down.connection.give(forLarge, r.reserved)
-	r.reserved = 0
+// admit claims the memory of events. If it is not granted, the next attempt waits for it.
+func (r *historyReader) admit(events *watchResponse) (granted bool) {
+	down := r.stream.down
+	weight, rank := down.budget.weight(budget.Events, events.size())
+	r.claim, granted = down.memory.Claim(budget.Events, rank, weight, r.claim)
+	return granted
 }
 
 // end cancels the watcher with a response.

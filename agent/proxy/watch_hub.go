@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 // A hub shares watches of the member between the watchers of this proxy:
@@ -25,8 +27,8 @@ import (
 // the end, and the watcher asks the member for it (watch_history.go). No feed or
 // watcher outlives a restore of the cluster (watch_timeline.go).
 type hub struct {
-	requiresLeader bool     // the member closes the stream if there is no leader
-	memory         *account // for creations, which may outlive their watchers
+	requiresLeader bool            // the member closes the stream if there is no leader
+	memory         *budget.Account // for creations, which may outlive their watchers
 
 	mu       sync.Mutex // guards the fields below, feeds, cursors and inboxes
 	feeds    map[feedKey]*feed
@@ -66,9 +68,9 @@ type confirmation struct {
 // maxBufferedBytes limits the events that slow watchers of a hub have not read.
 const maxBufferedBytes = 32 << 20
 
-func newHub(requiresLeader bool, memory *account) *hub {
+func newHub(requiresLeader bool, p *Proxy) *hub {
 	return &hub{
-		requiresLeader: requiresLeader, memory: memory, buffer: buffer{limit: maxBufferedBytes, budget: memory.budget},
+		requiresLeader: requiresLeader, memory: p.memory, buffer: buffer{limit: maxBufferedBytes, budget: p.budget},
 		feeds: map[feedKey]*feed{}, inboxes: map[*inbox]bool{},
 		timeline: new(timeline), open: map[int64]*feed{}, queued: make(chan struct{}, 1), used: make(chan struct{}, 1),
 	}
@@ -111,7 +113,7 @@ func (h *hub) attach(key feedKey, i *inbox, owner *watcher, start int64) (*curso
 		asked.timeline = h.timeline
 	}
 	h.creating = append(h.creating, asked)
-	h.memory.force(forWatchers, key.size())
+	h.memory.Force(budget.Sessions, key.size())
 	h.send(asked.request)
 	signal(h.used)
 	return c, asked.reply

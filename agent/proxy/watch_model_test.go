@@ -106,7 +106,7 @@ func newWatchModel(t *testing.T, seed uint64) *watchModel {
 	for range 1 + m.random.IntN(3) {
 		p := &modelProgram{ctx: ctx, requests: make(chan *message, 1000), responses: make(chan []byte), watchers: map[int64]*modelWatcher{}}
 		m.programs = append(m.programs, p)
-		down := newCall(ctx, m.proxy.memory.open(2))
+		down := startWatchCall(t, m.proxy.budget, m.proxy.connect())
 		down.ServerStream = p
 		handlers.Go(func() {
 			if err := m.proxy.serveWatch(down); ctx.Err() == nil {

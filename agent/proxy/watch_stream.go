@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 // maxQueuedWatchRequests is how many requests are received ahead of the sender.
@@ -195,10 +196,10 @@ func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	target := &watcher{key: feedKeyOf(r), fragment: r.Fragment, progress: r.ProgressNotify}
 	if len(r.Key)+len(r.RangeEnd) > maxWatchKeyBytes {
-		return w.send(w.hub.refusal(errWatchKey).encode(allWatchers, nil, false))
+		return w.down.send(w.hub.refusal(errWatchKey).encode(allWatchers, nil, false))
 	}
-	if !w.down.memory.take(forWatchers, target.key.size()) {
-		return w.send(w.hub.refusal(ErrMemory).encode(allWatchers, nil, false))
+	if !w.down.memory.Take(budget.Sessions, budget.Large, target.key.size()) {
+		return w.down.send(w.hub.refusal(ErrMemory).encode(allWatchers, nil, false))
 	}
 	cursor, reply := w.hub.attach(target.key, w.inbox, target, r.StartRevision)
 	target.cursor = cursor
@@ -215,22 +216,22 @@ func (w *watchStream) created(c confirmation) error {
 	w.creating = nil
 	if c.response.canceled {
 		w.hub.detach(target.cursor)
-		w.down.memory.give(forWatchers, target.key.size())
-		return w.send(c.response.encode(allWatchers, nil, false))
+		w.down.memory.Give(budget.Sessions, target.key.size())
+		return w.down.send(c.response.encode(allWatchers, nil, false))
 	}
 	answer := &watchResponse{header: c.current.header, created: true}
 	if !w.assignID(target, request.wantedID) {
 		w.hub.detach(target.cursor)
-		w.down.memory.give(forWatchers, target.key.size())
+		w.down.memory.Give(budget.Sessions, target.key.size())
 		answer.canceled, answer.cancelReason = true, errDuplicateID
-		return w.send(answer.encode(allWatchers, nil, false))
+		return w.down.send(answer.encode(allWatchers, nil, false))
 	}
 	target.timeline, target.next = c.timeline, request.start
 	if target.next == 0 {
 		target.next = c.current.revision + 1
 	}
 	w.watchers[target.id], w.active[target] = target, true
-	if err := w.send(answer.encode(target.id, nil, false)); err != nil {
+	if err := w.down.send(answer.encode(target.id, nil, false)); err != nil {
 		return err
 	}
 	if !w.hub.resume(target.cursor, target.next) {
@@ -258,13 +259,13 @@ func (w *watchStream) cancel(id int64) error {
 		return nil
 	}
 	delete(w.watchers, id)
-	w.down.memory.give(forWatchers, target.key.size())
+	w.down.memory.Give(budget.Sessions, target.key.size())
 	if w.active[target] {
 		w.stop(target)
 	}
 	w.askProgress()
 	answer := &watchResponse{header: w.hub.header(), canceled: true}
-	return w.send(answer.encode(id, nil, false))
+	return w.down.send(answer.encode(id, nil, false))
 }
 
 func (w *watchStream) deliver() error {
@@ -290,12 +291,13 @@ func (w *watchStream) deliverTo(d delivery) error {
 		w.readHistory(target)
 		return nil
 	}
-	if !w.down.connection.admits(d.batch.watchResponse) { // the member keeps the events
+	if !w.down.tryPin(d.batch.watchResponse) { // the member keeps the events
 		w.hub.abandon(d.cursor)
 		target.next = max(target.next, d.batch.after+1)
 		w.readHistory(target)
 		return nil
 	}
+	defer w.down.unpin(d.batch.watchResponse)
 	return w.sendEvents(target, d.batch.watchResponse)
 }
 
@@ -307,7 +309,7 @@ func (w *watchStream) sendEvents(target *watcher, r *watchResponse) error {
 			return nil
 		}
 		target.next = r.revision + 1
-		return w.send(r.encode(target.id, nil, false))
+		return w.down.send(r.encode(target.id, nil, false))
 	}
 	first := r.since(target.next)
 	if first == len(r.events) {
@@ -361,7 +363,7 @@ func (w *watchStream) answerProgress(r *watchResponse) error {
 	for target := range w.active {
 		target.next = r.revision + 1
 	}
-	return w.send(r.encode(allWatchers, nil, false))
+	return w.down.send(r.encode(allWatchers, nil, false))
 }
 
 // advance sends a watcher its feed's events up to a revision. It reports whether the
@@ -379,5 +381,3 @@ func (w *watchStream) advance(target *watcher, revision int64) (level bool, err 
 	}
 	return false, nil
 }
-
-func (w *watchStream) send(m *message) error { return resumable(w.down.send(m)) }

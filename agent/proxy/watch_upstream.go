@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 // progressInterval is how often a hub asks the member up to which revision its
@@ -82,7 +83,7 @@ func (h *hub) restart() {
 		if c.cursor != nil && (c.cursor.lost || c.feed.cursors[c.cursor]) {
 			h.creating = append(h.creating, c)
 		} else if c.cursor != nil {
-			h.memory.give(forWatchers, c.feed.key.size())
+			h.memory.Give(budget.Sessions, c.feed.key.size())
 		}
 	}
 	for _, c := range h.creating {
@@ -165,7 +166,7 @@ func (h *hub) receiveCreated(r *watchResponse) {
 	h.creating[0] = nil
 	h.creating = h.creating[1:]
 	if c.reply != nil {
-		h.memory.give(forWatchers, c.feed.key.size())
+		h.memory.Give(budget.Sessions, c.feed.key.size())
 		t := cmp.Or(c.timeline, h.timeline)
 		c.reply <- confirmation{response: r, timeline: t, current: t.newest}
 	}

@@ -70,7 +70,7 @@ func TestHub_ContinuesAfterACompactionThatRemovedNothingOfItsRange(t *testing.T)
 }
 
 func TestHub_RemovesAFeedWhoseWatchersHaveAllFallenBehind(t *testing.T) {
-	h := newHub(false, NewBudget(0).all.open(3))
+	h := newHub(false, New(nil, Options{}))
 	h.buffer.limit = 0
 	c, _ := h.attach(feedKey{key: "k"}, h.join(), nil, 0)
 	for _, r := range []*watchResponse{{created: true, revision: 1}, {revision: 2, events: []watchedEvent{{revision: 2}}}} {

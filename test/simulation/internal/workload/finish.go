@@ -144,7 +144,7 @@ func (c *client) compareState() error {
 	return err
 }
 
-// maxRepeatedBytes is below the 12 MiB that a connection gets at an agent with the least memory.
+// maxRepeatedBytes is below the 16 MiB that a connection gets at an agent with the least memory.
 const maxRepeatedBytes = 8 << 20
 
 // repeatedReads returns operations with a large response that every target must deliver.
