@@ -16,15 +16,16 @@ import (
 	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/internal/budget"
 )
 
-func (s *testServer) awaitTrackedCalls(t *testing.T, want int) {
+// awaitNoRequests waits until gRPC has nothing left of any unary call.
+func (s *testServer) awaitNoRequests(t *testing.T) {
 	t.Helper()
 	eventually(t, func() error {
-		if calls, unread := s.admission.TrackedCalls(); calls != want || unread != 0 || want == 0 && s.admission.Stats().Calls != 0 {
-			return fmt.Errorf("%d calls with %d unread bytes, want %d", calls, unread, want)
+		if used := s.admission.Stats().Requests; used != 0 {
+			return fmt.Errorf("%d bytes of requests are reserved", used)
 		}
 		return nil
 	})
@@ -32,7 +33,7 @@ func (s *testServer) awaitTrackedCalls(t *testing.T, want int) {
 
 func TestCalls_LargeRequestIsRefusedAlone(t *testing.T) {
 	s := smallServer{startServer(t, nil)}
-	s.limit(func(l *admission.Limits) { l.Calls = 1 << 20 })
+	s.resize(budget.Requests, 1<<20)
 	conn := s.dial(t)
 	w := watchOn(t, conn)
 	w.create(key("k"))
@@ -44,12 +45,12 @@ func TestCalls_LargeRequestIsRefusedAlone(t *testing.T) {
 	}
 	put(t, pb.NewKVClient(conn), "k", []byte("v"))
 	w.want(0, "PUT k=v")
-	s.awaitTrackedCalls(t, 1) // also those that only the server has ended
+	s.awaitNoRequests(t) // also those that only the server has ended
 }
 
 func TestCalls_WithoutTheirRequestCount(t *testing.T) {
 	s := startServer(t, nil)
-	s.limit(func(l *admission.Limits) { l.Calls = 1 << 20 })
+	s.resize(budget.Requests, 1<<20)
 	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(t.Context(), "x", strings.Repeat("x", 50<<10)))
 	defer cancel()
 	conn := s.dial(t)
@@ -65,13 +66,13 @@ func TestCalls_WithoutTheirRequestCount(t *testing.T) {
 		t.Errorf("a watch: %v", r)
 	}
 	cancel()
-	s.awaitTrackedCalls(t, 1)
+	s.awaitNoRequests(t)
 }
 
 func TestCalls_UnsentResponsesCount(t *testing.T) {
 	s := smallServer{startServer(t, nil)}
 	s.put(t, "e/1", strings.Repeat("v", 500<<10))
-	s.limit(func(l *admission.Limits) { l.Calls = 1 << 20 })
+	s.resize(budget.Responses, 1<<20)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	conn, request := s.dialNarrow(t), &recipe.LeaderRequest{Name: []byte("e")}
@@ -85,13 +86,13 @@ func TestCalls_UnsentResponsesCount(t *testing.T) {
 	_, err = recipe.NewElectionClient(conn).Leader(ctx, request)
 	wantStatus(t, "a second call", err, rpctypes.ErrGRPCRequestTooManyRequests)
 	cancel()
-	s.awaitTrackedCalls(t, 0)
+	s.expectReleased(t)
 }
 
 // The sender is blocked, because the client reads slowly.
 func TestCalls_UnreadRequestsCountByTheirSize(t *testing.T) {
 	s := startSmall(t, 64<<20)
-	s.limit(func(l *admission.Limits) { l.Open = 1 << 20 })
+	s.resize(budget.Sessions, 1<<20)
 	w := watchOn(t, s.dialNarrow(t))
 	w.create(watchOfList())
 	refused := watchCreate(&pb.WatchCreateRequest{Key: make([]byte, 1<<10), StartRevision: -1})
@@ -105,12 +106,12 @@ func TestCalls_UnreadRequestsCountByTheirSize(t *testing.T) {
 		w.send(refused)
 	}
 	eventually(t, func() error {
-		if used := s.admission.Stats().Backlog; used == 0 || used > 1<<20 {
+		if used := s.admission.Stats().Requests; used == 0 || used > 1<<20 {
 			return fmt.Errorf("%d bytes are counted", used)
 		}
 		return nil
 	})
-	s.limit(func(l *admission.Limits) { l.Backlog = 0 })
+	s.resize(budget.Requests, 0)
 	_ = w.stream.Send(refused) // the connection may be closed already
 	eventually(t, func() error {
 		if !s.shed(t, "partial_requests") {
@@ -139,8 +140,7 @@ func TestCalls_CompressedRequestsLeaveNothingCounted(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			_, unread := s.admission.TrackedCalls()
-			return unread + s.admission.Stats().Open + s.admission.Stats().Calls
+			return s.admission.Stats().Open + s.admission.Stats().Requests
 		}
 		if first, later := countedAfter(1), countedAfter(500); later != first {
 			t.Errorf("offered %q: %d bytes are counted after one renewal, and %d later", offered, first, later)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -62,7 +63,7 @@ func TestWatchResponses_StalledStreamsDoNotDelayOthersOfTheirConnection(t *testi
 		watchOn(t, conn).create(watchOfList())
 	}
 	s.awaitWaitingClaims(t, 8)
-	s.admission.CloseStalledWatchers(0)
+	s.admission.CloseStalled(0)
 	live := watchOn(t, conn)
 	live.create(key("k"))
 	s.put(t, "k", strings.Repeat("v", 100<<10))
@@ -78,13 +79,13 @@ func TestWatchResponses_StalledConnectionsAreClosedWhenOthersStarve(t *testing.T
 		watchOn(t, s.dialNarrow(t)).create(watchOfList())
 	}
 	s.awaitWaitingClaims(t, 1)
-	if used, limit := s.admission.Stats().Events, s.admission.Limits().Events; used > limit {
+	if used, limit := s.admission.Stats().Events, s.admission.Limits().Pools[budget.Events]; used > limit {
 		t.Errorf("%d bytes are used, the limit is %d", used, limit)
 	}
-	if s.admission.CloseStalledWatchers(time.Hour); s.shed(t, "stalled") {
+	if s.admission.CloseStalled(time.Hour); s.shed(t, "stalled") {
 		t.Error("a connection was closed early")
 	}
-	if s.admission.CloseStalledWatchers(0); !s.shed(t, "stalled") {
+	if s.admission.CloseStalled(0); !s.shed(t, "stalled") {
 		t.Error("no connection was closed")
 	}
 }
@@ -92,7 +93,7 @@ func TestWatchResponses_StalledConnectionsAreClosedWhenOthersStarve(t *testing.T
 func TestWatchResponses_SmallOnesAndRequestsPassAFullQuota(t *testing.T) {
 	s := startSmall(t, 64<<20)
 	s.put(t, "k", "v")
-	s.limit(func(l *admission.Limits) { l.Events = 0 })
+	s.resize(budget.Events, 0)
 	w := s.watchStream(t)
 	w.create(watchOfList())
 	s.awaitWaitingClaims(t, 1)
@@ -104,7 +105,7 @@ func TestWatchResponses_SmallOnesAndRequestsPassAFullQuota(t *testing.T) {
 	w.want(1, "PUT k=v")
 	w.create(watchOfList())
 	s.awaitWaitingClaims(t, 1)
-	s.limit(func(l *admission.Limits) { l.Events = 32 << 20 })
+	s.resize(budget.Events, 32<<20)
 	w.readList()
 	w.cancel()
 	s.awaitNothingOpen(t)
@@ -113,27 +114,27 @@ func TestWatchResponses_SmallOnesAndRequestsPassAFullQuota(t *testing.T) {
 // A progress request that is ahead of the events in the stream's queue must not make
 // the stream give up the memory that it has waited for.
 func TestWatchResponses_ProgressRequestKeepsTheClaim(t *testing.T) {
-	const size = 128 << 10 // of each claim; one fits while at most four others are granted
+	const size = 128 << 10 // of each claim; one fits while at most five others are granted
 	s := startSmall(t, 64<<20)
 	s.put(t, "k", strings.Repeat("v", 100<<10))
-	take := func(user string) *admission.Claim {
-		c, _ := s.admission.Claim(&s.callFrom(t, state.Identity{Name: user}).Caller, size, nil)
+	take := func() *admission.Claim {
+		c, _ := s.admission.Claim(&s.callFrom(t, state.Identity{Root: true}).Caller, size, nil)
 		return c
 	}
 	var others []*admission.Claim
-	for range 5 {
-		others = append(others, take("alice"))
+	for range 6 {
+		others = append(others, take())
 	}
-	s.limit(func(l *admission.Limits) { l.Events = 0 })
+	s.resize(budget.Events, 0)
 	w := s.watchStream(t)
 	w.create(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 1})
 	s.awaitWaitingClaims(t, 1)
 	w.requestProgress()
 	w.create(key("other"))
 	// The claim of an empty quota is too small, so the events go back, behind the request.
-	s.limit(func(l *admission.Limits) { l.Events = 8 * size })
+	s.resize(budget.Events, 8*size)
 	s.awaitWaitingClaims(t, 1)
-	take("bob") // gets the memory if the stream gives it up
+	take() // gets the memory if the stream gives it up
 	others[0].Release()
 	if r := w.receive(); len(r.Events) != 1 {
 		t.Errorf("got %v, want the event", r)
@@ -166,20 +167,20 @@ func TestObserve_LargeValuesWaitForMemory(t *testing.T) {
 	s := startServer(t, nil)
 	large := strings.Repeat("v", 100<<10)
 	s.put(t, "e/1", "0"+large)
-	s.limit(func(l *admission.Limits) { l.Events = 0 })
+	s.resize(budget.Events, 0)
 	leaders, err := recipe.NewElectionClient(s.dial(t)).Observe(t.Context(), &recipe.LeaderRequest{Name: []byte("e")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, values := range []string{"0", "123"} {
 		if values != "0" {
-			s.limit(func(l *admission.Limits) { l.Events = 0 })
+			s.resize(budget.Events, 0)
 			for _, v := range values {
 				s.put(t, "e/1", string(v)+large)
 			}
 		}
 		s.awaitWaitingClaims(t, 1)
-		s.limit(func(l *admission.Limits) { l.Events = 32 << 20 })
+		s.resize(budget.Events, 32<<20)
 		for _, v := range values {
 			if r, err := leaders.Recv(); err != nil || string(r.Kv.Value) != string(v)+large {
 				t.Fatalf("got %.1s, %v, want %c", r.GetKv().GetValue(), err, v)
@@ -197,7 +198,7 @@ func TestWatchResponses_InTheGatewayCount(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, func() error {
-		if used := s.admission.Stats().Events; used < 4<<20 || s.admission.Stats().Large != 0 {
+		if used := s.admission.Stats().Events; used < 4<<20 || s.admission.Stats().Responses != 0 {
 			return fmt.Errorf("%d bytes are counted", used)
 		}
 		return nil

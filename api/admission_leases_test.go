@@ -10,12 +10,13 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/state"
 )
 
 func TestLeases_AreLimitedByMemory(t *testing.T) {
 	s := startServer(t, nil)
-	s.limit(func(l *admission.Limits) { l.Leases = 1 })
+	s.resize(budget.Sessions, 512) // one lease
 	user := s.callFrom(t, state.Identity{Name: "app"})
 	if err := s.admission.AdmitLease(user.caller.Identity, 0); err != nil {
 		t.Fatal(err)
@@ -57,7 +58,7 @@ func TestLeases_ListsAreAdmittedAsReads(t *testing.T) {
 		t.Errorf("%d keys, TTL %d: %v", len(one.GetKeys()), one.GetGrantedTTL(), err)
 	}
 
-	s.admission.SetLimits(admission.LimitsFor(2*unmeteredBytes, 1))
+	s.resize(budget.Responses, unmeteredBytes/2)
 	_, err = leases.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
 	wantStatus(t, "the leases", err, admission.ErrTooLarge)
 	_, err = leases.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: 1, Keys: true})

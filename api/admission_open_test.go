@@ -10,12 +10,15 @@ import (
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/listener"
 	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 func (s *testServer) awaitNothingOpen(t *testing.T) {
@@ -32,7 +35,7 @@ func TestOpenCalls_WatchersBeyondTheQuotaAreRefused(t *testing.T) {
 	const limit = 1 << 20
 	for _, keyBytes := range []int{1, 100 << 10} {
 		s := startServer(t, nil)
-		s.limit(func(l *admission.Limits) { l.Open = 4 * limit })
+		s.resize(budget.Sessions, 4*limit)
 		w, name := s.watchStream(t), strings.Repeat("k", keyBytes)
 		created := 0
 		r := w.create(key(name))
@@ -59,7 +62,7 @@ func TestOpenCalls_WatchersBeyondTheQuotaAreRefused(t *testing.T) {
 
 func TestOpenCalls_StreamsContendersAndBodiesBeyondTheQuotaAreRefused(t *testing.T) {
 	s := startServer(t, nil)
-	s.limit(func(l *admission.Limits) { l.Open = 1 << 20 })
+	s.resize(budget.Sessions, 1<<20)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	conn, large := s.dial(t), make([]byte, 200<<10)
@@ -90,15 +93,32 @@ func TestOpenCalls_StreamsContendersAndBodiesBeyondTheQuotaAreRefused(t *testing
 	s.awaitNothingOpen(t)
 }
 
-func TestOpenCalls_LeasesAreRenewedWhenTheQuotaIsUsedUp(t *testing.T) {
+// The flood comes from the same connection.
+func TestAdmission_RenewalsAndHealthChecksPassFullPools(t *testing.T) {
 	s := startServer(t, nil)
-	s.limit(func(l *admission.Limits) { l.Open = 0 })
-	renewals, err := pb.NewLeaseClient(s.dial(t)).LeaseKeepAlive(t.Context())
-	if err == nil {
-		_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: 1}) // Recv has the error
+	s.resize(budget.Sessions, 4<<20)
+	s.resize(budget.Requests, 1<<20)
+	conn, ctx := s.dial(t), t.Context()
+	for err := error(nil); err == nil; {
+		w := watchOn(t, conn)
+		_ = w.stream.Send(watchCreate(key("k"))) // Recv has the error
+		_, err = w.stream.Recv()
+	}
+	for putKey(ctx, conn, "k") == nil {
+		if _, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, pb.KV_Range_FullMethodName); err != nil {
+			t.Fatal(err)
+		}
+	}
+	renewals, err := pb.NewLeaseClient(conn).LeaseKeepAlive(ctx)
+	for i := 0; err == nil && i < 1000; i++ {
+		err = renewals.Send(&pb.LeaseKeepAliveRequest{ID: 1})
+	}
+	for i := 0; err == nil && i < 1000; i++ {
 		_, err = renewals.Recv()
 	}
-	wantStatus(t, "a renewal", err, nil)
+	wantStatus(t, "renewals", err, nil)
+	_, err = healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{})
+	wantStatus(t, "a health check", err, nil)
 }
 
 func TestHeaders_AreLimited(t *testing.T) {

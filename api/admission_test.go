@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 // smallServer is a server with little memory, and 8 MiB of keys under list/.
@@ -58,7 +59,7 @@ func (s smallServer) expectReleased(t *testing.T) {
 	t.Helper()
 	eventually(t, func() error {
 		f := s.admission.Stats()
-		if f.Large != 0 || f.Small != 0 || f.Streams+f.Scans != 0 || f.Network+f.Socket != 0 || f.Responses != 0 {
+		if f.Requests != 0 || f.Responses != 0 {
 			return fmt.Errorf("still reserved: %+v", f)
 		}
 		if all := s.admission.Limits().Slots; f.FreeSlots != all {
@@ -73,6 +74,11 @@ func (s *testServer) limit(change func(*admission.Limits)) {
 	l := s.admission.Limits()
 	change(&l)
 	s.admission.SetLimits(l)
+}
+
+// resize changes the size of a pool.
+func (s *testServer) resize(p budget.Pool, bytes int64) {
+	s.limit(func(l *admission.Limits) { l.Pools[p] = bytes })
 }
 
 // shed reports whether something was shed for that reason.
@@ -117,7 +123,7 @@ func (s smallServer) dialNarrow(t *testing.T) *grpc.ClientConn {
 }
 
 func TestAdmission_LargeReadsStayWithinTheQuota(t *testing.T) {
-	s := startSmall(t, 64<<20) // the large quota is twice the size of the list
+	s := startSmall(t, 128<<20) // two lists fit at a time
 	var group sync.WaitGroup
 	done := make(chan struct{})
 	group.Go(func() {
@@ -126,8 +132,8 @@ func TestAdmission_LargeReadsStayWithinTheQuota(t *testing.T) {
 			case <-done:
 				return
 			default:
-				if used := s.admission.Stats().Large; used > s.admission.Limits().Large {
-					t.Errorf("%d of %d bytes are reserved", used, s.admission.Limits().Large)
+				if used := s.admission.Stats().Responses; used > s.admission.Limits().Pools[budget.Responses] {
+					t.Errorf("%d of %d bytes are reserved", used, s.admission.Limits().Pools[budget.Responses])
 					return
 				}
 			}
@@ -157,7 +163,7 @@ func TestAdmission_LargeReadsStayWithinTheQuota(t *testing.T) {
 }
 
 func TestAdmission_TooLargeAnswerIsRefusedWithAdvice(t *testing.T) {
-	s := startSmall(t, 16<<20) // the large quota is half the size of the list
+	s := startSmall(t, 16<<20) // a quarter of the list fits
 	c := pb.NewKVClient(s.dial(t))
 	txn := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: listAll()}}}}
 	_, whole := c.Range(t.Context(), listAll())
@@ -207,11 +213,11 @@ func TestAdmission_ClientThatDoesNotReadDoesNotBlockOthers(t *testing.T) {
 		"while it sends more reads": nil,
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := startSmall(t, 64<<20) // the large quota is one and a half times the size of the list
+			s := startSmall(t, 96<<20) // one and a half lists fit
 			idle, other := s.dialNarrow(t), pb.NewKVClient(s.dial(t))
 			abandon := s.startUnread(t, idle, listAll())
 			eventually(t, func() error {
-				if s.admission.Stats().Large < listBytes/2 {
+				if s.admission.Stats().Responses < listBytes/2 {
 					return errors.New("the answer is not being sent yet")
 				}
 				return nil
@@ -257,7 +263,7 @@ func TestAdmission_ClientThatDoesNotReadDoesNotBlockOthers(t *testing.T) {
 // after a while. That client's connection is closed, so that the next request
 // succeeds.
 func TestAdmission_ClosesStalledConnections(t *testing.T) {
-	s := startSmall(t, 48<<20)
+	s := startSmall(t, 96<<20)
 	s.limit(func(l *admission.Limits) { l.ReadTimeout = 200 * time.Millisecond })
 	other := pb.NewKVClient(s.dial(t))
 	s.startUnread(t, s.dialNarrow(t), listAll())
@@ -284,7 +290,7 @@ func TestAdmission_RefusesOnlyTheConnectionWithTooManyLargePuts(t *testing.T) {
 	ctx, release := context.WithCancel(t.Context())
 	s.node.fail(nodeFaults{hold: func(context.Context) error { <-ctx.Done(); return nil }})
 	flood, other := pb.NewKVClient(s.dial(t)), pb.NewKVClient(s.dial(t))
-	most := int(s.admission.Limits().Socket / (2 << 20)) // of 1 MiB each, decoded and as a command
+	most := int(s.admission.Limits().Pools[budget.Requests] / (2 << 20)) // of 1 MiB each, decoded and as a command
 	refused := make(chan error, 3*most)
 	var group sync.WaitGroup
 	for range 3 * most {
@@ -300,7 +306,7 @@ func TestAdmission_RefusesOnlyTheConnectionWithTooManyLargePuts(t *testing.T) {
 	}
 	group.Go(func() { put(t, other, "k", []byte("small")) })
 	eventually(t, func() error {
-		if s.admission.Stats().Socket <= s.admission.Limits().Socket/2 {
+		if s.admission.Stats().Requests <= s.admission.Limits().Pools[budget.Requests]/4 {
 			return errors.New("fewer requests are running than the quota allows")
 		}
 		return nil
@@ -315,7 +321,7 @@ func TestAdmission_RefusesOnlyTheConnectionWithTooManyLargePuts(t *testing.T) {
 
 // The gateway holds several copies of a response in memory.
 func TestAdmission_CountsAllCopiesOfJSONAnswers(t *testing.T) {
-	s := startSmall(t, 96<<20) // the large quota is three times the size of the list
+	s := startSmall(t, 192<<20) // three lists fit
 	code, text := s.post(t, "/v3/kv/range", `{"key":"bGlzdC8=","range_end":"bGlzdDA="}`)
 	if code == 200 || !strings.Contains(text, "page by page") {
 		t.Errorf("a list: %d %.200s", code, text)

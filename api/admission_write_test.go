@@ -17,6 +17,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -59,7 +61,7 @@ func TestAdmission_NestedReadsAreNotProposed(t *testing.T) {
 
 func TestAdmission_WriteThatReadsTooMuchIsRefusedWithAdvice(t *testing.T) {
 	for _, raised := range []bool{false, true} {
-		s := startSmall(t, 256<<20)
+		s := startSmall(t, 4<<30) // with spare room for any response
 		wantProposals := int64(0) // members of the old format would execute it
 		if raised {
 			s.raiseFormat(t)
@@ -148,7 +150,7 @@ func (s smallServer) gettingLarge(t *testing.T) *pb.TxnRequest {
 func (s smallServer) expectWaitingWrite(t *testing.T) {
 	t.Helper()
 	eventually(t, func() error {
-		if n := s.admission.Stats().WaitingWrites; n != 1 {
+		if n := s.admission.Stats().WaitingReads; n != 1 {
 			return fmt.Errorf("%d writes wait for memory, want 1", n)
 		}
 		return nil
@@ -157,7 +159,7 @@ func (s smallServer) expectWaitingWrite(t *testing.T) {
 
 func TestAdmission_WritesWaitForUnreadResponsesOfTheirConnection(t *testing.T) {
 	for _, raised := range []bool{false, true} {
-		s := startSmall(t, 64<<20) // a connection's share is 2 MiB
+		s := startSmall(t, 32<<20) // a connection gets one response
 		if raised {
 			s.raiseFormat(t)
 		}
@@ -179,13 +181,13 @@ func TestAdmission_WritesWaitForUnreadResponsesOfTheirConnection(t *testing.T) {
 }
 
 func TestAdmission_BurstOfWritesWaitsBeforeAnyResponseExists(t *testing.T) {
-	s := startSmall(t, 64<<20)
+	s := startSmall(t, 80<<20)
 	r, conn := s.gettingLarge(t), s.dial(t)
 	held, resume := context.WithCancel(t.Context())
 	defer resume()
 	s.node.fail(nodeFaults{onPropose: func([]byte) { <-held.Done() }})
 	var streams []grpc.ClientStream
-	for range 4 { // two are not measured, and the third uses up the share
+	for range 4 { // three use up the share
 		streams = append(streams, sendUnread(t, conn, r))
 	}
 	s.expectWaitingWrite(t)
@@ -203,9 +205,14 @@ func TestAdmission_BurstOfWritesWaitsBeforeAnyResponseExists(t *testing.T) {
 }
 
 func TestAdmission_UnreadResponseOfAWriteDoesNotBlockOtherConnections(t *testing.T) {
-	s := startSmall(t, 256<<20)
-	executeUnread(t, s.dialNarrow(t), listing(9, "done")) // more than any quota
+	s := startSmall(t, 512<<20)
 	c, large := pb.NewKVClient(s.dial(t)), grpc.MaxCallRecvMsgSize(2*listBytes)
+	before := s.replica.revision()
+	_, err := c.Txn(t.Context(), listing(9, "done"))
+	if wantStatus(t, "a response that never fits", err, admission.ErrWriteTooLarge); s.replica.revision() != before {
+		t.Error("the refused write was executed")
+	}
+	executeUnread(t, s.dialNarrow(t), listing(8, "done")) // all that a connection gets
 	if _, err := c.Range(t.Context(), listAll(), large); err != nil {
 		t.Errorf("a list: %v", err)
 	}
@@ -216,6 +223,7 @@ func TestAdmission_UnreadResponseOfAWriteDoesNotBlockOtherConnections(t *testing
 
 func TestAdmission_OnlyWritesWithLargeResponsesWaitForTheirQuota(t *testing.T) {
 	s := startSmall(t, 64<<20)
+	s.resize(budget.Responses, 13<<20) // for three responses
 	r, c := s.gettingLarge(t), pb.NewKVClient(s.dial(t))
 	for i := range 5 { // long keys stand for many
 		put(t, c, fmt.Sprint("job/", i, strings.Repeat("k", 1<<20)), nil)

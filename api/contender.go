@@ -68,11 +68,14 @@ func (s *recipeServer) newContender(ctx context.Context, c call, name []byte, le
 // leader when there has been none for a while. It fails if there is no memory for it.
 func waiting[P proto.Message](s *recipeServer, rpc string, handle handler[P]) handler[P] {
 	return func(ctx context.Context, c call, r P) (any, error) {
-		held, err := s.admission.OpenCall(ctx, &c.Caller, proto.Size(r))
+		held, release, err := s.admission.OpenCall(ctx, &c.Caller, false)
 		if err != nil {
 			return nil, err
 		}
-		defer held.Close()
+		defer release()
+		if err := held.HoldRequest(proto.Size(r)); err != nil {
+			return nil, err
+		}
 		ctx, end := s.streams.add(ctx, requiresLeader(ctx))
 		defer end()
 		reply, err := handle(ctx, c, r)

@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -136,10 +137,18 @@ func (s *recipeServer) leader(ctx context.Context, c call, r *recipe.LeaderReque
 		return nil, errNoLeader
 	}
 	response := &recipe.LeaderResponse{Header: read.Header, Kv: first[0]}
-	if err := s.admission.ExpectResponse(ctx, proto.Size(response)); err != nil {
+	encoded, err := proto.Marshal(response)
+	if err != nil {
 		return nil, err
 	}
-	return response, nil
+	if len(encoded) <= wire.MaxCopiedBytes {
+		return response, nil
+	}
+	reserved := s.admission.ReserveSmall(&c.Caller, cap(encoded))
+	if reserved == nil {
+		return nil, s.admission.TooManyRequests()
+	}
+	return reserved.Adjust(wire.Buffers{mem.NewBuffer(&encoded, reserved.Pools().Shared)}), nil
 }
 
 // observe sends the current leader, or the next one if there is none, then each

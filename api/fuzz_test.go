@@ -152,7 +152,7 @@ func rpcs(t testing.TB, s *testServer) (all []rpc) {
 	begin := requests()
 	for service, info := range s.socketGRPC.Servers()[0].GetServiceInfo() {
 		for _, m := range info.Methods {
-			r := rpc{method: "/" + service + "/" + m.Name, streams: m.IsClientStream || m.IsServerStream}
+			r := rpc{method: "/" + service + "/" + m.Name}
 			r.recipe = strings.HasPrefix(service, "v3")
 			if r.request = begin[r.method]; r.request == nil {
 				t.Errorf("%s has no request in requests()", r.method)
@@ -162,7 +162,9 @@ func rpcs(t testing.TB, s *testServer) (all []rpc) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			reply, err := protoregistry.GlobalTypes.FindMessageByName(described.(protoreflect.MethodDescriptor).Output().FullName())
+			method := described.(protoreflect.MethodDescriptor)
+			r.streams = method.IsStreamingClient() || method.IsStreamingServer()
+			reply, err := protoregistry.GlobalTypes.FindMessageByName(method.Output().FullName())
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/listener"
 	"github.com/cleatd/cleat/api/internal/wire"
+	"github.com/cleatd/cleat/internal/inflow"
 	"github.com/cleatd/cleat/internal/tlsconn"
 )
 
@@ -35,8 +35,8 @@ const socketStreamWorkers = 128
 // newGRPC returns a gRPC server with etcd's services and the history, which
 // accepts messages up to maxMessageBytes.
 func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grpc.Server {
-	methods := make(admission.Methods)
-	options = slices.Concat(options, listener.ServerOptions(), s.admission.ServerOptions(methods))
+	urgent := map[string]bool{healthpb.Health_Check_FullMethodName: true, healthpb.Health_Watch_FullMethodName: true}
+	options = slices.Concat(options, listener.ServerOptions(), s.admission.ServerOptions(urgent))
 	g := grpc.NewServer(append(options,
 		grpc.ForceServerCodecV2(wire.Codec{Sent: s.dispatcher.metrics.sentBytes, Received: s.dispatcher.metrics.receivedBytes}),
 		grpc.MaxRecvMsgSize(maxMessageBytes),
@@ -46,14 +46,16 @@ func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grp
 	)...)
 	for _, service := range s.services.describe(s.dispatcher) {
 		g.RegisterService(service, nil)
-		methods.Add(service)
+		for _, m := range service.Streams { // a stream moves to the pool of sessions at once
+			urgent["/"+service.ServiceName+"/"+m.StreamName] = m.ServerStreams
+		}
 	}
 	healthpb.RegisterHealthServer(g, s.health)
 	return g
 }
 
 // interceptUnary and interceptStream authorize calls of the generated services (see
-// generatedCaller). gRPC also passes the streams of our own handlers to interceptStream,
+// generatedCaller). gRPC also passes the calls of our own handlers to interceptStream,
 // which only calls them.
 func (d *dispatcher) interceptUnary(ctx context.Context, r any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	if _, err := generatedCaller(ctx, info.FullMethod); err != nil {
@@ -64,22 +66,37 @@ func (d *dispatcher) interceptUnary(ctx context.Context, r any, info *grpc.Unary
 }
 
 func (d *dispatcher) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	if service, _, _ := strings.Cut(strings.TrimPrefix(info.FullMethod, "/"), "/"); strings.HasPrefix(service, "etcdserverpb.") || service == electionService || service == historyService || service == browseService {
+	if srv == nil { // our own handlers have no receiver
 		return handle(srv, ss)
 	}
 	from, err := generatedCaller(ss.Context(), info.FullMethod)
 	if err != nil {
 		return err
 	}
-	held, err := d.admission.OpenCall(ss.Context(), from, 0)
+	_, end, err := d.admission.OpenCall(ss.Context(), from, info.FullMethod == healthpb.Health_Watch_FullMethodName)
 	if err != nil {
 		return err
 	}
-	defer admission.CallOf(ss.Context()).CloseAtEnd(held)
+	defer end()
+	if info.IsClientStream {
+		ss = receivingStream{ss}
+	}
 	if strings.HasPrefix(info.FullMethod, "/grpc.reflection.") {
 		ss = reflectionStream{ss}
 	}
 	return clientError(d.log, info.FullMethod, d.streams.intercept(srv, ss, info, handle))
+}
+
+// receivingStream releases the requests that a generated handler has taken. The only
+// request of other generated calls stays counted, because the handler may keep it.
+type receivingStream struct{ grpc.ServerStream }
+
+func (r receivingStream) RecvMsg(m any) error {
+	err := r.ServerStream.RecvMsg(m)
+	if err == nil {
+		inflow.CallOf(r.Context()).Received(wire.Size(m))
+	}
+	return err
 }
 
 // streamWithContext is a stream whose context the server can cancel.

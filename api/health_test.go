@@ -85,7 +85,8 @@ func TestHealthWatch_KeepsNoUnknownNames(t *testing.T) {
 	for i := range 64 {
 		watch(strings.Repeat("x", 1<<20+i), healthpb.HealthCheckResponse_SERVICE_UNKNOWN)
 	}
-	s.awaitTrackedCalls(t, 0)
+	s.awaitNothingOpen(t)
+	s.awaitNoRequests(t)
 	if grown := reachable() - before; grown > 32<<20 {
 		t.Errorf("%d MiB remain after all watches have ended", grown>>20)
 	}
@@ -94,11 +95,11 @@ func TestHealthWatch_KeepsNoUnknownNames(t *testing.T) {
 // A generated handler may keep its request.
 func TestHealthWatch_RequestStaysCounted(t *testing.T) {
 	s := startServer(t, nil)
-	stream, err := healthpb.NewHealthClient(s.dial(t)).Watch(t.Context(), &healthpb.HealthCheckRequest{Service: strings.Repeat("x", 1000)})
+	stream, err := healthpb.NewHealthClient(s.dial(t)).Watch(t.Context(), &healthpb.HealthCheckRequest{Service: strings.Repeat("x", 10_000)})
 	if err == nil {
 		_, err = stream.Recv()
 	}
-	if _, unread := s.admission.TrackedCalls(); err != nil || unread < 1000 {
+	if unread := s.admission.Stats().Requests; err != nil || unread < 7000 {
 		t.Errorf("%d bytes are counted: %v", unread, err)
 	}
 }

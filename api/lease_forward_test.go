@@ -14,7 +14,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/raft"
 )
@@ -135,7 +137,9 @@ func TestLeaseTimeToLive_ListsTheKeysOfTheSameGrant(t *testing.T) {
 		}
 	}
 	grant(100, 10)
-	s.limit(func(l *admission.Limits) { l.Slots = 0 })
+	s.resize(budget.Responses, 16<<20)
+	administrator := &admission.Caller{Peer: s.admission.SocketPeer(state.Identity{Root: true}, 0)}
+	full := s.admission.CountResponse(administrator, make([]byte, 16<<20))
 	replies := make(chan *pb.LeaseTimeToLiveResponse, 1)
 	go func() {
 		r, err := leases.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 7, Keys: true})
@@ -154,7 +158,7 @@ func TestLeaseTimeToLive_ListsTheKeysOfTheSameGrant(t *testing.T) {
 		t.Error(err)
 	}
 	grant(900, 1)
-	s.limit(func(l *admission.Limits) { l.Slots = 1 })
+	full.Put(nil)
 	if r := <-replies; r.GetGrantedTTL() != 900 || len(r.GetKeys()) != 1 {
 		t.Errorf("%d keys with a granted TTL of %d, want both of the second grant", len(r.GetKeys()), r.GetGrantedTTL())
 	}

@@ -5,6 +5,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 	"unicode/utf8"
 
@@ -21,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/api/internal/activity"
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
+	"github.com/cleatd/cleat/internal/inflow"
 )
 
 // The services are registered with our own descriptions instead of the
@@ -72,6 +74,7 @@ type request[R any] interface {
 
 // unaryCall has the request and the caller of a unary call in one allocation.
 type unaryCall[R any, P request[R]] struct {
+	encoded wire.Encoded
 	message R
 	bytes   int
 	caller  caller
@@ -83,9 +86,7 @@ type unaryCall[R any, P request[R]] struct {
 
 func (u *unaryCall[R, P]) Prepare(encoded []byte) proto.Message {
 	u.bytes = len(encoded)
-	if admission.IsRefused(encoded) {
-		u.refusal = rpctypes.ErrGRPCRequestTooManyRequests
-	} else if u.admitsTxn {
+	if u.admitsTxn {
 		u.reserved, u.refusal = u.caller.authorizer.admission.AdmitTxn(&u.caller.Caller, encoded)
 	}
 	if u.refusal != nil {
@@ -94,7 +95,9 @@ func (u *unaryCall[R, P]) Prepare(encoded []byte) proto.Message {
 	return P(&u.message)
 }
 
-// unary adds an RPC with one request and one response.
+// unary adds an RPC with one request and one response. To gRPC it is a stream of requests,
+// because only the handler of a stream starts early enough to refuse a request that is
+// still arriving.
 func unary[R any, P request[R]](to *description, name string, handle handler[P]) {
 	d, service := to.dispatcher, to.service.ServiceName
 	m := d.metrics.method(service, name, "unary")
@@ -102,30 +105,32 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 	handle = traced(to, name, handle)
 	_, isTxn := any(P(nil)).(*pb.TxnRequest)
 	waits := waitsByDesign(service, name)
-	serve := func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
-		u := new(unaryCall[R, P])
+	serve := func(_ any, ss grpc.ServerStream) error {
+		ctx, u := ss.Context(), new(unaryCall[R, P])
+		tracked := inflow.CallOf(ctx)
+		arrival := tracked.Receive(func() error { return ss.RecvMsg(&u.encoded) })
+		if arrival != nil && !errors.Is(arrival, inflow.ErrNoRoom) {
+			return arrival
+		}
 		c := call{&u.caller, time.Now()}
 		m.started.Inc()
 		err := d.begin(ctx, c.caller, &d.metrics.unaryClients)
 		if isTxn {
 			u.admitsTxn, u.refusal = err == nil, err
 		}
-		defer func() {
-			if u.reserved > 0 {
-				d.admission.Release(&c.Caller, u.reserved)
-			}
-		}()
-		if err := decode(u); err != nil {
+		defer func() { d.admission.Release(&c.Caller, u.reserved) }()
+		if arrival != nil {
+			u.refusal = d.admission.TooManyRequests()
+		} else if err := u.encoded.Decode(u); err != nil {
 			d.reportUnary(c, &finishedCall{received: u.bytes, err: err}, nil)
 			m.done(status.Code(err))
-			return nil, err
+			return err
 		}
 		m.received.Inc()
-		tracked := admission.CallOf(ctx)
-		tracked.Received(u.bytes)
 		var reply any
 		if err = cmp.Or(err, u.refusal); err == nil {
-			reply, err = d.admitRequest(c, u.bytes, func() (any, error) { return handle(ctx, c, P(&u.message)) })
+			tracked.Received(u.bytes)
+			reply, err = d.admitRequest(c, tracked, u.bytes, func() (any, error) { return handle(ctx, c, P(&u.message)) })
 		}
 		took := time.Since(c.start)
 		latency.observe(took, err)
@@ -133,17 +138,17 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 		d.reportUnary(c, &finishedCall{name: name, request: P(&u.message), waits: waits, took: took, received: u.bytes, err: err}, reply)
 		m.done(status.Code(err))
 		if err != nil {
-			return nil, err
+			return err
 		}
 		m.sent.Inc()
-		tracked.Respond(reply)
-		return reply, nil
+		tracked.Force(admission.UnreservedBytes(reply))
+		return ss.SendMsg(reply)
 	}
-	to.service.Methods = append(to.service.Methods, grpc.MethodDesc{MethodName: name, Handler: serve})
+	to.service.Streams = append(to.service.Streams, grpc.StreamDesc{StreamName: name, Handler: serve, ClientStreams: true})
 }
 
-func (d *dispatcher) admitRequest(c call, bytes int, handle func() (any, error)) (any, error) {
-	cost, err := d.admission.Admit(&c.Caller, bytes)
+func (d *dispatcher) admitRequest(c call, tracked *inflow.Call, bytes int, handle func() (any, error)) (any, error) {
+	cost, err := d.admission.Admit(&c.Caller, tracked, bytes)
 	if err != nil {
 		return nil, err
 	}
@@ -160,7 +165,7 @@ func (d *description) stream(name, kind string, handle func(*rpcStream) error) {
 	run := traced(d, name, func(ctx context.Context, c call, ss grpc.ServerStream) (any, error) {
 		stream := &rpcStream{
 			call: c, ss: ss, method: m, failures: d.metrics.streamFailures, meter: streamMeter{tracker: d.tracker, caller: c.caller},
-			tracked: admission.CallOf(ctx), body: admission.BodyOf(ctx), clientStreams: kind == bidiStream,
+			tracked: inflow.CallOf(ctx), body: admission.BodyOf(ctx), clientStreams: kind == bidiStream,
 		}
 		return nil, clientError(d.log, name, d.serveStream(ctx, name, stream, handle))
 	})
@@ -178,15 +183,11 @@ func (d *description) serveStream(ctx context.Context, name string, stream *rpcS
 	if err != nil {
 		return err
 	}
-	if name == "LeaseKeepAlive" {
-		stream.held, err = d.admission.OpenKeepAlive(ctx, &stream.Caller)
-	} else {
-		stream.held, err = d.admission.OpenCall(ctx, &stream.Caller, 0)
-	}
-	if err != nil {
+	var end func()
+	if stream.held, end, err = d.admission.OpenCall(ctx, &stream.Caller, name == "LeaseKeepAlive"); err != nil {
 		return err
 	}
-	defer stream.tracked.CloseAtEnd(stream.held)
+	defer end()
 	return d.streams.run(ctx, requiresLeader(ctx), func(ctx context.Context) error {
 		stream.ctx = ctx
 		err := handle(stream)
@@ -210,7 +211,7 @@ type rpcStream struct {
 	meter    streamMeter
 	failures *prometheus.CounterVec
 	held     *admission.Holding // closed when the stream has finished
-	tracked  *admission.Call
+	tracked  *inflow.Call
 	body     *admission.Body // nil unless the stream came through net/http
 
 	clientStreams bool          // the client may send many requests
@@ -228,8 +229,23 @@ func (r *streamRequest) Prepare(encoded []byte) (m proto.Message) {
 	return m
 }
 
-// receive returns io.EOF when the client has closed its side.
+// receive returns io.EOF when the client has closed its side. The only request of a stream is
+// refused if there is no memory for it. Requests of other streams wait for each other.
 func (r *rpcStream) receive(m proto.Message) error {
+	if r.clientStreams {
+		return r.receiveNext(m)
+	}
+	err := r.tracked.Receive(func() error { return r.receiveNext(m) })
+	if errors.Is(err, inflow.ErrNoRoom) {
+		return r.authorizer.admission.TooManyRequests()
+	} else if err != nil {
+		return err
+	}
+	r.first = m
+	return r.held.HoldRequest(r.receiving.bytes)
+}
+
+func (r *rpcStream) receiveNext(m proto.Message) error {
 	r.receiving.message = m
 	if err := r.ss.RecvMsg(&r.receiving); err != nil {
 		if code := status.Code(err); code == codes.ResourceExhausted || code == codes.Internal { // too large, or malformed
@@ -242,11 +258,7 @@ func (r *rpcStream) receive(m proto.Message) error {
 	r.meter.receive(r.receiving.bytes)
 	r.tracked.Received(r.receiving.bytes)
 	r.body.Received(r.receiving.bytes)
-	if r.clientStreams {
-		return nil
-	}
-	r.first = m
-	return r.held.HoldRequest(r.receiving.bytes)
+	return nil
 }
 
 func (r *rpcStream) send(m any) error {

@@ -28,6 +28,7 @@ import (
 	"github.com/cleatd/cleat/api/internal/gateway"
 	"github.com/cleatd/cleat/api/internal/listener"
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/watch"
@@ -188,9 +189,9 @@ func New(c Config) (*Server, error) {
 		silentTimeout: silentDrainTimeout, handshakeTimeout: handshakeDrainTimeout,
 	}
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
-	quotas := admission.LimitsFor(cmp.Or(c.MemoryBytes, defaultMemory), s.cores)
+	quotas := s.divideMemory(c.MemoryBytes)
 	if c.EventBytes > 0 {
-		quotas.Events = c.EventBytes
+		quotas.Pools[budget.Events] = c.EventBytes
 	}
 	s.admission = admission.New(quotas, c.MaxRequestBytes+grpcOverheadBytes, c.Registerer, c.Logger)
 	m := newMetrics(c.Registerer)
@@ -224,6 +225,15 @@ func New(c Config) (*Server, error) {
 		Logger: c.Logger, Registerer: c.Registerer,
 	})
 	return s, nil
+}
+
+// divideMemory gives the hub up to half of the pool of events, and returns the rest.
+func (s *Server) divideMemory(memory int64) admission.Limits {
+	l := admission.LimitsFor(cmp.Or(memory, defaultMemory), s.cores)
+	pending := min(l.Pools[budget.Events]/2, watch.MaxTotalPendingBytes)
+	s.config.Hub.LimitPendingBytes(int(pending))
+	l.Pools[budget.Events] -= pending
+	return l
 }
 
 // ServeTLS serves a TCP listener over TLS until Stop, and closes it. A
@@ -280,7 +290,7 @@ func (s *Server) start() {
 // sweepInterval is how often the server checks calls that make no progress.
 const sweepInterval = time.Second
 
-// sweepsPerCollection is the number of sweeps in a row that find reads waiting for
+// sweepsPerCollection is the number of sweeps in a row that find clients waiting for
 // memory, after which a garbage collection releases the responses that gRPC dropped.
 const sweepsPerCollection = 10
 
@@ -294,8 +304,8 @@ func (s *Server) sweep() {
 		case <-tick.C:
 		}
 		s.authorizer.permits.refresh()
-		s.admission.CloseStalledWatchers(s.admission.Limits().ReadTimeout)
-		if waits++; !s.admission.WaitsForMemory() {
+		s.admission.CountLeases(s.config.Machine.Leases().Len())
+		if waits++; !s.admission.CloseStalled(s.admission.Limits().ReadTimeout) {
 			waits = 0
 		} else if waits%sweepsPerCollection == 0 {
 			runtime.GC()
@@ -316,7 +326,7 @@ func (s *Server) SetLimits(l Limits) {
 		s.services.watch.reloadProgressInterval()
 	}
 	if old.MemoryBytes != l.MemoryBytes {
-		s.admission.SetLimits(admission.LimitsFor(cmp.Or(l.MemoryBytes, defaultMemory), s.cores))
+		s.admission.SetLimits(s.divideMemory(l.MemoryBytes))
 	}
 	if n := l.MaxRequestBytes + grpcOverheadBytes; n > s.maxMessageBytes {
 		s.maxMessageBytes = n

@@ -83,7 +83,7 @@ func (c *Cursor) PutBack(events []*Event) {
 				h.addPendingLocked(c, e)
 			}
 		}
-		if h.overflowed = h.overflowed[:0]; c.overflowed || h.pendingBytes > h.limits.total {
+		if h.overflowed = h.overflowed[:0]; c.overflowed || h.isFullLocked() {
 			h.detachLocked(c)
 		}
 	}

@@ -34,6 +34,7 @@ type Hub struct {
 	index           index       // the attached cursors
 	withPending     pendingList // cursors with pending events
 	pendingBytes    int         // memory of all pending events
+	maxPendingBytes int         // see LimitPendingBytes; 0: not called
 	groups          map[*Group]struct{}
 	progressWaiters map[*Group]struct{} // groups that wait until next passes their wantedProgress
 	minWanted       int64               // lower bound of wantedProgress in progressWaiters
@@ -217,10 +218,22 @@ func (h *Hub) dispatchRevision(events iter.Seq[kv.Event], rev int64) {
 		h.overflowed[i] = nil
 	}
 	h.overflowed = h.overflowed[:0]
-	for h.pendingBytes > h.limits.total {
+	for h.isFullLocked() {
 		h.fallBehindLocked(h.withPending.first)
 	}
 	h.advanceLocked(rev + 1)
+}
+
+// LimitPendingBytes lowers the limit of all pending events below [MaxTotalPendingBytes], from
+// the next revision on. Cursors that lose theirs read the history instead.
+func (h *Hub) LimitPendingBytes(bytes int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.maxPendingBytes = bytes
+}
+
+func (h *Hub) isFullLocked() bool {
+	return h.pendingBytes > min(h.limits.total, cmp.Or(h.maxPendingBytes, h.limits.total))
 }
 
 // advanceLocked notes that all events before next were dispatched.

@@ -18,7 +18,7 @@ import (
 // If all cursors together exceed the limit, those that are not served lose
 // their pending events.
 func TestPending_LimitDropsTheLeastRecentlyServed(t *testing.T) {
-	h := open(t, func(h *Hub) { h.limits.total = 10_000 })
+	h := open(t, func(h *Hub) { h.LimitPendingBytes(10_000) })
 	served := h.hub.Watch(key("served"), 0)
 	var stalled []*Cursor
 	for i := range 20 {

@@ -225,9 +225,11 @@ func (c *Call) give(n int64) {
 
 // Most calls need no channel, so one is made when somebody waits for it, and replaced by
 // closed when it is signaled.
-var closed = make(chan struct{})
-
-func init() { close(closed) }
+var closed = func() chan struct{} {
+	c := make(chan struct{})
+	close(c)
+	return c
+}()
 
 func channelLocked(c *chan struct{}) <-chan struct{} {
 	if *c == nil {

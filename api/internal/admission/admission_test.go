@@ -5,6 +5,7 @@ package admission
 import (
 	"fmt"
 	"log/slog"
+	"net"
 	"testing"
 
 	"github.com/cleatd/cleat/internal/testprocess"
@@ -21,6 +22,23 @@ func (a *Controller) change(edit func(*Limits)) {
 	a.SetLimits(l)
 }
 
+// connect returns an open connection of a peer.
+func (a *Controller) connect(from *Peer) *Conn {
+	c := &Conn{Conn: new(fakeConn), Peer: from}
+	a.AddConn(c)
+	return c
+}
+
+// fakeConn accepts every write.
+type fakeConn struct {
+	net.Conn
+	closed bool
+}
+
+func (c *fakeConn) Write(b []byte) (int, error) { return len(b), nil }
+
+func (c *fakeConn) Close() error { c.closed = true; return nil }
+
 func (a *Controller) user(name string) *Caller {
 	return &Caller{Peer: a.NetworkPeer(state.Identity{Name: name}, "")}
 }
@@ -34,34 +52,4 @@ func (a *Controller) expectReleased(t *testing.T) {
 		}
 		return nil
 	})
-}
-
-// A smaller quota applies to new requests. Acquired slots stay valid.
-func TestAdmission_SlotsAndQuotasCanBeResized(t *testing.T) {
-	slots, conns := oneSlot(2)
-	slots.resize(2)
-	if !slots.tryAcquire(conns[0]) || !slots.tryAcquire(conns[1]) {
-		t.Fatal("there should be two free slots")
-	}
-	slots.resize(1)
-	slots.release()
-	if slots.tryAcquire(conns[0]) {
-		t.Error("acquired a second slot after shrinking to one")
-	}
-	slots.release()
-	if !slots.tryAcquire(conns[0]) {
-		t.Error("the slot is not free")
-	}
-	b := newQuota(10)
-	if !b.tryAcquire(8) {
-		t.Fatal("could not acquire 8 of 10")
-	}
-	b.resize(4)
-	if b.release(4); b.tryAcquire(1) {
-		t.Error("acquired beyond the smaller limit")
-	}
-	b.resize(5)
-	if !b.tryAcquire(1) {
-		t.Error("could not acquire up to the limit")
-	}
 }

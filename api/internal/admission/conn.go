@@ -10,56 +10,90 @@ import (
 	"net"
 	"runtime"
 	"slices"
-	"time"
+	"sync/atomic"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/tap"
+
+	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/inflow"
 )
 
 // Conn is a connection whose peer is known. Closing it releases what its
 // requests had reserved.
 type Conn struct {
 	net.Conn
-	Peer       *Peer
-	grpcReader io.Reader // nil until a gRPC server has the connection
-	OnServed   func()    // called when a server accepts it or it is closed; may be called twice; may be nil
-	OnClose    func()    // called when it is closed; may be called twice; may be nil
+	Peer     *Peer
+	OnServed func() // called when a server accepts it or it is closed; may be called twice; may be nil
+	OnClose  func() // called when it is closed; may be called twice; may be nil
+}
+
+// connUsage is what one connection has reserved.
+type connUsage struct {
+	admission *Controller
+	memory    *budget.Account
+	// copies is the number of copies of a response in memory on its way to the caller: one, but
+	// several for the gateway, which decodes it and encodes it as JSON.
+	copies int64
+
+	meter atomic.Pointer[inflow.Meter] // nil until a gRPC server has the connection
+	slots atomic.Int64                 // that its reads hold
+	// Responses progress when a part is released. Events progress with every write, because
+	// one stalled stream must not end the others of an agent.
+	stalls [len(budget.Bytes{})]stall
+}
+
+// AddConn counts a connection until it is closed. gRPC servers call it themselves. It closes a
+// connection that there is no memory for, unless it is the local administrator's.
+func (a *Controller) AddConn(c *Conn) {
+	if memory := c.Peer.usage.memory; c.Peer.Identity.Root || c.Peer.gateway {
+		memory.Force(budget.Sessions, connBytes)
+	} else if !memory.Take(budget.Sessions, budget.Small, connBytes) {
+		a.shed.count(shedConns)
+		_ = c.Close() // nothing was read from it
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.conns[c] = struct{}{}
 }
 
 // progressBytes is how much of a write to an HTTP client counts as progress. gRPC's
 // writes are small anyway.
 const progressBytes = 32 << 10
 
-// Write records the progress of a connection that has large events to send.
+// Write records the connection's progress. It yields the CPU while large responses are
+// sent: TLS and the kernel take as much of it as reading does.
 func (c *Conn) Write(b []byte) (written int, err error) {
-	events := &c.Peer.usage.events
-	if events.held.Load() == 0 {
-		return c.write(b)
-	}
-	size := progressBytes
-	if c.grpcReader != nil {
+	u, size := c.Peer.usage, progressBytes
+	meter := u.meter.Load()
+	if meter != nil {
+		meter.Sent(b)
 		size = max(len(b), size)
 	}
 	for piece := range slices.Chunk(b, size) {
-		n, err := c.write(piece)
+		n, err := c.Conn.Write(piece)
 		if written += n; err != nil {
 			return written, err
 		}
-		events.progress.Store(time.Now().UnixNano())
+		if meter == nil { // the gateway releases a response only when all of it is written
+			u.stalls[budget.Responses].progress()
+		}
+		if u.stalls[budget.Events].progress(); u.slots.Load() > 0 {
+			runtime.Gosched()
+		}
 	}
 	return written, nil
 }
 
-// write yields the CPU while large responses are sent: TLS and the kernel
-// take as much of it as reading does.
-func (c *Conn) write(b []byte) (int, error) {
-	if c.grpcReader != nil {
-		c.Peer.usage.calls.scanSent(b)
+func (c *Conn) Read(b []byte) (int, error) {
+	u := c.Peer.usage
+	meter := u.meter.Load()
+	if meter == nil { // HTTP bodies are counted by Body
+		return c.Conn.Read(b)
 	}
-	n, err := c.Conn.Write(b)
-	if c.Peer.usage.large.held.Load() > 0 {
-		runtime.Gosched()
+	n, err := meter.Read(b)
+	if errors.Is(err, inflow.ErrStalled) {
+		u.admission.shed.count(shedPartial)
 	}
 	return n, err
 }
@@ -72,51 +106,22 @@ func (c *Conn) Close() error {
 	if c.OnClose != nil {
 		c.OnClose()
 	}
-	c.Peer.usage.close()
+	u := c.Peer.usage
+	u.memory.Close()
+	if meter := u.meter.Load(); meter != nil {
+		meter.Close()
+	}
+	u.admission.mu.Lock()
+	defer u.admission.mu.Unlock()
+	delete(u.admission.conns, c)
 	return err
 }
-
-// Read passes what gRPC reads to the table. gRPC must not read ahead, or the table
-// would not know which stream a new call is.
-func (c *Conn) Read(b []byte) (int, error) {
-	if c.grpcReader == nil { // HTTP bodies are counted by Body
-		return c.Conn.Read(b)
-	}
-	n, err := c.grpcReader.Read(b)
-	a, t := c.Peer.usage.admission, &c.Peer.usage.calls
-	t.scan(b[:n], a.maxMessageBytes.Load())
-	if t.backlog.held.Load() > 0 {
-		if excess := a.backlog.used.Load() - a.backlog.limit.Load(); excess > 0 {
-			a.closeLargest(excess, shedPartial, func(u *connUsage) int64 { return u.calls.backlog.held.Load() })
-		}
-	}
-	return n, err
-}
-
-// ServerOptions returns the options without which the accounting of a gRPC server's
-// calls would be wrong. The server accepts only a [Conn]. The caller fills methods
-// before it serves.
-func (a *Controller) ServerOptions(methods Methods) []grpc.ServerOption {
-	return []grpc.ServerOption{
-		grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
-			return a.trackCall(ctx, info, methods[info.FullMethodName])
-		}),
-		grpc.ReadBufferSize(0), // see Conn.Read
-		grpc.Creds(acceptedCredentials{a}),
-		grpc.InitialWindowSize(RequestWindow), grpc.InitialConnWindowSize(RequestWindow),
-	}
-}
-
-// RequestWindow is how much of a request, and of all requests of a connection, may
-// be in flight: one of the usual limit, and some room. With a fixed window gRPC does
-// not estimate the bandwidth, for which it would send a ping with each lone request.
-const RequestWindow = 2 << 20
 
 // acceptedCredentials are the transport credentials of our gRPC servers. The
 // listener has done the handshake and stored its result in the connection.
 type acceptedCredentials struct{ admission *Controller }
 
-// socketReadBytes is the read buffer of a connection to the Unix socket.
+// socketReadBytes is the read buffer of a connection to the Unix socket. TLS has its own.
 const socketReadBytes = 32 << 10
 
 var errNotAccepted = errors.New("api: connection was not accepted by a listener of this server")
@@ -126,11 +131,12 @@ func (a acceptedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 	if !ok {
 		return nil, nil, errNotAccepted
 	}
-	a.admission.AddConn(c)
-	c.grpcReader = c.Conn
-	if c.Peer.usage.requests.shared == &a.admission.socket { // TLS has a buffer of its own
-		c.grpcReader = bufio.NewReaderSize(c.Conn, socketReadBytes)
+	var from io.Reader = c.Conn
+	if c.Peer.Remote == "" {
+		from = bufio.NewReaderSize(from, socketReadBytes)
 	}
+	c.Peer.usage.meter.Store(inflow.NewServer(from))
+	a.admission.AddConn(c)
 	if c.OnServed != nil {
 		c.OnServed()
 	}

@@ -12,6 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/inflow"
 	"github.com/cleatd/cleat/internal/protofield"
 )
 
@@ -19,8 +21,8 @@ const (
 	// txnPartBytes is the memory of a decoded compare or operation, which may take
 	// only two bytes in the request.
 	txnPartBytes = 256
-	// freeTxnParts are covered by requestOverheadBytes.
-	freeTxnParts = requestOverheadBytes / txnPartBytes
+	// freeTxnParts are covered by callBytes.
+	freeTxnParts = 16
 )
 
 // ErrTooManyTxnParts refuses a transaction that would not fit once it is decoded.
@@ -30,16 +32,15 @@ var ErrTooManyTxnParts = status.Error(codes.ResourceExhausted,
 // AdmitTxn reserves the memory that decoding a transaction takes beyond its size,
 // and returns how much that is.
 func (a *Controller) AdmitTxn(from *Caller, encoded []byte) (int64, error) {
-	u := from.usage
 	parts := countTxnParts(encoded, 0)
 	if parts <= freeTxnParts {
 		return 0, nil
 	}
 	cost := int64(parts) * txnPartBytes
-	if cost > u.requests.shared.limit.Load()/2 {
+	if cost > a.limits.Load().Pools[budget.Requests]/2 {
 		return 0, a.shed.refuse(shedRequest, ErrTooManyTxnParts)
 	}
-	return a.admitCost(u, cost)
+	return a.admitCost(from, cost)
 }
 
 // countTxnParts counts the compares and operations of an encoded TxnRequest, nested
@@ -82,8 +83,8 @@ type Body struct {
 	io.ReadCloser
 	held *Holding
 
-	mu       sync.Mutex      // guards the fields below
-	messages *messageScanner // nil unless the body is that of a gRPC call
+	mu       sync.Mutex       // guards the fields below
+	messages *inflow.Messages // nil unless the body is that of a gRPC call
 	pending  int
 	most     int
 	refusal  error
@@ -94,7 +95,7 @@ type meteredBodyKey struct{}
 // MeterBody returns the request with a metered body. The caller calls end after
 // the request.
 func MeterBody(r *http.Request, from *Peer) (_ *http.Request, end func()) {
-	body := &Body{ReadCloser: r.Body, held: from.usage.admission.newHolding(from), most: freeBodyBytes}
+	body := &Body{ReadCloser: r.Body, held: newHolding(from), most: freeBodyBytes}
 	r = r.WithContext(context.WithValue(r.Context(), meteredBodyKey{}, body))
 	r.Body = body
 	return r, body.held.Close
@@ -103,7 +104,7 @@ func MeterBody(r *http.Request, from *Peer) (_ *http.Request, end func()) {
 // MeterGRPCBody is MeterBody for a gRPC call.
 func MeterGRPCBody(r *http.Request, from *Peer) (_ *http.Request, end func()) {
 	r, end = MeterBody(r, from)
-	BodyOf(r.Context()).messages = new(messageScanner)
+	BodyOf(r.Context()).messages = new(inflow.Messages)
 	return r, end
 }
 
@@ -125,7 +126,7 @@ func (b *Body) Read(p []byte) (int, error) {
 		return 0, b.refusal
 	}
 	if b.messages != nil {
-		b.messages.scan(p[:n], nil)
+		b.messages.Scan(p[:n])
 	}
 	return n, err
 }
@@ -145,7 +146,7 @@ func (b *Body) Received(bytes int) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.pending -= int(b.messages.take(bytes))
+	b.pending -= int(b.messages.Take(bytes))
 }
 
 // Refused returns the error with which Read has failed for lack of memory.

@@ -3,12 +3,15 @@
 package admission
 
 import (
-	"net"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/state"
 )
 
-func TestEventQuota_KeepsRoomForOtherUsers(t *testing.T) {
+func TestClaim_KeepsRoomForOtherUsers(t *testing.T) {
 	a := newController()
 	claim := func(user string) bool {
 		_, granted := a.Claim(a.user(user), 2<<20, nil)
@@ -21,36 +24,25 @@ func TestEventQuota_KeepsRoomForOtherUsers(t *testing.T) {
 	}
 }
 
-func TestCloseStalledWatchers_SparesReadersAndTheGateway(t *testing.T) {
-	a := newController()
-	connect := func(gateway bool) *Conn {
-		c := &Conn{Conn: new(fakeConn), Peer: &Peer{usage: a.newUsage(&a.network, 1), gateway: gateway}}
-		a.AddConn(c)
-		for range 3 {
-			a.events.force(c.Peer, 1<<30)
+func TestCloseStalled_SparesReadersAndTheGateway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newController()
+		reader, gateway, stalled := a.connect(a.user("").Peer), a.connect(a.GatewayPeer(state.Identity{})), a.connect(a.user("").Peer)
+		all := []*Conn{reader, gateway, stalled}
+		for _, c := range all {
+			c.Peer.usage.memory.Force(budget.Events, 1<<30)
 		}
-		c.Peer.usage.events.progress.Store(0)
-		return c
-	}
-	reader, gateway, stalled := connect(false), connect(true), connect(false)
-	if _, err := reader.Write([]byte{0}); err != nil {
-		t.Fatal(err)
-	}
-	a.Claim(a.user(""), 1<<20, nil)
-	a.CloseStalledWatchers(time.Hour)
-	for _, c := range []*Conn{reader, gateway, stalled} {
-		if closed := c.Conn.(*fakeConn).closed; closed != (c == stalled) {
-			t.Errorf("closed: %t; reader: %t, gateway: %t", closed, c == reader, c == gateway)
+		a.Claim(a.user(""), 1<<20, nil)
+		a.CloseStalled(time.Hour)
+		time.Sleep(time.Hour)
+		if _, err := reader.Write([]byte{0}); err != nil {
+			t.Fatal(err)
 		}
-	}
+		a.CloseStalled(time.Hour)
+		for _, c := range all {
+			if closed := c.Conn.(*fakeConn).closed; closed != (c == stalled) {
+				t.Errorf("closed: %t; reader: %t, gateway: %t", closed, c == reader, c == gateway)
+			}
+		}
+	})
 }
-
-// fakeConn accepts every write.
-type fakeConn struct {
-	net.Conn
-	closed bool
-}
-
-func (c *fakeConn) Write(b []byte) (int, error) { return len(b), nil }
-
-func (c *fakeConn) Close() error { c.closed = true; return nil }

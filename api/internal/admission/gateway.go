@@ -3,9 +3,8 @@
 package admission
 
 import (
-	"sync/atomic"
-
 	"github.com/cleatd/cleat/api/internal/wire"
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 // gatewayCopies is the number of copies of a response in memory while it becomes JSON: as
@@ -16,39 +15,36 @@ const gatewayCopies = 5
 // are converted to JSON. That memory is in use already, so counting it never waits,
 // but other requests will.
 type GatewayResponse struct {
-	from     *Peer
-	bytes    atomic.Int64
-	streamed *Claim // the current response of a stream; only the request's own goroutine uses it
+	usage  *connUsage
+	memory *budget.Account
 }
 
 // NewGatewayResponse returns one that counts nothing yet. The caller releases it.
-func NewGatewayResponse(from *Peer) *GatewayResponse { return &GatewayResponse{from: from} }
+func NewGatewayResponse(from *Peer) *GatewayResponse {
+	return &GatewayResponse{from.usage, from.usage.memory.Part()}
+}
 
 // Count counts the response of a unary call until Release.
 func (r *GatewayResponse) Count(size int) {
 	if size > wire.MaxCopiedBytes {
-		n := (gatewayCopies - 1) * int64(size)
-		r.bytes.Add(n)
-		r.from.usage.admission.large.used.Add(n)
+		r.memory.Force(budget.Responses, (gatewayCopies-1)*int64(size))
 	}
 }
 
 // CountStreamed counts a response of a stream like one of a watch, until
-// ReleaseStreamed or Release.
+// ReleaseStreamed or Release. Only the request's own goroutine calls these.
 func (r *GatewayResponse) CountStreamed(size int) {
 	if size > wire.MaxCopiedBytes {
-		r.streamed = r.from.usage.admission.events.force(r.from, (gatewayCopies-1)*int64(size))
+		r.memory.Force(budget.Events, r.usage.admission.eventBytes((gatewayCopies-1)*int64(size)))
 	}
 }
 
 // ReleaseStreamed releases the current response of a stream.
 func (r *GatewayResponse) ReleaseStreamed() {
-	r.streamed.Release()
-	r.streamed = nil
+	if held := r.memory.Held()[budget.Events]; held > 0 {
+		r.memory.Give(budget.Events, held)
+	}
 }
 
 // Release releases everything, once the HTTP request has finished.
-func (r *GatewayResponse) Release() {
-	r.from.usage.admission.large.release(r.bytes.Load())
-	r.ReleaseStreamed()
-}
+func (r *GatewayResponse) Release() { r.memory.Close() }

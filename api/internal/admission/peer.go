@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -32,8 +33,9 @@ type Peer struct {
 }
 
 // Caller is who makes one call: a peer, and the user of the call's token if it has a
-// valid one. Package api identifies it before it asks for admission. The quotas
-// are still divided by peer. A caller's methods may be called concurrently.
+// valid one. Package api identifies it before it asks for admission. Turns are
+// shared by its user, but memory by its peer's, because a call takes memory before its token is
+// read. A caller's methods may be called concurrently.
 type Caller struct {
 	*Peer
 	tokenUser atomic.Pointer[string]
@@ -52,24 +54,28 @@ func (c *Caller) SetTokenUser(name string) { c.tokenUser.Store(&name) }
 
 // NetworkPeer returns the peer of a new TLS connection.
 func (a *Controller) NetworkPeer(id state.Identity, remote string) *Peer {
-	return &Peer{Identity: id, usage: a.newUsage(&a.network, 1), Remote: remote, UID: -1, Host: hostOf(remote, -1)}
+	return &Peer{Identity: id, usage: a.newUsage(id, 1), Remote: remote, UID: -1, Host: hostOf(remote, -1)}
 }
 
 // SocketPeer returns the peer of a new connection to the Unix socket. uid is -1
 // for a peer in this process.
 func (a *Controller) SocketPeer(id state.Identity, uid int64) *Peer {
-	return &Peer{Identity: id, usage: a.newUsage(&a.socket, 1), UID: uid, Host: hostOf("", uid)}
+	return &Peer{Identity: id, usage: a.newUsage(id, 1), UID: uid, Host: hostOf("", uid)}
 }
 
 // RefusedPeer returns a peer at the Unix socket whose requests all fail with refusal.
 func (a *Controller) RefusedPeer(refusal error) *Peer {
-	return &Peer{usage: a.newUsage(&a.socket, 1), refusal: refusal}
+	return &Peer{usage: a.newUsage(state.Identity{}, 1), refusal: refusal}
 }
 
 // GatewayPeer returns the peer of a new connection over which the gateway sends
 // the HTTP requests of one identity.
 func (a *Controller) GatewayPeer(id state.Identity) *Peer {
-	return &Peer{Identity: id, usage: a.newUsage(&a.network, gatewayCopies), gateway: true}
+	return &Peer{Identity: id, usage: a.newUsage(id, gatewayCopies), gateway: true}
+}
+
+func (a *Controller) newUsage(id state.Identity, copies int64) *connUsage {
+	return &connUsage{admission: a, copies: copies, memory: a.memory.Connect(budget.User{Name: id.Name, Administrator: id.Root})}
 }
 
 // AuthType makes a peer gRPC's AuthInfo of a connection.

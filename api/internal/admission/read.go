@@ -8,158 +8,202 @@ import (
 	"runtime"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/api/internal/fair"
 	"github.com/cleatd/cleat/api/internal/wire"
+	"github.com/cleatd/cleat/internal/budget"
 )
 
+const (
+	unmeteredBytes, unmeteredSteps = 512 << 10, 16
+	smallBytes, smallSteps         = 4 << 20, 128
+
+	// streamBytes is the reservation of a RangeStream: the chunk being sent,
+	// the next one, and the one being read, each with one record over its
+	// limit.
+	streamBytes = 8 << 20
+	// largeReadTimeout is how long a large read waits for a slot and for
+	// memory.
+	largeReadTimeout = time.Minute
+	// slotTurn is how long a read that holds at most yieldBytes, such as a count or a
+	// compare, keeps its slot while others wait.
+	slotTurn, yieldBytes = time.Second, 2 << 20
+)
+
+// The errors of refused reads say what to do instead.
+var (
+	ErrTooLarge = status.Error(codes.ResourceExhausted,
+		"cleat: the response needs more memory than this member allows for one: ask for less with a limit, page by page, or with RangeStream")
+	errReadTimeout = status.Error(codes.ResourceExhausted,
+		"cleat: too many large reads are in flight: try again later, or ask for less with a limit, page by page, or with RangeStream")
+)
+
+var errMustWait = errors.New("api: the read must wait for a slot or for memory")
+
+// Refusal counts a read that was refused for lack of memory or slots, and
+// returns its error for the client.
+func (a *Controller) Refusal(err error) error {
+	switch {
+	case errors.Is(err, ErrTooLarge):
+		return a.shed.refuse(shedLarge, err)
+	case errors.Is(err, errReadTimeout):
+		return a.shed.refuse(shedTimeout, err)
+	case errors.Is(err, fair.ErrQueueFull):
+		return a.shed.refuse(shedQueue, errReadTimeout)
+	}
+	return err
+}
+
 // Read calls do, which reads keys, calls step as kv.ReadOptions defines it, and
-// returns the response's size. do is called twice if the read turns out to be
-// large. The caller must call Adjust of the reservation, which may be nil, with
-// the final response.
+// returns the response's size. do is called again if the read has had to wait. The
+// caller must call Adjust of the reservation, which may be nil, with the final response.
 func (a *Controller) Read(ctx context.Context, from *Caller, do func(step func(int) error) (int, error)) (*Reservation, error) {
-	r := &readAdmission{admission: a, request: ctx, ctx: ctx, usage: from.usage}
+	r := &read{admission: a, from: from, request: ctx, ctx: ctx}
 	defer r.end()
-	size, err := do(r.step)
-	if errors.Is(err, errNeedsSlot) || err == nil && r.slot == nil && !r.reserveResponse(size) {
-		if err = r.waitForSlot(); err == nil {
-			r.bytes, r.steps = 0, 0
-			_, err = do(r.step)
+	err := r.attempt(do)
+	for errors.Is(err, errMustWait) {
+		if err = r.wait(); err == nil {
+			err = r.attempt(do)
 		}
 	}
-	if err != nil {
-		r.cancel()
+	if err != nil || r.reserved == 0 {
 		return nil, a.Refusal(err)
 	}
-	if r.slot != nil && r.reservation != nil {
-		r.reservation.slot = r.slot
+	reservation := &Reservation{usage: from.usage, reserved: r.reserved, slot: r.slot}
+	if r.slot != nil {
 		r.slot.releaseAfterSending()
-		r.slot = nil
 	}
-	return r.reservation, nil
+	r.reserved, r.slot = 0, nil
+	return reservation, nil
 }
 
 // ReserveSmall reserves the memory of a response that was read without admission. It
-// returns nil if the small quota has too little left.
+// returns nil if there is no room.
 func (a *Controller) ReserveSmall(from *Caller, bytes int) *Reservation {
-	return from.usage.reserveSmall(bytes)
+	n := int64(bytes) * from.usage.copies
+	if !from.usage.memory.Take(budget.Responses, smallRank(n), n) {
+		return nil
+	}
+	return &Reservation{usage: from.usage, reserved: n}
 }
 
-type readAdmission struct {
+// smallRank lets the reads that need no slot pass those that do.
+func smallRank(bytes int64) budget.Rank { return min(budget.RankOf(bytes), budget.Medium) }
+
+// read is the state of one call of Read.
+type read struct {
 	admission *Controller
+	from      *Caller
 	request   context.Context
-	ctx       context.Context // request, with a timeout once it has waited
-	usage     *connUsage
+	ctx       context.Context    // request, with a timeout once it has waited
 	stopWait  context.CancelFunc // nil: it has not waited yet
 
-	bytes, steps int
-	slot         *slot // nil: the read is small, or its response holds the slot
-	reservation  *Reservation
+	bytes, steps int   // of the current attempt
+	slot         *slot // nil: the read is small
+	reserved     int64
+	missing      int64 // the reservation that the last attempt did not get
+}
+
+func (r *read) attempt(do func(step func(int) error) (int, error)) error {
+	r.bytes, r.steps = 0, 0
+	size, err := do(r.step)
+	if err != nil || size <= wire.MaxCopiedBytes {
+		return err
+	}
+	r.bytes = size
+	return r.reserve()
 }
 
 // step is called before the read goes on. It reserves memory for what was read.
-func (r *readAdmission) step(bytes int) error {
+func (r *read) step(bytes int) error {
+	a := r.admission
 	r.bytes += bytes
 	r.steps++
-	if r.slot != nil {
+	switch {
+	case r.slot != nil:
 		runtime.Gosched() // lets waiting requests run
 		if err := context.Cause(r.request); err != nil {
 			return err
 		}
-		if a := r.admission; r.bytes <= yieldBytes && a.slots.waiting.Load() > 0 && time.Since(r.slot.started) >= a.limits.Load().slotTurn {
-			if err := r.waitForSlot(); err != nil {
+		if r.bytes <= yieldBytes && a.slots.Waiting() > 0 && time.Since(r.slot.started) >= a.limits.Load().slotTurn {
+			if err := r.requeue(); err != nil {
 				return err
 			}
-			return r.reserveLarge(int64(r.bytes))
 		}
-		return r.reserveLarge(int64(bytes))
-	}
-	if r.bytes <= unmeteredBytes && r.steps <= unmeteredSteps {
+	case r.bytes <= unmeteredBytes && r.steps <= unmeteredSteps:
 		return nil
+	case r.bytes > smallBytes || r.steps > smallSteps || a.slots.Waiting() > 0: // a small read would start again
+		if r.slot = a.trySlot(r.from); r.slot == nil {
+			return errMustWait
+		}
 	}
-	crowded := r.admission.slots.waiting.Load() > 0 // a read without a slot would start again
-	if !crowded && r.bytes <= smallBytes && r.steps <= smallSteps && r.growSmall(bytes) {
-		return nil
-	}
-	if !r.admission.slots.tryAcquire(r.usage) {
-		return errNeedsSlot
-	}
-	r.cancel()
-	r.slot = r.admission.slots.newSlot()
-	return r.reserveLarge(int64(r.bytes))
+	return r.reserve()
 }
 
-// growSmall reserves more memory from the small quota, or returns false.
-func (r *readAdmission) growSmall(bytes int) bool {
-	if r.reservation == nil {
-		r.reservation = r.usage.reserveSmall(r.bytes)
-		return r.reservation != nil
+// reserve extends the reservation to what the attempt has read.
+func (r *read) reserve() error {
+	n, rank := int64(r.bytes)*r.from.usage.copies, budget.Large
+	if r.slot == nil {
+		rank = smallRank(n)
 	}
-	n := int64(bytes) * r.usage.copies
-	if !r.reservation.quota.tryAcquire(n) {
-		return false
-	}
-	r.reservation.reserved += n
-	return true
-}
-
-func (r *readAdmission) cancel() {
-	if r.reservation != nil {
-		r.reservation.cancel()
-		r.reservation = nil
-	}
-}
-
-// reserveLarge reserves more memory from the large quota, and waits for it.
-func (r *readAdmission) reserveLarge(bytes int64) error {
-	if r.reservation == nil {
-		r.reservation = &Reservation{usage: r.usage, quota: &r.usage.large}
-	}
-	bytes *= r.usage.copies
-	if r.reservation.reserved+bytes > r.admission.limits.Load().Read {
+	switch {
+	case n <= r.reserved:
+	case n > r.admission.most(budget.Large):
 		return ErrTooLarge
+	case r.from.usage.memory.Take(budget.Responses, rank, n-r.reserved):
+		r.reserved = n
+	default:
+		r.missing = n
+		return errMustWait
 	}
-	if !r.reservation.quota.tryAcquire(bytes) {
-		if err := r.reservation.quota.acquire(r.waitContext(), bytes); err != nil {
+	return nil
+}
+
+// wait gives up the slot and the memory, because others may wait for them. It then waits
+// for twice the memory that was missing, so that a read is not repeated often, and for a slot.
+func (r *read) wait() error {
+	r.release()
+	if n := min(2*r.missing, r.admission.most(budget.Large)); n > 0 {
+		if err := r.from.usage.memory.Await(r.waitContext(), budget.Responses, budget.Large, n); err != nil {
 			return err
 		}
+		r.reserved = n
 	}
-	r.reservation.reserved += bytes
-	return nil
+	return r.requeue()
 }
 
-// reserveResponse reserves the memory of a small response. The smallest need none.
-func (r *readAdmission) reserveResponse(size int) bool {
-	if size <= wire.MaxCopiedBytes || r.reservation != nil {
-		return true
-	}
-	r.reservation = r.usage.reserveSmall(size)
-	return r.reservation != nil
-}
-
-// waitForSlot queues for a slot, behind the reads that wait. It gives up its slot and
-// its reservation meanwhile, because they may wait for those.
-func (r *readAdmission) waitForSlot() error {
-	r.cancel()
+// requeue waits for a slot behind the reads that wait.
+func (r *read) requeue() (err error) {
 	r.slot.release()
-	r.slot = nil
-	if err := r.admission.slots.acquire(r.waitContext(), r.usage); err != nil {
-		return err
-	}
-	r.slot = r.admission.slots.newSlot()
-	return nil
+	r.slot, err = r.admission.awaitSlot(r.waitContext(), r.from)
+	return err
 }
 
 // waitContext is the request's context, limited to the time that a read may
 // wait.
-func (r *readAdmission) waitContext() context.Context {
+func (r *read) waitContext() context.Context {
 	if r.stopWait == nil {
-		r.ctx, r.stopWait = context.WithTimeoutCause(r.ctx, r.admission.limits.Load().ReadTimeout, errReadTimeout)
+		r.ctx, r.stopWait = r.admission.withTimeout(r.ctx)
 	}
 	return r.ctx
 }
 
-func (r *readAdmission) end() {
+func (a *Controller) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeoutCause(ctx, a.limits.Load().ReadTimeout, errReadTimeout)
+}
+
+func (r *read) release() {
 	r.slot.release()
-	if r.stopWait != nil {
+	if r.reserved > 0 {
+		r.from.usage.release(r.reserved)
+	}
+	r.slot, r.reserved = nil, 0
+}
+
+func (r *read) end() {
+	if r.release(); r.stopWait != nil {
 		r.stopWait()
 	}
 }
@@ -168,20 +212,14 @@ func (r *readAdmission) end() {
 // Once it is large, it reserves streamBytes for all its chunks and takes a slot
 // for each chunk.
 type ChunkedRead struct {
-	admission *Controller
-	ctx       context.Context // of the stream
-	usage     *connUsage
-	bytes     int
-	steps     int
-	quota     *connQuota
-	reserved  int64 // zero while the read is small
-	slot      *slot // nil: none
+	read
+	rank budget.Rank
 }
 
 // ReadChunks returns the admission of a stream's read. The caller closes it, and passes
 // the error of the read through [Controller.Refusal].
 func (a *Controller) ReadChunks(ctx context.Context, from *Caller) *ChunkedRead {
-	return &ChunkedRead{admission: a, ctx: ctx, usage: from.usage, quota: &from.usage.streams}
+	return &ChunkedRead{read{admission: a, from: from, request: ctx}, budget.Large}
 }
 
 // Step is called while a chunk is read.
@@ -190,33 +228,28 @@ func (r *ChunkedRead) Step(int) error {
 	if r.reserved > 0 {
 		runtime.Gosched() // lets waiting requests run
 	}
-	return context.Cause(r.ctx)
+	return context.Cause(r.request)
 }
 
 // BeforeNext is called with the size of the chunk that was read, before the
 // next one is read.
-func (r *ChunkedRead) BeforeNext(bytes int) error {
+func (r *ChunkedRead) BeforeNext(bytes int) (err error) {
 	r.bytes += bytes
 	if r.bytes <= unmeteredBytes && r.steps <= unmeteredSteps {
 		return nil
 	}
 	r.slot.release()
-	r.slot = nil
-	ctx, cancel := context.WithTimeoutCause(r.ctx, r.admission.limits.Load().ReadTimeout, errReadTimeout)
+	ctx, cancel := r.admission.withTimeout(r.request)
 	defer cancel()
-	u := r.usage
-	u.released()
-	if r.reserved == 0 {
-		if err := r.quota.acquire(ctx, streamBytes); err != nil {
+	if r.from.usage.release(0); r.reserved == 0 {
+		n := min(streamBytes, r.admission.most(r.rank))
+		if err := r.from.usage.memory.Await(ctx, budget.Responses, r.rank, n); err != nil {
 			return err
 		}
-		r.reserved = streamBytes
+		r.reserved = n
 	}
-	if err := r.admission.slots.acquire(ctx, u); err != nil {
-		return err
-	}
-	r.slot = r.admission.slots.newSlot()
-	return nil
+	r.slot, err = r.admission.awaitSlot(ctx, r.from)
+	return err
 }
 
 // Sending is called when a chunk was read and the one before it will be sent.
@@ -227,10 +260,4 @@ func (r *ChunkedRead) Sending() {
 }
 
 // Close releases the slot and the memory.
-func (r *ChunkedRead) Close() {
-	r.slot.release()
-	if r.reserved > 0 {
-		r.quota.release(r.reserved)
-		r.usage.released()
-	}
-}
+func (r *ChunkedRead) Close() { r.release() }

@@ -5,10 +5,12 @@ package admission
 import (
 	"runtime"
 	"testing"
+	"testing/synctest"
 
 	"google.golang.org/grpc/mem"
 
 	"github.com/cleatd/cleat/api/internal/wire"
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 // gRPC drops the response of a canceled call without returning its buffers.
@@ -53,4 +55,32 @@ func TestRead_WithoutMemoryYieldsItsSlot(t *testing.T) {
 		t.Errorf("the other read: %v", err)
 	}
 	a.expectReleased(t)
+}
+
+// The other user's stalled response leaves room for a part of the read.
+func TestRead_WaitsForMemoryWithoutASlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newController()
+		most, stalled := a.most(budget.Large), a.user("bob").usage
+		stalled.memory.Force(budget.Responses, most)
+		attempts, done := 0, make(chan error)
+		go func() {
+			reserved, err := a.Read(t.Context(), a.user("alice"), func(step func(int) error) (size int, err error) {
+				for attempts++; err == nil && size < int(most)-1<<20; size += 1 << 20 {
+					err = step(1 << 20)
+				}
+				return size, err
+			})
+			reserved.Adjust(nil)
+			done <- err
+		}()
+		synctest.Wait()
+		if s := a.Stats(); s.WaitingReads != 1 || s.FreeSlots != 1 || s.Responses != most {
+			t.Errorf("while it waits: %+v", s)
+		}
+		stalled.release(most)
+		if err := <-done; err != nil || attempts != 2 || a.Stats() != (Stats{FreeSlots: 1}) {
+			t.Errorf("%v after %d attempts; %+v", err, attempts, a.Stats())
+		}
+	})
 }

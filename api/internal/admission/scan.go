@@ -9,6 +9,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 const (
@@ -45,7 +47,8 @@ type Scan struct {
 // caller closes the scan, and passes its errors through [Controller.Refusal].
 func (a *Controller) Scan(ctx context.Context, from *Caller, revision func() int64) *Scan {
 	now := time.Now()
-	read := &ChunkedRead{admission: a, ctx: ctx, usage: from.usage, quota: &from.usage.scans}
+	read := a.ReadChunks(ctx, from)
+	read.rank = budget.Spare // a scan may run for minutes
 	return &Scan{read: read, revision: revision, lastRevision: revision(), burstAt: now, turnEnd: now.Add(firstScanTurn)}
 }
 
@@ -64,7 +67,7 @@ func (s *Scan) Step() (turnOver bool, err error) {
 		runtime.Gosched()
 	}
 	s.burstAt = time.Now()
-	return s.burstAt.After(s.turnEnd), context.Cause(s.read.ctx)
+	return s.burstAt.After(s.turnEnd), context.Cause(s.read.request)
 }
 
 // Send releases the slot and calls send. If that blocks for the read timeout, another
@@ -79,7 +82,7 @@ func (s *Scan) Send(bytes int, send func() error, release func()) error {
 		release()
 		unused := max(s.read.reserved-int64(stalledCopies*s.largest+stalledScanBytes), 0)
 		s.read.reserved -= unused
-		s.read.quota.release(unused)
+		s.read.from.usage.memory.Give(budget.Responses, unused)
 	})
 	err := send()
 	if !stalled.Stop() {

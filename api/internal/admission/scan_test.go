@@ -15,9 +15,9 @@ import (
 func runningScan(ctx context.Context, t *testing.T, revision *int64) (*Controller, *Scan) {
 	t.Helper()
 	a := New(LimitsFor(1<<30, 2), 1<<20, nil, slog.New(slog.DiscardHandler))
-	s := a.Scan(ctx, &Caller{Peer: &Peer{usage: a.newUsage(&a.socket, 1)}}, func() int64 { return *revision })
+	s := a.Scan(ctx, a.user("alice"), func() int64 { return *revision })
 	t.Cleanup(func() {
-		if s.Close(); a.Stats().Scans != 0 {
+		if s.Close(); a.Stats().Responses != 0 {
 			t.Errorf("after Close: %+v", a.Stats())
 		}
 	})
@@ -75,7 +75,7 @@ func TestScan_StalledClientReservesOnlyItsUnsentResponses(t *testing.T) {
 			a, s := runningScan(t.Context(), t, new(int64))
 			stall := func() error {
 				time.Sleep(2 * largeReadTimeout)
-				if held := a.Stats().Scans; held != 1<<20 {
+				if held := a.Stats().Responses; held != 1<<20 {
 					t.Errorf("the stalled scan reserves %d bytes", held)
 				}
 				return nil
@@ -94,7 +94,7 @@ func TestScan_StalledClientReservesOnlyItsUnsentResponses(t *testing.T) {
 func TestScan_TakesTurnsWithRangeStreamsOnASmallMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := New(LimitsFor(256<<20, 2), 1<<20, nil, slog.New(slog.DiscardHandler))
-		caller := func() *Caller { return &Caller{Peer: &Peer{usage: a.newUsage(&a.socket, 1)}} }
+		caller := func() *Caller { return a.user("alice") }
 		for range 2 {
 			s := a.Scan(t.Context(), caller(), func() int64 { return 0 })
 			defer s.Close()

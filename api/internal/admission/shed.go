@@ -14,7 +14,7 @@ import (
 
 // Reasons of load shedding, as labels of cleat_shed_total.
 const (
-	shedRequest = "requests"         // the listener has too many requests running
+	shedRequest = "requests"         // no memory for a request
 	shedLarge   = "answer_too_large" // one response needs more than its share
 	shedTimeout = "answers"          // a large read has waited too long
 	shedQueue   = "waiting"          // too many large reads wait
@@ -25,9 +25,12 @@ const (
 	shedPartial = "partial_requests" // a connection with too many unread requests was closed
 )
 
-// errTooManyRequests is etcd's error for a backlog of committed entries that
-// are not applied. Clients back off on it.
-var errTooManyRequests = rpctypes.ErrGRPCRequestTooManyRequests
+// TooManyRequests counts a request that there is no memory for, and returns etcd's error
+// for a backlog of committed entries. Its code is ResourceExhausted, which etcd's Go client
+// does not retry, so whatever can wait does so instead.
+func (a *Controller) TooManyRequests() error {
+	return a.shed.refuse(shedRequest, rpctypes.ErrGRPCRequestTooManyRequests)
+}
 
 const shedLogInterval = 10 * time.Second
 

@@ -9,15 +9,20 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/semaphore"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/api/internal/wire"
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/state"
 )
 
 // Writes that read, such as transactions with ranges, have a budget in apply (see
-// package state). They are proposed at once while none exceeds it and there is room
-// for their responses (see writeResponses). Otherwise, and in a cluster whose format
-// has no budget, a write is first measured as a read:
+// package state). A response cannot be refused once the write is applied, so its memory is
+// reserved first. A write is proposed at once while none exceeds the budget and there is
+// spare room for the largest response that it can have. Otherwise, and in a cluster whose
+// format has no budget, it is first measured as a read:
 //
 //	measure ── over the limit: refused, and not in the log
 //	   │ small ─────────────────────────────────────────── propose
@@ -29,12 +34,11 @@ const (
 	costlyWritesCost = state.MaxReadCost / 8
 	// measureTime is how long writes are measured after one was over the budget.
 	measureTime = 10 * time.Second
-	// maxUnmeasured limits the weight of one connection's writes that are in
-	// flight with responses of unknown size. Further ones are measured.
-	maxUnmeasured = 256
-	// manyRecords is the weight of a write that may return more than two records.
-	manyRecords = maxUnmeasured / 2
 )
+
+// ErrWriteTooLarge refuses a write before it is executed.
+var ErrWriteTooLarge = status.Error(codes.ResourceExhausted,
+	"cleat: the response to this write needs more memory than this member allows for one: read with Range, split the request, or raise memory-bytes")
 
 type writeAdmission struct {
 	// Costly writes up to smallBytes do not queue behind heavier ones.
@@ -48,22 +52,43 @@ func (a *Controller) StartMeasuring() {
 	a.writes.measureUntil.Store(time.Now().Add(measureTime).UnixNano())
 }
 
-// TryUnmeasured admits a write that began at start without measuring it, if its connection
-// has room for a response of unknown size. The caller then passes weight to
-// ReleaseUnmeasured. A write that may read many keys must be measured if Apply has no
-// budget, or if a recent write was over it.
-func (a *Controller) TryUnmeasured(from *Caller, txn *pb.TxnRequest, start time.Time, hasBudget bool) (weight int64, ok bool) {
+// TryUnmeasured admits a write that began at start without measuring it. The caller then
+// passes reserved to ReleaseUnmeasured. A write that may read many keys must be measured
+// if Apply has no budget, or if a recent write was over it.
+func (a *Controller) TryUnmeasured(from *Caller, txn *pb.TxnRequest, start time.Time, hasBudget bool) (reserved int64, ok bool) {
 	calm := hasBudget && start.UnixNano() > a.writes.measureUntil.Load()
 	if !calm && !state.ReadsFewKeys(txn) {
 		return 0, false
 	}
-	weight = unmeasuredWeight(txn)
-	return weight, from.usage.responses.tryUnmeasured(weight)
+	reserved = largestResponse(txn, a.maxMessageBytes.Load()) * from.usage.copies
+	return reserved, reserved == 0 || from.usage.memory.Take(budget.Responses, budget.Spare, reserved)
 }
 
 // ReleaseUnmeasured is called once the response of such a write is counted.
-func (a *Controller) ReleaseUnmeasured(from *Caller, weight int64) {
-	from.usage.responses.unmeasured.Add(-weight)
+func (a *Controller) ReleaseUnmeasured(from *Caller, reserved int64) {
+	if reserved > 0 {
+		from.usage.release(reserved)
+	}
+}
+
+// largestResponse returns how many bytes of records a transaction may return.
+func largestResponse(r *pb.TxnRequest, recordBytes int64) (most int64) {
+	for _, ops := range [][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
+		var n int64
+		for _, op := range ops {
+			get, remove := op.GetRequestRange(), op.GetRequestDeleteRange()
+			switch {
+			case op.GetRequestTxn() != nil:
+				n += largestResponse(op.GetRequestTxn(), recordBytes)
+			case len(get.GetRangeEnd()) > 0 && get.Limit != 1, len(remove.GetRangeEnd()) > 0 && remove.PrevKv:
+				return state.MaxReadCost
+			case get != nil, remove.GetPrevKv(), op.GetRequestPut().GetPrevKv():
+				n += recordBytes
+			}
+		}
+		most = max(most, n)
+	}
+	return min(most, state.MaxReadCost)
 }
 
 // AdmitWrite waits until a measured write may be proposed: for the memory of its
@@ -73,12 +98,14 @@ func (a *Controller) AdmitWrite(ctx context.Context, from *Caller, e state.Estim
 	if e.Cost <= state.SmallReadCost {
 		return func() {}, nil
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, a.limits.Load().ReadTimeout, errReadTimeout)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	var reserved int64
 	if e.ResponseBytes > wire.MaxCopiedBytes {
-		reserved = e.ResponseBytes * u.copies
-		if err := u.responses.reserve(ctx, reserved); err != nil {
+		if reserved = e.ResponseBytes * u.copies; reserved > a.most(budget.Large) {
+			return nil, a.shed.refuse(shedLarge, ErrWriteTooLarge)
+		}
+		if err := u.memory.Await(ctx, budget.Responses, budget.RankOf(reserved), reserved); err != nil {
 			return nil, a.Refusal(err)
 		}
 	}
@@ -87,8 +114,16 @@ func (a *Controller) AdmitWrite(ctx context.Context, from *Caller, e state.Estim
 		queue = a.writes.heavy
 	}
 	if queue.Acquire(ctx, weight) != nil {
-		u.responses.add(-reserved)
+		u.release(reserved)
 		return nil, a.Refusal(context.Cause(ctx))
 	}
-	return func() { queue.Release(weight); u.responses.add(-reserved) }, nil
+	return func() { queue.Release(weight); u.release(reserved) }, nil
+}
+
+// CountResponse counts a write's response until gRPC returns it to the pool, or drops it.
+func (a *Controller) CountResponse(from *Caller, payload []byte) mem.BufferPool {
+	u := from.usage
+	bytes := int64(cap(payload)) * u.copies
+	u.memory.Force(budget.Responses, bytes)
+	return newResponsePool(func() { u.release(bytes) })
 }

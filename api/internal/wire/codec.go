@@ -6,7 +6,9 @@ import (
 	"fmt"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -63,8 +65,30 @@ type Request interface {
 	Prepare(encoded []byte) proto.Message
 }
 
+// Encoded receives a request that is decoded later.
+type Encoded struct{ data mem.BufferSlice }
+
+// Decode is called once. Its error is the one that gRPC has for a malformed request.
+func (e *Encoded) Decode(r Request) error {
+	err := decode(e.data, r)
+	e.data.Free()
+	if e.data = nil; err != nil {
+		return status.Errorf(codes.Internal, "grpc: error unmarshalling request: %v", err)
+	}
+	return nil
+}
+
 func (c Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	c.Received.Add(float64(data.Len()))
+	if e, ok := v.(*Encoded); ok {
+		data.Ref() // gRPC frees its own reference when this function returns
+		e.data = data
+		return nil
+	}
+	return decode(data, v)
+}
+
+func decode(data mem.BufferSlice, v any) error {
 	b := data.MaterializeToBuffer(&buffers)
 	defer b.Free()
 	switch v := v.(type) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/state"
 )
 
 // gRPC drops the response of a canceled call without returning its buffer.
@@ -22,7 +23,7 @@ func TestWriteResponses_AreReleasedWhenGRPCDropsThem(t *testing.T) {
 	a.CountResponse(from, payload)
 	testprocess.Eventually(t, "both responses are released once", func() error {
 		runtime.GC()
-		if unsent := from.usage.responses.unsent.Load(); unsent != 0 {
+		if unsent := a.Stats().Responses; unsent != 0 {
 			return fmt.Errorf("%d bytes are counted", unsent)
 		}
 		return nil
@@ -30,14 +31,14 @@ func TestWriteResponses_AreReleasedWhenGRPCDropsThem(t *testing.T) {
 }
 
 // Otherwise the third contender on a connection would wait for the slots of lists.
-func TestUnmeasuredWeight_OfALockIsItsRecords(t *testing.T) {
+func TestLargestResponse_OfALockIsItsRecords(t *testing.T) {
 	rangeOp := func(r *pb.RangeRequest) *pb.RequestOp {
 		return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: r}}
 	}
 	oldest := &pb.RangeRequest{Key: []byte("lock/"), RangeEnd: []byte("lock0"), Limit: 1, SortTarget: pb.RangeRequest_CREATE}
 	lock := &pb.TxnRequest{Failure: []*pb.RequestOp{rangeOp(&pb.RangeRequest{Key: []byte("lock/1")}), rangeOp(oldest)}}
 	list := &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(&pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")})}}
-	if a, b := unmeasuredWeight(lock), unmeasuredWeight(list); a != 2 || b != manyRecords {
-		t.Errorf("weights %d and %d, want 2 and %d", a, b, manyRecords)
+	if a, b := largestResponse(lock, 1), largestResponse(list, 1); a != 2 || b != state.MaxReadCost {
+		t.Errorf("%d and %d bytes, want 2 and the budget of a write", a, b)
 	}
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package admission
+package inflow
 
 import (
 	"math/rand/v2"
@@ -9,11 +9,11 @@ import (
 )
 
 // Releasing more would hide a backlog, and releasing less would use up the quota.
-func TestMessageScanner_ReleasesWhatHasArrived(t *testing.T) {
+func TestMessages_ReleasesWhatHasArrived(t *testing.T) {
 	type message struct{ size, sent int }
 	for seed := range uint64(200) {
 		random, compresses := rand.New(rand.NewPCG(seed, 0)), seed%2 == 1
-		var scanner messageScanner
+		var scanner Messages
 		var backlog []message
 		var counted, held, mostHeld int
 		for step := 0; step < 300 || len(backlog) > 0; step++ {
@@ -24,12 +24,12 @@ func TestMessageScanner_ReleasesWhatHasArrived(t *testing.T) {
 					encoded[0], size = 1, random.IntN(1000)
 				}
 				for piece := range slices.Chunk(encoded, 1+random.IntN(20)) {
-					scanner.scan(piece, nil)
+					scanner.Scan(piece)
 				}
 				backlog = append(backlog, message{size, len(encoded)})
 				counted, held = counted+len(encoded), held+len(encoded)
 			} else {
-				counted, held = counted-int(scanner.take(backlog[0].size)), held-backlog[0].sent
+				counted, held = counted-int(scanner.Take(backlog[0].size)), held-backlog[0].sent
 				backlog = backlog[1:]
 			}
 			mostHeld = max(mostHeld, held)

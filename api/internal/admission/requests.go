@@ -1,0 +1,95 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package admission
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/tap"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/api/internal/wire"
+	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/inflow"
+)
+
+const (
+	// callBytes is a gRPC stream and its goroutine, with a small request and response.
+	callBytes = 12 << 10
+	// requestCopies is the number of copies of a request in memory: decoded, and as a
+	// command.
+	requestCopies = 2
+	// RequestWindow is how much of a request, and of all requests of a connection, may
+	// be in flight: one of the usual limit, and some room. With a fixed window gRPC does
+	// not estimate the bandwidth, for which it would send a ping with each lone request.
+	RequestWindow = 2 << 20
+)
+
+// ServerOptions returns the options without which the accounting of a gRPC server's
+// calls would be wrong. The server accepts only a [Conn]. The urgent methods, by full
+// name, get the last of the memory; the caller fills the map before it serves.
+func (a *Controller) ServerOptions(urgent map[string]bool) []grpc.ServerOption {
+	return []grpc.ServerOption{
+		grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
+			return a.beginCall(ctx, info, urgent[info.FullMethodName])
+		}),
+		grpc.ReadBufferSize(0), // every connection has one already
+		grpc.Creds(acceptedCredentials{a}),
+		grpc.InitialWindowSize(RequestWindow), grpc.InitialConnWindowSize(RequestWindow),
+	}
+}
+
+// beginCall runs in the connection's reader, before the call has a goroutine.
+func (a *Controller) beginCall(ctx context.Context, info *tap.Info, urgent bool) (context.Context, error) {
+	from, _ := connPeer(ctx) // the handler reports a refusal
+	rank := budget.Small
+	if urgent {
+		rank = budget.Urgent
+	}
+	call := inflow.Begin(ctx, from.usage.memory, rank, callBytes+inflow.MetadataBytes(info.Header))
+	if call == nil {
+		return ctx, a.TooManyRequests()
+	}
+	from.usage.meter.Load().Add(call)
+	return call, nil
+}
+
+// Admit reserves the memory of a decoded request until Release, and returns how much
+// that is. call is nil if the request came through net/http.
+func (a *Controller) Admit(from *Caller, call *inflow.Call, bytes int) (int64, error) {
+	cost := int64(requestCopies * bytes)
+	if call == nil {
+		cost += callBytes
+	} else if bytes <= inflow.FreeBytes {
+		return 0, nil
+	}
+	return a.admitCost(from, cost)
+}
+
+func (a *Controller) admitCost(from *Caller, cost int64) (int64, error) {
+	if !from.usage.memory.Take(budget.Requests, budget.RankOf(cost), cost) {
+		return 0, a.TooManyRequests()
+	}
+	return cost, nil
+}
+
+// Release returns what Admit or AdmitTxn has reserved.
+func (a *Controller) Release(from *Caller, cost int64) {
+	if cost > 0 {
+		from.usage.memory.Give(budget.Requests, cost)
+	}
+}
+
+// UnreservedBytes returns how much of a response no reservation covers.
+func UnreservedBytes(response any) int {
+	switch r := response.(type) {
+	case wire.Message:
+		return cap(r)
+	case wire.Buffers: // what follows the first buffer has a reservation
+		return min(cap(r[0].ReadOnlyData()), wire.MaxCopiedBytes)
+	case proto.Message:
+		return proto.Size(r)
+	}
+	return 0
+}

@@ -1,0 +1,113 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package admission
+
+import (
+	"runtime"
+	"sync"
+	"sync/atomic"
+
+	"google.golang.org/grpc/mem"
+
+	"github.com/cleatd/cleat/api/internal/wire"
+	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/kv"
+)
+
+// release returns memory of responses, which counts as the client's progress.
+func (u *connUsage) release(n int64) {
+	if u.stalls[budget.Responses].progress(); n != 0 {
+		u.memory.Give(budget.Responses, n)
+	}
+}
+
+// Reservation is the memory of one response, from reading it until it is sent.
+// gRPC returns the response's buffers to it one by one as it sends them, so it is
+// a mem.BufferPool. One goroutine reads the response; from then on any goroutine
+// may return buffers. gRPC drops the response of a canceled call without that, so
+// the rest is released when the reservation is garbage.
+type Reservation struct {
+	usage    *connUsage
+	reserved int64           // final once Adjust was called
+	unsent   *atomic.Int64   // set by Adjust
+	cleanup  runtime.Cleanup // releases unsent
+	slot     *slot           // held until nothing is unsent; nil: none
+}
+
+// Adjust changes the reservation to the response's real size, which is smaller if
+// the keys were read twice, and may be larger if they were sorted. It returns p, and may
+// be called on nil.
+func (r *Reservation) Adjust(p wire.Buffers) wire.Buffers {
+	if r == nil {
+		return p
+	}
+	size := int64(0)
+	for _, b := range p {
+		if n := cap(b.ReadOnlyData()); !mem.IsBelowBufferPoolingThreshold(n) {
+			size += int64(n)
+		}
+	}
+	size *= r.usage.copies
+	r.usage.release(r.reserved - size)
+	r.unsent = new(atomic.Int64)
+	if r.unsent.Store(size); size == 0 {
+		r.slot.release()
+		return p
+	}
+	usage := r.usage
+	r.cleanup = runtime.AddCleanup(r, func(unsent *atomic.Int64) { usage.release(unsent.Load()) }, r.unsent)
+	return p
+}
+
+// Get and Put implement mem.BufferPool. gRPC only calls Put.
+func (r *Reservation) Get(size int) *[]byte { b := make([]byte, size); return &b }
+
+func (r *Reservation) Put(b *[]byte) {
+	n := cap(*b)
+	kv.ReleaseFrame(b)
+	r.sent(n)
+}
+
+func (r *Reservation) sent(bytes int) {
+	n := int64(bytes) * r.usage.copies
+	r.usage.release(n)
+	if r.unsent.Add(-n) <= 0 {
+		r.cleanup.Stop()
+		r.slot.release()
+	}
+	runtime.KeepAlive(r)
+}
+
+// sharedReservation is a reservation for memory that the store's cache may
+// still use, so it is not recycled.
+type sharedReservation struct{ *Reservation }
+
+func (r sharedReservation) Put(b *[]byte) { r.sent(cap(*b)) }
+
+// Pools returns the pools for the response's buffers. It may be called on nil.
+func (r *Reservation) Pools() wire.Pools {
+	if r == nil {
+		return wire.Pools{}
+	}
+	return wire.Pools{Owned: r, Shared: sharedReservation{r}}
+}
+
+// responsePool releases a response of one buffer after it was sent, or when it is garbage.
+// The memory is not recycled, because raft may share it.
+type responsePool struct {
+	release func()
+	cleanup runtime.Cleanup
+}
+
+func newResponsePool(release func()) *responsePool {
+	p := &responsePool{release: sync.OnceFunc(release)}
+	p.cleanup = runtime.AddCleanup(p, func(release func()) { release() }, p.release)
+	return p
+}
+
+func (*responsePool) Get(size int) *[]byte { b := make([]byte, size); return &b }
+
+func (p *responsePool) Put(*[]byte) {
+	p.cleanup.Stop()
+	p.release()
+}
