@@ -126,7 +126,7 @@ func TestAwait_NeverExceedsThePoolAndServesEverybody(t *testing.T) {
 }
 
 func TestAwait_ReturnsTheContextsCause(t *testing.T) {
-	b, cause := newBudget(), errors.New("gone")
+	b, cause := New(Bytes{}), errors.New("gone")
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(cause)
 	err := b.Connect(alice).Await(ctx, Events, Large, limit)
@@ -145,6 +145,15 @@ func TestResize_ServesClaimsAndKeepsReservations(t *testing.T) {
 	if _, granted := a.Claim(Events, Large, limit/4, c); !granted || a.Take(Events, Large, limit/4) {
 		t.Error("a claim was lost, or the smaller limit does not apply")
 	}
+}
+
+func TestResize_StrandsNoClaim(t *testing.T) {
+	b := newBudget()
+	first, _ := b.Connect(alice).Claim(Events, Large, limit/2, nil)
+	second, _ := b.Connect(alice).Claim(Events, Large, limit/2, nil)
+	b.Resize(Bytes{Events: limit / 10})
+	first.Release()
+	<-second.Granted()
 }
 
 func TestClaim_HasPriorityOverItsUserForASecond(t *testing.T) {

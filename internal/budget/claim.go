@@ -64,8 +64,8 @@ func (a *Account) Claim(p Pool, r Rank, n int64, earlier *Claim) (_ *Claim, gran
 	return c, c.held
 }
 
-// Await reserves n bytes when they fit, or returns ctx's cause. They never fit if they
-// exceed [Rank.Most].
+// Await reserves n bytes when they fit, or returns ctx's cause. More than [Rank.Most] fits
+// only into an empty pool.
 func (a *Account) Await(ctx context.Context, p Pool, r Rank, n int64) error {
 	c, granted := a.Claim(p, r, n, nil)
 	if granted {
@@ -134,7 +134,8 @@ func (b *Budget) dispatchLocked(p Pool) {
 	q.blocked, q.shortfall = map[any]bool{}, math.MaxInt64
 	q.claims = slices.DeleteFunc(q.claims, func(c *Claim) bool {
 		a := c.account
-		shortfall := a.shortfallLocked(p, c.rank, c.bytes)
+		most := max(c.rank.Most(b.limits[p]), 1) // the pool may have shrunk
+		shortfall := a.shortfallLocked(p, c.rank, min(c.bytes, most))
 		if shortfall <= 0 && !q.blocks(a, c.rank) {
 			c.grantLocked()
 			served[a.user] = true
@@ -146,7 +147,7 @@ func (b *Budget) dispatchLocked(p Pool) {
 		}
 		switch {
 		case p != Responses || now.Sub(c.since) >= priorityTime:
-		case a.conn.held[p]+c.bytes > c.rank.Most(b.limits[p]): // it waits for its own connection
+		case a.conn.held[p]+c.bytes > most: // it waits for its own connection
 			q.blocked[a.conn] = true
 		default:
 			q.blocked[a.user] = true
