@@ -40,7 +40,6 @@ import (
 // It waits for a leader as long as ctx allows, and fails with ErrNoLeader or
 // ErrStopped.
 func (n *Node) AwaitReadIndex(ctx context.Context) error {
-	n.load.Reads.Add(1)
 	err := n.reads.waitReadIndex(ctx)
 	if err != nil {
 		n.metrics.readsFailed.Inc()

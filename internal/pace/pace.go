@@ -1,22 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package pace throttles bulk work, such as a checkpoint or a backup, by what it does to
-// clients:
+// Package pace throttles bulk work, such as a checkpoint or a backup, while it slows down
+// the writes of clients. The work then pauses for three fifths of the time. Otherwise it
+// runs at full speed.
 //
-//	no requests              it does not pause
-//	requests                 it pauses for a quarter of the time, so that they find a core
-//	writes are slowed down   it pauses for three fifths of the time
+// Only writes that finish count. So a checkpoint is not throttled if the quorum depends on
+// its receiver: nothing is committed until it has arrived.
 //
 // The invariant: the work keeps the rest of the time, so it finishes on an overloaded
 // member too.
 //
-// Neighbours: raft measures the requests; it and daemon's backups do the work.
+// Neighbours: raft measures the writes; it and daemon's backups do the work.
 package pace
 
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cleatd/cleat/internal/backoff"
@@ -29,11 +28,11 @@ const (
 	usualTime        = 10 * time.Minute
 	// tolerance is what operations may take beyond twice their usual time.
 	tolerance = 5 * time.Millisecond
-	// idleTime after the last request, nobody is slowed down.
+	// idleTime after the last operation, nobody is slowed down.
 	idleTime = 100 * time.Millisecond
 
-	// The length of a pause, as a multiple of the work before it.
-	servingPause, slowedPause = 1.0 / 3, 1.5
+	// pauseFactor is the length of a pause, as a multiple of the work before it.
+	pauseFactor = 1.5
 	// minWork is the least work between two pauses.
 	minWork = 500 * time.Microsecond
 	// maxPause applies to work that was mostly waiting for a slow network, and to a
@@ -44,9 +43,8 @@ const (
 // Load is what a member does for clients. The zero value is ready, and may be used
 // concurrently.
 type Load struct {
-	Commits   Latency       // from submitting an entry until it is applied; only a leader has any
-	LogWrites Latency       // with their fsync
-	Reads     atomic.Uint64 // counts the linearizable ones
+	Commits   Latency // from submitting an entry until it is applied; only a leader has any
+	LogWrites Latency // with their fsync
 }
 
 // Latency follows how long one kind of operation takes.
@@ -75,18 +73,12 @@ func (l *Latency) limit() time.Duration {
 	return time.Duration(2*l.usual) + tolerance
 }
 
-// pause returns the multiple of the work for which it should pause. Operations are seen
+// exceeds reports whether operations currently take longer than limit. They are seen
 // only when they finish, so slow ones count for longer.
-func (l *Latency) pause(limit time.Duration) float64 {
+func (l *Latency) exceeds(limit time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	switch {
-	case time.Since(l.last) >= idleTime+recentOperations*l.recent:
-		return 0
-	case l.recent > limit:
-		return slowedPause
-	}
-	return servingPause
+	return l.recent > limit && time.Since(l.last) < idleTime+recentOperations*l.recent
 }
 
 // Pacer throttles one piece of work. One goroutine uses it at a time.
@@ -94,15 +86,13 @@ type Pacer struct {
 	load                  *Load
 	commitLimit, logLimit time.Duration // from before the work began
 
-	reads   uint64        // the last count
-	read    time.Time     // when it had changed
 	resumed time.Time     // after the last pause
 	credit  time.Duration // work that the last pause has paid for, because it ended late
 }
 
 // NewPacer returns a Pacer for work that begins now.
 func (l *Load) NewPacer() *Pacer {
-	p := &Pacer{load: l, logLimit: l.LogWrites.limit(), reads: l.Reads.Load(), resumed: time.Now()}
+	p := &Pacer{load: l, logLimit: l.LogWrites.limit(), resumed: time.Now()}
 	p.commitLimit = max(l.Commits.limit(), p.logLimit) // a new leader has no commits to compare with
 	return p
 }
@@ -115,24 +105,13 @@ func (p *Pacer) Pause(ctx context.Context) error {
 		return context.Cause(ctx)
 	}
 	p.resumed, p.credit = now, 0
-	if factor := p.factor(now); factor > 0 {
-		pause := min(scale(worked, factor), maxPause)
+	if p.load.Commits.exceeds(p.commitLimit) || p.load.LogWrites.exceeds(p.logLimit) {
+		pause := min(scale(worked, pauseFactor), maxPause)
 		_ = backoff.Sleep(ctx, pause) // the cause is returned below
 		p.resumed = time.Now()
-		p.credit = scale(min(p.resumed.Sub(now)-pause, maxPause), 1/factor)
+		p.credit = scale(min(p.resumed.Sub(now)-pause, maxPause), 1/pauseFactor)
 	}
 	return context.Cause(ctx)
-}
-
-func (p *Pacer) factor(now time.Time) float64 {
-	factor := max(p.load.Commits.pause(p.commitLimit), p.load.LogWrites.pause(p.logLimit))
-	if reads := p.load.Reads.Load(); reads != p.reads {
-		p.reads, p.read = reads, now
-	}
-	if now.Sub(p.read) < idleTime {
-		return max(factor, servingPause)
-	}
-	return factor
 }
 
 func scale(d time.Duration, factor float64) time.Duration { return time.Duration(float64(d) * factor) }

@@ -39,12 +39,12 @@ func TestPacer_FollowsTheLatencyOfWrites(t *testing.T) {
 				name                string
 				latency, work, want time.Duration
 			}{
-				{"within the tolerance", 44 * ms, 6 * ms, 2 * ms},
+				{"within the tolerance", 44 * ms, 6 * ms, 0},
 				{"slowed down", 80 * ms, 6 * ms, 9 * ms},
 				{"a tiny step", 80 * ms, minWork / 2, 0},
-				{"idle since", 80 * ms, time.Second, 0},
+				{"no write has finished since", 80 * ms, time.Second, 0},
 				{"a long step while a write stalls", 4 * time.Second, 3 * time.Second, maxPause},
-				{"recovered", 20 * ms, 6 * ms, 2 * ms},
+				{"recovered", 20 * ms, 6 * ms, 0},
 			} {
 				observe(writes, step.latency, 10*time.Second)
 				wantPause(t, step.name, p, step.work, step.want)
@@ -54,26 +54,13 @@ func TestPacer_FollowsTheLatencyOfWrites(t *testing.T) {
 	}
 }
 
-func TestPacer_PausesForReadsButNotOnAnIdleMember(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var load Load
-		load.Reads.Add(1)
-		p := load.NewPacer()
-		wantPause(t, "idle", p, 6*ms, 0)
-		load.Reads.Add(1)
-		wantPause(t, "a read", p, 6*ms, 2*ms)
-		wantPause(t, "soon after it", p, 6*ms, 2*ms)
-		wantPause(t, "idle again", p, idleTime, 0)
-	})
-}
-
 func TestPacer_OfANewLeaderComparesWithItsLogWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var load Load
 		observe(&load.LogWrites, 6*ms, time.Second)
 		p := load.NewPacer()
 		observe(&load.Commits, 8*ms, time.Second)
-		wantPause(t, "usual commits", p, 6*ms, 2*ms)
+		wantPause(t, "usual commits", p, 6*ms, 0)
 	})
 }
 
@@ -91,11 +78,11 @@ func TestPacer_KeepsItsShareIfPausesEndLate(t *testing.T) {
 		p, start := load.NewPacer(), time.Now()
 		for range 3000 {
 			<-time.After(ms)
-			load.Reads.Add(1)
+			load.Commits.Observe(time.Second)
 			_ = p.Pause(lateContext{t.Context()}) // it is not canceled
 		}
-		if got := time.Since(start).Round(100 * ms); got != 4*time.Second {
-			t.Errorf("3s of work took %v of fake time, want 4s", got)
+		if got := time.Since(start).Round(100 * ms); got != 7500*ms {
+			t.Errorf("3s of work took %v of fake time, want 7.5s", got)
 		}
 	})
 }
