@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"slices"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
@@ -163,7 +164,7 @@ func readCheckpoint(from io.Reader, fn func(key, value []byte) error) error {
 		if size > maxCheckpointBlock {
 			return fmt.Errorf("%w: a block of %d bytes after %d pairs", ErrDamagedCheckpoint, size, pairs)
 		}
-		block = append(block[:0], make([]byte, size)...)
+		block = slices.Grow(block[:0], int(size))[:size]
 		if _, err := io.ReadFull(r, block); err != nil {
 			return fmt.Errorf("%w: truncated after %d pairs: %w", ErrDamagedCheckpoint, pairs, err)
 		}

@@ -68,6 +68,8 @@ func (w *TableWriter) open() error {
 	w.paths = append(w.paths, path)
 	syncing := vfs.NewSyncingFile(f, vfs.SyncingFileOptions{BytesPerSync: tableSyncBytes})
 	options := w.db.Options.MakeWriterOptions(0, w.db.TableFormat()) // those of the last level would hide deletions
+	// Pebble would keep the older versions of all keys in memory until the table is closed.
+	options.DisableValueBlocks = true
 	w.table = sstable.NewWriter(tableFile{bufio.NewWriterSize(syncing, tableWriteBytes), f}, options)
 	return nil
 }
