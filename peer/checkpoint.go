@@ -75,18 +75,16 @@ func handleCheckpoint(to any, stream grpc.ServerStream) error {
 
 type streamReader struct {
 	stream grpc.ServerStream
-	chunk  []byte // rest of the current chunk
+	chunk  payload // its value is what has not been read yet
 }
 
 func (r *streamReader) Read(b []byte) (int, error) {
-	for len(r.chunk) == 0 {
-		message := new(wrapperspb.BytesValue)
-		if err := r.stream.RecvMsg(message); err != nil {
+	for len(r.chunk.value) == 0 {
+		if err := r.stream.RecvMsg(&r.chunk); err != nil {
 			return 0, err // io.EOF at the end
 		}
-		r.chunk = message.Value
 	}
-	n := copy(b, r.chunk)
-	r.chunk = r.chunk[n:]
+	n := copy(b, r.chunk.value)
+	r.chunk.value = r.chunk.value[n:]
 	return n, nil
 }

@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/keepalive"
 	grpcpeer "google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
@@ -35,6 +37,7 @@ func newMemberServer(s Services) *grpc.Server {
 	server := grpc.NewServer(
 		grpc.Creds(acceptedCredentials{}),
 		grpc.NumStreamWorkers(callWorkers),
+		grpc.ForceServerCodecV2(payloadCodec{encoding.GetCodecV2(proto.Name)}),
 		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes),
 		grpc.InitialWindowSize(flowControlWindow), grpc.InitialConnWindowSize(flowControlWindow),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
@@ -53,11 +56,11 @@ func handleCall(to any, ctx context.Context, decode func(any) error, _ grpc.Unar
 	if err != nil {
 		return nil, err
 	}
-	request := new(wrapperspb.BytesValue)
+	request := new(payload)
 	if err := decode(request); err != nil {
 		return nil, err
 	}
-	reply, err := to.(Services).HandleCall(ctx, from, request.Value)
+	reply, err := to.(Services).HandleCall(ctx, from, request.value)
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
