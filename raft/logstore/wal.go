@@ -151,21 +151,6 @@ func (r *rotation) await() {
 	}
 }
 
-// tail is the segment that is written to. raft-wal asks after each write whether
-// it is full, and begins a rotation if so.
-type tail struct {
-	types.SegmentWriter
-	rotation *rotation
-}
-
-func (t tail) Sealed() (sealed bool, indexStart uint64, err error) {
-	sealed, indexStart, err = t.SegmentWriter.Sealed()
-	if sealed && err == nil {
-		t.rotation.begin()
-	}
-	return sealed, indexStart, err
-}
-
 // segmentFiles puts the file's name into raft-wal's errors.
 type segmentFiles struct {
 	*segment.Filer
@@ -181,7 +166,7 @@ func (s segmentFiles) Create(info types.SegmentInfo) (types.SegmentWriter, error
 	if err != nil {
 		return nil, s.rotation.note(s.named(info, err))
 	}
-	return tail{w, s.rotation}, nil
+	return &tail{files: s, info: info, writer: w}, nil
 }
 
 func (s segmentFiles) Open(info types.SegmentInfo) (types.SegmentReader, error) {
@@ -213,7 +198,7 @@ func (s segmentFiles) RecoverTail(info types.SegmentInfo) (types.SegmentWriter, 
 	if err != nil {
 		return nil, s.named(info, err)
 	}
-	return tail{w, s.rotation}, nil
+	return &tail{files: s, info: info, writer: w}, nil
 }
 
 func (s segmentFiles) named(info types.SegmentInfo, err error) error {

@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package logstore
+
+import (
+	"sync"
+
+	"github.com/hashicorp/raft-wal/types"
+)
+
+// tail is the segment that is written to. raft-wal goes on reading through it when it is
+// full. Its writer has a buffer of up to twice the largest batch, which would stay in
+// memory for each segment of the log. So a reader replaces the writer then.
+type tail struct {
+	files segmentFiles
+	info  types.SegmentInfo
+
+	mu     sync.RWMutex // held to replace writer, and shared to use it
+	writer types.SegmentWriter
+}
+
+func (t *tail) Append(entries []types.LogEntry) error {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.writer.Append(entries)
+}
+
+// Sealed is called after each write. raft-wal begins a rotation if the segment is full.
+func (t *tail) Sealed() (sealed bool, indexStart uint64, err error) {
+	sealed, indexStart, err = t.writer.Sealed() // without mu: only this goroutine replaces writer
+	if sealed && err == nil {
+		t.files.rotation.begin()
+		t.releaseWriter(indexStart)
+	}
+	return sealed, indexStart, err
+}
+
+func (t *tail) releaseWriter(indexStart uint64) {
+	info, writer := t.info, t.writer
+	info.IndexStart, info.MaxIndex = indexStart, writer.LastIndex()
+	reader, err := t.files.Filer.Open(info)
+	if err != nil {
+		return // the writer can serve the reads too
+	}
+	t.mu.Lock()
+	t.writer = fullSegment{reader, info}
+	t.mu.Unlock()
+	_ = writer.Close() // all its writes are fsynced
+}
+
+func (t *tail) LastIndex() uint64 {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.writer.LastIndex()
+}
+
+func (t *tail) GetLog(index uint64) (*types.PooledBuffer, error) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.writer.GetLog(index)
+}
+
+func (t *tail) Close() error {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.writer.Close()
+}
+
+// fullSegment is a reader that behaves like the writer of a sealed segment.
+type fullSegment struct {
+	types.SegmentReader
+	info types.SegmentInfo
+}
+
+func (s fullSegment) Append([]types.LogEntry) error { return types.ErrSealed }
+func (s fullSegment) Sealed() (bool, uint64, error) { return true, s.info.IndexStart, nil }
+func (s fullSegment) LastIndex() uint64             { return s.info.MaxIndex }
