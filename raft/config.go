@@ -23,7 +23,7 @@ const (
 	defaultElectionTimeout = 500 * time.Millisecond
 	defaultSnapshotBytes   = 32 << 20
 	defaultTrailingBytes   = 256 << 20
-	defaultUnappliedBytes  = 8 << 20
+	defaultUnappliedBytes  = 4 << 20
 
 	// maxGroupBytes closes a group of commands, maxCommandBytes limits a single
 	// command. hraft limits messages by entries, not bytes: maxAppendEntries
@@ -101,7 +101,7 @@ type Config struct {
 	// checkpoint. Less is kept when the disk fills, see [Space].
 	TrailingBytes int64
 	// UnappliedBytes is how many bytes of committed entries may wait to be applied before
-	// this member holds back its leader; 8 MiB if zero. Twice as many and one message may
+	// this member holds back its leader; 4 MiB if zero. Twice as many and one message may
 	// be in memory.
 	UnappliedBytes int64
 

@@ -38,7 +38,7 @@ const (
 // acceptIndexes marks a group whose sender needs no large results.
 func acceptIndexes(group []byte) []byte {
 	_, n := binary.Uvarint(group[1:])
-	marked := slices.Insert(slices.Clone(group), n+1, 0)
+	marked := slices.Concat(group[:n+1], []byte{0}, group[n+1:])
 	marked[n] |= 0x80
 	return marked
 }

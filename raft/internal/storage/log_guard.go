@@ -15,9 +15,12 @@ import (
 //
 //   - The entries after the snapshot have no gaps, and their terms do not decrease.
 //   - An applied entry is not overwritten.
+//
+// It returns applied commands without their data (log_headers.go).
 type GuardedLog struct {
 	*Log
 	applied func() uint64
+	headers headerCache
 
 	tail      Position    // the last entry that StoreLogs stored; only hraft's main loop uses it
 	rewinding atomic.Bool // see SetRewinding
@@ -74,6 +77,9 @@ func (g *GuardedLog) GetLog(index uint64, l *hraft.Log) error {
 	if g.rewinding.Load() {
 		*l = hraft.Log{Index: index, Type: hraft.LogNoop} // term 0 conflicts with every entry
 		return nil
+	}
+	if index <= g.applied() {
+		return g.getApplied(index, l)
 	}
 	return g.Log.GetLog(index, l)
 }

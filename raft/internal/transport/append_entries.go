@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	hraft "github.com/hashicorp/raft"
@@ -35,8 +36,11 @@ const (
 	replyNoBackoff
 )
 
+// fieldBytes is room for the fields of a request, or for those around an entry's data.
+const fieldBytes = 128
+
 // maxEntriesBytes limits a request: one full message, or one larger entry, and
-// the fields around it.
+// the fields around it. The 8 MiB that older versions send fit too.
 const maxEntriesBytes = maxMessageBytes + MaxCommandBytes + 1<<20
 
 // maxEntries is far above the limit in package raft, which a later version may raise.
@@ -49,8 +53,11 @@ func appendHeader(to []byte, h hraft.RPCHeader) []byte {
 
 // encodeEntries appends a request with its length in front.
 func encodeEntries(to []byte, r *hraft.AppendEntriesRequest) []byte {
-	at := len(to)
-	to = appendHeader(append(to, 0, 0, 0, 0), r.RPCHeader)
+	at, size := len(to), fieldBytes
+	for _, l := range r.Entries {
+		size += fieldBytes + len(l.Data)
+	}
+	to = appendHeader(append(slices.Grow(to, size), 0, 0, 0, 0), r.RPCHeader)
 	to = codec.AppendUvarints(to, r.Term, r.PrevLogEntry, r.PrevLogTerm, r.LeaderCommitIndex, uint64(len(r.Entries)))
 	for _, l := range r.Entries {
 		to = append(codec.AppendUvarints(to, l.Index, l.Term), byte(l.Type))

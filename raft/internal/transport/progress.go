@@ -91,6 +91,9 @@ func (t *Transport) noteBusy(id hraft.ServerID, term uint64) {
 func (t *Transport) sendEntries(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
 	var limit int
 	t.links.with(id, args.Term, func(l *link) { limit = l.messageBytes })
+	if err := t.completeEntries(args.Entries, limit); err != nil {
+		return err
+	}
 	bytes := trimRequest(args, limit, t.config.Store.Log.FirstUnsynced())
 	t.awaitUnmuted()
 	began := time.Now()
@@ -108,6 +111,20 @@ func (t *Transport) sendEntries(id hraft.ServerID, at hraft.ServerAddress, args 
 		}
 	})
 	return err
+}
+
+// completeEntries reads the data that hraft's entries lack, up to the first entry beyond
+// limit bytes. trimRequest cuts off the rest.
+func (t *Transport) completeEntries(entries []*hraft.Log, limit int) error {
+	for _, entry := range entries {
+		if err := t.config.Store.Guarded.Complete(entry); err != nil {
+			return err
+		}
+		if limit -= len(entry.Data); limit < 0 {
+			break
+		}
+	}
+	return nil
 }
 
 // lastIndex returns hraft's, or zero before it has started.

@@ -296,7 +296,7 @@ func (t *Transport) roundTrip(s *entryStream, request *hraft.AppendEntriesReques
 }
 
 const (
-	maxBufferBytes = 1 << 20 // larger buffers are not kept
+	maxBufferBytes = 1 << 18 // larger buffers are not kept
 	maxReplyBytes  = 1 << 16 // only an error's text varies in length
 )
 

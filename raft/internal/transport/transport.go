@@ -23,7 +23,7 @@ const (
 	MaxCommandBytes = 32 << 20
 	// maxMessageBytes limits the entries in one message, unless a single entry
 	// is larger. hraft limits their number only.
-	maxMessageBytes = 8 << 20
+	maxMessageBytes = 4 << 20
 	// StreamPool is the number of idle streams to a member that are kept.
 	StreamPool = 3
 )
