@@ -16,9 +16,9 @@ import (
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/testprocess"
-	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
 )
 
 // followerKeeper is the lease keeper of a member that does not lead.
