@@ -27,7 +27,7 @@ func CachesFor(memory int64) Caches {
 	eighth := (share(memory) - countCacheBytes) / 8
 	return Caches{
 		Blocks:   min(3*eighth, 64<<20),
-		Memtable: min(eighth, 16<<20),
+		Memtable: min(eighth, 24<<20), // smaller ones make Pebble rewrite blob files more often
 		Records:  min(eighth, 64<<20),
 		Events:   min(2*eighth/retainedEvents, 8<<20),
 	}
