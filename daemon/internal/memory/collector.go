@@ -18,6 +18,8 @@ const (
 	// minPercent of what is live.
 	minHeadroom = 24 << 20
 	minPercent  = 25
+	// collectionsPerInterval is the rate above which the heap grows further instead.
+	collectionsPerInterval = 3
 
 	// A burst allocates at least burstBytes. It is over after quietIntervals intervals that
 	// each allocate less than quietBytes.
@@ -41,7 +43,7 @@ func TuneCollector(ctx context.Context) {
 		}
 		metrics.Read(samples)
 		live, scanned, allocated := samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64()
-		if next := gcPercent(live, scanned); next != percent && os.Getenv("GOGC") == "" {
+		if next := gcPercent(live, scanned, allocated-load.last); next != percent && os.Getenv("GOGC") == "" {
 			percent = next
 			debug.SetGCPercent(percent)
 		}
@@ -54,9 +56,10 @@ func TuneCollector(ctx context.Context) {
 
 // gcPercent lets only the part of the heap double that a collection has to scan. Most of a
 // member's heap is caches and memtables. They have no pointers and cost a collection next to
-// nothing, so Go's default would double them for no gain.
-func gcPercent(live, scanned uint64) int {
-	percent := 100 * max(scanned, minHeadroom) / max(live, 1)
+// nothing, so Go's default would double them for no gain. Each collection also has a fixed
+// cost, so the heap gets more room if the last interval has allocated much.
+func gcPercent(live, scanned, allocated uint64) int {
+	percent := 100 * max(scanned, minHeadroom, allocated/collectionsPerInterval) / max(live, 1)
 	return int(min(max(percent, minPercent), 100)) / 5 * 5 // each change stops the world
 }
 

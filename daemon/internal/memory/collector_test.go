@@ -9,16 +9,17 @@ import (
 
 func TestGCPercent_DoublesOnlyWhatIsScanned(t *testing.T) {
 	for name, c := range map[string]struct {
-		live, scanned uint64
-		want          int
+		live, scanned, allocated uint64
+		want                     int
 	}{
-		"before the first collection": {0, 0, 100},
-		"a small heap":                {minHeadroom, 1 << 20, 100},
-		"mostly caches":               {1 << 30, 10 << 20, minPercent},
-		"half caches":                 {1 << 30, 512 << 20, 50},
-		"many goroutine stacks":       {1 << 30, 2 << 30, 100},
+		"before the first collection": {0, 0, 0, 100},
+		"a small heap":                {minHeadroom, 1 << 20, 0, 100},
+		"mostly caches":               {1 << 30, 10 << 20, 0, minPercent},
+		"half caches":                 {1 << 30, 512 << 20, 0, 50},
+		"large requests":              {1 << 30, 10 << 20, collectionsPerInterval << 29, 50},
+		"many goroutine stacks":       {1 << 30, 2 << 30, 0, 100},
 	} {
-		if got := gcPercent(c.live, c.scanned); got != c.want {
+		if got := gcPercent(c.live, c.scanned, c.allocated); got != c.want {
 			t.Errorf("%s: %d %%, want %d", name, got, c.want)
 		}
 	}
