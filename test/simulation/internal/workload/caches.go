@@ -84,14 +84,16 @@ func (c *client) audit() {
 }
 
 // maxEvicted is the size of the largest record cache that is cheap enough to overflow.
-const maxEvicted = 256 << 10
+const maxEvicted = 64 << 10
 
-// readEvicted changes a few keys in rounds, and reads them only after other writes have
+// ballastBytes is a little below the largest record that a member caches.
+const ballastBytes = 3500
+
+// readEvicted changes a few keys in rounds, and reads them only after other requests have
 // overflowed the record caches. Ordinary traffic uses each key again too soon for that.
 func (c *client) readEvicted() {
 	ballast := c.coldKey()
 	remove := func(key []byte) { c.deleteOnce(&pb.DeleteRangeRequest{Key: key}) }
-	defer remove(ballast)
 	keys := [][]byte{c.key(), c.key(), c.key(), c.coldKey(), c.coldKey(), c.coldKey()}
 	for range 2 {
 		for _, key := range keys {
@@ -101,8 +103,10 @@ func (c *client) readEvicted() {
 				_ = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: key, Value: c.value()}, new(pb.PutResponse))
 			}
 		}
-		for range 2 { // generations
-			_ = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: ballast, Value: c.bytes(c.w.config.RecordCache)}, new(pb.PutResponse))
+		for range c.w.config.RecordCache / ballastBytes { // each read adds an entry
+			_ = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: ballast, Value: c.bytes(ballastBytes)}, new(pb.PutResponse))
+			_, _ = c.get(&pb.RangeRequest{Key: ballast})
+			remove(ballast)
 		}
 		for _, key := range keys {
 			_, _ = c.get(&pb.RangeRequest{Key: key})
