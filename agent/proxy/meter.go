@@ -52,6 +52,7 @@ func (c *meteredConn) Read(b []byte) (int, error) { return c.meter.Read(b) }
 
 func (c *meteredConn) Write(b []byte) (int, error) {
 	c.meter.Sent(b)
+	defer c.meter.Written()
 	n, err := c.Conn.Write(b)
 	if err != nil && c.memory != nil {
 		_ = c.Close() // gRPC leaves that to its reader, which may wait for the refusal of a client's call

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -20,6 +21,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/inflow"
 )
 
 // Each request fits, but none is ever completed.
@@ -107,4 +109,33 @@ func (c stallingConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	c.received.Add(int64(n))
 	return n, err
+}
+
+// gRPC drops the response of a canceled call only when its writer runs again.
+func TestMeter_CountsACanceledCallWhileWritingIsBlocked(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var frames bytes.Buffer
+		frames.WriteString(http2.ClientPreface)
+		framer := http2.NewFramer(&frames, nil)
+		_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, EndHeaders: true}) // writes to a buffer cannot fail
+		b := NewBudget(smallMemory)
+		agent, client := net.Pipe()
+		defer client.Close()
+		conn := &meteredConn{agent, inflow.NewServer(&frames), b.connect("alice")}
+		_, _ = io.Copy(io.Discard, conn)
+		conn.meter.Add(startCall(t, b, conn.memory, pb.KV_Range_FullMethodName))
+
+		go func() { _, _ = conn.Write([]byte{0}) }()
+		synctest.Wait()
+		_ = framer.WriteRSTStream(1, http2.ErrCodeCancel)
+		_, _ = io.Copy(io.Discard, conn)
+		if b.pools.Used() == (budget.Bytes{}) {
+			t.Error("the call is released while gRPC holds its response")
+		}
+		_, _ = client.Read(make([]byte, 1))
+		synctest.Wait()
+		if used := b.pools.Used(); used != (budget.Bytes{}) {
+			t.Errorf("bytes by pool after the write: %v", used)
+		}
+	})
 }

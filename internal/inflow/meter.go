@@ -41,8 +41,10 @@ type Meter struct {
 	out    position // only gRPC's writer uses it
 	server bool
 
-	mu      sync.Mutex
-	streams map[uint32]Stream // under mu; nil after Close
+	mu      sync.Mutex        // guards the fields below
+	streams map[uint32]Stream // nil after Close
+	writing bool              // between Sent and Written
+	resets  []uint32          // that were read meanwhile
 }
 
 // NewServer returns the meter of a connection from a client. gRPC must read from the meter
@@ -122,13 +124,30 @@ func (m *Meter) beginFrame() {
 	case p.is(http2.FrameHeaders):
 		m.opened = p.stream()
 	case p.is(http2.FrameRSTStream):
-		m.End(p.stream())
+		m.reset(p.stream())
+	}
+}
+
+// reset ends a stream that the peer has canceled. It is gRPC's writer that drops the stream's
+// unsent messages, so they stay for as long as a write is blocked.
+func (m *Meter) reset(id uint32) {
+	m.mu.Lock()
+	later := m.writing && m.streams[id] != nil
+	if later {
+		m.resets = append(m.resets, id)
+	}
+	m.mu.Unlock()
+	if !later {
+		m.End(id)
 	}
 }
 
 // Sent follows the next bytes that gRPC writes, and ends the streams whose resets or
-// trailers are among them.
+// trailers are among them. The caller calls Written when the write has returned.
 func (m *Meter) Sent(b []byte) {
+	m.mu.Lock()
+	m.writing = true
+	m.mu.Unlock()
 	for p := &m.out; len(b) > 0; {
 		if p.payload > 0 {
 			n := min(p.payload, len(b))
@@ -140,6 +159,17 @@ func (m *Meter) Sent(b []byte) {
 		if complete && (p.is(http2.FrameRSTStream) || m.server && p.is(http2.FrameHeaders) && p.has(http2.FlagHeadersEndStream)) {
 			m.End(p.stream())
 		}
+	}
+}
+
+// Written ends the streams that the peer has canceled since Sent.
+func (m *Meter) Written() {
+	m.mu.Lock()
+	resets := m.resets
+	m.writing, m.resets = false, nil
+	m.mu.Unlock()
+	for _, id := range resets {
+		m.End(id)
 	}
 }
 

@@ -68,6 +68,7 @@ func (c *Conn) Write(b []byte) (written int, err error) {
 	meter := u.meter.Load()
 	if meter != nil {
 		meter.Sent(b)
+		defer meter.Written()
 		size = max(len(b), size)
 	}
 	for piece := range slices.Chunk(b, size) {
