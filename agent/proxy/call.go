@@ -109,13 +109,14 @@ func (c *call) receiveOnly() (*message, error) {
 	return m, nil
 }
 
-// charge reserves the memory of a request. A tiny one is never refused: a call holds few.
+// charge reserves the memory of a request. A tiny one is urgent: it may be a renewal, and
+// its refusal would close a stream with all its watchers.
 func (c *call) charge(size int) bool {
+	rank := budget.RankOf(int64(size))
 	if size <= inflow.FreeBytes {
-		c.memory.Force(budget.Requests, int64(size))
-		return true
+		rank = budget.Urgent
 	}
-	return c.memory.Take(budget.Requests, budget.RankOf(int64(size)), int64(size))
+	return c.memory.Take(budget.Requests, rank, int64(size))
 }
 
 func (c *call) release(charge int) { c.memory.Give(budget.Requests, int64(charge)) }
@@ -144,7 +145,8 @@ func (c *call) sendStreamed(ctx context.Context, m *message) error {
 		if err != nil {
 			return err
 		}
-	case !c.memory.Take(c.pool, budget.Medium, weight): // overtaking is better than closing the stream
+	case c.pool == budget.Responses && c.memory.Take(c.pool, budget.Medium, weight): // it overtakes the waiting reads
+	default:
 		return errStreamMemory
 	}
 	return sendMessage(c.SendMsg, m, func() { c.memory.Give(c.pool, weight) })

@@ -204,7 +204,11 @@ var anyStream = &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
 // forwardStream has a goroutine for each direction. The stream lasts until the member closes
 // it.
 func (p *Proxy) forwardStream(method string, down *call) error {
-	if !down.memory.Take(budget.Sessions, budget.Large, streamWindow) {
+	rank := budget.Large
+	if method == pb.Lease_LeaseKeepAlive_FullMethodName {
+		rank = budget.Small // watchers leave room for it
+	}
+	if !down.memory.Take(budget.Sessions, rank, streamWindow) {
 		return ErrMemory
 	}
 	t := p.newTranslator(method, down)

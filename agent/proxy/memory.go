@@ -108,9 +108,14 @@ func (b *Budget) addProxy() (_ budget.User, remove func()) {
 }
 
 // weight returns the charge and the rank of a stream's message. A revision cannot be refused
-// for its size, and must leave room for others, so it counts for at most a quarter of its pool.
-// The rank leaves room for the responses that create and cancel watchers.
+// for its size, so it counts for at most a part of its pool.
+//
+// Stalled clients may hold events forever. At the rank Spare, the events of one user leave a
+// tenth of the pool for the next reservation of another, so a revision of any size still fits.
 func (b *Budget) weight(p budget.Pool, size int) (int64, budget.Rank) {
+	if p == budget.Events {
+		return min(int64(size), b.pools.Limit(p)/12), budget.Spare
+	}
 	weight := min(int64(size), b.pools.Limit(p)/4)
 	return weight, max(budget.RankOf(weight), budget.Medium)
 }

@@ -22,21 +22,13 @@ type pin struct {
 	holders map[*call]int // how often each has pinned the events
 }
 
-// tryPin is pin if the events fit.
+// tryPin is pin if the events fit. Shared events cost only their message. That is refused too
+// when the connection holds much, so a stalled one cannot take over without limit.
 func (c *call) tryPin(events *watchResponse) bool {
 	weight, rank := c.budget.weight(budget.Events, events.size())
 	c.budget.pins.mu.Lock()
 	defer c.budget.pins.mu.Unlock()
-	switch p := c.budget.pins.byEvents[events]; {
-	case p == nil:
-		if !c.memory.Take(budget.Events, rank, weight+messageOverheadBytes) {
-			return false
-		}
-		c.pinLocked(events, weight)
-		return true
-	case p.payer.connection != c.connection && c.connection.Held()[budget.Events]+weight > rank.Most(c.budget.pools.Limit(budget.Events)):
-		return false // its connection could not take over
-	case !c.memory.Take(budget.Events, budget.Medium, messageOverheadBytes):
+	if !c.memory.Take(budget.Events, rank, c.budget.pins.costLocked(events, weight)) {
 		return false
 	}
 	c.pinLocked(events, weight)
@@ -49,12 +41,16 @@ func (c *call) pin(events *watchResponse) {
 	weight, _ := c.budget.weight(budget.Events, events.size())
 	c.budget.pins.mu.Lock()
 	defer c.budget.pins.mu.Unlock()
-	bytes := int64(messageOverheadBytes)
-	if c.budget.pins.byEvents[events] == nil {
-		bytes += weight
-	}
-	c.memory.Force(budget.Events, bytes)
+	c.memory.Force(budget.Events, c.budget.pins.costLocked(events, weight))
 	c.pinLocked(events, weight)
+}
+
+// costLocked returns the charge of one more message with the events.
+func (p *pins) costLocked(events *watchResponse, weight int64) int64 {
+	if p.byEvents[events] != nil {
+		return messageOverheadBytes
+	}
+	return weight + messageOverheadBytes
 }
 
 func (c *call) pinLocked(events *watchResponse, weight int64) {

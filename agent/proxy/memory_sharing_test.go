@@ -17,9 +17,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/tap"
 
 	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/inflow"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -203,5 +205,67 @@ func TestBudget_CompressedRenewalsPassAFullPool(t *testing.T) {
 		if _, err := renewals.Recv(); err != nil {
 			t.Fatalf("renewal %d: %v", i, err)
 		}
+	}
+}
+
+// An agent does not close stalled streams, so the other's watcher would wait forever.
+func TestBudget_StalledClientsLeaveRoomForAnyRevision(t *testing.T) {
+	for _, size := range []int{1 << 10, 100 << 10, 1 << 20, 100 << 20} {
+		for other, stalledConns := range map[string]int{"alice": 1, "bob": 20} {
+			b, events := NewBudget(128<<20), watchResponse{fields: make([]byte, size)}
+			for range stalledConns {
+				for stalled := startWatchCall(t, b, b.connect("alice")); stalled.tryPin(new(events)); {
+				}
+			}
+			if !startWatchCall(t, b, b.connect(other)).tryPin(&watchResponse{fields: make([]byte, 8<<20)}) {
+				t.Errorf("unread events of %d bytes on %d connections of alice leave no room for %s", size, stalledConns, other)
+			}
+		}
+	}
+}
+
+// Another connection pays for the events at first, and leaves them to the stalled ones.
+func TestBudget_StalledConnectionsLeaveRoomForOneThatSharesTheirEvents(t *testing.T) {
+	b := NewBudget(128 << 20)
+	fast := startWatchCall(t, b, b.connect("alice"))
+	for range 3 {
+		stalled := startWatchCall(t, b, b.connect("alice"))
+		for admitted := true; admitted; {
+			events := &watchResponse{fields: make([]byte, 20<<10)}
+			if !fast.tryPin(events) {
+				t.Fatal("the stalled connections have left no room")
+			}
+			admitted = stalled.tryPin(events)
+			fast.unpin(events)
+		}
+	}
+}
+
+// A watch stream whose client does not read holds the requests that it has queued.
+func TestBudget_TinyRequestsLeaveRoomForOthers(t *testing.T) {
+	b := NewBudget(128 << 20)
+	var calls []*call
+	for range 800 {
+		calls = append(calls, startWatchCall(t, b, b.connect("alice")))
+	}
+	for _, c := range calls {
+		for range maxQueuedWatchRequests {
+			c.charge(inflow.FreeBytes)
+		}
+	}
+	startCall(t, b, b.connect("bob"), pb.KV_Put_FullMethodName)
+}
+
+func TestForward_RenewsWithATokenBesideAllTheWatchersThatFit(t *testing.T) {
+	b := NewBudget(128 << 20)
+	leases := pb.NewLeaseClient(startProxy(t, anonymousConn{startMember(t).conn}, Options{Budget: b}))
+	defer b.fill(budget.Sessions, budget.Large).Close()
+	stream, err := leases.LeaseKeepAlive(metadata.AppendToOutgoingContext(t.Context(), "token", "x"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: 7}) // Recv has the error
+	if _, err := stream.Recv(); err != nil {
+		t.Error(err)
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/internal/budget"
 )
 
 // createMany requests more watchers of the key a than may read history at once.
@@ -87,4 +89,31 @@ func TestHistory_StalledProgramHoldsNoStream(t *testing.T) {
 		}
 		m.finish()
 	})
+}
+
+// Watchers pass between their feeds and the history whenever the pool of events is full.
+func TestHistory_ModelWithLittleMemoryForEvents(t *testing.T) {
+	for seed := range *modelSeeds / 3 {
+		synctest.Test(t, func(t *testing.T) {
+			m := newWatchModel(t, seed)
+			b := m.proxy.budget
+			defer func() {
+				m.close()
+				if held := b.pools.Used()[budget.Events]; held != 0 || len(b.pools.Waiting(budget.Events)) > 0 {
+					t.Errorf("seed %d: %d bytes of events or a claim are left", seed, held)
+				}
+			}()
+			others := b.connect("others")
+			for i := range 200 {
+				if i%20 == 0 { // room for up to five messages
+					others.Close()
+					others = b.fill(budget.Events, budget.Spare)
+					others.Give(budget.Events, m.random.Int64N(10<<10))
+				}
+				m.step()
+			}
+			others.Close()
+			m.finish()
+		})
+	}
 }
