@@ -22,6 +22,7 @@ import (
 type watcher struct {
 	id       int64
 	cursor   *watch.Cursor // nil after a compaction removed events that it had not sent
+	keys     kv.Range
 	permit   *permit
 	bytes    int64 // its part of the stream's holding
 	prevKV   bool  // wants the previous value of changed keys
@@ -30,6 +31,8 @@ type watcher struct {
 	idle     bool  // was sent nothing since the last tick
 	noPut    bool
 	noDelete bool
+
+	largeBytes int // what its next revision has claimed so far; see encodeLarge
 }
 
 // etcd's error texts.
@@ -106,7 +109,7 @@ func (w *watchStream) newWatcher(r *pb.WatchCreateRequest) (_ *watcher, err erro
 		id = w.nextID
 		w.nextID++
 	}
-	created := &watcher{id: id, permit: permit, bytes: cost, prevKV: r.PrevKv, fragment: r.Fragment, progress: r.ProgressNotify, idle: true}
+	created := &watcher{id: id, keys: keys, permit: permit, bytes: cost, prevKV: r.PrevKv, fragment: r.Fragment, progress: r.ProgressNotify, idle: true}
 	for _, f := range r.Filters {
 		created.noPut = created.noPut || f == pb.WatchCreateRequest_NOPUT
 		created.noDelete = created.noDelete || f == pb.WatchCreateRequest_NODELETE
@@ -244,29 +247,28 @@ func (w *watchStream) take() (d watch.Delivery, responses []wire.Buffers, ready 
 func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []wire.Buffers, err error) {
 	limit := w.server.limits.Load().MaxRequestBytes + grpcOverheadBytes
 	changes, n, err := target.selectEvents(b.Events, limit)
-	if err != nil || len(changes) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if n == 0 {
+		return w.encodeLarge(target, b.Events, target.fragmentLimit(limit))
 	}
 	size := wire.MaxWatchHeadBytes
 	for _, c := range changes {
 		size += c.Size()
 	}
-	if size > wire.MaxCopiedBytes {
-		var granted bool
-		w.claimant = target
-		if w.claim, granted = w.server.admission.Claim(&w.stream.Caller, size, w.claim); !granted {
-			target.cursor.PutBack(b.Events)
-			return nil, nil
-		}
+	if size > wire.MaxCopiedBytes && !w.claimFor(target, size) {
+		target.cursor.PutBack(b.Events)
+		return nil, nil
 	}
 	if n < len(b.Events) {
 		b.Revision = b.Events[n-1].Revision
 		target.cursor.PutBack(b.Events[n:])
 	}
-	if !target.fragment {
-		limit = math.MaxInt
+	if len(changes) == 0 {
+		return nil, nil
 	}
-	for piece, more := range wire.Fragments(changes, limit) {
+	for piece, more := range wire.Fragments(changes, target.fragmentLimit(limit)) {
 		responses = append(responses, w.server.encode.Watch(target.id, b.Revision, piece, more))
 	}
 	if size > wire.MaxCopiedBytes {
@@ -275,17 +277,29 @@ func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []w
 	return responses, nil
 }
 
-// selectEvents returns the events that the watcher wants. It stops between two
-// revisions once they reach the size limit; n is the number of events it has
-// gone through.
+// claimFor replaces the stream's claim by one for a response of the watcher.
+func (w *watchStream) claimFor(target *watcher, size int) (granted bool) {
+	w.claimant = target
+	w.claim, granted = w.server.admission.Claim(&w.stream.Caller, size, w.claim)
+	return granted
+}
+
+// selectEvents returns the events that the watcher wants. It stops between two revisions
+// once they reach the size limit, and before a revision that is left to encodeLarge. n is
+// the number of events it has gone through.
 func (w *watcher) selectEvents(events []*watch.Event, limit int) (out []wire.Event, n int, err error) {
 	out = make([]wire.Event, 0, len(events))
-	size := 0
+	size, selected := 0, 0 // selected is the length of out before the revision that begins at n
 	for i, e := range events {
-		if size >= limit && e.Revision != events[i-1].Revision {
-			return out, i, nil
+		if e.Revision != events[n].Revision {
+			if n, selected = i, len(out); size >= limit {
+				return out, n, nil
+			}
 		}
-		if (e.Delete && w.noDelete) || (!e.Delete && w.noPut) {
+		if e.Record == nil || size >= 2*limit {
+			return out[:selected], n, nil
+		}
+		if w.ignores(e.Event) {
 			continue
 		}
 		c := wire.Event{Event: e.Event}
@@ -299,6 +313,15 @@ func (w *watcher) selectEvents(events []*watch.Event, limit int) (out []wire.Eve
 	return out, len(events), nil
 }
 
+func (w *watcher) fragmentLimit(limit int) int {
+	if !w.fragment {
+		return math.MaxInt
+	}
+	return limit
+}
+
+func (w *watcher) ignores(e kv.Event) bool { return e.Delete && w.noDelete || !e.Delete && w.noPut }
+
 // end cancels a watcher whose next events were compacted. Its ID stays in use
 // until the client cancels it. Any other reason closes the stream.
 func (w *watchStream) end(target *watcher, reason error) error {
@@ -308,11 +331,13 @@ func (w *watchStream) end(target *watcher, reason error) error {
 	}
 	delete(w.active, target.cursor)
 	w.server.permits.remove(target.permit)
+	target.cursor.Close()
 	target.cursor = nil
-	return w.send(&pb.WatchResponse{
-		Header: w.server.encode.Header(0), WatchId: target.id,
-		Canceled: true, CompactRevision: compacted.Revision,
-	})
+	response := &pb.WatchResponse{Header: w.server.encode.Header(0), WatchId: target.id, Canceled: true, CompactRevision: compacted.Revision}
+	if errors.Is(reason, errRevisionTooLarge) {
+		response.CancelReason = errRevisionTooLarge.Error()
+	}
+	return w.send(response)
 }
 
 // sendProgress notifies the watchers that want it, are up to date, and were

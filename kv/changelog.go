@@ -5,6 +5,7 @@ package kv
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/cleatd/cleat/kv/internal/codec"
+	"github.com/cleatd/cleat/kv/internal/eventcache"
 )
 
 // changeLog reads the history from Pebble, for watchers, hashes and the compactor.
@@ -50,18 +52,53 @@ func (l changeLog) changesByRevision(r Range, from, to int64, maxBytes int) (cha
 	return kept, next, nil
 }
 
-// history reads the history entries of r in [from, to], without records. It
-// stops between two revisions once it has about maxBytes.
+// errEnough stops a scan whose caller needs no more.
+var errEnough = errors.New("kv: enough changes")
+
+// history reads the history entries of r in [from, to], without records. It stops between
+// two revisions once it has about maxBytes, and before a later revision with very many of them.
 func (l changeLog) history(r Range, from, to int64, maxBytes int) (changes []change, next int64, err error) {
-	var parts [][]change
+	var large int64
 	next, err = l.scanHistory(r, from, to, maxBytes, func(part []change) error {
-		parts = append(parts, part)
+		changes = append(changes, part...)
+		if n := len(changes) - 1; n >= eventcache.LargeEvents && changes[n].main > from && changes[n].main == changes[n-eventcache.LargeEvents].main {
+			large = changes[n].main
+			return errEnough
+		}
 		return nil
 	})
-	if len(parts) == 1 {
-		return parts[0], next, err
+	if errors.Is(err, errEnough) {
+		return slices.DeleteFunc(changes, func(c change) bool { return c.main == large }), large, nil
 	}
-	return slices.Concat(parts...), next, err
+	return changes, next, err
+}
+
+// isLarge reports whether a revision has more than eventcache.LargeEvents changes. It is
+// false after an error, which a read of the revision returns too.
+func (l changeLog) isLarge(rev int64) bool {
+	it, err := l.newIter(&pebble.IterOptions{
+		LowerBound: historyKey(revision{rev, eventcache.LargeEvents}), UpperBound: historyKey(revision{main: rev + 1}),
+	})
+	if err != nil {
+		return false
+	}
+	found := it.First()
+	return it.Close() == nil && found
+}
+
+// scanRevision reads the changes of one revision with their records, in parts.
+func (l changeLog) scanRevision(rev int64, fn func([]change) error) error {
+	_, err := l.scanHistory(everything, rev, rev, maxChunkBytes, func(part []change) error {
+		if rev < l.compacted.Load() { // the compactor may have deleted some before the scan began
+			return ErrCompacted
+		}
+		part, err := l.readRecordsUpTo(part, maxChunkBytes)
+		if err != nil {
+			return err
+		}
+		return fn(part)
+	})
+	return err
 }
 
 // scanHistory is history in parts, because one revision may have millions of changes.

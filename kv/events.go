@@ -3,6 +3,8 @@
 package kv
 
 import (
+	"errors"
+	"iter"
 	"slices"
 
 	"github.com/cleatd/cleat/kv/internal/engine"
@@ -60,10 +62,15 @@ func (s *Store) storedEvents(r Range, from, to int64, maxBytes int) (events []ev
 	if from < s.Compacted() {
 		return nil, 0, ErrCompacted
 	}
-	for _, c := range changes {
-		events = append(events, eventcache.NewEvent(c.key, c.main, c.deleted, c.record))
+	return eventsOf(changes), next, nil
+}
+
+func eventsOf(changes []change) []eventcache.Event {
+	events := make([]eventcache.Event, len(changes))
+	for i, c := range changes {
+		events[i] = eventcache.NewEvent(c.key, c.main, c.deleted, c.record)
 	}
-	return events, next, nil
+	return events
 }
 
 // RecentEvents is [Store.Events] from memory only, for a reader that was
@@ -73,6 +80,49 @@ func (s *Store) RecentEvents(r Range, from, to int64, maxBytes int) (events []Ev
 	stored, next, ok := s.events.Read(r.set(), from, min(to, s.Revision()), maxBytes)
 	events, err := expandEvents(s.db, stored, r) // an error stops the store
 	return events, next, ok && next > from && err == nil
+}
+
+// LargeRevision returns all events of a revision one at a time, if they are too many to hold
+// at once, and otherwise nil. A chunk of [Store.Events] has that many only at its beginning.
+//
+// Like [Store.RecentEvents] it ignores compactions while the revision is in memory. After
+// that a compaction or a disk error can end the events early: the last one then has no record.
+func (s *Store) LargeRevision(rev int64) iter.Seq[Event] {
+	cached, ok := s.events.LargeRevision(rev)
+	if ok && cached == nil || !ok && !s.changes.isLarge(rev) {
+		return nil
+	}
+	return func(yield func(Event) bool) {
+		var err error
+		if ok {
+			err = s.yieldEvents(cached, yield)
+		} else {
+			err = s.changes.scanRevision(rev, func(part []change) error { return s.yieldEvents(eventsOf(part), yield) })
+		}
+		if err != nil && !errors.Is(err, errEnough) {
+			yield(Event{})
+		}
+	}
+}
+
+// yieldEvents is expandEvents one event at a time. It returns errEnough if yield stops it.
+func (s *Store) yieldEvents(stored []eventcache.Event, yield func(Event) bool) error {
+	for _, e := range stored {
+		record, err := expand(s.db, e.Record)
+		if err != nil {
+			return err
+		}
+		events := slices.Values([]Event{{Delete: e.Deleted, Record: record}})
+		if e.Large != nil {
+			events = largeEvents(e, everything)
+		}
+		for event := range events {
+			if !yield(event) {
+				return errEnough
+			}
+		}
+	}
+	return nil
 }
 
 // RetainEvents asks the event cache to keep the revisions from a revision on,

@@ -103,33 +103,3 @@ func (all largeDeletes) revisionOf(key []byte) int64 {
 func (all largeDeletes) within(r Range) largeDeletes {
 	return slices.DeleteFunc(slices.Clone(all), func(d *largeDelete) bool { return !d.keys.Overlaps(r.set()) })
 }
-
-// LargeRevision returns all events of a recent revision one at a time, if they are too many
-// to hold at once, and otherwise nil. Like [Store.RecentEvents] it ignores compactions.
-// A chunk of recent events has such a revision only at its beginning.
-func (s *Store) LargeRevision(rev int64) iter.Seq[Event] {
-	cached := s.events.LargeRevision(rev)
-	if cached == nil {
-		return nil
-	}
-	records := make([]Record, len(cached))
-	for i, e := range cached {
-		var err error
-		if records[i], err = expand(s.db, e.Record); err != nil {
-			return nil // Events returns it
-		}
-	}
-	return func(yield func(Event) bool) {
-		for i, stored := range cached {
-			events := slices.Values([]Event{{Delete: stored.Deleted, Record: records[i]}})
-			if stored.Large != nil {
-				events = largeEvents(stored, everything)
-			}
-			for e := range events {
-				if !yield(e) {
-					return
-				}
-			}
-		}
-	}
-}

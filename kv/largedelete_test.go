@@ -5,7 +5,9 @@ package kv
 import (
 	"bytes"
 	"fmt"
+	"math"
 	"math/rand/v2"
+	"reflect"
 	"runtime"
 	"slices"
 	"sync"
@@ -168,5 +170,34 @@ func TestLargeDelete_LetsReadsContinue(t *testing.T) {
 	commit(t, s, func(txn *Txn) { txn.DeleteKeys(everything, nil) })
 	if store.Store(nil); reads.Load() == 0 {
 		t.Error("the commit has not written to the disk")
+	}
+}
+
+func TestLargeRevision_ReadsFromDiskWhatHasLeftTheCache(t *testing.T) {
+	const keys = 2*maxChunkChanges + 1
+	s := newStore(t)
+	putNumbered(t, s, keys)
+	commit(t, s, func(txn *Txn) { txn.Put([]byte("before"), nil, 0) })
+	commit(t, s, func(txn *Txn) {
+		txn.DeleteKeys(everything, nil)
+		txn.Put([]byte("~"), []byte("last"), 0)
+	})
+	rev := s.Revision()
+	cached := slices.Collect(s.LargeRevision(rev))
+	s.resetEvents(rev + 1)
+
+	stored := s.LargeRevision(rev)
+	if got := slices.Collect(stored); len(got) != keys+2 || !reflect.DeepEqual(got, cached) {
+		t.Errorf("%d events from disk differ from the %d in the cache", len(got), len(cached))
+	}
+	if events, next, err := s.Events(everything, rev-1, rev, math.MaxInt/2); len(events) != 1 || next != rev || err != nil {
+		t.Errorf("the chunk before it has %d events, and ends before revision %d, want %d: %v", len(events), next, rev, err)
+	}
+	if s.LargeRevision(rev-1) != nil {
+		t.Error("a revision with one event is large")
+	}
+	s.compacted.Store(rev + 1)
+	if got := slices.Collect(stored); len(got) != 1 || got[0].Record != nil {
+		t.Errorf("a compacted revision has %d events, want one without a record", len(got))
 	}
 }

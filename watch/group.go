@@ -32,6 +32,9 @@ type Group struct {
 // Delivery is the result of Take: a cursor's events, the error that closed the
 // cursor, or, without a cursor, a progress notification with the revision up to
 // which all cursors of the group have received everything.
+//
+// A revision of a [kv.Store] with thousands of the cursor's events is delivered as one event
+// without a record. The receiver reads them one at a time, from [kv.Store.LargeRevision].
 type Delivery struct {
 	Cursor *Cursor
 	Batch
@@ -244,9 +247,9 @@ func (h *Hub) readHistoryLocked(c *Cursor) (Delivery, bool) {
 		end = c.attachedFrom
 	}
 	from, to := c.next, min(end, c.next+h.limits.scanRevisions)-1
+	whole := c.group.single // Cursor.Next returns all events
 	h.mu.Unlock()
-	read, next, err := h.events(c.keys, from, to)
-	events := newEvents(h.source, read)
+	events, next, err := h.readChunk(c.keys, from, to, whole)
 	h.mu.Lock()
 	if c.closed {
 		return Delivery{}, false
@@ -259,6 +262,14 @@ func (h *Hub) readHistoryLocked(c *Cursor) (Delivery, bool) {
 		c.group.enqueueLocked(c)
 	}
 	return h.deliveryLocked(c, events), len(events) > 0
+}
+
+func (h *Hub) readChunk(r kv.Range, from, to int64, whole bool) (_ []*Event, next int64, _ error) {
+	if !whole && from <= to && h.tooManyEvents(r, from) {
+		return []*Event{{Revision: from}}, from + 1, nil
+	}
+	read, next, err := h.events(r, from, to)
+	return newEvents(h.source, read), next, err
 }
 
 // takePendingLocked returns a cursor's pending events, up to the size of a

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/cleatd/cleat/internal/keyrange"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -26,8 +27,8 @@ type Hub struct {
 	metrics metrics
 
 	// mu guards everything below, and the fields of groups and cursors that say
-	// so. It is held for the work of at most one revision, and never while
-	// reading the source or waiting.
+	// so. It is held for the work of at most one revision, and never while waiting. The
+	// source is read under it only for a large revision.
 	mu sync.Mutex
 
 	next            int64       // attached cursors have all events before this revision
@@ -133,6 +134,26 @@ func (h *Hub) largeRevision(rev int64) iter.Seq[kv.Event] {
 	return nil
 }
 
+// tooManyEvents reports whether a revision has more events of r than a group's batch may hold.
+func (h *Hub) tooManyEvents(r kv.Range, rev int64) bool {
+	if len(r.End) == 0 {
+		return false
+	}
+	events := h.largeRevision(rev)
+	if events == nil {
+		return false
+	}
+	keys, n := keyrange.Of(r.Key, r.End), 0
+	for e := range events {
+		if e.Record != nil && keys.Contains(e.Record.Key()) {
+			if n++; n > maxRevisionEvents {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // events reads a batch of the history, from memory if it is compacted.
 func (h *Hub) events(r kv.Range, from, to int64) ([]kv.Event, int64, error) {
 	events, next, err := h.source.Events(r, from, to, h.limits.batch)
@@ -199,6 +220,10 @@ func (h *Hub) dispatchRevision(events iter.Seq[kv.Event], rev int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for e := range events {
+		if e.Record == nil { // the source has failed; cursors find out why when they read the revision
+			h.skipLocked(rev + 1)
+			break
+		}
 		var shared *Event
 		h.matches = h.index.match(h.matches[:0], e.Record.Key())
 		for _, s := range h.matches {
@@ -214,7 +239,9 @@ func (h *Hub) dispatchRevision(events iter.Seq[kv.Event], rev int64) {
 		}
 	}
 	for i, c := range h.overflowed {
-		h.fallBehindLocked(c)
+		if c.overflowed {
+			h.fallBehindLocked(c)
+		}
 		h.overflowed[i] = nil
 	}
 	h.overflowed = h.overflowed[:0]
@@ -259,6 +286,13 @@ func (h *Hub) advanceLocked(next int64) {
 func (h *Hub) skipCompacted(next int64) (behind int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	behind = h.skipLocked(next)
+	h.advanceLocked(next)
+	return behind
+}
+
+// skipLocked makes the cursors read the revisions before next from the history.
+func (h *Hub) skipLocked(next int64) (behind int) {
 	for g := range h.groups {
 		for c := range g.cursors {
 			if c.set != nil && c.attachedFrom < next {
@@ -267,6 +301,5 @@ func (h *Hub) skipCompacted(next int64) (behind int) {
 			}
 		}
 	}
-	h.advanceLocked(next)
 	return behind
 }

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"slices"
 	"strings"
@@ -388,4 +389,22 @@ func TestHub_MissesNoEventWhenItResumes(t *testing.T) {
 		want(t, c, fmt.Sprintf("%d a=1", from), fmt.Sprintf("%d a=2", from+1))
 		c.Close()
 	}
+}
+
+// brokenRevisions is a store that fails to stream each revision after its first event.
+type brokenRevisions struct{ *kv.Store }
+
+func (s brokenRevisions) LargeRevision(rev int64) iter.Seq[kv.Event] {
+	events, _, _ := s.Events(everything, rev, rev, 1)
+	return slices.Values([]kv.Event{events[0], {}})
+}
+
+func TestHub_DeliversNoPartOfARevisionThatItFailedToRead(t *testing.T) {
+	h := openUncached(t)
+	hub := NewHub(brokenRevisions{h.store}, Options{})
+	first, second := hub.Watch(everything, 0), hub.Watch(key("b"), 0)
+	defer run(t, hub)()
+	h.write("a=1", "b=1")
+	want(t, first, "2 a=1", "2 b=1")
+	want(t, second, "2 b=1")
 }

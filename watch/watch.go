@@ -114,6 +114,9 @@ const (
 	MaxBatchBytes = 512 << 10
 )
 
+// maxRevisionEvents limits the events of one revision in a [Delivery].
+const maxRevisionEvents = 4096
+
 type limits struct {
 	events         int   // pending events of one cursor
 	bytes          int   // bytes of one cursor's pending events

@@ -3,6 +3,8 @@
 package admission
 
 import (
+	"math"
+
 	"google.golang.org/grpc/mem"
 
 	"github.com/cleatd/cleat/api/internal/wire"
@@ -23,9 +25,14 @@ func (a *Controller) Claim(from *Caller, size int, earlier *Claim) (_ *Claim, gr
 	return (*Claim)(c), granted
 }
 
-// eventBytes counts at most a quarter of the pool, so that any revision fits.
+// MostClaimed returns the size of the largest response that a claim covers in full.
+func (a *Controller) MostClaimed(from *Caller) int {
+	return int(a.eventBytes(math.MaxInt64) / from.usage.copies)
+}
+
+// eventBytes counts at most half of the pool, so that any event fits.
 func (a *Controller) eventBytes(bytes int64) int64 {
-	return max(min(bytes, a.limits.Load().Pools[budget.Events]/4), 1)
+	return max(min(bytes, a.limits.Load().Pools[budget.Events]/2), 1)
 }
 
 // Granted returns a channel that is closed when the memory is reserved.

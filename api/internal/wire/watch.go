@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"iter"
 
+	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/cleatd/cleat/kv"
@@ -96,4 +97,60 @@ func Fragments(changes []Event, limit int) iter.Seq2[[]Event, bool] {
 		}
 		yield(changes[start:], false)
 	}
+}
+
+// eventBlockBytes is the size of a block of [EventBlocks], unless one event is larger.
+const eventBlockBytes = 256 << 10
+
+// EventBlocks encodes events one at a time, when they are too many to collect first. It
+// splits them like [Fragments].
+type EventBlocks struct {
+	Limit int
+
+	fragments [][][]byte // the blocks of each
+	size      int        // of the events of the last fragment
+}
+
+// Growth returns how much memory Add would allocate for an event.
+func (b *EventBlocks) Growth(c Event) int {
+	if !b.beginsFragment(c) {
+		blocks := b.fragments[len(b.fragments)-1]
+		if last := blocks[len(blocks)-1]; c.Size() <= cap(last)-len(last) {
+			return 0
+		}
+	}
+	return max(c.Size(), eventBlockBytes)
+}
+
+// Add copies an event.
+func (b *EventBlocks) Add(c Event) {
+	growth := b.Growth(c)
+	if b.beginsFragment(c) {
+		b.fragments, b.size = append(b.fragments, nil), 0
+	}
+	blocks := &b.fragments[len(b.fragments)-1]
+	if growth > 0 {
+		*blocks = append(*blocks, make([]byte, 0, growth))
+	}
+	last := &(*blocks)[len(*blocks)-1]
+	*last, b.size = c.append(*last), b.size+c.Size()
+}
+
+// Empty reports whether no event was added.
+func (b *EventBlocks) Empty() bool { return len(b.fragments) == 0 }
+
+func (b *EventBlocks) beginsFragment(c Event) bool {
+	return b.Empty() || MaxWatchHeadBytes+b.size+c.Size() >= b.Limit
+}
+
+// WatchBlocks is Watch for each fragment of the blocks. It copies no event.
+func (e Encoder) WatchBlocks(watch, revision int64, b *EventBlocks) (responses []Buffers) {
+	for i, blocks := range b.fragments {
+		response := e.Watch(watch, revision, nil, i < len(b.fragments)-1)
+		for _, block := range blocks {
+			response = append(response, mem.SliceBuffer(block))
+		}
+		responses = append(responses, response)
+	}
+	return responses
 }

@@ -56,11 +56,14 @@ const (
 	eventOverhead = 128
 )
 
+// LargeEvents is the number of events above which a revision is large.
+const LargeEvents = 4096
+
 type cachedRevision struct {
 	main   int64
 	events []Event
 	bytes  int
-	large  bool // it has a large delete
+	large  bool // it has a large delete, or more than LargeEvents events
 }
 
 // New returns an empty cache of limit bytes. Its first event will have revision next.
@@ -94,7 +97,7 @@ func (c *Cache) Append(events []Event, last int64) {
 		for n < len(events) && events[n].Record.Head().ModRevision() == main {
 			n++
 		}
-		part := cachedRevision{main: main, events: events[:n:n]}
+		part := cachedRevision{main: main, events: events[:n:n], large: n > LargeEvents}
 		for _, e := range part.events {
 			part.bytes += len(e.Record) + eventOverhead
 			if e.Large != nil {
@@ -167,15 +170,15 @@ func (c *Cache) CountDelta(r keyset.Range, from, to int64) (keys int64, ok bool)
 	return keys, true
 }
 
-// LargeRevision returns the events of a cached revision that has a large delete, and
-// otherwise nil. The caller must not change them.
-func (c *Cache) LargeRevision(main int64) []Event {
+// LargeRevision returns the events of a large revision, and otherwise nil. The caller must
+// not change them. ok is false if the cache does not reach back to the revision.
+func (c *Cache) LargeRevision(main int64) (events []Event, ok bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	if i := c.searchLocked(main); i < len(c.revisions) && c.revisions[i].main == main && c.revisions[i].large {
-		return c.revisions[i].events
+		return c.revisions[i].events, true
 	}
-	return nil
+	return nil, main >= c.first
 }
 
 // searchLocked returns the index of the first cached revision from a revision on.

@@ -1,0 +1,89 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/state"
+)
+
+// deleteMany stores keys, deletes them in one revision, and puts one more key before and after
+// that. It returns the events of the deletion as text, with the previous values.
+func (s *testServer) deleteMany(t *testing.T, keys, valueBytes int, beforeDelete func()) (events []string) {
+	t.Helper()
+	txn, value := new(pb.TxnRequest), strings.Repeat("v", valueBytes)
+	for n := range keys {
+		op := putKeyOp(fmt.Sprintf("k/%05d", n))
+		op.GetRequestPut().Value = []byte(value)
+		txn.Success, events = append(txn.Success, op), append(events, fmt.Sprintf("DELETE k/%05d [%s]", n, value))
+	}
+	s.apply(t, state.TxnCommand(state.Identity{}, txn))
+	beforeDelete()
+	s.put(t, "k-before", "1")
+	s.apply(t, state.DeleteRangeCommand(state.Identity{}, &pb.DeleteRangeRequest{Key: []byte("k/"), RangeEnd: []byte("k0")}))
+	s.put(t, "k-after", "2")
+	return events
+}
+
+func TestWatch_LargeRevisionArrivesWholeAndInOrder(t *testing.T) {
+	for name, c := range map[string]struct {
+		keys, valueBytes int
+		store            kv.Options
+		fragment         bool
+	}{
+		"many keys in the event cache": {keys: 6000, valueBytes: 100},
+		"many keys on disk":            {keys: 6000, valueBytes: 100, store: kv.Options{EventCacheBytes: 1}},
+		"a large delete in fragments":  {keys: 6000, valueBytes: 500, store: kv.Options{LargeDeleteBytes: 1}, fragment: true},
+		"large previous values":        {keys: 60, valueBytes: 100_000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := startServerOn(t, c.store, nil)
+			r := &pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true, Fragment: c.fragment}
+			live, late := s.watchStream(t), s.watchStream(t)
+			events := s.deleteMany(t, c.keys, c.valueBytes, func() { r.StartRevision = live.create(r).Header.Revision + 1 })
+			late.create(r)
+			for _, w := range []*testWatch{live, late} {
+				w.want(0, "PUT k-before=1")
+				var got []string
+				responses := 0
+				for more := true; more; responses++ {
+					response := w.receive()
+					for _, e := range response.Events {
+						got = append(got, eventText(e))
+					}
+					more = response.Fragment
+				}
+				if strings.Join(got, "\n") != strings.Join(events, "\n") || (responses > 1) != c.fragment {
+					t.Fatalf("got %d events in %d responses, which are not the %d of the delete", len(got), responses, len(events))
+				}
+				w.want(0, "PUT k-after=2")
+			}
+		})
+	}
+}
+
+func TestWatch_RevisionBeyondTheMemoryCancelsOnlyItsWatcher(t *testing.T) {
+	s := startServer(t, nil)
+	s.limit(func(l *admission.Limits) { l.Pools[budget.Events] = 4 << 20 })
+	w := s.watchStream(t)
+	s.deleteMany(t, 6000, 500, func() {})
+	deleted := s.store.Revision() - 1
+
+	w.create(&pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true, StartRevision: deleted - 1})
+	w.want(0, "PUT k-before=1")
+	if r := w.receive(); !r.Canceled || r.CompactRevision != deleted+1 || !strings.Contains(r.CancelReason, "memory-bytes") {
+		t.Fatalf("got %d events, canceled %v at revision %d: %q", len(r.Events), r.Canceled, r.CompactRevision, r.CancelReason)
+	}
+	w.create(&pb.WatchCreateRequest{Key: []byte("k/"), RangeEnd: []byte("k0"), StartRevision: deleted})
+	if r := w.receive(); len(r.Events) != 6000 {
+		t.Errorf("a watcher without previous values got %d events: %q", len(r.Events), r.CancelReason)
+	}
+}
