@@ -3,18 +3,25 @@
 package api
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding/gzip"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/internal/budget"
@@ -145,5 +152,87 @@ func TestCalls_CompressedRequestsLeaveNothingCounted(t *testing.T) {
 		if first, later := countedAfter(1), countedAfter(500); later != first {
 			t.Errorf("offered %q: %d bytes are counted after one renewal, and %d later", offered, first, later)
 		}
+	}
+}
+
+// The responses are counted after their calls have filled the pool, and cannot be refused.
+func TestCalls_UnreadSmallResponsesLeaveRoomForOthers(t *testing.T) {
+	const pool, calls = 2 << 20, 120
+	s := smallServer{startServer(t, nil)}
+	s.put(t, "k", strings.Repeat("v", 15<<10))
+	s.resize(budget.Requests, pool)
+	held, release := context.WithCancel(t.Context())
+	defer release()
+	s.node.fail(nodeFaults{hold: func(context.Context) error { <-held.Done(); return nil }})
+	request, err := proto.Marshal(&pb.RangeRequest{Key: []byte("k")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn := s.startStalledCalls(t, pb.KV_Range_FullMethodName, request, calls)
+	for _, least := range []int64{calls * 12 << 10, pool} {
+		eventually(t, func() error {
+			if used := s.admission.Stats().Requests; used < least {
+				return fmt.Errorf("%d bytes are counted", used)
+			}
+			return nil
+		})
+		release()
+	}
+	other := s.dial(t)
+	_, err = healthpb.NewHealthClient(other).Check(t.Context(), new(healthpb.HealthCheckRequest))
+	wantStatus(t, "a health check", err, nil)
+	wantStatus(t, "a put", putKey(t.Context(), other, "other"), nil)
+	_ = conn.Close()
+	s.awaitNoRequests(t)
+}
+
+// startStalledCalls sends calls over a connection whose client accepts no byte of a response.
+func (s smallServer) startStalledCalls(t *testing.T, method string, request []byte, calls uint32) net.Conn {
+	t.Helper()
+	conn, err := net.Dial("unix", s.socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	var headers bytes.Buffer
+	for name, value := range map[string]string{":method": "POST", ":scheme": "http", ":path": method, ":authority": "cleat"} {
+		_ = hpack.NewEncoder(&headers).WriteField(hpack.HeaderField{Name: name, Value: value, Sensitive: true})
+	}
+	_ = hpack.NewEncoder(&headers).WriteField(hpack.HeaderField{Name: "content-type", Value: "application/grpc", Sensitive: true})
+	message := append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(request))), request...)
+	frames := bytes.NewBufferString(http2.ClientPreface)
+	framer := http2.NewFramer(frames, nil) // writing to a buffer does not fail
+	_ = framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize})
+	for i := range calls {
+		_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 2*i + 1, BlockFragment: headers.Bytes(), EndHeaders: true})
+		_ = framer.WriteData(2*i+1, true, message)
+	}
+	if _, err := frames.WriteTo(conn); err != nil {
+		t.Fatal(err)
+	}
+	return conn
+}
+
+// A handler returns as soon as gRPC has queued its last response.
+func TestStreams_UnreadLastChunksCount(t *testing.T) {
+	const pool, streams, chunkBytes = 16 << 20, 60, 6 * listValueBytes
+	for _, sortBy := range []pb.RangeRequest_SortTarget{pb.RangeRequest_KEY, pb.RangeRequest_MOD} {
+		s := startSmall(t, 128<<20)
+		s.resize(budget.Responses, pool)
+		page := listAll()
+		page.RangeEnd, page.SortTarget = []byte("list/0006"), sortBy
+		request, err := proto.Marshal(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		conn := s.startStalledCalls(t, pb.KV_RangeStream_FullMethodName, request, streams)
+		eventually(t, func() error {
+			if f := s.admission.Stats(); f.WaitingReads == 0 || f.Responses < int64(streams-f.WaitingReads)*chunkBytes {
+				return fmt.Errorf("sorted by %v: %+v", sortBy, f)
+			}
+			return nil
+		})
+		_ = conn.Close()
+		s.expectReleased(t)
 	}
 }

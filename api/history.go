@@ -97,7 +97,10 @@ func (s *historyServer) changes(stream *rpcStream) error {
 	if err != nil {
 		return err
 	}
-	admitted := s.admission.ReadChunks(stream.ctx, &stream.Caller)
+	admitted, err := s.admission.ReadChunks(stream.ctx, &stream.Caller)
+	if err != nil {
+		return err
+	}
 	defer admitted.Close()
 	origins := s.machine.Origins(time.Now())
 	reply := new(admin.ChangesResponse)

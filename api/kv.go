@@ -111,7 +111,10 @@ func (s *kvServer) rangeStream(stream *rpcStream) error {
 	if r.CountOnly || r.SortTarget != pb.RangeRequest_KEY {
 		return s.rangeStreamAtOnce(stream, id, r)
 	}
-	admitted := s.admission.ReadChunks(stream.ctx, &stream.Caller)
+	admitted, err := s.admission.ReadChunks(stream.ctx, &stream.Caller)
+	if err != nil {
+		return err
+	}
 	defer admitted.Close()
 	// Only the end of the stream shows which chunk was the last.
 	var previous *kv.Result

@@ -193,6 +193,7 @@ func (d *description) serveStream(ctx context.Context, name string, stream *rpcS
 		err := handle(stream)
 		stream.meter.count(0)
 		if stream.first != nil {
+			stream.held.HoldResponse(stream.lastSent)
 			d.report(stream.call, &finishedCall{
 				name: name, request: stream.first, waits: waitsByDesign(d.service.ServiceName, name), took: time.Since(stream.start),
 				received: stream.receiving.bytes, sent: stream.meter.sent.Load(), err: err,
@@ -217,6 +218,7 @@ type rpcStream struct {
 	clientStreams bool          // the client may send many requests
 	first         proto.Message // the request of a client that sends only one; nil before it
 	receiving     streamRequest // the last request
+	lastSent      int           // the size of the last response
 }
 
 type streamRequest struct {
@@ -262,7 +264,8 @@ func (r *rpcStream) receiveNext(m proto.Message) error {
 }
 
 func (r *rpcStream) send(m any) error {
-	r.meter.count(wire.Size(m)) // first: gRPC frees the buffers
+	r.lastSent = wire.Size(m) // first: gRPC frees the buffers
+	r.meter.count(r.lastSent)
 	if err := r.ss.SendMsg(m); err != nil {
 		return err
 	}

@@ -88,6 +88,7 @@ type Budget struct {
 	mu     sync.Mutex // guards the fields below, and all accounts and claims
 	limits Bytes
 	used   Bytes
+	excess Bytes           // the part of used that Overdraw found no room for
 	byUser map[User]*Bytes // of those who hold anything
 	queues [len(Bytes{})]queue
 	timer  *time.Timer // ends the priority of waiting claims; nil before the first
@@ -126,6 +127,7 @@ type Account struct {
 	user   User
 	conn   *Account // itself, unless it is a part
 	held   Bytes    // a connection's includes its parts
+	excess Bytes    // a connection's part of the budget's
 	closed bool
 }
 
@@ -156,6 +158,21 @@ func (a *Account) Force(p Pool, n int64) {
 	defer a.budget.mu.Unlock()
 	if a.addLocked(p, n); n < 0 && a.budget.queues[p].mayFitAfter(-n) {
 		a.budget.dispatchLocked(p)
+	}
+}
+
+// Overdraw is Force for bytes that have a bound of their own. Those that do not fit take no
+// room from others, so one client cannot close the pool to all. A negative n returns bytes.
+func (a *Account) Overdraw(p Pool, n int64) {
+	if n <= 0 {
+		a.Force(p, n)
+		return
+	}
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	if !a.closed && !a.conn.closed {
+		a.addExcessLocked(p, min(n, max(a.shortfallLocked(p, Small, n), 0)))
+		a.addLocked(p, n)
 	}
 }
 
@@ -191,7 +208,7 @@ func (a *Account) fitsLocked(p Pool, r Rank, n int64) bool { return a.shortfallL
 // shortfallLocked returns how many more bytes of the pool must be free for a reservation.
 func (a *Account) shortfallLocked(p Pool, r Rank, n int64) int64 {
 	b := a.budget
-	limit, used, byUser := b.limits[p], b.used[p]+n, n
+	limit, used, byUser := b.limits[p], b.used[p]-b.excess[p]+n, n
 	if held := b.byUser[a.user]; held != nil {
 		byUser += held[p]
 	}
@@ -217,5 +234,12 @@ func (a *Account) addLocked(p Pool, n int64) {
 	if a.held[p] += n; a.conn != a {
 		a.conn.held[p] += n
 	}
-	b.used[p] += n
+	if b.used[p] += n; n < 0 {
+		a.addExcessLocked(p, max(n, -a.conn.excess[p])) // the excess is returned first
+	}
+}
+
+func (a *Account) addExcessLocked(p Pool, n int64) {
+	a.conn.excess[p] += n
+	a.budget.excess[p] += n
 }

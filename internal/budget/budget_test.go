@@ -200,3 +200,35 @@ func TestGive_GrantsAClaimAsSoonAsItFits(t *testing.T) {
 		}
 	}
 }
+
+// Otherwise a steady flow of them would keep it waiting for ever.
+func TestClaim_HasPriorityOverSpareReservationsOfEverybody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget()
+		writes := b.Connect(bob)
+		writes.Force(Responses, limit/4)
+		c, granted := b.Connect(alice).Claim(Responses, Large, limit/8*5, nil)
+		defer c.Release()
+		if granted || writes.Take(Responses, Spare, 1) {
+			t.Error("a spare reservation has overtaken the claim")
+		}
+	})
+}
+
+func TestOverdraw_TakesNoRoomFromOthers(t *testing.T) {
+	b := newBudget()
+	full, other := b.Connect(alice), b.Connect(bob)
+	taken := fill(full, Small)
+	full.Overdraw(Sessions, limit)
+	if full.Take(Sessions, Small, 256) || !other.Take(Sessions, Large, limit/16) {
+		t.Error("only the overdrawn connection must be refused")
+	}
+	other.Close()
+	if full.Overdraw(Sessions, -limit/2); b.Used()[Sessions] != taken+limit/2 || fill(b.Connect(bob), Small) > limit-taken {
+		t.Errorf("a return has made room that does not exist: %v", b.Used())
+	}
+	full.Close()
+	if full.Overdraw(Sessions, limit); b.excess != (Bytes{}) {
+		t.Errorf("an excess of %v is left", b.excess)
+	}
+}

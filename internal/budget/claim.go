@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// priorityTime is how long a claim for a response keeps later large reservations of its user
-// behind it, counted from the last service of an older claim. Then they overtake it, because
-// the memory that it needs may belong to a stalled client.
+// priorityTime is how long a claim for a response keeps later large reservations of its user,
+// and spare ones of everybody, behind it. It counts from the last service of an older claim.
+// Then they overtake it, because the memory that it needs may belong to a stalled client.
 const priorityTime = time.Second
 
 // Claim is a reservation that waits until it fits.
@@ -41,7 +41,7 @@ func (q *queue) mayFitAfter(n int64) bool {
 }
 
 func (q *queue) blocks(a *Account, r Rank) bool {
-	return r >= Large && len(q.blocked) > 0 && (q.blocked[a.user] || q.blocked[a.conn])
+	return r >= Large && len(q.blocked) > 0 && (r == Spare || q.blocked[a.user] || q.blocked[a.conn])
 }
 
 // Claim reserves n bytes, or queues for them. It replaces an earlier claim, which may be nil,

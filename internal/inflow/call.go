@@ -174,11 +174,11 @@ func (c *Call) Hold(bytes int) (ok bool) {
 	return ok
 }
 
-// Force is Hold for a response that cannot be refused.
+// Force is Hold for a small response that cannot be refused.
 func (c *Call) Force(bytes int) {
 	if n := charged(int64(bytes)); n > 0 {
 		c.change(func() {
-			c.conn.Force(budget.Requests, n)
+			c.conn.Overdraw(budget.Requests, n)
 			c.fixed += n
 		})
 	}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/inflow"
 	"github.com/cleatd/cleat/state"
@@ -69,6 +70,14 @@ func (h *Holding) HoldRequest(bytes int) error {
 	return h.take(budget.Medium, int64(openRequestCopies*bytes))
 }
 
+// HoldResponse counts a stream's last response, which gRPC keeps after the handler has
+// released its reservations.
+func (h *Holding) HoldResponse(bytes int) {
+	if bytes > wire.MaxCopiedBytes {
+		h.memory.Force(budget.Responses, int64(bytes))
+	}
+}
+
 // Close releases all bytes.
 func (h *Holding) Close() { h.memory.Close() }
 
@@ -99,7 +108,7 @@ func (a *Controller) maxLeaseBytes() int64 { return a.limits.Load().Pools[budget
 // CountLeases records how many leases exist. Other members grant them too, so it is called
 // regularly. Calls must not overlap.
 func (a *Controller) CountLeases(existing int) {
-	a.leases.Force(budget.Sessions, min(int64(existing)*leaseBytes, a.maxLeaseBytes())-a.leases.Held()[budget.Sessions])
+	a.leases.Overdraw(budget.Sessions, min(int64(existing)*leaseBytes, a.maxLeaseBytes())-a.leases.Held()[budget.Sessions])
 }
 
 // AdmitLease refuses a grant beyond the limit, except the local administrator's.

@@ -55,3 +55,15 @@ func TestLeases_LeaveRoomForConnections(t *testing.T) {
 		t.Errorf("%v bytes after the leases have expired", a.memory.Used())
 	}
 }
+
+func TestLeases_LeaveRoomForRenewalsBesideManyWatchers(t *testing.T) {
+	a := newController()
+	for h := newHolding(a.user("alice").Peer); h.Grow(1<<20) == nil; {
+	}
+	a.CountLeases(1 << 30)
+	bob := a.user("bob")
+	a.connect(bob.Peer)
+	if _, _, err := a.OpenCall(t.Context(), bob, true); err != nil || len(a.conns) != 1 {
+		t.Errorf("%d connections; a stream of renewals: %v", len(a.conns), err)
+	}
+}

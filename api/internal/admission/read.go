@@ -162,10 +162,11 @@ func (r *read) reserve() error {
 }
 
 // wait gives up the slot and the memory, because others may wait for them. It then waits
-// for twice the memory that was missing, so that a read is not repeated often, and for a slot.
+// for memory and for a slot. It asks for twice what was missing, so that a read is not repeated
+// often, but goes only halfway to the largest reservation, which needs an empty pool.
 func (r *read) wait() error {
 	r.release()
-	if n := min(2*r.missing, r.admission.most(budget.Large)); n > 0 {
+	if n := min(2*r.missing, (r.missing+r.admission.most(budget.Large))/2); n > 0 {
 		if err := r.from.usage.memory.Await(r.waitContext(), budget.Responses, budget.Large, n); err != nil {
 			return err
 		}
@@ -208,24 +209,40 @@ func (r *read) end() {
 	}
 }
 
-// ChunkedRead is the admission of one RangeStream. It starts as a small read.
-// Once it is large, it reserves streamBytes for all its chunks and takes a slot
-// for each chunk.
+// ChunkedRead is the admission of one RangeStream. It reserves streamBytes for all its
+// chunks. Once it is large, it also takes a slot for each chunk.
 type ChunkedRead struct {
 	read
 	rank budget.Rank
 }
 
-// ReadChunks returns the admission of a stream's read. The caller closes it, and passes
+// ReadChunks waits for the memory of a stream's read. A stream cannot start again, so it
+// would hold its first chunks if it waited later. The caller closes the result, and passes
 // the error of the read through [Controller.Refusal].
-func (a *Controller) ReadChunks(ctx context.Context, from *Caller) *ChunkedRead {
-	return &ChunkedRead{read{admission: a, from: from, request: ctx}, budget.Large}
+func (a *Controller) ReadChunks(ctx context.Context, from *Caller) (*ChunkedRead, error) {
+	r := &ChunkedRead{read{admission: a, from: from, request: ctx}, budget.Large}
+	ctx, cancel := a.withTimeout(ctx)
+	defer cancel()
+	return r, a.Refusal(r.awaitMemory(ctx))
+}
+
+// awaitMemory reserves less than streamBytes if that would need an almost empty pool.
+func (r *ChunkedRead) awaitMemory(ctx context.Context) error {
+	if r.reserved > 0 {
+		return nil
+	}
+	n := min(streamBytes, r.admission.most(r.rank)/4*3)
+	if err := r.from.usage.memory.Await(ctx, budget.Responses, r.rank, n); err != nil {
+		return err
+	}
+	r.reserved = n
+	return nil
 }
 
 // Step is called while a chunk is read.
 func (r *ChunkedRead) Step(int) error {
 	r.steps++
-	if r.reserved > 0 {
+	if r.slot != nil {
 		runtime.Gosched() // lets waiting requests run
 	}
 	return context.Cause(r.request)
@@ -241,12 +258,9 @@ func (r *ChunkedRead) BeforeNext(bytes int) (err error) {
 	r.slot.release()
 	ctx, cancel := r.admission.withTimeout(r.request)
 	defer cancel()
-	if r.from.usage.release(0); r.reserved == 0 {
-		n := min(streamBytes, r.admission.most(r.rank))
-		if err := r.from.usage.memory.Await(ctx, budget.Responses, r.rank, n); err != nil {
-			return err
-		}
-		r.reserved = n
+	r.from.usage.stalls[budget.Responses].progress()
+	if err := r.awaitMemory(ctx); err != nil {
+		return err
 	}
 	r.slot, err = r.admission.awaitSlot(ctx, r.from)
 	return err

@@ -84,3 +84,36 @@ func TestRead_WaitsForMemoryWithoutASlot(t *testing.T) {
 		}
 	})
 }
+
+// A read that asked for the largest reservation would wait until nobody holds a byte.
+func TestRead_DoesNotWaitForAnEmptyPool(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newController()
+		most, other := a.most(budget.Large), a.user("bob").usage
+		other.memory.Force(budget.Responses, most/2)
+		done := make(chan error)
+		go func() {
+			reserved, err := a.Read(t.Context(), a.user("alice"), func(step func(int) error) (int, error) { return 0, step(int(most / 4 * 3)) })
+			reserved.Adjust(nil)
+			done <- err
+		}()
+		synctest.Wait()
+		other.release(most/2 - 20<<10)
+		if err := <-done; err != nil {
+			t.Errorf("beside one small response: %v", err)
+		}
+	})
+}
+
+func TestScan_DoesNotWaitForAnEmptyPoolWithTheLeastMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newController()
+		a.SetLimits(LimitsFor(128<<20, 2))
+		a.user("bob").usage.memory.Force(budget.Responses, 20<<10)
+		scan := a.Scan(t.Context(), a.user("alice"), func() int64 { return 1 })
+		defer scan.Close()
+		if err := scan.NextTurn(); err != nil {
+			t.Errorf("beside one small response: %v", err)
+		}
+	})
+}

@@ -47,8 +47,7 @@ type Scan struct {
 // caller closes the scan, and passes its errors through [Controller.Refusal].
 func (a *Controller) Scan(ctx context.Context, from *Caller, revision func() int64) *Scan {
 	now := time.Now()
-	read := a.ReadChunks(ctx, from)
-	read.rank = budget.Spare // a scan may run for minutes
+	read := &ChunkedRead{read{admission: a, from: from, request: ctx}, budget.Spare} // a scan may run for minutes
 	return &Scan{read: read, revision: revision, lastRevision: revision(), burstAt: now, turnEnd: now.Add(firstScanTurn)}
 }
 

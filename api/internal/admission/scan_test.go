@@ -105,9 +105,9 @@ func TestScan_TakesTurnsWithRangeStreamsOnASmallMember(t *testing.T) {
 		if err := a.Scan(t.Context(), caller(), func() int64 { return 0 }).NextTurn(); !errors.Is(err, errReadTimeout) {
 			t.Errorf("a scan beyond the quota: %v", err)
 		}
-		read := a.ReadChunks(t.Context(), caller())
+		read, err := a.ReadChunks(t.Context(), caller())
 		defer read.Close()
-		if err := read.BeforeNext(1 << 20); err != nil {
+		if err := errors.Join(err, read.BeforeNext(1<<20)); err != nil {
 			t.Errorf("between the turns of two scans: %v", err)
 		}
 	})
