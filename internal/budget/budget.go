@@ -21,10 +21,7 @@
 // those of arriving requests.
 package budget
 
-import (
-	"sync"
-	"time"
-)
+import "sync"
 
 // Pool is a part of the memory.
 type Pool uint8
@@ -91,7 +88,6 @@ type Budget struct {
 	excess Bytes           // the part of used that Overdraw found no room for
 	byUser map[User]*Bytes // of those who hold anything
 	queues [len(Bytes{})]queue
-	timer  *time.Timer // ends the priority of waiting claims; nil before the first
 }
 
 // New returns a budget with those limits.

@@ -232,3 +232,26 @@ func TestOverdraw_TakesNoRoomFromOthers(t *testing.T) {
 		t.Errorf("an excess of %v is left", b.excess)
 	}
 }
+
+// One large value for thousands of streams must not take a scan of them all for each.
+func TestClaim_LongQueueIsServedInOrderAndInBatches(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget()
+		var claims []*Claim
+		for range 1000 {
+			c, _ := b.Connect(alice).Claim(Events, Medium, limit/100, nil)
+			claims = append(claims, c)
+		}
+		waiting := len(b.Waiting(Events))
+		claims[0].Release()
+		claims[1].Release()
+		late, granted := b.Connect(alice).Claim(Events, Medium, limit/100, nil)
+		if granted || len(b.Waiting(Events)) != waiting+1 {
+			t.Error("each release has scanned the queue, or a new claim has overtaken it")
+		}
+		for _, c := range append(claims[2:], late) {
+			<-c.Granted()
+			c.Release()
+		}
+	})
+}

@@ -14,6 +14,10 @@ import (
 // Then they overtake it, because the memory that it needs may belong to a stalled client.
 const priorityTime = time.Second
 
+// A scan visits every claim and holds the lock that all calls need. So the scans of a queue
+// longer than shortQueue are debounced, by scanDelay for each claim.
+const shortQueue, scanDelay = 64, time.Microsecond
+
 // Claim is a reservation that waits until it fits.
 type Claim struct {
 	account *Account
@@ -30,7 +34,9 @@ type queue struct {
 	claims  []*Claim     // oldest first
 	blocked map[any]bool // the users and connections of claims that have priority
 
-	shortfall int64 // no claim lacks less
+	shortfall int64       // no claim lacks less
+	scanDue   bool        // a debounced scan is pending; new claims must not overtake it
+	timer     *time.Timer // of the next scan; nil before the first
 }
 
 // mayFitAfter notes that n bytes were returned, and reports whether a claim may fit now. So
@@ -53,7 +59,7 @@ func (a *Account) Claim(p Pool, r Rank, n int64, earlier *Claim) (_ *Claim, gran
 	defer b.mu.Unlock()
 	covered := earlier != nil && earlier.held && earlier.bytes >= n
 	earlier.removeLocked()
-	if covered || a.fitsLocked(p, r, n) && !q.blocks(a, r) {
+	if covered || !q.scanDue && a.fitsLocked(p, r, n) && !q.blocks(a, r) {
 		c.grantLocked()
 	} else {
 		c.since, q.claims = time.Now(), append(q.claims, c)
@@ -124,10 +130,21 @@ func (b *Budget) Waiting(p Pool) (conns []*Account) {
 	return conns
 }
 
-// dispatchLocked grants the claims that fit, oldest first.
+// dispatchLocked is called when a claim may fit.
 func (b *Budget) dispatchLocked(p Pool) {
+	switch q := &b.queues[p]; {
+	case len(q.claims) <= shortQueue:
+		b.scanLocked(p)
+	case !q.scanDue:
+		q.scanDue = true
+		b.scanAfterLocked(p, time.Duration(len(q.claims))*scanDelay)
+	}
+}
+
+// scanLocked grants the claims that fit, oldest first.
+func (b *Budget) scanLocked(p Pool) {
 	q := &b.queues[p]
-	if q.blocked = nil; len(q.claims) == 0 {
+	if q.blocked, q.scanDue = nil, false; len(q.claims) == 0 {
 		return
 	}
 	now, served := time.Now(), map[User]bool{}
@@ -155,17 +172,18 @@ func (b *Budget) dispatchLocked(p Pool) {
 		return false
 	})
 	if len(q.blocked) > 0 {
-		b.dispatchSoonLocked()
+		b.scanAfterLocked(p, priorityTime/10) // priorities expire
 	}
 }
 
-func (b *Budget) dispatchSoonLocked() {
-	if b.timer != nil {
-		b.timer.Stop()
+func (b *Budget) scanAfterLocked(p Pool, delay time.Duration) {
+	q := &b.queues[p]
+	if q.timer != nil {
+		q.timer.Stop()
 	}
-	b.timer = time.AfterFunc(priorityTime/10, func() {
+	q.timer = time.AfterFunc(delay, func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		b.dispatchLocked(Responses)
+		b.scanLocked(p)
 	})
 }
