@@ -167,6 +167,39 @@ func TestBudget_CountsResponsesUntilTheyAreRead(t *testing.T) {
 	b.awaitUnused(t)
 }
 
+func TestBudget_ClosesAStalledConnectionForAnotherUsersRead(t *testing.T) {
+	m, b := startMember(t), NewBudget(smallMemory)
+	m.put(t, "a", strings.Repeat("x", 1<<20))
+	target, request := startProxy(t, m.conn, Options{Budget: b}).Target(), &pb.RangeRequest{Key: []byte("a")}
+	stalled, err := grpc.NewClient(target, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stalled.Close()
+	unread, err := stalled.NewStream(t.Context(), &grpc.StreamDesc{}, pb.KV_Range_FullMethodName)
+	if err != nil || unread.SendMsg(request) != nil {
+		t.Fatal(err)
+	}
+	if _, err := unread.Header(); err != nil {
+		t.Fatal(err)
+	}
+	other, read := pb.NewKVClient(startProxy(t, m.conn, Options{Budget: b})), make(chan error)
+	go func() {
+		_, err := other.Range(t.Context(), request)
+		read <- err
+	}()
+	testprocess.Eventually(t, "the read waits", func() error {
+		if !b.pools.CloseStalled(budget.StallTimeout) {
+			return errors.New("it does not")
+		}
+		return nil
+	})
+	b.pools.CloseStalled(0)
+	if err := <-read; err != nil {
+		t.Error(err)
+	}
+}
+
 func TestBudget_RefusesWatchers(t *testing.T) {
 	m, b := startMember(t), NewBudget(smallMemory)
 	conn := startProxy(t, m.conn, Options{Budget: b})

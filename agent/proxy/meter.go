@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/inflow"
 )
@@ -37,7 +38,17 @@ func (l meteredListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &meteredConn{c, inflow.NewServer(bufio.NewReaderSize(c, readBufferBytes)), l.proxy.connect()}, nil
+	metered := &meteredConn{c, inflow.NewServer(bufio.NewReaderSize(c, readBufferBytes)), l.proxy.connect()}
+	metered.memory.OnStall(func() { _ = metered.Close() }) // its client reconnects
+	return metered, nil
+}
+
+// closeStalled closes the connections whose unread responses keep others waiting, until the
+// proxy is closed.
+func (p *Proxy) closeStalled() {
+	for range backoff.Ticks(p.lifetime, budget.StallTimeout/6) {
+		p.budget.pools.CloseStalled(budget.StallTimeout)
+	}
 }
 
 // meterAddr leads from the context of a call to its connection.
@@ -54,14 +65,21 @@ func (c *meteredConn) Write(b []byte) (int, error) {
 	c.meter.Sent(b)
 	defer c.meter.Written()
 	n, err := c.Conn.Write(b)
-	if err != nil && c.memory != nil {
+	if c.memory == nil {
+		return n, err
+	}
+	c.memory.Progress(budget.Responses)
+	c.memory.Progress(budget.Events)
+	if err != nil {
 		_ = c.Close() // gRPC leaves that to its reader, which may wait for the refusal of a client's call
 	}
 	return n, err
 }
 
 func (c *meteredConn) Close() error {
-	c.meter.Close() // it ends the calls, which hold all of the connection's memory
+	if c.meter.Close(); c.memory != nil {
+		c.memory.Close()
+	}
 	return c.Conn.Close()
 }
 

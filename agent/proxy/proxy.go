@@ -90,6 +90,7 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 		p.answered = new(Answered)
 	}
 	p.lifetime, p.endStreams = context.WithCancel(context.Background())
+	p.group.Go(p.closeStalled)
 	p.opening = accept.NewHandshakes()
 	p.server = grpc.NewServer(
 		grpc.ForceServerCodecV2(codec{}),

@@ -21,7 +21,10 @@
 // those of arriving requests.
 package budget
 
-import "sync"
+import (
+	"sync"
+	"sync/atomic"
+)
 
 // Pool is a part of the memory.
 type Pool uint8
@@ -82,16 +85,19 @@ type User struct {
 // Budget is the memory of one process. Its methods and those of its accounts may be called
 // concurrently.
 type Budget struct {
-	mu     sync.Mutex // guards the fields below, and all accounts and claims
-	limits Bytes
-	used   Bytes
-	excess Bytes           // the part of used that Overdraw found no room for
-	byUser map[User]*Bytes // of those who hold anything
-	queues [len(Bytes{})]queue
+	mu      sync.Mutex // guards the fields below, and all accounts and claims
+	limits  Bytes
+	used    Bytes
+	excess  Bytes                // the part of used that Overdraw found no room for
+	byUser  map[User]*Bytes      // of those who hold anything
+	clients map[*Account]*client // see OnStall
+	queues  [len(Bytes{})]queue
 }
 
 // New returns a budget with those limits.
-func New(limits Bytes) *Budget { return &Budget{limits: limits, byUser: make(map[User]*Bytes)} }
+func New(limits Bytes) *Budget {
+	return &Budget{limits: limits, byUser: make(map[User]*Bytes), clients: make(map[*Account]*client)}
+}
 
 // Resize changes the limits. Accounts keep what they hold.
 func (b *Budget) Resize(limits Bytes) {
@@ -125,6 +131,8 @@ type Account struct {
 	held   Bytes    // a connection's includes its parts
 	excess Bytes    // a connection's part of the budget's
 	closed bool
+
+	progressed [len(Bytes{})]atomic.Bool // since the last call of CloseStalled
 }
 
 // Connect returns the empty account of a connection.
@@ -192,6 +200,7 @@ func (a *Account) Close() {
 		a.addLocked(Pool(p), -n)
 	}
 	a.closed = true
+	delete(a.budget.clients, a)
 	for p, n := range held {
 		if n > 0 {
 			a.budget.dispatchLocked(Pool(p))

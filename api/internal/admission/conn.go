@@ -11,6 +11,7 @@ import (
 	"runtime"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc/credentials"
 
@@ -37,9 +38,6 @@ type connUsage struct {
 
 	meter atomic.Pointer[inflow.Meter] // nil until a gRPC server has the connection
 	slots atomic.Int64                 // that its reads hold
-	// Responses progress when a part is released. Events progress with every write, because
-	// one stalled stream must not end the others of an agent.
-	stalls [len(budget.Bytes{})]stall
 }
 
 // AddConn counts a connection until it is closed. gRPC servers call it themselves. It closes a
@@ -52,17 +50,29 @@ func (a *Controller) AddConn(c *Conn) {
 		_ = c.Close() // nothing was read from it
 		return
 	}
+	if !c.Peer.gateway { // it stands for many clients, whose own connections count what they do not read
+		c.Peer.usage.memory.OnStall(func() {
+			a.shed.count(shedStalled)
+			_ = c.Close() // its client reconnects
+		})
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.conns[c] = struct{}{}
+}
+
+// CloseStalled is [budget.Budget.CloseStalled].
+func (a *Controller) CloseStalled(timeout time.Duration) (waiting bool) {
+	return a.memory.CloseStalled(timeout)
 }
 
 // progressBytes is how much of a write to an HTTP client counts as progress. gRPC's
 // writes are small anyway.
 const progressBytes = 32 << 10
 
-// Write records the connection's progress. It yields the CPU while large responses are
-// sent: TLS and the kernel take as much of it as reading does.
+// Write counts as progress for all events of the connection, because one stalled stream must
+// not end the others of an agent. It yields the CPU while large responses are sent: TLS and
+// the kernel take as much of it as reading does.
 func (c *Conn) Write(b []byte) (written int, err error) {
 	u, size := c.Peer.usage, progressBytes
 	meter := u.meter.Load()
@@ -77,9 +87,9 @@ func (c *Conn) Write(b []byte) (written int, err error) {
 			return written, err
 		}
 		if meter == nil { // the gateway releases a response only when all of it is written
-			u.stalls[budget.Responses].progress()
+			u.memory.Progress(budget.Responses)
 		}
-		if u.stalls[budget.Events].progress(); u.slots.Load() > 0 {
+		if u.memory.Progress(budget.Events); u.slots.Load() > 0 {
 			runtime.Gosched()
 		}
 	}

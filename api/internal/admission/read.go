@@ -26,7 +26,7 @@ const (
 	streamBytes = 8 << 20
 	// largeReadTimeout is how long a large read waits for a slot and for
 	// memory.
-	largeReadTimeout = time.Minute
+	largeReadTimeout = budget.StallTimeout
 	// slotTurn is how long a read that holds at most yieldBytes, such as a count or a
 	// compare, keeps its slot while others wait.
 	slotTurn, yieldBytes = time.Second, 2 << 20
@@ -258,7 +258,7 @@ func (r *ChunkedRead) BeforeNext(bytes int) (err error) {
 	r.slot.release()
 	ctx, cancel := r.admission.withTimeout(r.request)
 	defer cancel()
-	r.from.usage.stalls[budget.Responses].progress()
+	r.from.usage.memory.Progress(budget.Responses)
 	if err := r.awaitMemory(ctx); err != nil {
 		return err
 	}

@@ -16,7 +16,7 @@ import (
 
 // release returns memory of responses, which counts as the client's progress.
 func (u *connUsage) release(n int64) {
-	if u.stalls[budget.Responses].progress(); n != 0 {
+	if u.memory.Progress(budget.Responses); n != 0 {
 		u.memory.Give(budget.Responses, n)
 	}
 }
