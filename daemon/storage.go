@@ -37,8 +37,11 @@ func (s *storage) open(p *process, r prometheus.Registerer, fatal func(error)) (
 		CacheBytes: s.caches.Blocks, MemtableBytes: s.caches.Memtable, RecordCacheBytes: s.caches.Records, EventCacheBytes: int(s.caches.Events),
 		Logger: p.log, Registerer: r, Fatal: p.fail, OpenFiles: listen.StoreFiles(),
 	}
+	// A table's Bloom filter is one block, which grows with the table. If it does not fit into
+	// a shard of the block cache, every look-up reads all of it.
+	o.TableBytes = s.caches.Blocks
 	if _, total, err := diskspace.Measure(p.dir.Path()); err == nil {
-		o.TableBytes = disk.TableBytes(total)
+		o.TableBytes = min(o.TableBytes, disk.TableBytes(total))
 		o.MemtableBytes = min(o.MemtableBytes, 2*o.TableBytes) // a flush must fit into the reserve of a small disk
 	}
 	if p.faults.kv != nil {
