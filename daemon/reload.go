@@ -112,8 +112,8 @@ func (m *member) reload(next settings.Config) reloadResult {
 	install()
 	m.replaceAccessLog(accesses)
 	m.applyConfig(next, moves)
-	if m.caches.Excess(m.memoryBytes) > 0 { // Pebble cannot shrink its memtables
-		r.pending = append(r.pending, settingChange{"memory-bytes", cachesText(m.caches), cachesText(memory.CachesFor(m.memoryBytes))})
+	if have, want := cachesText(m.caches), cachesText(memory.CachesFor(m.memoryBytes)); have != want {
+		r.pending = append(r.pending, settingChange{"memory-bytes", have, want}) // Pebble cannot resize its memtables
 	}
 	return r
 }

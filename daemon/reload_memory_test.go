@@ -11,6 +11,17 @@ import (
 	"github.com/cleatd/cleat/internal/budget"
 )
 
+func TestReload_AsksForARestartIfTheCachesCouldGrow(t *testing.T) {
+	before := debug.SetMemoryLimit(-1)
+	t.Cleanup(func() { debug.SetMemoryLimit(before) })
+	o := testOptions(t, shortDir(t))
+	o.Config.MemoryBytes = 1 << 30
+	got := beginReloading(t, o).reloadWith(func(next *settings.Config) { next.MemoryBytes = 8 << 30 })
+	if got.err != nil || len(got.pending) != 1 || debug.SetMemoryLimit(-1) != 8<<30 {
+		t.Errorf("%+v; want it applied, with one pending change", got)
+	}
+}
+
 func TestReload_AsksForARestartWhileTheCachesExceedTheirShare(t *testing.T) {
 	const first, least = 16 << 30, 128 << 20
 	before := debug.SetMemoryLimit(-1)

@@ -196,7 +196,9 @@ func TestReload_SettingsTakeEffectAsDocumented(t *testing.T) {
 	}
 	dir := shortDir(t)
 	write(t, filepath.Join(dir, "token"), rand.Text()+rand.Text())
-	r := beginReloading(t, testOptions(t, dir))
+	options := testOptions(t, dir)
+	options.Config.MemoryBytes = 8 << 30 // the caches have their full size, whatever the machine has
+	r := beginReloading(t, options)
 	for _, s := range settings.All() {
 		before := *r.d.config()
 		set := func(value string) reloadResult {
