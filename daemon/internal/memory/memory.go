@@ -21,7 +21,7 @@ import (
 // GOMEMLIMIT (which Go has read), 90 % of the cgroup's limit (the rest is
 // for the program's code and the kernel's buffers), or half of the
 // machine's memory. The last is no limit for the garbage collector, because the
-// machine may run other programs.
+// machine may run other programs. A cgroup's limit above the machine's memory is ignored.
 func Limit(setting, goMemLimit int64, setGoLimit func(int64) int64, log *slog.Logger) int64 {
 	return memoryLimitIn(setting, goMemLimit, "/", setGoLimit, log)
 }
@@ -35,13 +35,14 @@ func memoryLimitIn(setting, goMemLimit int64, root string, setGoLimit func(int64
 	if goMemLimit != math.MaxInt64 {
 		return goMemLimit
 	}
-	if group := cgroup.MemoryLimit(root, "self"); group > 0 {
+	machine := machineMemory(root)
+	if group := cgroup.MemoryLimit(root, "self"); group > 0 && (group <= machine || machine == 0) {
 		limit := group / 10 * 9
 		setGoLimit(limit)
 		log.Info("memory limited by the cgroup", "group", group, "limit", limit)
 		return limit
 	}
-	return machineMemory(root) / 2
+	return machine / 2
 }
 
 // machineMemory returns the machine's memory, zero if it is unknown.

@@ -24,6 +24,8 @@ func TestMemoryLimit_Precedence(t *testing.T) {
 	high := maps.Clone(group)
 	high["sys/fs/cgroup/system/cleat/memory.high"] = "max\n"
 	high["sys/fs/cgroup/system/memory.high"] = "500\n"
+	above := maps.Clone(group)
+	above["sys/fs/cgroup/system/memory.max"] = "100000\n"
 	for name, c := range map[string]struct {
 		setting, environment int64
 		files                map[string]string
@@ -33,6 +35,7 @@ func TestMemoryLimit_Precedence(t *testing.T) {
 		"GOMEMLIMIT overrides the cgroup":  {0, 5, group, 5, 5},
 		"a cgroup around the process's":    {0, math.MaxInt64, group, 900, 900},
 		"the lower limit of MemoryHigh=":   {0, math.MaxInt64, high, 450, 450},
+		"a limit above the machine's":      {0, math.MaxInt64, above, 4 << 10, math.MaxInt64},
 		"half of the machine":              {0, math.MaxInt64, machine, 4 << 10, math.MaxInt64},
 		"no limit is known":                {0, math.MaxInt64, nil, 0, math.MaxInt64},
 	} {
