@@ -18,9 +18,11 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding/gzip"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/api/recipe"
@@ -45,7 +47,9 @@ func TestCalls_LargeRequestIsRefusedAlone(t *testing.T) {
 	w := watchOn(t, conn)
 	w.create(key("k"))
 	_, err := pb.NewKVClient(conn).Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 1<<20)})
-	wantStatus(t, "a put that does not fit", err, rpctypes.ErrGRPCRequestTooManyRequests)
+	if status.Code(err) != codes.ResourceExhausted || !strings.Contains(err.Error(), "the request has 1048588 bytes, and this member's memory allows") {
+		t.Errorf("a put that never fits: %v", err)
+	}
 	_, err = pb.NewKVClient(conn).Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 3<<20)})
 	if err == nil || !strings.Contains(err.Error(), "larger than max") {
 		t.Errorf("a put that is too large: %v", err)

@@ -43,7 +43,7 @@ func registerReflection(g *grpc.Server) {
 }
 
 // maxReflectionRequestBytes is ample for a name. A response repeats its request, and no
-// quota counts it.
+// pool counts it.
 const maxReflectionRequestBytes = 4 << 10
 
 var errReflectionRequest = status.Errorf(codes.ResourceExhausted, "cleat: a reflection request may have at most %d bytes", maxReflectionRequestBytes)

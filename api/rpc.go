@@ -120,7 +120,7 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 		}
 		defer func() { d.admission.Release(&c.Caller, u.reserved) }()
 		if arrival != nil {
-			u.refusal = d.admission.TooManyRequests()
+			u.refusal = d.admission.RefuseRequest(tracked.Announced())
 		} else if err := u.encoded.Decode(u); err != nil {
 			d.reportUnary(c, &finishedCall{received: u.bytes, err: err}, nil)
 			m.done(status.Code(err))
@@ -239,7 +239,7 @@ func (r *rpcStream) receive(m proto.Message) error {
 	}
 	err := r.tracked.Receive(func() error { return r.receiveNext(m) })
 	if errors.Is(err, inflow.ErrNoRoom) {
-		return r.authorizer.admission.TooManyRequests()
+		return r.authorizer.admission.RefuseRequest(r.tracked.Announced())
 	} else if err != nil {
 		return err
 	}

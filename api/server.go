@@ -189,11 +189,11 @@ func New(c Config) (*Server, error) {
 		silentTimeout: silentDrainTimeout, handshakeTimeout: handshakeDrainTimeout,
 	}
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
-	quotas := s.divideMemory(c.MemoryBytes)
+	limits := s.divideMemory(c.MemoryBytes)
 	if c.EventBytes > 0 {
-		quotas.Pools[budget.Events] = c.EventBytes
+		limits.Pools[budget.Events] = c.EventBytes
 	}
-	s.admission = admission.New(quotas, c.MaxRequestBytes+grpcOverheadBytes, c.Registerer, c.Logger)
+	s.admission = admission.New(limits, c.MaxRequestBytes+grpcOverheadBytes, c.Registerer, c.Logger)
 	m := newMetrics(c.Registerer)
 	s.replica = newReplica(s.lifetime, c, s.admission, s.cores)
 	s.authorizer = &authorizer{replica: s.replica, tokens: c.Machine.Tokens(), jwt: c.JWT, permits: newPermits(c.Machine.LastRulesChange)}

@@ -113,7 +113,7 @@ func All() []Setting {
 		{"bcrypt-cost", OnReload, "cost of password hashes; each step doubles the time to check a password, or to guess one (default: 10)", func(c *Config) any { return &c.BcryptCost }},
 		{"reserve-bytes", OnReload, "free disk space in bytes below which writes are refused; -1: 5 % of the disk, at least 256 MiB, at most 2 GiB or 40 % of a small disk (default: -1)", func(c *Config) any { return &c.ReserveBytes }},
 		{"quota-backend-bytes", OnReload, "maximum size in bytes of keys, leases and history on disk; 0: no limit but reserve-bytes (default: 0)", func(c *Config) any { return &c.QuotaBytes }},
-		{"memory-bytes", OnReload, "memory in bytes that this member may use, which limits the number and size of concurrent requests; 0: GOMEMLIMIT, else 90 % of the cgroup's limit, else half of the machine's memory (default: 0)", func(c *Config) any { return &c.MemoryBytes }},
+		{"memory-bytes", OnReload, "memory in bytes that this member may use for its clients and caches; 0: GOMEMLIMIT, else 90 % of the cgroup's limit, else half of the machine's memory (default: 0)", func(c *Config) any { return &c.MemoryBytes }},
 		{"access-log", OnReload, "journal, or path of a file, that records who reads and writes which keys (default: none)", func(c *Config) any { return &c.AuditLog }},
 		{"access-log-rules", OnReload, "what to record: all, reads, writes or none, with @USER and :PREFIX if only for them, such as none@backup,writes,reads:secret/; the first that matches decides (default: all)", func(c *Config) any { return &c.AuditLogRules }},
 		{"audit-log", OnReload, "deprecated name of access-log", func(c *Config) any { return &c.AuditLog }},

@@ -153,6 +153,12 @@ func (c *Call) Receive(receive func() error) error {
 	}
 }
 
+// Announced returns the full length of the requests that have begun to arrive.
+func (c *Call) Announced() (bytes int64) {
+	c.change(func() { bytes = c.messages.Announced() })
+	return bytes
+}
+
 // Received records that the handler has taken a request of that size.
 func (c *Call) Received(bytes int) {
 	c.change(func() {
@@ -160,18 +166,6 @@ func (c *Call) Received(bytes int) {
 		c.give(charged(c.unread) - charged(unread))
 		c.unread = unread
 	})
-}
-
-// Hold reserves the memory of a response until the call ends, if there is room.
-func (c *Call) Hold(bytes int) (ok bool) {
-	n := charged(int64(bytes))
-	ok = true
-	c.change(func() {
-		if ok = n == 0 || c.conn.Take(budget.Requests, budget.RankOf(n), n); ok {
-			c.fixed += n
-		}
-	})
-	return ok
 }
 
 // Force is Hold for a small response that cannot be refused.

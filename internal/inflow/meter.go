@@ -206,13 +206,6 @@ func (m *Meter) End(id uint32) {
 	}
 }
 
-// Streams returns how many streams have not ended.
-func (m *Meter) Streams() int {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return len(m.streams)
-}
-
 // Close ends all streams. It may be called more than once.
 func (m *Meter) Close() {
 	m.mu.Lock()

@@ -177,7 +177,7 @@ reserve, at most 128 MiB, so that the member can start on a disk that another pr
 	"quota-backend-bytes": `As in etcd, but without a limit by default, because the disk is the only limit. Above the quota all members refuse
 writes until 5 % of it is free again.`,
 	"memory-bytes": `Set it if other programs on the machine need the remaining memory. Under systemd, MemoryMax= or MemoryHigh= in the unit is enough.
-Requests for large lists wait up to a minute for memory.`,
+[Memory](memory.md) shows how it is divided.`,
 	"distributed-tracing-address": `Spans contain no keys, values or users. An http URL, or an address without a scheme, is not encrypted; for an https URL,
 the collector's certificate is verified with the system's certificate authorities.`,
 	"distributed-tracing-sampling-rate": `Requests whose caller traces them are always traced and do not count.`,

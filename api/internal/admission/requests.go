@@ -6,6 +6,8 @@ import (
 	"context"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 
@@ -69,9 +71,18 @@ func (a *Controller) Admit(from *Caller, call *inflow.Call, bytes int) (int64, e
 
 func (a *Controller) admitCost(from *Caller, cost int64) (int64, error) {
 	if !from.usage.memory.Take(budget.Requests, budget.RankOf(cost), cost) {
-		return 0, a.TooManyRequests()
+		return 0, a.RefuseRequest(cost / requestCopies)
 	}
 	return cost, nil
+}
+
+// RefuseRequest counts a request of that size for which there is no room, and returns its error.
+func (a *Controller) RefuseRequest(bytes int64) error {
+	if most := budget.Large.Most(a.limits.Load().Pools[budget.Requests]) / requestCopies; bytes > most {
+		return a.shed.refuse(shedRequest, status.Errorf(codes.ResourceExhausted,
+			"cleat: the request has %d bytes, and this member's memory allows %d: split it, or raise memory-bytes", bytes, most))
+	}
+	return a.TooManyRequests()
 }
 
 // Release returns what Admit or AdmitTxn has reserved.
