@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
@@ -199,5 +200,24 @@ func TestLargeRevision_ReadsFromDiskWhatHasLeftTheCache(t *testing.T) {
 	s.compacted.Store(rev + 1)
 	if got := slices.Collect(stored); len(got) != 1 || got[0].Record != nil {
 		t.Errorf("a compacted revision has %d events, want one without a record", len(got))
+	}
+}
+
+// Pebble holds all value blocks of a table in memory while it writes the table.
+func TestTables_HaveNoValueBlocks(t *testing.T) {
+	s := newStore(t)
+	putNumbered(t, s, 100)
+	putNumbered(t, s, 100)
+	if err := s.Flush(); err != nil {
+		t.Fatal(err)
+	}
+	levels, err := s.db.SSTables(pebble.WithProperties())
+	if err != nil || len(levels[0]) == 0 {
+		t.Fatalf("no table was flushed: %v", err)
+	}
+	for _, table := range levels[0] {
+		if n := table.Properties.NumValueBlocks; n > 0 {
+			t.Errorf("table %s has %d value blocks", table.FileNum, n)
+		}
 	}
 }

@@ -101,6 +101,11 @@ func (d *DB) pebbleOptions(o Options) *pebble.Options {
 		p.TargetFileSizes[i] = min(2*p.TargetFileSizes[i-1], table)
 	}
 	p.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionFastest })
+	// Pebble would keep a table's older versions in memory until it is closed, each block in a
+	// buffer of 32 KiB. After a large delete, one compaction took 150 MiB that way.
+	p.Experimental.SpanPolicyFunc = func([]byte) (pebble.SpanPolicy, []byte, error) {
+		return pebble.SpanPolicy{DisableValueSeparationBySuffix: true}, nil, nil
+	}
 	p.Experimental.ShortAttributeExtractor = o.Attributes
 	p.Experimental.ValueSeparationPolicy = d.valueSeparation(cmp.Or(o.ValueSeparationBytes, 256))
 	for i := range p.Levels {
