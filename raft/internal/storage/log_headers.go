@@ -14,8 +14,9 @@ import (
 // hraft reads a fixed number of entries for each message, whatever their size, and the
 // transport then sends only the first few megabytes. So hraft gets only the header of a
 // command that this member has applied: its index and term, without the data. hraft has
-// no other use for that data, because it applies no entry twice. The transport calls
-// Complete for the entries that it sends.
+// no other use for that data. After a start it passes such entries to the applier again,
+// which skips them by their index. The transport calls Complete for the entries that it
+// sends.
 //
 // The recent headers are cached, or the entries that did not fit into one message would be
 // read again for the next. Applied entries never change, so only a deletion or corruption

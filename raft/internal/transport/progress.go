@@ -91,13 +91,13 @@ func (t *Transport) noteBusy(id hraft.ServerID, term uint64) {
 func (t *Transport) sendEntries(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
 	var limit int
 	t.links.with(id, args.Term, func(l *link) { limit = l.messageBytes })
-	if err := t.completeEntries(args.Entries, limit); err != nil {
+	bytes, err := trimRequest(args, limit, t.config.Store.Log.FirstUnsynced(), t.config.Store.Guarded.Complete)
+	if err != nil {
 		return err
 	}
-	bytes := trimRequest(args, limit, t.config.Store.Log.FirstUnsynced())
 	t.awaitUnmuted()
 	began := time.Now()
-	err := t.exchange(t.target(id, at), args, resp, id)
+	err = t.exchange(t.target(id, at), args, resp, id)
 	accepted, last := err == nil && resp.Success, t.lastIndex()
 	t.links.with(id, args.Term, func(l *link) {
 		switch {
@@ -113,20 +113,6 @@ func (t *Transport) sendEntries(id hraft.ServerID, at hraft.ServerAddress, args 
 	return err
 }
 
-// completeEntries reads the data that hraft's entries lack, up to the first entry beyond
-// limit bytes. trimRequest cuts off the rest.
-func (t *Transport) completeEntries(entries []*hraft.Log, limit int) error {
-	for _, entry := range entries {
-		if err := t.config.Store.Guarded.Complete(entry); err != nil {
-			return err
-		}
-		if limit -= len(entry.Data); limit < 0 {
-			break
-		}
-	}
-	return nil
-}
-
 // lastIndex returns hraft's, or zero before it has started.
 func (t *Transport) lastIndex() uint64 {
 	if r := t.config.Raft(); r != nil {
@@ -138,14 +124,22 @@ func (t *Transport) lastIndex() uint64 {
 // trimRequest limits a message to limit bytes unless its first entry is larger, and its
 // commit index to its last entry and to what this member has fsynced. It returns the bytes
 // that are left. hraft continues after the last entry that it finds in args.
-func trimRequest(args *hraft.AppendEntriesRequest, limit int, firstUnsynced uint64) (bytes int) {
-	for i, entry := range args.Entries {
-		if i > 0 && bytes+len(entry.Data) > limit {
-			args.Entries = args.Entries[:i]
+//
+// hraft's entries may lack their data. An entry stays in the message only after complete
+// has added it.
+func trimRequest(args *hraft.AppendEntriesRequest, limit int, firstUnsynced uint64, complete func(*hraft.Log) error) (bytes int, _ error) {
+	kept := 0
+	for ; kept < len(args.Entries) && bytes < limit; kept++ {
+		entry := args.Entries[kept]
+		if err := complete(entry); err != nil {
+			return 0, err
+		}
+		if kept > 0 && bytes+len(entry.Data) > limit {
 			break
 		}
 		bytes += len(entry.Data)
 	}
+	args.Entries = args.Entries[:kept]
 	args.LeaderCommitIndex = min(args.LeaderCommitIndex, args.PrevLogEntry+uint64(len(args.Entries)), firstUnsynced-1)
-	return bytes
+	return bytes, nil
 }
