@@ -305,3 +305,29 @@ func TestMayVote_DelaysVotesAndCandidacy(t *testing.T) {
 		}
 	}
 }
+
+// hraft gets applied commands without their data (storage/log_headers.go). The restarts
+// leave the entries only on disk, in full segments.
+func TestTransport_SendsAppliedEntriesWithTheirData(t *testing.T) {
+	for _, kind := range logStores {
+		t.Run(kind, func(t *testing.T) {
+			c := newCluster(t)
+			c.with = func(o *Config) { o.LogStore, o.SegmentBytes = kind, 256<<10 }
+			c.startVoters()
+			away := c.others(c.leader().config.Member)[0].config.Member
+			c.kill(away)
+			for i, size := range []int{1, 600 << 10, 600 << 10, 1, 2 << 20, 1} {
+				c.leader().write(t, strings.Repeat(fmt.Sprint(i), size))
+			}
+			for _, id := range c.ids() {
+				c.kill(id)
+				c.start(id)
+			}
+			back := c.start(away)
+			c.agree(t)
+			if back.state.installed > 0 {
+				t.Error("it got a checkpoint instead of the entries")
+			}
+		})
+	}
+}
