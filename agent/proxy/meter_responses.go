@@ -71,6 +71,7 @@ func newDownload(ctx context.Context, memory *budget.Account, reserved int64, is
 func (d *download) Data(b []byte) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	d.memory.Progress(budget.Responses) // the client is not to blame for a slow link to the member
 	d.messages.Scan(b)
 	if !d.ended && !d.reserveLocked(d.messages.Announced()) {
 		d.ended = true

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -136,6 +137,28 @@ func TestMeter_CountsACanceledCallWhileWritingIsBlocked(t *testing.T) {
 		synctest.Wait()
 		if used := b.pools.Used(); used != (budget.Bytes{}) {
 			t.Errorf("bytes by pool after the write: %v", used)
+		}
+	})
+}
+
+// Over a slow link, the agent has nothing to write to its client for a long time.
+func TestDownload_IsNotAStalledClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size = 1 << 20
+		b := budget.New(budget.Bytes{budget.Responses: 2 * size})
+		conn := b.Connect(budget.User{Name: "alice"})
+		conn.OnStall(func() { t.Error("the connection was closed") })
+		_, d := newDownload(t.Context(), conn.Part(), 0, func() bool { return true })
+		defer d.close()
+		_ = d.Data(binary.BigEndian.AppendUint32([]byte{0}, size))
+		waiting, _ := b.Connect(budget.User{Name: "bob"}).Claim(budget.Responses, budget.Large, size, nil)
+		defer waiting.Release()
+		for range 2 {
+			if !b.CloseStalled(budget.StallTimeout) {
+				t.Fatal("nobody waits")
+			}
+			time.Sleep(budget.StallTimeout)
+			_ = d.Data(make([]byte, size/4))
 		}
 	})
 }
