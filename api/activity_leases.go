@@ -18,6 +18,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/internal/activity"
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/state"
@@ -56,16 +57,16 @@ func readAsAdmin[R, M proto.Message](ctx context.Context, s *activityServer, c c
 		return reply, err
 	}
 	const itemsPerStep, bytesPerStep = 256, 64 << 10
-	reserved, err := s.admission.Read(ctx, &c.Caller, func(step func(int) error) (_ int, err error) {
+	reply, reserved, err := admission.ReadResponse(ctx, s.admission, &c.Caller, func(step func(int) error) (M, int, error) {
 		var items, unreserved int
-		reply, err = list(r, func(bytes int) error {
+		reply, err := list(r, func(bytes int) error {
 			if items, unreserved = items+1, unreserved+bytes; items < itemsPerStep && unreserved < bytesPerStep {
 				return nil
 			}
 			bytes, items, unreserved = unreserved, 0, 0
 			return step(bytes)
 		})
-		return proto.Size(reply), err
+		return reply, proto.Size(reply), err
 	})
 	reserved.Adjust(nil)
 	return reply, err

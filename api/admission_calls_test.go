@@ -8,7 +8,9 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"net"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -25,6 +27,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/internal/budget"
 )
@@ -236,6 +239,78 @@ func TestStreams_UnreadLastChunksCount(t *testing.T) {
 			}
 			return nil
 		})
+		_ = conn.Close()
+		s.expectReleased(t)
+	}
+}
+
+// An apiserver lists dozens of small resources beside a few large ones, which it reads slowly.
+func TestStreams_SmallOnesDoNotWaitForLargeOnes(t *testing.T) {
+	const keys = 50 // in three chunks
+	s := startSmall(t, 230<<20)
+	s.limit(func(l *admission.Limits) { l.ReadTimeout = time.Hour })
+	for i := range keys {
+		s.put(t, fmt.Sprintf("small/%02d", i), strings.Repeat("v", 1<<10))
+	}
+	c := pb.NewKVClient(s.dialNarrow(t))
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	for range 5 {
+		if _, err := c.RangeStream(ctx, listAll()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	eventually(t, func() error {
+		if f := s.admission.Stats(); f.WaitingReads != 2 || f.Responses != 3*8<<20 {
+			return fmt.Errorf("%+v", f)
+		}
+		return nil
+	})
+	stream, err := c.RangeStream(ctx, &pb.RangeRequest{Key: []byte("small/"), RangeEnd: []byte("small0")})
+	got := new(pb.RangeStreamResponse)
+	for err == nil {
+		var chunk *pb.RangeStreamResponse
+		if chunk, err = stream.Recv(); err == nil {
+			proto.Merge(got, chunk)
+		}
+	}
+	if r := got.GetRangeResponse(); !errors.Is(err, io.EOF) || len(r.GetKvs()) != keys || r.GetCount() != keys {
+		t.Errorf("%d keys, a count of %d, %v", len(r.GetKvs()), r.GetCount(), err)
+	}
+	cancel()
+	s.expectReleased(t)
+}
+
+// A small read learns only when it is complete that its response has no room.
+func TestCalls_WaitingReadsHoldNoResponse(t *testing.T) {
+	const calls, responseBytes = 200, 4 * listValueBytes
+	heap := func() int64 {
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.GC() // it empties the pools of buffers
+		runtime.ReadMemStats(&m)
+		return int64(m.HeapAlloc)
+	}
+	s := startSmall(t, 128<<20)
+	s.resize(budget.Responses, 2<<20)
+	page := listAll()
+	page.RangeEnd = []byte("list/0004")
+	txn := txnOf(&pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: page}})
+	for method, r := range map[string]proto.Message{pb.KV_Range_FullMethodName: page, pb.KV_RangeStream_FullMethodName: page, pb.KV_Txn_FullMethodName: txn} {
+		request, err := proto.Marshal(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		before, conn := heap(), s.startStalledCalls(t, method, request, calls)
+		eventually(t, func() error {
+			if f := s.admission.Stats(); f.WaitingReads < calls-10 {
+				return fmt.Errorf("%s: %+v", method, f)
+			}
+			return nil
+		})
+		if held := heap() - before; held > calls*responseBytes/2 {
+			t.Errorf("%s: each waiting read holds %d bytes", method, held/calls)
+		}
 		_ = conn.Close()
 		s.expectReleased(t)
 	}

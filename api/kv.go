@@ -4,6 +4,7 @@ package api
 
 import (
 	"context"
+	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -66,18 +67,15 @@ func (s *kvServer) read(ctx context.Context, c call, id state.Identity, r *pb.Ra
 	return s.readMany(ctx, c, id, r)
 }
 
-func (s *kvServer) readMany(ctx context.Context, c call, id state.Identity, r *pb.RangeRequest) (result kv.Result, reserved *admission.Reservation, err error) {
-	reserved, err = s.admission.Read(ctx, &c.Caller, func(step func(int) error) (size int, err error) {
-		if result, err = s.machine.Range(id, r, step); err != nil {
-			return 0, err
-		}
-		size = wire.RecordsSize(result)
-		if result.Frames == nil && size > wire.MaxCopiedBytes {
+func (s *kvServer) readMany(ctx context.Context, c call, id state.Identity, r *pb.RangeRequest) (kv.Result, *admission.Reservation, error) {
+	return admission.ReadResponse(ctx, s.admission, &c.Caller, func(step func(int) error) (kv.Result, int, error) {
+		result, err := s.machine.Range(id, r, step)
+		size := wire.RecordsSize(result)
+		if err == nil && result.Frames == nil && size > wire.MaxCopiedBytes {
 			err = step(size) // sorted records are copied
 		}
-		return size, err
+		return result, size, err
 	})
-	return result, reserved, err
 }
 
 // rangeStreamAtOnce serves a RangeStream that must be read completely before anything
@@ -90,6 +88,39 @@ func (s *kvServer) rangeStreamAtOnce(stream *rpcStream, id state.Identity, r *pb
 	defer reserved.Adjust(nil)
 	for chunk, last := range result.Chunks() {
 		if err := stream.send(s.encode.RangeChunk(chunk, last)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// smallStreamBytes is the most that rangeStreamSmall reads.
+const smallStreamBytes = 512 << 10
+
+var errNotSmall = errors.New("api: the stream is too large to be read at once")
+
+// rangeStreamSmall reads all chunks before it sends any, so it reserves only what they take.
+// It has sent nothing if it returns errNotSmall.
+func (s *kvServer) rangeStreamSmall(stream *rpcStream, id state.Identity, r *pb.RangeRequest) error {
+	chunks, reserved, err := admission.ReadResponse(stream.ctx, s.admission, &stream.Caller, func(step func(int) error) (chunks []kv.Result, size int, err error) {
+		reserve := func(bytes int) error {
+			if size += bytes; size > smallStreamBytes {
+				return errNotSmall
+			}
+			return step(bytes)
+		}
+		err = s.machine.Stream(id, r, reserve, func(chunk kv.Result) error {
+			chunks = append(chunks, chunk)
+			return nil
+		})
+		return chunks, size, err
+	})
+	if err != nil {
+		return err
+	}
+	defer reserved.Adjust(nil)
+	for i, chunk := range chunks {
+		if err := stream.send(s.encode.RangeChunk(chunk, i == len(chunks)-1)); err != nil {
 			return err
 		}
 	}
@@ -111,9 +142,14 @@ func (s *kvServer) rangeStream(stream *rpcStream) error {
 	if r.CountOnly || r.SortTarget != pb.RangeRequest_KEY {
 		return s.rangeStreamAtOnce(stream, id, r)
 	}
-	admitted, err := s.admission.ReadChunks(stream.ctx, &stream.Caller)
-	if err != nil {
-		return err
+	admitted := s.admission.TryReadChunks(stream.ctx, &stream.Caller)
+	if admitted == nil { // a small stream need not wait behind large ones
+		if err := s.rangeStreamSmall(stream, id, r); !errors.Is(err, errNotSmall) {
+			return err
+		}
+		if admitted, err = s.admission.ReadChunks(stream.ctx, &stream.Caller); err != nil {
+			return err
+		}
 	}
 	defer admitted.Close()
 	// Only the end of the stream shows which chunk was the last.

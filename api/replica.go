@@ -150,12 +150,11 @@ func (r *replica) reader(ctx context.Context, c call, serializable bool) (state.
 }
 
 // readReply admits a read that produces an encoded response. read calls step as
-// [admission.Controller.Read] requires, and may be called again.
+// [admission.ReadResponse] requires, and may be called again.
 func (r *replica) readReply(ctx context.Context, c call, read func(step func(int) error) (state.Reply, error)) (any, error) {
-	var reply state.Reply
-	reserved, err := r.admission.Read(ctx, &c.Caller, func(step func(int) error) (_ int, err error) {
-		reply, err = read(step)
-		return len(reply.Payload), err
+	reply, reserved, err := admission.ReadResponse(ctx, r.admission, &c.Caller, func(step func(int) error) (state.Reply, int, error) {
+		reply, err := read(step)
+		return reply, len(reply.Payload), err
 	})
 	if err != nil {
 		return nil, err

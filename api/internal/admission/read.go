@@ -20,10 +20,10 @@ const (
 	unmeteredBytes, unmeteredSteps = 512 << 10, 16
 	smallBytes, smallSteps         = 4 << 20, 128
 
-	// streamBytes is the reservation of a RangeStream: the chunk being sent,
+	// maxStreamBytes is the reservation of a RangeStream: the chunk being sent,
 	// the next one, and the one being read, each with one record over its
 	// limit.
-	streamBytes = 8 << 20
+	maxStreamBytes = 8 << 20
 	// largeReadTimeout is how long a large read waits for a slot and for
 	// memory.
 	largeReadTimeout = budget.StallTimeout
@@ -56,27 +56,39 @@ func (a *Controller) Refusal(err error) error {
 	return err
 }
 
-// Read calls do, which reads keys, calls step as kv.ReadOptions defines it, and
-// returns the response's size. do is called again if the read has had to wait. The
-// caller must call Adjust of the reservation, which may be nil, with the final response.
-func (a *Controller) Read(ctx context.Context, from *Caller, do func(step func(int) error) (int, error)) (*Reservation, error) {
+// ReadResponse calls do, which reads keys, calls step as kv.ReadOptions defines it, and
+// returns a response and its size. do is called again if the read has had to wait. It must not
+// keep the response, which nothing counts meanwhile. The caller must call Adjust of the
+// reservation, which may be nil, with the final response.
+func ReadResponse[T any](ctx context.Context, a *Controller, from *Caller, do func(step func(int) error) (T, int, error)) (none T, _ *Reservation, _ error) {
 	r := &read{admission: a, from: from, request: ctx, ctx: ctx}
 	defer r.end()
-	err := r.attempt(do)
-	for errors.Is(err, errMustWait) {
-		if err = r.wait(); err == nil {
-			err = r.attempt(do)
+	for {
+		r.bytes, r.steps = 0, 0
+		response, size, err := do(r.step)
+		if err == nil && size > wire.MaxCopiedBytes {
+			r.bytes = size
+			err = r.reserve()
+		}
+		if err == nil {
+			return response, r.handOver(), nil
+		}
+		if errors.Is(err, errMustWait) {
+			err = r.wait()
+		}
+		if err != nil {
+			return none, nil, a.Refusal(err)
 		}
 	}
-	if err != nil || r.reserved == 0 {
-		return nil, a.Refusal(err)
-	}
-	reservation := &Reservation{usage: from.usage, reserved: r.reserved, slot: r.slot}
-	if r.slot != nil {
-		r.slot.releaseAfterSending()
-	}
-	r.reserved, r.slot = 0, nil
-	return reservation, nil
+}
+
+// Read is ReadResponse for a read that returns only a size.
+func (a *Controller) Read(ctx context.Context, from *Caller, do func(step func(int) error) (int, error)) (*Reservation, error) {
+	_, reserved, err := ReadResponse(ctx, a, from, func(step func(int) error) (_ struct{}, size int, err error) {
+		size, err = do(step)
+		return struct{}{}, size, err
+	})
+	return reserved, err
 }
 
 // ReserveSmall reserves the memory of a response that was read without admission. It
@@ -92,7 +104,7 @@ func (a *Controller) ReserveSmall(from *Caller, bytes int) *Reservation {
 // smallRank lets the reads that need no slot pass those that do.
 func smallRank(bytes int64) budget.Rank { return min(budget.RankOf(bytes), budget.Medium) }
 
-// read is the state of one call of Read.
+// read is the state of one call of ReadResponse.
 type read struct {
 	admission *Controller
 	from      *Caller
@@ -106,14 +118,17 @@ type read struct {
 	missing      int64 // the reservation that the last attempt did not get
 }
 
-func (r *read) attempt(do func(step func(int) error) (int, error)) error {
-	r.bytes, r.steps = 0, 0
-	size, err := do(r.step)
-	if err != nil || size <= wire.MaxCopiedBytes {
-		return err
+// handOver moves the memory and the slot to a reservation. It returns nil without memory.
+func (r *read) handOver() *Reservation {
+	if r.reserved == 0 {
+		return nil
 	}
-	r.bytes = size
-	return r.reserve()
+	reservation := &Reservation{usage: r.from.usage, reserved: r.reserved, slot: r.slot}
+	if r.slot != nil {
+		r.slot.releaseAfterSending()
+	}
+	r.reserved, r.slot = 0, nil
+	return reservation
 }
 
 // step is called before the read goes on. It reserves memory for what was read.
@@ -226,12 +241,23 @@ func (a *Controller) ReadChunks(ctx context.Context, from *Caller) (*ChunkedRead
 	return r, a.Refusal(r.awaitMemory(ctx))
 }
 
-// awaitMemory reserves less than streamBytes if that would need an almost empty pool.
+// TryReadChunks is ReadChunks if that would not wait, and otherwise returns nil.
+func (a *Controller) TryReadChunks(ctx context.Context, from *Caller) *ChunkedRead {
+	n := a.streamBytes(budget.Large)
+	if !from.usage.memory.Take(budget.Responses, budget.Large, n) {
+		return nil
+	}
+	return &ChunkedRead{read{admission: a, from: from, request: ctx, reserved: n}, budget.Large}
+}
+
+// streamBytes is less than maxStreamBytes if that would need an almost empty pool.
+func (a *Controller) streamBytes(r budget.Rank) int64 { return min(maxStreamBytes, a.most(r)/4*3) }
+
 func (r *ChunkedRead) awaitMemory(ctx context.Context) error {
 	if r.reserved > 0 {
 		return nil
 	}
-	n := min(streamBytes, r.admission.most(r.rank)/4*3)
+	n := r.admission.streamBytes(r.rank)
 	if err := r.from.usage.memory.Await(ctx, budget.Responses, r.rank, n); err != nil {
 		return err
 	}
