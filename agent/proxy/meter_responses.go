@@ -71,11 +71,13 @@ func newDownload(ctx context.Context, memory *budget.Account, reserved int64, is
 func (d *download) Data(b []byte) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.memory.Progress(budget.Responses) // the client is not to blame for a slow link to the member
 	d.messages.Scan(b)
 	if !d.ended && !d.reserveLocked(d.messages.Announced()) {
 		d.ended = true
 		d.cancel(errResponseDropped)
+	}
+	if d.reserved > 0 { // the client is not to blame if a slow link to the member holds this memory
+		d.memory.Progress(budget.Responses)
 	}
 	return nil
 }

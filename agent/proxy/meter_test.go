@@ -162,3 +162,28 @@ func TestDownload_IsNotAStalledClient(t *testing.T) {
 		}
 	})
 }
+
+// A client that has stopped reading may still send calls.
+func TestDownload_SmallResponsesDoNotHideAStalledClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size = 1 << 20
+		b := budget.New(budget.Bytes{budget.Responses: 2 * size})
+		conn, closed := b.Connect(budget.User{Name: "alice"}), false
+		conn.OnStall(func() { closed = true })
+		arrive := func(bytes uint32) {
+			_, d := newDownload(t.Context(), conn.Part(), 0, func() bool { return true })
+			defer d.close()
+			_ = d.Data(binary.BigEndian.AppendUint32([]byte{0}, bytes))
+		}
+		arrive(size)
+		waiting, _ := b.Connect(budget.User{Name: "bob"}).Claim(budget.Responses, budget.Large, size, nil)
+		defer waiting.Release()
+		b.CloseStalled(budget.StallTimeout)
+		time.Sleep(budget.StallTimeout)
+		arrive(100)
+		arrive(size) // it is dropped
+		if b.CloseStalled(budget.StallTimeout); !closed {
+			t.Error("the connection is still open")
+		}
+	})
+}
