@@ -27,7 +27,7 @@ func cleanUp() error {
 	for _, h := range groups {
 		err = errors.Join(err, killCgroup(filepath.Join(h, namePrefix)))
 	}
-	err = errors.Join(err, removeContainers(), unmountAll())
+	err = errors.Join(err, removeContainers(), unmountAll(), removeLimitedMembers())
 	spaces, lerr := filepath.Glob("/run/netns/" + namePrefix + "-*")
 	err = errors.Join(err, lerr)
 	for _, space := range spaces {
@@ -41,6 +41,27 @@ func cleanUp() error {
 		err = errors.Join(err, os.RemoveAll(path))
 	}
 	return err
+}
+
+// removeLimitedMembers removes the members that run without a machine, with their memory
+// cgroups and directories.
+func removeLimitedMembers() error {
+	parent, _, err := memoryCgroupParent()
+	if err != nil {
+		return err
+	}
+	groups, err := filepath.Glob(filepath.Join(parent, namePrefix+"-*"))
+	for _, group := range groups {
+		for _, pid := range processesIn(group) { // v1 has no cgroup.kill
+			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have exited
+		}
+		err = errors.Join(err, removeCgroup(group))
+	}
+	dirs, lerr := filepath.Glob(limitedDirs)
+	for _, dir := range dirs {
+		err = errors.Join(err, os.RemoveAll(dir))
+	}
+	return errors.Join(err, lerr)
 }
 
 // removeContainers removes the engine with its containers.

@@ -13,6 +13,9 @@
 // `make lab` builds the packages that users get and runs the tests. Most run on
 // trixie (systemd 257) and bookworm (252); the others say why one is enough.
 //
+// The test of the memory limit boots no machine. It runs the packaged programs in
+// memory cgroups of the host.
+//
 // A power loss is cgroup.kill: no process can react, but the kernel still writes
 // its page cache. test/crash and the tests of raft and kv show that fsync is
 // called where it must be.
