@@ -15,6 +15,7 @@ import (
 	"github.com/cleatd/cleat/api/internal/activity"
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/fair"
+	"github.com/cleatd/cleat/internal/watchhook"
 	"github.com/cleatd/cleat/watch"
 )
 
@@ -101,6 +102,7 @@ func (s *watchServer) serveWatch(stream *rpcStream) error {
 		watchers: make(map[int64]*watcher), active: make(map[*watch.Cursor]*watcher),
 		revoked: make(chan struct{}, 1), reloaded: make(chan struct{}, 1),
 	}
+	watchhook.LeaveLargeRevisions(w.group)
 	w.notify = func() { signal(w.revoked) }
 	defer w.close()
 	s.open.Store(w, nil)

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/cleatd/cleat/internal/watchhook"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -19,6 +20,7 @@ type Group struct {
 
 	// Guarded by Hub.mu.
 	single         bool // the group belongs to a single cursor and closes with it
+	leavesLarge    bool // see watchhook.LeaveLargeRevisions
 	cursors        map[*Cursor]struct{}
 	queue          []*Cursor // cursors with something to do; nil stands for a progress notification
 	wantedProgress int64     // minimum revision of the requested progress notification; zero if none is requested
@@ -29,12 +31,13 @@ type Group struct {
 	ended          error
 }
 
+func init() {
+	watchhook.LeaveLargeRevisions = func(g any) { g.(*Group).leavesLarge = true }
+}
+
 // Delivery is the result of Take: a cursor's events, the error that closed the
 // cursor, or, without a cursor, a progress notification with the revision up to
 // which all cursors of the group have received everything.
-//
-// A revision of a [kv.Store] with thousands of the cursor's events is delivered as one event
-// without a record. The receiver reads them one at a time, from [kv.Store.LargeRevision].
 type Delivery struct {
 	Cursor *Cursor
 	Batch
@@ -247,7 +250,7 @@ func (h *Hub) readHistoryLocked(c *Cursor) (Delivery, bool) {
 		end = c.attachedFrom
 	}
 	from, to := c.next, min(end, c.next+h.limits.scanRevisions)-1
-	whole := c.group.single // Cursor.Next returns all events
+	whole := !c.group.leavesLarge
 	h.mu.Unlock()
 	events, next, err := h.readChunk(c.keys, from, to, whole)
 	h.mu.Lock()

@@ -114,7 +114,8 @@ const (
 	MaxBatchBytes = 512 << 10
 )
 
-// maxRevisionEvents limits the events of one revision in a [Delivery].
+// maxRevisionEvents limits the events of one revision in a [Delivery] of a group that leaves
+// large revisions in the store.
 const maxRevisionEvents = 4096
 
 type limits struct {
