@@ -20,8 +20,16 @@ import (
 // claim whenever the next block would exceed it. If the claim has to wait, the sender drops the
 // blocks and starts again once it is granted.
 //
-// A revision that no claim can cover cancels the watcher as if it were compacted. Clients
+// A revision that is too large for any claim cancels the watcher as if it were compacted. Clients
 // recover from that by listing the keys again; after any other error they would retry forever.
+
+// A revision of up to ordinaryRevisionBytes, or ordinaryRevisionRequests times the largest request,
+// is sent even if no claim covers it in full. Such a claim takes half of the pool, so only one
+// is granted at a time.
+const (
+	ordinaryRevisionBytes    = 8 << 20
+	ordinaryRevisionRequests = 4
+)
 
 var errRevisionTooLarge = errors.New("cleat: the events of one revision exceed this member's memory for events: list the keys again, or raise memory-bytes")
 
@@ -51,17 +59,20 @@ func (w *watchStream) encodeLarge(target *watcher, events []*watch.Event, fragme
 
 // fillBlocks adds the events of one revision, and makes the stream's claim cover them.
 func (w *watchStream) fillBlocks(blocks *wire.EventBlocks, target *watcher, events []*watch.Event) (granted bool, err error) {
-	size, claimed, most := 0, 0, w.server.admission.MostClaimed(&w.stream.Caller)
+	most := w.server.admission.MostClaimed(&w.stream.Caller)
+	ordinary := max(ordinaryRevisionBytes, ordinaryRevisionRequests*w.server.limits.Load().MaxRequestBytes)
+	encoded, size, claimed := 0, 0, 0 // size includes the unused ends of the blocks
 	for c, err := range target.changes(w.server.machine.Store(), events) {
 		if err != nil {
 			return false, err
 		}
-		if size += blocks.Growth(c); size > most {
+		encoded, size = encoded+c.Size(), size+blocks.Growth(c)
+		if size > most && encoded > ordinary {
 			_ = w.server.admission.Refusal(admission.ErrTooLarge) // only to count and log it
 			return false, errors.Join(errRevisionTooLarge, &watch.CompactedError{Revision: events[0].Revision + 1})
 		}
 		if size > claimed {
-			claimed = min(max(2*size, target.largeBytes), most)
+			claimed = max(2*size, target.largeBytes)
 			if target.largeBytes = claimed; !w.claimFor(target, claimed) {
 				return false, nil
 			}
@@ -85,7 +96,7 @@ func (w *watcher) changes(store *kv.Store, events []*watch.Event) iter.Seq2[wire
 				err = fmt.Errorf("revision %d is unreadable", rev)
 			case w.ignores(e) || !keys.Contains(e.Record.Key()):
 				continue
-			case w.prevKV:
+			case w.prevKV && (e.Delete || e.Record.CreateRevision() != rev): // as in watch.Event.Previous
 				if c.PrevKV, err = store.Previous(e.Record.Key(), rev); errors.Is(err, kv.ErrCompacted) {
 					err = nil
 				}

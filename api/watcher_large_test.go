@@ -3,6 +3,7 @@
 package api
 
 import (
+	"encoding/base64"
 	"fmt"
 	"strings"
 	"testing"
@@ -74,7 +75,7 @@ func TestWatch_RevisionBeyondTheMemoryCancelsOnlyItsWatcher(t *testing.T) {
 	s := startServer(t, nil)
 	s.limit(func(l *admission.Limits) { l.Pools[budget.Events] = 4 << 20 })
 	w := s.watchStream(t)
-	s.deleteMany(t, 6000, 500, func() {})
+	s.deleteMany(t, 6000, 1500, func() {})
 	deleted := s.store.Revision() - 1
 
 	w.create(&pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true, StartRevision: deleted - 1})
@@ -85,5 +86,50 @@ func TestWatch_RevisionBeyondTheMemoryCancelsOnlyItsWatcher(t *testing.T) {
 	w.create(&pb.WatchCreateRequest{Key: []byte("k/"), RangeEnd: []byte("k0"), StartRevision: deleted})
 	if r := w.receive(); len(r.Events) != 6000 {
 		t.Errorf("a watcher without previous values got %d events: %q", len(r.Events), r.CancelReason)
+	}
+}
+
+func TestWatch_OrdinaryRevisionArrivesWithTheLeastMemory(t *testing.T) {
+	for name, c := range map[string]struct{ keys, valueBytes, maxRequestBytes int }{
+		"many small events":         {6000, 1300, 1536 << 10},
+		"blocks that are half full": {60, 132_000, 1536 << 10},
+		"four large requests":       {4, 3<<20 - 100, 3 << 20},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := startServer(t, func(config *Config) { config.MaxRequestBytes = c.maxRequestBytes })
+			s.admission.SetLimits(s.divideMemory(128 << 20))
+			s.deleteMany(t, c.keys, c.valueBytes, func() {})
+			deleted := s.store.Revision() - 1
+
+			w := s.watchStream(t)
+			w.create(&pb.WatchCreateRequest{Key: []byte("k/"), RangeEnd: []byte("k0"), PrevKv: true, StartRevision: deleted})
+			if r := w.receive(); len(r.Events) != c.keys {
+				t.Errorf("got %d events, want %d: %q", len(r.Events), c.keys, r.CancelReason)
+			}
+			conn := s.dialWebsocket(t, "/v3/watch")
+			sendText(t, conn, fmt.Sprintf(`{"create_request":{"key":"ay8=","range_end":"azA=","prev_kv":true,"start_revision":"%d"}}`, deleted))
+			expectMessage(t, conn, `"created":true`)
+			expectMessage(t, conn, base64.StdEncoding.EncodeToString(fmt.Appendf(nil, "k/%05d", c.keys-1)))
+		})
+	}
+}
+
+func TestWatch_KeyThatALargeRevisionRecreatesHasNoPreviousValue(t *testing.T) {
+	s := startServer(t, nil)
+	fill := new(pb.TxnRequest)
+	for n := range 6000 {
+		fill.Success = append(fill.Success, putKeyOp(fmt.Sprintf("k/%05d", n)))
+	}
+	s.apply(t, state.TxnCommand(state.Identity{}, fill))
+	all := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte("k/"), RangeEnd: []byte{0}}}
+	s.apply(t, state.TxnCommand(state.Identity{}, &pb.TxnRequest{Success: []*pb.RequestOp{{Request: all}, putKeyOp("k/00007")}}))
+
+	w := s.watchStream(t)
+	w.create(&pb.WatchCreateRequest{
+		Key: []byte("k/"), RangeEnd: []byte("k0"), PrevKv: true, StartRevision: s.store.Revision(),
+		Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NODELETE},
+	})
+	if r := w.receive(); len(r.Events) != 1 || r.Events[0].Kv.Version != 1 || r.Events[0].PrevKv != nil {
+		t.Errorf("got %v, want one new key without a previous value", r.Events)
 	}
 }
