@@ -75,10 +75,11 @@ func (r *replica) propose(ctx context.Context, c call, command []byte) (state.Re
 // not wait. Neither do lease renewals and health checks, which propose nothing.
 func (r *replica) proposeInTurn(ctx context.Context, c call, command []byte) ([]byte, error) {
 	if !c.isAdmin() {
-		if err := r.window.Enter(ctx, c.fairClient(), len(command)); err != nil {
+		weight, err := r.window.Enter(ctx, c.fairClient(), len(command))
+		if err != nil {
 			return nil, err
 		}
-		defer r.window.Leave(len(command))
+		defer r.window.Leave(weight)
 	}
 	return r.node.Propose(ctx, command)
 }

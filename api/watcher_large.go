@@ -60,7 +60,7 @@ func (w *watchStream) encodeLarge(target *watcher, events []*watch.Event, fragme
 // fillBlocks adds the events of one revision, and makes the stream's claim cover them.
 func (w *watchStream) fillBlocks(blocks *wire.EventBlocks, target *watcher, events []*watch.Event) (granted bool, err error) {
 	most := w.server.admission.MostClaimed(&w.stream.Caller)
-	ordinary := max(ordinaryRevisionBytes, ordinaryRevisionRequests*w.server.limits.Load().MaxRequestBytes)
+	ordinary := max(ordinaryRevisionBytes, ordinaryRevisionRequests*min(w.server.limits.Load().MaxRequestBytes, w.server.admission.LargestRequest()))
 	encoded, size, claimed := 0, 0, 0 // size includes the unused ends of the blocks
 	for c, err := range target.changes(w.server.machine.Store(), events) {
 		if err != nil {

@@ -76,9 +76,14 @@ func (a *Controller) admitCost(from *Caller, cost int64) (int64, error) {
 	return cost, nil
 }
 
+// LargestRequest returns the size of the largest request that the memory allows.
+func (a *Controller) LargestRequest() int {
+	return int(budget.Large.Most(a.limits.Load().Pools[budget.Requests]) / requestCopies)
+}
+
 // RefuseRequest counts a request of that size for which there is no room, and returns its error.
 func (a *Controller) RefuseRequest(bytes int64) error {
-	if most := budget.Large.Most(a.limits.Load().Pools[budget.Requests]) / requestCopies; bytes > most {
+	if most := a.LargestRequest(); bytes > int64(most) {
 		return a.shed.refuse(shedRequest, status.Errorf(codes.ResourceExhausted,
 			"cleat: the request has %d bytes, and this member's memory allows %d: split it, or raise memory-bytes", bytes, most))
 	}

@@ -9,7 +9,9 @@
 //	       └─ connection 2: d          served as a x d y b c
 //	bob ───── connection 3: x y
 //
-// The invariant: a user's next request waits for at most one request of each other user,
+// Users take turns by weight: after a heavy request, others get as much in light ones.
+//
+// The invariant: a user who had no waiter waits for at most one request of each other user,
 // however many connections and requests those have.
 //
 // Neighbours: admission and api decide what a semaphore counts, and who bypasses it.
@@ -19,6 +21,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sort"
 	"sync"
 	"sync/atomic"
 )
@@ -41,13 +44,15 @@ type Semaphore struct {
 	mu    sync.Mutex // guards the fields below, and the queues
 	size  int64
 	held  int64
-	turns []*userQueue // the first is served next
+	turns []*userQueue // by due; the first is served next
+	clock int64        // the due of the user that was served last
 	users map[string]*userQueue
 	conns map[Client]*connQueue
 }
 
 // A queue exists only while it has waiters.
 type userQueue struct {
+	due     int64 // just after the clock when it began to wait, plus the weight that it has got since
 	waiting int
 	turns   []*connQueue // the first is served next
 }
@@ -147,7 +152,8 @@ func (s *Semaphore) enqueue(from Client, weight int64) (*waiter, error) {
 		return nil, ErrQueueFull
 	}
 	if user.waiting == 0 {
-		s.users[from.User], s.turns = user, append(s.turns, user)
+		s.users[from.User], user.due = user, s.clock+1
+		s.scheduleLocked(user)
 	}
 	if len(conn.waiters) == 0 {
 		s.conns[from], user.turns = conn, append(user.turns, conn)
@@ -187,10 +193,17 @@ func (s *Semaphore) grantLocked() {
 		if len(conn.waiters) > 0 {
 			user.turns = append(user.turns[1:], conn)
 		}
-		if user.waiting > 0 {
-			s.turns = append(s.turns[1:], user)
+		if s.clock = user.due; user.waiting > 0 {
+			s.turns, user.due = s.turns[1:], user.due+w.weight
+			s.scheduleLocked(user)
 		}
 	}
+}
+
+// scheduleLocked puts a user behind all that are due no later.
+func (s *Semaphore) scheduleLocked(user *userQueue) {
+	i := sort.Search(len(s.turns), func(i int) bool { return s.turns[i].due > user.due })
+	s.turns = slices.Insert(s.turns, i, user)
 }
 
 func (s *Semaphore) dequeueLocked(w *waiter) {

@@ -73,6 +73,21 @@ func TestSemaphore_ServesUsersAndTheirConnectionsInTurn(t *testing.T) {
 	})
 }
 
+func TestSemaphore_SharesWeightAndNotRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLine(3, 100)
+		for range 2 {
+			l.join(t.Context(), Client{"heavy", 0}, 3, "H")
+		}
+		for range 6 {
+			l.join(t.Context(), Client{"light", 0}, 1, "l")
+		}
+		if order := l.release(3) + l.release(3) + l.release(3) + l.release(3); order != "HlllHlll" {
+			t.Errorf("served as %s, want HlllHlll", order)
+		}
+	})
+}
+
 func TestSemaphore_ConnectionsGainAUserNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLine(1, 4000)

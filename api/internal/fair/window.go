@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// A proposal weighs one, plus one for each KiB of its command.
+// A proposal weighs one, plus one for each KiB of its command. A window that has shrunk
+// admits fewer proposals but as many bytes, so it raises the weight of small ones.
 const (
 	bytesPerWeight = 1 << 10
 	// maxWindow fills raft's pipeline of three entries of 1 MiB, and the next entry.
@@ -19,8 +20,8 @@ const (
 	maxWeight = maxWindow / 4
 	// minWindow still lets proposals share an fsync.
 	minWindow = 8
-	// minRate is the weight per second and core below which proposals cannot be what
-	// saturates the CPUs: they take about a tenth of the CPU time.
+	// minRate is the number of proposals per second and core below which they cannot be
+	// what fills the run queues.
 	minRate = 1000
 )
 
@@ -47,19 +48,20 @@ const (
 // be called concurrently.
 type Window struct {
 	inFlight  *Semaphore
+	size      atomic.Int64 // in proposals
 	cores     int
 	saturated func() bool // whether goroutines wait for a CPU right now
 
 	lastUser   atomic.Pointer[string]
-	lastSwitch atomic.Int64  // when lastUser changed; Unix time in nanoseconds
-	passed     atomic.Int64  // weight that was released since the last step
-	crowded    chan struct{} // has a token when the window may have to shrink
+	lastSwitch atomic.Pointer[time.Time] // when lastUser changed
+	passed     atomic.Int64              // proposals that have left since the last step
+	crowded    chan struct{}             // has a token when the window may have to shrink
 }
 
 // NewWindow returns the window of a member with that many cores.
 func NewWindow(cores int) *Window {
 	runnable := []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}}
-	return &Window{
+	w := &Window{
 		inFlight: NewSemaphore(maxWindow, math.MaxInt), // the memory for requests bounds the waiters
 		cores:    cores,
 		crowded:  make(chan struct{}, 1),
@@ -68,6 +70,9 @@ func NewWindow(cores int) *Window {
 			return runnable[0].Value.Uint64() > 0
 		},
 	}
+	w.size.Store(maxWindow)
+	w.lastSwitch.Store(new(time.Time))
+	return w
 }
 
 // Observe notes that a user has sent a request of any kind.
@@ -78,7 +83,7 @@ func (w *Window) Observe(user string) {
 	}
 	w.lastUser.Store(new(user))
 	if last != nil {
-		w.lastSwitch.Store(time.Now().UnixNano())
+		w.lastSwitch.Store(new(time.Now()))
 	}
 	if w.inFlight.Free() < maxWindow-minWindow {
 		select {
@@ -89,18 +94,17 @@ func (w *Window) Observe(user string) {
 }
 
 // Enter waits until a command of that size may be proposed. It fails with the cause
-// of ctx. Otherwise the caller calls Leave with the same size when it has the result.
-func (w *Window) Enter(ctx context.Context, from Client, bytes int) error {
-	return w.inFlight.Acquire(ctx, from, weightOf(bytes))
+// of ctx. Otherwise the caller passes weight to Leave when it has the result.
+func (w *Window) Enter(ctx context.Context, from Client, bytes int) (weight int64, err error) {
+	weight = min(max(1+int64(bytes)/bytesPerWeight, maxWindow/w.size.Load()), maxWeight)
+	return weight, w.inFlight.Acquire(ctx, from, weight)
 }
 
 // Leave makes room for the next proposals.
-func (w *Window) Leave(bytes int) {
-	w.passed.Add(weightOf(bytes))
-	w.inFlight.Release(weightOf(bytes))
+func (w *Window) Leave(weight int64) {
+	w.passed.Add(1)
+	w.inFlight.Release(weight)
 }
-
-func weightOf(bytes int) int64 { return min(1+int64(bytes)/bytesPerWeight, maxWeight) }
 
 // Run adapts the size of the window until ctx is canceled. It sets no timer while the
 // member has one user or few proposals.
@@ -117,17 +121,17 @@ func (w *Window) Run(ctx context.Context) {
 
 // adapt returns when the window has its full size again.
 func (w *Window) adapt(ctx context.Context) {
-	defer w.inFlight.Resize(maxWindow)
+	defer w.size.Store(maxWindow)
 	for size := int64(maxWindow); ; {
 		if w.overloaded(ctx) {
 			size = max(size*2/3, minWindow)
 		} else {
 			size += size / 4
 		}
-		if size >= maxWindow || time.Since(time.Unix(0, w.lastSwitch.Load())) > sharedTime {
+		if size >= maxWindow || time.Since(*w.lastSwitch.Load()) > sharedTime {
 			return
 		}
-		w.inFlight.Resize(size)
+		w.size.Store(size)
 	}
 }
 

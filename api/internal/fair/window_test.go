@@ -15,13 +15,14 @@ import (
 type member struct {
 	*Window
 	latency   time.Duration
+	bytes     int // of each proposal
 	busy      atomic.Bool
 	committed atomic.Int64
 	running   sync.WaitGroup
 }
 
 func startMember(t *testing.T, latency time.Duration, saturated bool) *member {
-	m := &member{Window: NewWindow(1), latency: latency}
+	m := &member{Window: NewWindow(1), latency: latency, bytes: 100}
 	m.busy.Store(saturated)
 	m.saturated = m.busy.Load
 	m.running.Go(func() { m.Run(t.Context()) })
@@ -31,10 +32,10 @@ func startMember(t *testing.T, latency time.Duration, saturated bool) *member {
 
 func (m *member) propose(ctx context.Context, from Client) {
 	m.Observe(from.User)
-	if m.Enter(ctx, from, 100) == nil {
+	if weight, err := m.Enter(ctx, from, m.bytes); err == nil {
 		<-time.After(m.latency)
 		m.committed.Add(1)
-		m.Leave(100)
+		m.Leave(weight)
 	}
 }
 
@@ -53,9 +54,7 @@ func (m *member) load(ctx context.Context, user string, connections int) {
 func (m *member) settle() int64 {
 	<-time.After(2 * sharedTime)
 	synctest.Wait()
-	m.inFlight.mu.Lock()
-	defer m.inFlight.mu.Unlock()
-	return m.inFlight.size
+	return m.size.Load()
 }
 
 func TestWindow_ShrinksOnlyIfProposalsOverloadASharedMember(t *testing.T) {
@@ -82,6 +81,20 @@ func TestWindow_ShrinksOnlyIfProposalsOverloadASharedMember(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A few large proposals fill no run queue, however many bytes they have.
+func TestWindow_DoesNotThrottleLargeProposals(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := startMember(t, 20*time.Millisecond, true)
+		m.bytes = 1 << 20
+		m.load(t.Context(), "alice", 8)
+		m.load(t.Context(), "bob", 8)
+		m.settle()
+		if n, want := m.committed.Load(), int64(4*2*sharedTime/m.latency); n < want-4 {
+			t.Errorf("%d proposals were committed, want four at a time, %d", n, want)
+		}
+	})
 }
 
 func TestWindow_QuietUserPassesTheBacklog(t *testing.T) {
@@ -126,7 +139,10 @@ func TestWindow_HoldsFourOfTheLargestProposals(t *testing.T) {
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	entered := 0
-	for w.Enter(canceled, Client{}, 10<<20) == nil {
+	for {
+		if _, err := w.Enter(canceled, Client{}, 10<<20); err != nil {
+			break
+		}
 		entered++
 	}
 	if entered != 4 {
