@@ -3,6 +3,7 @@
 package api
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"iter"
@@ -63,7 +64,7 @@ func (w *watchStream) fillBlocks(blocks *wire.EventBlocks, target *watcher, even
 	ordinary := max(ordinaryRevisionBytes, ordinaryRevisionRequests*min(w.server.limits.Load().MaxRequestBytes, w.server.admission.LargestRequest()))
 	encoded, size, claimed := 0, 0, 0 // size includes the unused ends of the blocks
 	for c, err := range target.changes(w.server.machine.Store(), events) {
-		if err != nil {
+		if err = cmp.Or(err, w.stream.ctx.Err()); err != nil { // a million previous values take seconds
 			return false, err
 		}
 		encoded, size = encoded+c.Size(), size+blocks.Growth(c)
