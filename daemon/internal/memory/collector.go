@@ -16,10 +16,10 @@ const (
 
 	// The heap may grow between two collections by at least minHeadroom bytes, and by at least
 	// minPercent of what is live.
-	minHeadroom = 24 << 20
+	minHeadroom = 32 << 20
 	minPercent  = 25
 	// collectionsPerInterval is the rate above which the heap grows further instead.
-	collectionsPerInterval = 3
+	collectionsPerInterval = 2
 
 	// A burst allocates at least burstBytes. It is over after quietIntervals intervals that
 	// each allocate less than quietBytes.
