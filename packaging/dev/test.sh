@@ -70,7 +70,8 @@ rest_programs() {
 	run -parallel $((2 * $(nproc))) -skip "$core" ./test/compat || code=1
 	run ./test/session ./test/crash ./test/ui $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|ui|simulation|model)$') || code=1
 	go test -C packaging/tools -vet=off ./... || code=1
-	[ "$(id -u)" != 0 ] || sh packaging/dev/lab.sh "$tags" || code=1
+	# The test of memory overloads the machine by itself, so only make lab runs it.
+	[ "$(id -u)" != 0 ] || sh packaging/dev/lab.sh "$tags" -skip '^TestMemory_' || code=1
 	return $code
 }
 
