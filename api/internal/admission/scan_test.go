@@ -106,8 +106,11 @@ func TestScan_TakesTurnsWithRangeStreamsOnASmallMember(t *testing.T) {
 			t.Errorf("a scan beyond the quota: %v", err)
 		}
 		read, err := a.ReadChunks(t.Context(), caller())
+		if err != nil {
+			t.Fatal(err)
+		}
 		defer read.Close()
-		if err := errors.Join(err, read.BeforeNext(1<<20)); err != nil {
+		if err := read.BeforeNext(1 << 20); err != nil {
 			t.Errorf("between the turns of two scans: %v", err)
 		}
 	})
