@@ -10,6 +10,7 @@ cd "$(dirname "$0")"
 export GOFLAGS='-buildvcs=false -trimpath'
 export CLEATD="$PWD/../../bin/cleatd"
 build=$PWD/../../.build/kubernetes
+go mod download k8s.io/apiserver
 released=$(go list -m -f '{{.Dir}}' k8s.io/apiserver)
 rm -rf "$build/apiserver"
 mkdir -p "$build"
