@@ -60,36 +60,7 @@ func (d *DB) pebbleOptions(o Options) *pebble.Options {
 		MaxManifestFileSize:         table / 16, // deletes do not shrink it, and Pebble keeps two
 		MaxOpenFiles:                min(cmp.Or(o.OpenFiles, 1000), 1000),
 		Logger:                      pebbleLogger{d},
-		EventListener: &pebble.EventListener{
-			BackgroundError: d.noteBackgroundError,
-			DataCorruption: func(i pebble.DataCorruptionInfo) {
-				_ = d.FailRead(damage.MarkFile(fmt.Errorf("corrupt file %s: %w", i.Path, i.Details)))
-			},
-			FlushBegin: func(i pebble.FlushInfo) { d.noteFlush(i, int(memtable)) },
-			FlushEnd: func(i pebble.FlushInfo) {
-				d.log.Debug(fmt.Sprintf("pebble: %s", i))
-				if i.Err == nil {
-					d.flushedBytes.Store(d.flushingBytes.Load())
-				}
-				d.noteFilesChanged()
-			},
-			CompactionBegin: func(pebble.CompactionInfo) { d.Space.Begin() },
-			CompactionEnd:   d.noteCompactionEnd,
-			BlobFileRewriteBegin: func(i pebble.BlobFileRewriteInfo) {
-				d.log.Debug(fmt.Sprintf("pebble: %s", i))
-				d.FS.SetRewriting(i.Input.DiskFileNum, true)
-				d.Space.Begin()
-			},
-			BlobFileRewriteEnd: func(i pebble.BlobFileRewriteInfo) {
-				d.FS.SetRewriting(i.Input.DiskFileNum, false)
-				d.Space.End()
-				d.pauseIfTooLarge(i.Err)
-				if i.Err != nil && !errors.Is(i.Err, pebble.ErrCancelledCompaction) {
-					_ = d.Fail(fmt.Errorf("background: %w", d.nameDamagedBlob(i.Err))) // Pebble would retry immediately and forever
-				}
-				d.noteFilesChanged()
-			},
-		},
+		EventListener:               d.eventListener(int(memtable)),
 	}
 	// Ingested tables must go into the manifest at once: Pebble would otherwise
 	// note them in its write-ahead log, which is off.
@@ -113,6 +84,39 @@ func (d *DB) pebbleOptions(o Options) *pebble.Options {
 		p.Levels[i].IndexBlockSize = indexBlockSize
 	}
 	return p
+}
+
+func (d *DB) eventListener(memtableBytes int) *pebble.EventListener {
+	return &pebble.EventListener{
+		BackgroundError: d.noteBackgroundError,
+		DataCorruption: func(i pebble.DataCorruptionInfo) {
+			_ = d.FailRead(damage.MarkFile(fmt.Errorf("corrupt file %s: %w", i.Path, i.Details)))
+		},
+		FlushBegin: func(i pebble.FlushInfo) { d.noteFlush(i, memtableBytes) },
+		FlushEnd: func(i pebble.FlushInfo) {
+			d.log.Debug(fmt.Sprintf("pebble: %s", i))
+			if i.Err == nil {
+				d.flushedBytes.Store(d.flushingBytes.Load())
+			}
+			d.noteFilesChanged()
+		},
+		CompactionBegin: func(pebble.CompactionInfo) { d.Space.Begin() },
+		CompactionEnd:   d.noteCompactionEnd,
+		BlobFileRewriteBegin: func(i pebble.BlobFileRewriteInfo) {
+			d.log.Debug(fmt.Sprintf("pebble: %s", i))
+			d.FS.SetRewriting(i.Input.DiskFileNum, true)
+			d.Space.Begin()
+		},
+		BlobFileRewriteEnd: func(i pebble.BlobFileRewriteInfo) {
+			d.FS.SetRewriting(i.Input.DiskFileNum, false)
+			d.Space.End()
+			d.pauseIfTooLarge(i.Err)
+			if i.Err != nil && !errors.Is(i.Err, pebble.ErrCancelledCompaction) {
+				_ = d.Fail(fmt.Errorf("background: %w", d.nameDamagedBlob(i.Err))) // Pebble would retry immediately and forever
+			}
+			d.noteFilesChanged()
+		},
+	}
 }
 
 func (d *DB) noteCompactionEnd(i pebble.CompactionInfo) {
