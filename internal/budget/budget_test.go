@@ -201,7 +201,7 @@ func TestGive_GrantsAClaimAsSoonAsItFits(t *testing.T) {
 	}
 }
 
-// Otherwise a steady flow of them would keep it waiting for ever.
+// Otherwise a steady flow of spare reservations would starve the claim.
 func TestClaim_HasPriorityOverSpareReservationsOfEverybody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBudget()

@@ -33,7 +33,7 @@ const (
 func prefix(p string) (key, end []byte) { return []byte(p), []byte(clientv3.GetPrefixRangeEnd(p)) }
 
 // run starts all loads, waits until each has had its effect while the others ran, and stops them.
-// What clients keep open comes first, and stays until the end.
+// Connections, watchers and leases are created first, and stay until the end.
 func (o *overload) run(invitation []string) {
 	putters, largePutters, listers := o.connect("puts", 16), o.connect("large-puts", 8), o.connect("lists", 4)
 	stalledListers, deleter := o.connect("stalled-lists", 4), o.connect("delete", 1)[1]

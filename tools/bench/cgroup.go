@@ -68,7 +68,7 @@ func parseCgroup(lines string) (cgroup, error) {
 	return cgroup{}, errors.New("no cgroup has the memory controller")
 }
 
-// add moves a process into the cgroup. What it has allocated so far stays charged to its old one.
+// add moves a process into the cgroup. Its existing pages stay charged to its old cgroup.
 func (c cgroup) add(pid int) error {
 	return os.WriteFile(filepath.Join(c.dir, "cgroup.procs"), []byte(strconv.Itoa(pid)), 0o644)
 }
