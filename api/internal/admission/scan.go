@@ -3,6 +3,7 @@
 package admission
 
 import (
+	"cmp"
 	"context"
 	"runtime"
 	"time"
@@ -91,13 +92,14 @@ func (s *Scan) Send(bytes int, send func() error, release func()) error {
 	return err
 }
 
-// NextTurn reserves the memory of a stream, and waits for a slot.
+// NextTurn reserves the memory of a stream, and waits for a slot. It fails if the scan
+// was canceled, even if both are free.
 func (s *Scan) NextTurn() error {
 	s.read.bytes = unmeteredBytes + 1
 	err := s.read.BeforeNext(0)
 	s.burstAt = time.Now()
 	s.turnEnd = s.burstAt.Add(scanTurn)
-	return err
+	return cmp.Or(err, context.Cause(s.read.request))
 }
 
 // SendLast releases the slot and calls send. A large response first reserves the memory
