@@ -5,13 +5,13 @@
 package compat
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"regexp"
 	"strings"
 	"testing"
@@ -331,13 +331,16 @@ func alarms(s *server) {
 	s.post("/v3/maintenance/alarm", `{"action":"GET"}`, `{"action":"DEACTIVATE","alarm":"NOSPACE"}`, `{}`, `{"action":"SLEEP"}`)
 }
 
-// How many puts fit depends on the storage engine, so revisions are not compared.
+// How many puts fit depends on the storage engine, so revisions are not compared. The values
+// are incompressible and fit into the memtables: a flush must not bring cleat below its quota.
 func TestQuota(t *testing.T) {
-	const quota = 24 << 20
+	const quota = 8 << 20
+	value, random := make([]byte, 256<<10), rand.NewChaCha8([32]byte{})
 	compareWithFlags(t, cleatVariants, []string{fmt.Sprint("--quota-backend-bytes=", quota)}, func(s *server) {
 		full, n := false, 0
 		for ; !full && n < 64; n++ {
-			reply, err := call(s.Context(), s.conn, &pb.PutRequest{Key: fmt.Appendf(nil, "k%02d", n), Value: bytes.Repeat([]byte{byte(n)}, 1<<20)})
+			_, _ = random.Read(value) // it never fails
+			reply, err := call(s.Context(), s.conn, &pb.PutRequest{Key: fmt.Appendf(nil, "k%02d", n), Value: value})
 			full = err != nil && errorText(err) == "ResourceExhausted: etcdserver: mvcc: database space exceeded"
 			if err != nil && !full {
 				s.Fatalf("%s: put %d: %v, %v", s.name, n, reply, err)
@@ -353,7 +356,7 @@ func TestQuota(t *testing.T) {
 		if err != nil {
 			s.Fatal(err)
 		}
-		s.record("quota in the status", fmt.Sprint(status.DbSizeQuota, status.DbSize > quota-4<<20, status.DbSizeInUse <= status.DbSize))
+		s.record("quota in the status", fmt.Sprint(status.DbSizeQuota, status.DbSize > quota-2<<20, status.DbSizeInUse <= status.DbSize))
 	})
 }
 
