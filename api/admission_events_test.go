@@ -90,6 +90,37 @@ func TestWatchResponses_StalledConnectionsAreClosedWhenOthersStarve(t *testing.T
 	}
 }
 
+// gRPC does not report that it has sent a tiny buffer.
+func TestWatchResponses_UnreadFragmentsCountIfTheLastIsTiny(t *testing.T) {
+	const valueBytes = 1400 << 10 // with the previous value, an event fills a fragment
+	s := smallServer{startServer(t, nil)}
+	large := putKeyOp("k1")
+	large.GetRequestPut().Value = make([]byte, valueBytes)
+	for range 2 {
+		s.apply(t, state.TxnCommand(state.Identity{}, &pb.TxnRequest{Success: []*pb.RequestOp{large, putKeyOp("k2")}}))
+	}
+	w := watchOn(t, s.dialNarrow(t))
+	w.create(&pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), StartRevision: s.store.Revision(), PrevKv: true, Fragment: true})
+	eventually(t, func() error {
+		if _, text := s.get(t, "/metrics"); !strings.Contains(text, `grpc_server_msg_sent_total{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"} 2`) {
+			return errors.New("gRPC has not queued the first fragment")
+		}
+		return nil
+	})
+	if used := s.admission.Stats().Events; used < 2*valueBytes {
+		t.Errorf("%d bytes are counted", used)
+	}
+	if first, last := w.receive(), w.receive(); !first.Fragment || last.Fragment || len(last.Events) != 1 {
+		t.Errorf("got fragments of %d and %d events", len(first.Events), len(last.Events))
+	}
+	eventually(t, func() error {
+		if used := s.admission.Stats().Events; used != 0 {
+			return fmt.Errorf("%d bytes are counted after the last fragment", used)
+		}
+		return nil
+	})
+}
+
 func TestWatchResponses_SmallOnesAndRequestsPassAFullQuota(t *testing.T) {
 	s := startSmall(t, 64<<20)
 	s.put(t, "k", "v")

@@ -4,6 +4,7 @@ package admission
 
 import (
 	"math"
+	"slices"
 
 	"google.golang.org/grpc/mem"
 
@@ -52,8 +53,9 @@ func (c *Claim) Attach(response wire.Buffers) (sent <-chan struct{}) {
 		c.Release()
 		close(done)
 	})
-	if response[0] = mem.NewBuffer(&data, pool); mem.IsBelowBufferPoolingThreshold(cap(data)) {
-		pool.Put(nil) // gRPC does not return a tiny last fragment
+	for mem.IsBelowBufferPoolingThreshold(cap(data)) { // gRPC would not return a tiny last fragment
+		data = slices.Grow(data, cap(data)+1)
 	}
+	response[0] = mem.NewBuffer(&data, pool)
 	return done
 }
