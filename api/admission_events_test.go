@@ -18,7 +18,6 @@ import (
 	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/stats"
 
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/state"
@@ -148,11 +147,11 @@ func TestWatchResponses_ProgressRequestKeepsTheClaim(t *testing.T) {
 	const size = 128 << 10 // of each claim; one fits while at most five others are granted
 	s := startSmall(t, 64<<20)
 	s.put(t, "k", strings.Repeat("v", 100<<10))
-	take := func() *admission.Claim {
+	take := func() *budget.Claim {
 		c, _ := s.admission.Claim(&s.callFrom(t, state.Identity{Root: true}).Caller, size, nil)
 		return c
 	}
-	var others []*admission.Claim
+	var others []*budget.Claim
 	for range 6 {
 		others = append(others, take())
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -178,7 +179,7 @@ type observer struct {
 	stream *rpcStream
 	permit *permit
 	name   string
-	claim  *admission.Claim // for the value that was dropped; nil: there is none
+	claim  *budget.Claim // for the value that was dropped; nil: there is none
 }
 
 var errClaimWaits = errors.New("api: the response waits for memory")
@@ -249,7 +250,7 @@ func (o *observer) send(revision int64, leader *mvccpb.KeyValue) (err error) {
 	if err != nil {
 		return err
 	}
-	o.claim.Attach(encoded)
+	admission.Attach(o.claim, encoded)
 	o.claim = nil
 	return o.stream.send(encoded)
 }

@@ -13,8 +13,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/api/internal/activity"
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/fair"
+	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/watchhook"
 	"github.com/cleatd/cleat/watch"
 )
@@ -78,10 +78,10 @@ type watchStream struct {
 	watchers map[int64]*watcher         // by ID, until the client cancels them
 	active   map[*watch.Cursor]*watcher // watchers that can still have events
 	nextID   int64
-	slots    int              // the most watchers that the stream has had
-	claim    *admission.Claim // for a batch that was put back; nil: there is none
-	claimant *watcher         // whose batch that is
-	sent     <-chan struct{}  // closed when the last large response was sent; nil: it was
+	slots    int             // the most watchers that the stream has had
+	claim    *budget.Claim   // for a batch that was put back; nil: there is none
+	claimant *watcher        // whose batch that is
+	sent     <-chan struct{} // closed when the last large response was sent; nil: it was
 	// revoked holds a token when a watcher's permit was revoked; notify puts it
 	// there.
 	revoked chan struct{}

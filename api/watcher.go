@@ -272,7 +272,7 @@ func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []w
 		responses = append(responses, w.server.encode.Watch(target.id, b.Revision, piece, more))
 	}
 	if size > wire.MaxCopiedBytes {
-		w.sent, w.claim = w.claim.Attach(responses[len(responses)-1]), nil
+		w.sent, w.claim = admission.Attach(w.claim, responses[len(responses)-1]), nil
 	}
 	return responses, nil
 }

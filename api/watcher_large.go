@@ -53,8 +53,7 @@ func (w *watchStream) encodeLarge(target *watcher, events []*watch.Event, fragme
 		return nil, err
 	}
 	responses := w.server.encode.WatchBlocks(target.id, rev, blocks)
-	last := responses[len(responses)-1]
-	w.sent, w.claim = w.claim.Attach(last[len(last)-1:]), nil
+	w.sent, w.claim = admission.Attach(w.claim, responses[len(responses)-1]), nil
 	return responses, nil
 }
 

@@ -12,18 +12,16 @@ import (
 	"github.com/cleatd/cleat/internal/budget"
 )
 
-// Claim is the memory of one response of a watch or an observer that is above
-// wire.MaxCopiedBytes. gRPC keeps a response until the client reads it or cancels, even if
-// the server closes the stream, so a stream claims the memory before it encodes one. While
-// it waits for its claim, its events stay in the hub or the history.
-type Claim budget.Claim
-
-// Claim reserves the memory of a response of that size, or queues for it. It
-// replaces an earlier claim, which may be nil. The caller releases the result.
-func (a *Controller) Claim(from *Caller, size int, earlier *Claim) (_ *Claim, granted bool) {
+// Claim reserves the memory of a response of that size, or queues for it. It replaces an
+// earlier claim, which may be nil. The caller releases the result.
+//
+// Each response of a watch or an observer above wire.MaxCopiedBytes has a claim. gRPC keeps
+// a response until the client reads it or cancels, even if the server closes the stream, so a
+// stream claims the memory before it encodes one. While it waits for its claim, its events
+// stay in the hub or the history.
+func (a *Controller) Claim(from *Caller, size int, earlier *budget.Claim) (_ *budget.Claim, granted bool) {
 	bytes := int64(wire.Capacity(size)) * from.usage.copies
-	c, granted := from.usage.memory.Claim(budget.Events, budget.RankOf(int64(size)), a.eventBytes(bytes), (*budget.Claim)(earlier))
-	return (*Claim)(c), granted
+	return from.usage.memory.Claim(budget.Events, budget.RankOf(int64(size)), a.eventBytes(bytes), earlier)
 }
 
 // MostClaimed returns the size of the largest response that a claim covers in full.
@@ -36,17 +34,11 @@ func (a *Controller) eventBytes(bytes int64) int64 {
 	return max(min(bytes, a.limits.Load().Pools[budget.Events]/2), 1)
 }
 
-// Granted returns a channel that is closed when the memory is reserved.
-func (c *Claim) Granted() <-chan struct{} { return (*budget.Claim)(c).Granted() }
-
-// Release returns the memory, or leaves the queue. It may be called more than once,
-// and on nil.
-func (c *Claim) Release() { (*budget.Claim)(c).Release() }
-
-// Attach makes a response release the claim when gRPC has sent or dropped it. Then
-// the returned channel is closed.
-func (c *Claim) Attach(response wire.Buffers) (sent <-chan struct{}) {
-	whole, done := response[0], make(chan struct{})
+// Attach makes a response release the claim when gRPC has sent or dropped its last buffer.
+// Then the returned channel is closed.
+func Attach(c *budget.Claim, response wire.Buffers) (sent <-chan struct{}) {
+	last := &response[len(response)-1]
+	whole, done := *last, make(chan struct{})
 	data := whole.ReadOnlyData()
 	pool := newResponsePool(func() {
 		whole.Free()
@@ -56,6 +48,6 @@ func (c *Claim) Attach(response wire.Buffers) (sent <-chan struct{}) {
 	for mem.IsBelowBufferPoolingThreshold(cap(data)) { // gRPC would not return a tiny last fragment
 		data = slices.Grow(data, cap(data)+1)
 	}
-	response[0] = mem.NewBuffer(&data, pool)
+	*last = mem.NewBuffer(&data, pool)
 	return done
 }
