@@ -149,7 +149,7 @@ func (s *recipeServer) leader(ctx context.Context, c call, r *recipe.LeaderReque
 	if reserved == nil {
 		return nil, s.admission.TooManyRequests()
 	}
-	return reserved.Adjust(wire.Buffers{mem.NewBuffer(&encoded, reserved.Pools().Shared)}), nil
+	return reserved.Adjust(wire.Buffers{mem.NewBuffer(&encoded, reserved)}), nil
 }
 
 // observe sends the current leader, or the next one if there is none, then each

@@ -45,7 +45,7 @@ func (s *kvServer) rangeKeys(ctx context.Context, c call, r *pb.RangeRequest) (a
 	if err != nil {
 		return nil, err
 	}
-	return reserved.Adjust(s.encode.Range(result, reserved.Pools())), nil
+	return reserved.Adjust(s.encode.Range(result, reserved.Pool())), nil
 }
 
 // read is readMany with a shortcut for a single key, which is rarely large.

@@ -21,8 +21,7 @@ func TestReservation_IsReleasedWhenGRPCDropsTheResponse(t *testing.T) {
 		t.Fatal(err)
 	}
 	sent, dropped := make([]byte, smallBytes), make([]byte, smallBytes)
-	pool := sharedReservation{reserved}
-	reserved.Adjust(wire.Buffers{mem.NewBuffer(&sent, pool), mem.NewBuffer(&dropped, pool)})[0].Free()
+	reserved.Adjust(wire.Buffers{mem.NewBuffer(&sent, reserved), mem.NewBuffer(&dropped, reserved)})[0].Free()
 	runtime.GC()
 	runtime.GC() // the freed buffer is in one of gRPC's pools
 	a.expectReleased(t)

@@ -11,7 +11,6 @@ import (
 
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/budget"
-	"github.com/cleatd/cleat/kv"
 )
 
 // release returns memory of responses, which counts as the client's progress.
@@ -59,17 +58,12 @@ func (r *Reservation) Adjust(p wire.Buffers) wire.Buffers {
 	return p
 }
 
-// Get and Put implement mem.BufferPool. gRPC only calls Put.
+// Get and Put implement mem.BufferPool. gRPC only calls Put. It recycles nothing, because
+// the store's cache may share a buffer.
 func (r *Reservation) Get(size int) *[]byte { b := make([]byte, size); return &b }
 
 func (r *Reservation) Put(b *[]byte) {
-	n := cap(*b)
-	kv.ReleaseFrame(b)
-	r.sent(n)
-}
-
-func (r *Reservation) sent(bytes int) {
-	n := int64(bytes) * r.usage.copies
+	n := int64(cap(*b)) * r.usage.copies
 	r.usage.release(n)
 	if r.unsent.Add(-n) <= 0 {
 		r.cleanup.Stop()
@@ -78,18 +72,12 @@ func (r *Reservation) sent(bytes int) {
 	runtime.KeepAlive(r)
 }
 
-// sharedReservation is a reservation for memory that the store's cache may
-// still use, so it is not recycled.
-type sharedReservation struct{ *Reservation }
-
-func (r sharedReservation) Put(b *[]byte) { r.sent(cap(*b)) }
-
-// Pools returns the pools for the response's buffers. It may be called on nil.
-func (r *Reservation) Pools() wire.Pools {
+// Pool returns r, or a nil interface if r is nil.
+func (r *Reservation) Pool() mem.BufferPool {
 	if r == nil {
-		return wire.Pools{}
+		return nil
 	}
-	return wire.Pools{Owned: r, Shared: sharedReservation{r}}
+	return r
 }
 
 // responsePool releases a response of one buffer after it was sent, or when it is garbage.

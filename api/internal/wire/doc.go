@@ -7,6 +7,6 @@
 // The invariant: a buffer is recycled only if nothing else refers to it. Records that
 // the store's cache may share are never recycled.
 //
-// Neighbours: api's handlers call the [Encoder]; admission provides the [Pools] that
-// learn when a response has been sent.
+// Neighbours: api's handlers call the [Encoder]; admission provides the buffer pools
+// that learn when a response has been sent.
 package wire

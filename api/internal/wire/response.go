@@ -92,16 +92,10 @@ func Succeeded(response any) bool {
 	return len(payload) > 0 && payload[0] == tagTxnSucceeded
 }
 
-// Pools receive the buffers of a response once gRPC has sent them. The zero value is
-// for a response whose memory is not reserved.
-type Pools struct {
-	Owned  mem.BufferPool // for buffers that nothing else refers to
-	Shared mem.BufferPool // for those that must not be recycled
-}
-
-// Range encodes a RangeResponse around records as the store returned
-// them.
-func (e Encoder) Range(r kv.Result, reserved Pools) Buffers {
+// Range encodes a RangeResponse around records as the store returned them. If the
+// response's memory is reserved, reserved gets each buffer that gRPC has sent, and must
+// not keep it. Otherwise it is nil.
+func (e Encoder) Range(r kv.Result, reserved mem.BufferPool) Buffers {
 	return rangeBuffers(e.appendHeader(make([]byte, 0, maxHeaderBytes), r.Revision), r, reserved)
 }
 
@@ -116,7 +110,7 @@ func (e Encoder) RangeChunk(r kv.Result, last bool) Buffers {
 	}
 	body := len(head) + RecordsSize(r)
 	front := append(make([]byte, 0, maxHeaderBytes+1+binary.MaxVarintLen64), tagStreamRange)
-	return rangeBuffers(append(binary.AppendUvarint(front, uint64(body)), head...), r, Pools{})
+	return rangeBuffers(append(binary.AppendUvarint(front, uint64(body)), head...), r, nil)
 }
 
 // MaxCopiedBytes is the size up to which a response is copied into one buffer.
@@ -124,14 +118,10 @@ func (e Encoder) RangeChunk(r kv.Result, last bool) Buffers {
 const MaxCopiedBytes = 16 << 10
 
 // rangeBuffers appends the records and totals to the front of a RangeResponse.
-func rangeBuffers(front []byte, r kv.Result, reserved Pools) Buffers {
-	var pool mem.BufferPool = framePool{}
-	if reserved.Owned != nil {
-		pool = reserved.Owned
-	}
+func rangeBuffers(front []byte, r kv.Result, reserved mem.BufferPool) Buffers {
 	size := len(front) + RecordsSize(r)
 	if size > MaxCopiedBytes && r.Frames != nil {
-		p := make(Buffers, 0, len(r.Frames)+2)
+		p, pool := make(Buffers, 0, len(r.Frames)+2), &framePool{reserved}
 		p = append(p, mem.SliceBuffer(front))
 		for i := range r.Frames {
 			p = append(p, mem.NewBuffer(&r.Frames[i], pool))
@@ -144,26 +134,30 @@ func rangeBuffers(front []byte, r kv.Result, reserved Pools) Buffers {
 	if size > MaxCopiedBytes && len(r.Records) == 1 { // the store's cache may share the record
 		record := r.Records[0]
 		front = binary.AppendUvarint(append(front, tagRangeRecord), uint64(len(record)))
-		sent := mem.Buffer(mem.SliceBuffer(record))
-		if reserved.Shared != nil {
-			sent = mem.NewBuffer((*[]byte)(&record), reserved.Shared)
-		}
-		return Buffers{mem.SliceBuffer(front), sent, mem.SliceBuffer(appendTotals(nil, r))}
+		return Buffers{mem.SliceBuffer(front), mem.NewBuffer((*[]byte)(&record), reserved), mem.SliceBuffer(appendTotals(nil, r))}
 	}
 	fill := func(b []byte) []byte { return appendTotals(appendRecords(append(b, front...), r), r) }
-	if reserved.Owned != nil {
+	if reserved != nil {
 		b := fill(make([]byte, 0, size))
-		return Buffers{mem.NewBuffer(&b, reserved.Owned)}
+		return Buffers{mem.NewBuffer(&b, reserved)}
 	}
 	return Pooled(size, fill)
 }
 
 // framePool returns frames to the store after they were sent. Nothing else
 // refers to them.
-type framePool struct{}
+type framePool struct {
+	reserved mem.BufferPool // gets each frame first; may be nil
+}
 
-func (framePool) Get(size int) *[]byte { b := make([]byte, size); return &b }
-func (framePool) Put(b *[]byte)        { kv.ReleaseFrame(b) }
+func (*framePool) Get(size int) *[]byte { b := make([]byte, size); return &b }
+
+func (p *framePool) Put(b *[]byte) {
+	if p.reserved != nil {
+		p.reserved.Put(b)
+	}
+	kv.ReleaseFrame(b)
+}
 
 // Pooled fills a buffer of at most size bytes, which returns to the pool
 // after sending.

@@ -131,7 +131,7 @@ func TestResponse_Range(t *testing.T) {
 		}
 		t.Run(c.name, func(t *testing.T) {
 			for _, form := range []func(kv.Result) any{
-				func(r kv.Result) any { return h.Range(r, Pools{}) },
+				func(r kv.Result) any { return h.Range(r, nil) },
 				func(r kv.Result) any { return h.RangeChunk(r, true) },
 				func(r kv.Result) any { return h.RangeChunk(r, false) },
 			} {
@@ -140,7 +140,7 @@ func TestResponse_Range(t *testing.T) {
 				}
 			}
 			c.want.Header = h.Header(c.result.Revision)
-			equal(t, decoded(t, h.Range(c.result, Pools{}), new(pb.RangeResponse)), c.want)
+			equal(t, decoded(t, h.Range(c.result, nil), new(pb.RangeResponse)), c.want)
 
 			last := decoded(t, h.RangeChunk(c.result, true), new(pb.RangeStreamResponse))
 			equal(t, last, &pb.RangeStreamResponse{RangeResponse: c.want})
