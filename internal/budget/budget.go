@@ -158,6 +158,9 @@ func (a *Account) Take(p Pool, r Rank, n int64) bool {
 
 // Force counts n bytes that are in use already, even beyond the limit.
 func (a *Account) Force(p Pool, n int64) {
+	if n == 0 {
+		return // most calls have nothing to return, and need not take the lock
+	}
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
 	if a.addLocked(p, n); n < 0 && a.budget.queues[p].mayFitAfter(-n) {

@@ -163,7 +163,7 @@ func (c *Call) Announced() (bytes int64) {
 func (c *Call) Received(bytes int) {
 	c.change(func() {
 		unread := max(c.unread-c.messages.Take(bytes), 0)
-		c.give(charged(c.unread) - charged(unread))
+		c.conn.Give(budget.Requests, charged(c.unread)-charged(unread))
 		c.unread = unread
 	})
 }
@@ -182,7 +182,7 @@ func (c *Call) Force(bytes int) {
 // whether it will close that account at the call's end.
 func (c *Call) StayOpen(session *budget.Account) (closes bool) {
 	c.change(func() {
-		c.give(c.fixed)
+		c.conn.Give(budget.Requests, c.fixed)
 		c.fixed, c.session, closes = 0, session, true
 	})
 	return closes
@@ -191,7 +191,7 @@ func (c *Call) StayOpen(session *budget.Account) (closes bool) {
 // End releases all memory of the call.
 func (c *Call) End() {
 	c.change(func() {
-		c.give(c.fixed + charged(c.unread))
+		c.conn.Give(budget.Requests, c.fixed+charged(c.unread))
 		if c.session != nil {
 			c.session.Close()
 		}
@@ -208,12 +208,6 @@ func (c *Call) change(do func()) {
 	defer c.mu.Unlock()
 	if c.ended != closed {
 		do()
-	}
-}
-
-func (c *Call) give(n int64) {
-	if n > 0 {
-		c.conn.Give(budget.Requests, n)
 	}
 }
 

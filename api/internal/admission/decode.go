@@ -92,20 +92,20 @@ type Body struct {
 
 type meteredBodyKey struct{}
 
-// MeterBody returns the request with a metered body. The caller calls end after
-// the request.
-func MeterBody(r *http.Request, from *Peer) (_ *http.Request, end func()) {
+// MeterBody returns the request with a metered body. The caller closes the holding
+// after the request.
+func MeterBody(r *http.Request, from *Peer) (*http.Request, *Holding) {
 	body := &Body{ReadCloser: r.Body, held: newHolding(from), most: freeBodyBytes}
 	r = r.WithContext(context.WithValue(r.Context(), meteredBodyKey{}, body))
 	r.Body = body
-	return r, body.held.Close
+	return r, body.held
 }
 
 // MeterGRPCBody is MeterBody for a gRPC call.
-func MeterGRPCBody(r *http.Request, from *Peer) (_ *http.Request, end func()) {
-	r, end = MeterBody(r, from)
+func MeterGRPCBody(r *http.Request, from *Peer) (*http.Request, *Holding) {
+	r, held := MeterBody(r, from)
 	BodyOf(r.Context()).messages = new(inflow.Messages)
-	return r, end
+	return r, held
 }
 
 // BodyOf returns nil if the request did not come through net/http.

@@ -11,40 +11,24 @@ import (
 // it was read, as it was received and decoded, and as text.
 const gatewayCopies = 5
 
-// GatewayResponse is the memory of the gRPC responses of one HTTP request while they
-// are converted to JSON. That memory is in use already, so counting it never waits,
-// but other requests will.
-type GatewayResponse struct {
-	usage  *connUsage
-	memory *budget.Account
-}
+// The holding of an HTTP request also counts its gRPC responses while the gateway converts
+// them to JSON. That memory is in use already, so counting it never waits, but other
+// requests will.
 
-// NewGatewayResponse returns one that counts nothing yet. The caller releases it.
-func NewGatewayResponse(from *Peer) *GatewayResponse {
-	return &GatewayResponse{from.usage, from.usage.memory.Part()}
-}
-
-// Count counts the response of a unary call until Release.
-func (r *GatewayResponse) Count(size int) {
+// CountJSON counts the response of a unary call until Close.
+func (h *Holding) CountJSON(size int) {
 	if size > wire.MaxCopiedBytes {
-		r.memory.Force(budget.Responses, (gatewayCopies-1)*int64(size))
+		h.memory.Force(budget.Responses, (gatewayCopies-1)*int64(size))
 	}
 }
 
-// CountStreamed counts a response of a stream like one of a watch, until
-// ReleaseStreamed or Release. Only the request's own goroutine calls these.
-func (r *GatewayResponse) CountStreamed(size int) {
+// CountStreamedJSON counts a response of a stream like one of a watch, until
+// ReleaseStreamedJSON or Close. Only the request's own goroutine calls these.
+func (h *Holding) CountStreamedJSON(size int) {
 	if size > wire.MaxCopiedBytes {
-		r.memory.Force(budget.Events, r.usage.admission.eventBytes((gatewayCopies-1)*int64(size)))
+		h.memory.Force(budget.Events, h.admission.eventBytes((gatewayCopies-1)*int64(size)))
 	}
 }
 
-// ReleaseStreamed releases the current response of a stream.
-func (r *GatewayResponse) ReleaseStreamed() {
-	if held := r.memory.Held()[budget.Events]; held > 0 {
-		r.memory.Give(budget.Events, held)
-	}
-}
-
-// Release releases everything, once the HTTP request has finished.
-func (r *GatewayResponse) Release() { r.memory.Close() }
+// ReleaseStreamedJSON releases the current response of a stream.
+func (h *Holding) ReleaseStreamedJSON() { h.memory.Give(budget.Events, h.memory.Held()[budget.Events]) }

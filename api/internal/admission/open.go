@@ -41,15 +41,15 @@ var (
 		"cleat: this member has no memory for more leases: revoke some, share one between keys, or raise memory-bytes")
 )
 
-// Holding is what one open call has of the pool of sessions. Its methods may be called
-// concurrently, and after Close.
+// Holding is the memory of one open call or HTTP request. Unless a method says otherwise, it
+// is in the pool of sessions. Its methods may be called concurrently, and after Close.
 type Holding struct {
-	memory *budget.Account
-	shed   *loadShedding
+	memory    *budget.Account
+	admission *Controller
 }
 
 func newHolding(from *Peer) *Holding {
-	return &Holding{from.usage.memory.Part(), from.usage.admission.shed}
+	return &Holding{from.usage.memory.Part(), from.usage.admission}
 }
 
 // Grow reserves n more bytes, or fails with ErrTooManyOpen.
@@ -57,7 +57,7 @@ func (h *Holding) Grow(n int64) error { return h.take(budget.Large, n) }
 
 func (h *Holding) take(r budget.Rank, n int64) error {
 	if !h.memory.Take(budget.Sessions, r, n) {
-		return h.shed.refuse(shedOpen, ErrTooManyOpen)
+		return h.admission.shed.refuse(shedOpen, ErrTooManyOpen)
 	}
 	return nil
 }

@@ -15,9 +15,8 @@ import (
 
 // release returns memory of responses, which counts as the client's progress.
 func (u *connUsage) release(n int64) {
-	if u.memory.Progress(budget.Responses); n != 0 {
-		u.memory.Give(budget.Responses, n)
-	}
+	u.memory.Progress(budget.Responses)
+	u.memory.Give(budget.Responses, n)
 }
 
 // Reservation is the memory of one response, from reading it until it is sent.

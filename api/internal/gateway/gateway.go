@@ -128,10 +128,8 @@ func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, from *admissio
 	default:
 		r.Body = http.MaxBytesReader(w, r.Body, g.maxBytes())
 	}
-	r, end := admission.MeterBody(r, from)
-	defer end()
-	memory := admission.NewGatewayResponse(from)
-	defer memory.Release()
+	r, memory := admission.MeterBody(r, from)
+	defer memory.Close()
 	g.mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), routeKey{}, &route{from, c, memory})))
 }
 
@@ -139,14 +137,14 @@ func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, from *admissio
 // asked for: an HTTP client that does not read leaves it in the gateway.
 type countedStream struct {
 	grpc.ClientStream
-	memory *admission.GatewayResponse
+	memory *admission.Holding
 }
 
 func (s countedStream) RecvMsg(m any) error {
-	s.memory.ReleaseStreamed()
+	s.memory.ReleaseStreamedJSON()
 	err := s.ClientStream.RecvMsg(m)
 	if message, ok := m.(proto.Message); ok && err == nil {
-		s.memory.CountStreamed(proto.Size(message))
+		s.memory.CountStreamedJSON(proto.Size(message))
 	}
 	return err
 }
@@ -251,7 +249,7 @@ func (g *Gateway) cutOff() {
 type route struct {
 	from   *admission.Peer
 	conn   *identityConn
-	memory *admission.GatewayResponse
+	memory *admission.Holding
 }
 
 type routeKey struct{}
@@ -263,7 +261,7 @@ func (router) Invoke(ctx context.Context, method string, request, reply any, opt
 	r := ctx.Value(routeKey{}).(*route)
 	err := r.conn.Invoke(admission.WithForwardedPeer(ctx, r.from), method, request, reply, opts...)
 	if message, ok := reply.(proto.Message); ok && err == nil {
-		r.memory.Count(proto.Size(message))
+		r.memory.CountJSON(proto.Size(message))
 	}
 	return err
 }

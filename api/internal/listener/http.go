@@ -144,9 +144,9 @@ func dispatchGRPC(current func() *grpc.Server, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
 			if from, err := admission.HTTPPeerOf(r.Context()); err == nil {
-				var end func()
-				r, end = admission.MeterGRPCBody(r, from) // gRPC reads the body whether or not its handler does
-				defer end()
+				var held *admission.Holding
+				r, held = admission.MeterGRPCBody(r, from) // gRPC reads the body whether or not its handler does
+				defer held.Close()
 			}
 			current().ServeHTTP(w, r)
 			return
