@@ -73,26 +73,10 @@ type request[R any] interface {
 }
 
 // unaryCall has the request and the caller of a unary call in one allocation.
-type unaryCall[R any, P request[R]] struct {
+type unaryCall[R any] struct {
 	encoded wire.Encoded
 	message R
-	bytes   int
 	caller  caller
-
-	admitsTxn bool  // the request is a transaction, which reserves memory before it is decoded
-	reserved  int64 // by that transaction
-	refusal   error // the message was not decoded
-}
-
-func (u *unaryCall[R, P]) Prepare(encoded []byte) proto.Message {
-	u.bytes = len(encoded)
-	if u.admitsTxn {
-		u.reserved, u.refusal = u.caller.authorizer.admission.AdmitTxn(&u.caller.Caller, encoded)
-	}
-	if u.refusal != nil {
-		return nil
-	}
-	return P(&u.message)
 }
 
 // unary adds an RPC with one request and one response. To gRPC it is a stream of requests,
@@ -106,7 +90,7 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 	_, isTxn := any(P(nil)).(*pb.TxnRequest)
 	waits := waitsByDesign(service, name)
 	serve := func(_ any, ss grpc.ServerStream) error {
-		ctx, u := ss.Context(), new(unaryCall[R, P])
+		ctx, u := ss.Context(), new(unaryCall[R])
 		tracked := inflow.CallOf(ctx)
 		arrival := tracked.Receive(func() error { return ss.RecvMsg(&u.encoded) })
 		if arrival != nil && !errors.Is(arrival, inflow.ErrNoRoom) {
@@ -115,27 +99,32 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 		c := call{&u.caller, time.Now()}
 		m.started.Inc()
 		err := d.begin(ctx, c.caller, &d.metrics.unaryClients)
-		if isTxn {
-			u.admitsTxn, u.refusal = err == nil, err
-		}
-		defer func() { d.admission.Release(&c.Caller, u.reserved) }()
+		bytes, reserved := 0, int64(0)
+		defer func() { d.admission.Release(&c.Caller, reserved) }()
 		if arrival != nil {
-			u.refusal = d.admission.RefuseRequest(tracked.Announced())
-		} else if err := u.encoded.Decode(u); err != nil {
-			d.reportUnary(c, &finishedCall{received: u.bytes, err: err}, nil)
-			m.done(status.Code(err))
-			return err
+			err = cmp.Or(err, d.admission.RefuseRequest(tracked.Announced()))
+		} else {
+			if bytes = u.encoded.Len(); isTxn && err == nil {
+				reserved, err = d.admission.AdmitTxn(&c.Caller, u.encoded.ReadOnlyData())
+			}
+			if isTxn && err != nil { // no memory is reserved for decoding it
+				u.encoded.Free()
+			} else if err := u.encoded.Decode(P(&u.message)); err != nil {
+				d.reportUnary(c, &finishedCall{received: bytes, err: err}, nil)
+				m.done(status.Code(err))
+				return err
+			}
 		}
 		m.received.Inc()
 		var reply any
-		if err = cmp.Or(err, u.refusal); err == nil {
-			tracked.Received(u.bytes)
-			reply, err = d.admitRequest(c, tracked, u.bytes, func() (any, error) { return handle(ctx, c, P(&u.message)) })
+		if err == nil {
+			tracked.Received(bytes)
+			reply, err = d.admitRequest(c, tracked, bytes, func() (any, error) { return handle(ctx, c, P(&u.message)) })
 		}
 		took := time.Since(c.start)
 		latency.observe(took, err)
 		err = clientError(d.log, name, err)
-		d.reportUnary(c, &finishedCall{name: name, request: P(&u.message), waits: waits, took: took, received: u.bytes, err: err}, reply)
+		d.reportUnary(c, &finishedCall{name: name, request: P(&u.message), waits: waits, took: took, received: bytes, err: err}, reply)
 		m.done(status.Code(err))
 		if err != nil {
 			return err
@@ -196,7 +185,7 @@ func (d *description) serveStream(ctx context.Context, name string, stream *rpcS
 			stream.held.HoldResponse(stream.lastSent)
 			d.report(stream.call, &finishedCall{
 				name: name, request: stream.first, waits: waitsByDesign(d.service.ServiceName, name), took: time.Since(stream.start),
-				received: stream.receiving.bytes, sent: stream.meter.sent.Load(), err: err,
+				received: stream.receiving.Bytes, sent: stream.meter.sent.Load(), err: err,
 			})
 		}
 		return err
@@ -217,18 +206,8 @@ type rpcStream struct {
 
 	clientStreams bool          // the client may send many requests
 	first         proto.Message // the request of a client that sends only one; nil before it
-	receiving     streamRequest // the last request
+	receiving     wire.Sized    // the last request
 	lastSent      int           // the size of the last response
-}
-
-type streamRequest struct {
-	message proto.Message // nil once it is decoded
-	bytes   int
-}
-
-func (r *streamRequest) Prepare(encoded []byte) (m proto.Message) {
-	m, r.message, r.bytes = r.message, nil, len(encoded)
-	return m
 }
 
 // receive returns io.EOF when the client has closed its side. The only request of a stream is
@@ -244,11 +223,11 @@ func (r *rpcStream) receive(m proto.Message) error {
 		return err
 	}
 	r.first = m
-	return r.held.HoldRequest(r.receiving.bytes)
+	return r.held.HoldRequest(r.receiving.Bytes)
 }
 
 func (r *rpcStream) receiveNext(m proto.Message) error {
-	r.receiving.message = m
+	r.receiving.Message = m
 	if err := r.ss.RecvMsg(&r.receiving); err != nil {
 		if code := status.Code(err); code == codes.ResourceExhausted || code == codes.Internal { // too large, or malformed
 			r.meter.receive(0)
@@ -257,9 +236,9 @@ func (r *rpcStream) receiveNext(m proto.Message) error {
 		return err
 	}
 	r.method.received.Inc()
-	r.meter.receive(r.receiving.bytes)
-	r.tracked.Received(r.receiving.bytes)
-	r.body.Received(r.receiving.bytes)
+	r.meter.receive(r.receiving.Bytes)
+	r.tracked.Received(r.receiving.Bytes)
+	r.body.Received(r.receiving.Bytes)
 	return nil
 }
 

@@ -59,20 +59,20 @@ func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
 	return out, nil
 }
 
-// Request sees its encoding before it is decoded. Prepare returns the message to
-// decode into, or nil to refuse the request.
-type Request interface {
-	Prepare(encoded []byte) proto.Message
+// Sized receives a request, and the size that it had when it was encoded.
+type Sized struct {
+	Message proto.Message
+	Bytes   int
 }
 
-// Encoded receives a request that is decoded later.
-type Encoded struct{ data mem.BufferSlice }
+// Encoded receives a request that is decoded later. Its owner calls either Decode or Free.
+type Encoded struct{ mem.Buffer }
 
-// Decode is called once. Its error is the one that gRPC has for a malformed request.
-func (e *Encoded) Decode(r Request) error {
-	err := decode(e.data, r)
-	e.data.Free()
-	if e.data = nil; err != nil {
+// Decode frees the buffer. Its error is the one that gRPC has for a malformed request.
+func (e *Encoded) Decode(m proto.Message) error {
+	err := decodeKnown.Unmarshal(e.ReadOnlyData(), m)
+	e.Free()
+	if e.Buffer = nil; err != nil {
 		return status.Errorf(codes.Internal, "grpc: error unmarshalling request: %v", err)
 	}
 	return nil
@@ -80,23 +80,16 @@ func (e *Encoded) Decode(r Request) error {
 
 func (c Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	c.Received.Add(float64(data.Len()))
+	b := data.MaterializeToBuffer(&buffers)
 	if e, ok := v.(*Encoded); ok {
-		data.Ref() // gRPC frees its own reference when this function returns
-		e.data = data
+		e.Buffer = b
 		return nil
 	}
-	return decode(data, v)
-}
-
-func decode(data mem.BufferSlice, v any) error {
-	b := data.MaterializeToBuffer(&buffers)
 	defer b.Free()
 	switch v := v.(type) {
-	case Request:
-		if m := v.Prepare(b.ReadOnlyData()); m != nil {
-			return decodeKnown.Unmarshal(b.ReadOnlyData(), m)
-		}
-		return nil
+	case *Sized:
+		v.Bytes = b.Len()
+		return decodeKnown.Unmarshal(b.ReadOnlyData(), v.Message)
 	case proto.Message:
 		return decodeKnown.Unmarshal(b.ReadOnlyData(), v)
 	}
