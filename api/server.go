@@ -28,6 +28,7 @@ import (
 	"github.com/cleatd/cleat/api/internal/gateway"
 	"github.com/cleatd/cleat/api/internal/listener"
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -295,14 +296,8 @@ const sweepInterval = time.Second
 const sweepsPerCollection = 10
 
 func (s *Server) sweep() {
-	tick := time.NewTicker(sweepInterval)
-	defer tick.Stop()
-	for waits := 0; ; {
-		select {
-		case <-s.lifetime.Done():
-			return
-		case <-tick.C:
-		}
+	waits := 0
+	for range backoff.Ticks(s.lifetime, sweepInterval) {
 		s.authorizer.permits.refresh()
 		s.admission.CountLeases(s.config.Machine.Leases().Len())
 		if waits++; !s.admission.CloseStalled(s.admission.Limits().ReadTimeout) {

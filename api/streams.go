@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // streams are the running streams. The server cancels all of them when it stops,
@@ -93,14 +94,8 @@ func (s *streams) loseLeader() {
 const leaderCheckInterval = time.Second
 
 func (s *streams) watchLeader(ctx context.Context, node Node) {
-	tick := time.NewTicker(leaderCheckInterval)
-	defer tick.Stop()
-	for missing := 0; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	missing := 0
+	for range backoff.Ticks(ctx, leaderCheckInterval) {
 		missing++
 		if node.Status().Leader != 0 {
 			missing = 0
