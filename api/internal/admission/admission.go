@@ -5,7 +5,6 @@ package admission
 import (
 	"errors"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -42,9 +41,7 @@ type Controller struct {
 	slots           *fair.Semaphore
 	writes          writeAdmission
 	shed            *loadShedding
-
-	mu    sync.Mutex
-	conns map[*Conn]struct{} // open connections
+	conns           atomic.Int64 // how many are open
 }
 
 // New returns a controller for gRPC servers that accept messages of up to
@@ -52,7 +49,7 @@ type Controller struct {
 func New(l Limits, maxMessageBytes int, r prometheus.Registerer, log *slog.Logger) *Controller {
 	a := &Controller{
 		memory: budget.New(l.Pools), slots: fair.NewSemaphore(0, maxWaitingReads),
-		shed: newLoadShedding(r, log), conns: make(map[*Conn]struct{}),
+		shed: newLoadShedding(r, log),
 	}
 	a.leases = a.memory.Connect(budget.User{Name: "\x00leases"})
 	a.writes.moderate, a.writes.heavy = semaphore.NewWeighted(costlyWritesCost), semaphore.NewWeighted(costlyWritesCost)

@@ -36,6 +36,7 @@ type connUsage struct {
 	// several for the gateway, which decodes it and encodes it as JSON.
 	copies int64
 
+	open  atomic.Bool                  // it is among the controller's conns
 	meter atomic.Pointer[inflow.Meter] // nil until a gRPC server has the connection
 	slots atomic.Int64                 // that its reads hold
 }
@@ -56,9 +57,8 @@ func (a *Controller) AddConn(c *Conn) {
 			_ = c.Close() // its client reconnects
 		})
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.conns[c] = struct{}{}
+	a.conns.Add(1)
+	c.Peer.usage.open.Store(true)
 }
 
 // CloseStalled is [budget.Budget.CloseStalled].
@@ -122,9 +122,9 @@ func (c *Conn) Close() error {
 	if meter := u.meter.Load(); meter != nil {
 		meter.Close()
 	}
-	u.admission.mu.Lock()
-	defer u.admission.mu.Unlock()
-	delete(u.admission.conns, c)
+	if u.open.Swap(false) {
+		u.admission.conns.Add(-1)
+	}
 	return err
 }
 

@@ -22,7 +22,7 @@ func TestOpenCalls_LargeInstallationsFitTheDefaults(t *testing.T) {
 	for range 13_000 {
 		a.connect(a.user("alice").Peer)
 	}
-	if n := len(a.conns); n < 13_000 {
+	if n := a.conns.Load(); n < 13_000 {
 		t.Errorf("one user gets %d connections", n)
 	}
 }
@@ -35,7 +35,7 @@ func TestConnections_BeyondThePoolAreClosed(t *testing.T) {
 		a.connect(a.user("alice").Peer)
 	}
 	a.connect(a.SocketPeer(state.Identity{Root: true}, 0))
-	if n := len(a.conns); n != 4 {
+	if n := a.conns.Load(); n != 4 {
 		t.Errorf("%d connections are open, want three and the administrator's", n)
 	}
 	_ = first.Close()
@@ -48,8 +48,8 @@ func TestConnections_BeyondThePoolAreClosed(t *testing.T) {
 func TestLeases_LeaveRoomForConnections(t *testing.T) {
 	a := newController()
 	a.CountLeases(1 << 30)
-	if a.connect(a.user("alice").Peer); len(a.conns) != 1 || a.memory.Used()[budget.Sessions] != a.maxLeaseBytes()+connBytes {
-		t.Errorf("%d connections, %v bytes", len(a.conns), a.memory.Used())
+	if a.connect(a.user("alice").Peer); a.conns.Load() != 1 || a.memory.Used()[budget.Sessions] != a.maxLeaseBytes()+connBytes {
+		t.Errorf("%d connections, %v bytes", a.conns.Load(), a.memory.Used())
 	}
 	if a.CountLeases(1); a.memory.Used()[budget.Sessions] != leaseBytes+connBytes {
 		t.Errorf("%v bytes after the leases have expired", a.memory.Used())
@@ -63,7 +63,7 @@ func TestLeases_LeaveRoomForRenewalsBesideManyWatchers(t *testing.T) {
 	a.CountLeases(1 << 30)
 	bob := a.user("bob")
 	a.connect(bob.Peer)
-	if _, _, err := a.OpenCall(t.Context(), bob, true); err != nil || len(a.conns) != 1 {
-		t.Errorf("%d connections; a stream of renewals: %v", len(a.conns), err)
+	if _, _, err := a.OpenCall(t.Context(), bob, true); err != nil || a.conns.Load() != 1 {
+		t.Errorf("%d connections; a stream of renewals: %v", a.conns.Load(), err)
 	}
 }

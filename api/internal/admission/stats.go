@@ -21,12 +21,9 @@ type Stats struct {
 
 // Stats returns the current figures.
 func (a *Controller) Stats() Stats {
-	a.mu.Lock()
-	conns := int64(len(a.conns))
-	a.mu.Unlock()
 	used := a.memory.Used()
 	return Stats{
-		Open:     used[budget.Sessions] - conns*connBytes - a.leases.Held()[budget.Sessions],
+		Open:     used[budget.Sessions] - a.conns.Load()*connBytes - a.leases.Held()[budget.Sessions],
 		Requests: used[budget.Requests], Responses: used[budget.Responses], Events: used[budget.Events],
 		FreeSlots: int(a.slots.Free()), WaitingReads: a.slots.Waiting() + len(a.memory.Waiting(budget.Responses)),
 		WaitingClaims: len(a.memory.Waiting(budget.Events)),
