@@ -95,9 +95,9 @@ func (s *Store) LargeRevision(rev int64) iter.Seq[Event] {
 	return func(yield func(Event) bool) {
 		var err error
 		if ok {
-			err = s.yieldEvents(cached, yield)
+			err = yieldEvents(s.db, cached, everything, yield)
 		} else {
-			err = s.changes.scanRevision(rev, func(part []change) error { return s.yieldEvents(eventsOf(part), yield) })
+			err = s.changes.scanRevision(rev, func(part []change) error { return yieldEvents(s.db, eventsOf(part), everything, yield) })
 		}
 		if err != nil && !errors.Is(err, errEnough) {
 			yield(Event{})
@@ -105,45 +105,44 @@ func (s *Store) LargeRevision(rev int64) iter.Seq[Event] {
 	}
 }
 
-// yieldEvents is expandEvents one event at a time. It returns errEnough if yield stops it.
-func (s *Store) yieldEvents(stored []eventcache.Event, yield func(Event) bool) error {
-	for _, e := range stored {
-		record, err := expand(s.db, e.Record)
-		if err != nil {
-			return err
-		}
-		events := slices.Values([]Event{{Delete: e.Deleted, Record: record}})
-		if e.Large != nil {
-			events = largeEvents(e, everything)
-		}
-		for event := range events {
-			if !yield(event) {
-				return errEnough
-			}
-		}
-	}
-	return nil
-}
-
 // RetainEvents asks the event cache to keep the revisions from a revision on,
 // because a reader has yet to read them; zero means none. The cache exceeds its
 // size for them by the newest batch and a constant factor at most.
 func (s *Store) RetainEvents(from int64) { s.events.Retain(from) }
 
-// expandEvents decompresses the records of events. It replaces a large delete by one event
-// for each of its keys within r.
-func expandEvents(db *engine.DB, stored []eventcache.Event, r Range) ([]Event, error) {
-	events := slices.Grow([]Event(nil), len(stored))
+// yieldEvents decompresses the records of events, one at a time. It replaces a large delete by
+// one event for each of its keys within r. It returns errEnough if yield stops it.
+func yieldEvents(db *engine.DB, stored []eventcache.Event, r Range, yield func(Event) bool) error {
 	for _, e := range stored {
 		if e.Large != nil {
-			events = slices.AppendSeq(events, largeEvents(e, r))
+			main := e.Record.Head().ModRevision()
+			for key := range e.Large.Within(r.set()) {
+				if !yield(Event{Delete: true, Record: Record(eventcache.NewEvent(key, main, true, nil).Record)}) {
+					return errEnough
+				}
+			}
 			continue
 		}
 		record, err := expand(db, e.Record)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		events = append(events, Event{Delete: e.Deleted, Record: record})
+		if !yield(Event{Delete: e.Deleted, Record: record}) {
+			return errEnough
+		}
+	}
+	return nil
+}
+
+// expandEvents collects the events of yieldEvents.
+func expandEvents(db *engine.DB, stored []eventcache.Event, r Range) ([]Event, error) {
+	events := slices.Grow([]Event(nil), len(stored))
+	collect := func(e Event) bool {
+		events = append(events, e)
+		return true
+	}
+	if err := yieldEvents(db, stored, r, collect); err != nil {
+		return nil, err
 	}
 	return events, nil
 }

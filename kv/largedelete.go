@@ -3,7 +3,6 @@
 package kv
 
 import (
-	"iter"
 	"slices"
 
 	"github.com/cleatd/cleat/kv/internal/eventcache"
@@ -73,18 +72,6 @@ func (t *Txn) writeLarge(d *largeDelete) {
 	event.Large = &d.keys
 	b.events, b.uncountable = append(b.events, event), true
 	t.sub += uint32(d.keys.Len())
-}
-
-// largeEvents yields the deletions within r that the event of a large delete stands for.
-func largeEvents(e eventcache.Event, r Range) iter.Seq[Event] {
-	return func(yield func(Event) bool) {
-		main := e.Record.Head().ModRevision()
-		for key := range e.Large.Within(r.set()) {
-			if !yield(Event{Delete: true, Record: Record(eventcache.NewEvent(key, main, true, nil).Record)}) {
-				return
-			}
-		}
-	}
 }
 
 // largeDeletes are those of one batch, oldest first.
