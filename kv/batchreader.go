@@ -140,7 +140,7 @@ func (b *batchReader) addPending(key []byte, v codec.Version) {
 // addLargeDelete adds a version to the keys that are pending, so that those have all
 // versions from their first on.
 func (b *batchReader) addLargeDelete(d *largeDelete) {
-	for key := range d.keys.Within(everythingAndEmptyKey.set()) {
+	for key := range d.keys.Within(everythingAndEmptyKey.interval()) {
 		b.store.batchSteps.Add(1)
 		if p, known := b.pending[string(key)]; known {
 			b.pending[string(key)] = p.With(codec.Version{Main: d.first.main})

@@ -111,6 +111,7 @@ func (l changeLog) scanHistory(r Range, from, to int64, maxBytes int, fn func([]
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	var part []change
+	keys := r.interval()
 	count, size, seen := 0, 0, int64(0)
 	for ok := it.First(); ok; ok = it.Next() {
 		c, err := it.change()
@@ -127,7 +128,7 @@ func (l changeLog) scanHistory(r Range, from, to int64, maxBytes int, fn func([]
 			part = nil
 		}
 		seen = c.main
-		if r.set().Contains(c.key) {
+		if keys.Contains(c.key) {
 			part, count = append(part, c), count+1
 			size += len(c.key) + max(int(c.sum.Length), estimatedRecordBytes)
 		}

@@ -38,7 +38,7 @@
 //	eventcache   the events of recent revisions
 //	countcache   the number of keys in large ranges
 //	codec        the encoding of records
-//	keyset       ranges and lists of keys
+//	keyset       compact lists of keys
 //
 // This is an implementation package. The supported Go API is client, cleattest
 // and the protocols.

@@ -45,7 +45,7 @@ func (s *Store) storedEvents(r Range, from, to int64, maxBytes int) (events []ev
 	}
 	single := len(r.End) == 0
 	if !single {
-		if events, next, ok := s.events.Read(r.set(), from, to, maxBytes); ok {
+		if events, next, ok := s.events.Read(r.interval(), from, to, maxBytes); ok {
 			return events, max(next, from), nil
 		}
 	}
@@ -77,7 +77,7 @@ func eventsOf(changes []change) []eventcache.Event {
 // following the history before a compaction: it also returns compacted events.
 // ok is false if the event cache does not have revision from.
 func (s *Store) RecentEvents(r Range, from, to int64, maxBytes int) (events []Event, next int64, ok bool) {
-	stored, next, ok := s.events.Read(r.set(), from, min(to, s.Revision()), maxBytes)
+	stored, next, ok := s.events.Read(r.interval(), from, min(to, s.Revision()), maxBytes)
 	events, err := expandEvents(s.db, stored, r) // an error stops the store
 	return events, next, ok && next > from && err == nil
 }
@@ -116,7 +116,7 @@ func yieldEvents(db *engine.DB, stored []eventcache.Event, r Range, yield func(E
 	for _, e := range stored {
 		if e.Large != nil {
 			main := e.Record.Head().ModRevision()
-			for key := range e.Large.Within(r.set()) {
+			for key := range e.Large.Within(r.interval()) {
 				if !yield(Event{Delete: true, Record: Record(eventcache.NewEvent(key, main, true, nil).Record)}) {
 					return errEnough
 				}

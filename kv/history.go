@@ -31,7 +31,7 @@ func (s *Store) History(r Range, since int64) *History {
 // returns none at the end. check is called after every few hundred changes that
 // were read, those of other keys included; its error aborts the call.
 func (h *History) Next(limit, maxBytes int, check func() error) ([]Event, error) {
-	if h.ended || h.keys.set().Empty() {
+	if h.ended || h.keys.interval().Empty() {
 		return nil, nil
 	}
 	chunk := historyChunk{limit: limit, maxBytes: maxBytes, check: check}
@@ -85,7 +85,7 @@ func (h *History) readRange(c *historyChunk) (full bool, err error) {
 		return false, err
 	}
 	defer func() { err = cmp.Or(err, records.Close()) }()
-	compacted := s.Compacted()
+	keys, compacted := h.keys.interval(), s.Compacted()
 	var seek []byte
 	for ok := it.Last(); ok; ok = it.Prev() {
 		if c.full() {
@@ -102,7 +102,7 @@ func (h *History) readRange(c *historyChunk) (full bool, err error) {
 			return false, err
 		}
 		h.before = change.revision
-		if !h.keys.set().Contains(change.key) {
+		if !keys.Contains(change.key) {
 			continue
 		}
 		if !change.deleted {

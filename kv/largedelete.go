@@ -5,6 +5,7 @@ package kv
 import (
 	"slices"
 
+	"github.com/cleatd/cleat/internal/keyrange"
 	"github.com/cleatd/cleat/kv/internal/eventcache"
 	"github.com/cleatd/cleat/kv/internal/keyset"
 )
@@ -52,7 +53,7 @@ func (t *Txn) DeleteKeys(r Range, detach func(key []byte, lease int64)) (deleted
 		return d.keys.Len()
 	}
 	t.reserve(d.keys.Len())
-	for key := range d.keys.Within(r.set()) {
+	for key := range d.keys.Within(r.interval()) {
 		t.write(key, nil, nil)
 	}
 	return d.keys.Len()
@@ -80,7 +81,7 @@ type largeDeletes []*largeDelete
 // revisionOf returns the first revision at which they delete a key, or zero.
 func (all largeDeletes) revisionOf(key []byte) int64 {
 	for _, d := range all {
-		if d.keys.Overlaps(keyset.Range{Key: key}) {
+		if d.keys.Overlaps(keyrange.Of(key, nil)) {
 			return d.first.main
 		}
 	}
@@ -88,5 +89,5 @@ func (all largeDeletes) revisionOf(key []byte) int64 {
 }
 
 func (all largeDeletes) within(r Range) largeDeletes {
-	return slices.DeleteFunc(slices.Clone(all), func(d *largeDelete) bool { return !d.keys.Overlaps(r.set()) })
+	return slices.DeleteFunc(slices.Clone(all), func(d *largeDelete) bool { return !d.keys.Overlaps(r.interval()) })
 }

@@ -23,7 +23,7 @@ func (p *pair) compareHistory() {
 	}
 	for _, c := range slices.Backward(p.model.changes) {
 		switch {
-		case c.main < since || c.main < p.model.compacted || !r.set().Contains(c.key):
+		case c.main < since || c.main < p.model.compacted || !r.interval().Contains(c.key):
 		case c.deleted:
 			want = append(want, Event{Delete: true, Record: NewRecord(c.key, nil, 0, c.main, 0, 0)})
 		default:

@@ -32,7 +32,7 @@ func newModel() *model { return &model{revision: 1, compacted: -1, previous: -1}
 func (m *model) at(r Range, rev int64) []Record {
 	newest := make(map[string]Record)
 	for _, c := range m.changes {
-		if c.main <= rev && r.set().Contains(c.key) {
+		if c.main <= rev && r.interval().Contains(c.key) {
 			newest[string(c.key)] = c.record
 		}
 	}

@@ -198,7 +198,7 @@ func (p *pair) compareEvents() {
 	var want []Event
 	for _, c := range p.model.changes {
 		switch {
-		case c.main < from || !r.set().Contains(c.key) || c.main < p.model.compacted && p.model.removedBy(c):
+		case c.main < from || !r.interval().Contains(c.key) || c.main < p.model.compacted && p.model.removedBy(c):
 		case c.deleted:
 			want = append(want, Event{Delete: true, Record: NewRecord(c.key, nil, 0, c.main, 0, 0)})
 		default:

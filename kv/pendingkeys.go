@@ -76,5 +76,5 @@ func (c keyCursor) next(r Range) (key string, ok bool) {
 		return "", false
 	}
 	key, c[least] = c[least][0], c[least][1:]
-	return key, r.set().Contains([]byte(key))
+	return key, r.interval().Contains([]byte(key))
 }

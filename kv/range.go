@@ -12,10 +12,10 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/internal/keyrange"
 	"github.com/cleatd/cleat/kv/internal/codec"
 	"github.com/cleatd/cleat/kv/internal/countcache"
 	"github.com/cleatd/cleat/kv/internal/engine"
-	"github.com/cleatd/cleat/kv/internal/keyset"
 )
 
 // Range selects keys like etcd's requests. An empty End selects only Key. An
@@ -25,8 +25,8 @@ type Range struct {
 	Key, End []byte
 }
 
-// set returns the range with the methods that compare keys. Range itself exports none.
-func (r Range) set() keyset.Range { return keyset.Range(r) }
+// interval returns the range in the form that compares keys. It allocates for a single key.
+func (r Range) interval() keyrange.Interval { return keyrange.Of(r.Key, r.End) }
 
 // ReadOptions select what Range reads; the zero value reads everything at the
 // current revision.

@@ -45,8 +45,8 @@ func (src source) spaceIter(space byte) (diskIter, error) {
 // keysIter returns an iterator over the versions of the keys of r.
 func (src source) keysIter(r Range) (diskIter, error) {
 	o := &pebble.IterOptions{LowerBound: appendPrefix(nil, r.Key), UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: len(r.End) == 0 && src.db.Filters.Useful()}
-	if !r.set().Unbounded() && !r.set().Empty() {
-		o.UpperBound = appendPrefix(nil, r.set().Upper())
+	if keys := r.interval(); keys.To != nil && !keys.Empty() {
+		o.UpperBound = appendPrefix(nil, keys.To)
 	}
 	return src.newIter(o)
 }
@@ -91,13 +91,11 @@ func (it diskIter) record() (codec.Stored, error) {
 // spaceKeys. steps, if not nil, counts the keys.
 func (it diskIter) walkVersions(r Range, main int64, steps *atomic.Uint64,
 	fn func(key []byte, newest int64, exists bool) error) error {
-	if r.set().Empty() {
+	keys := r.interval()
+	if keys.Empty() {
 		return nil
 	}
-	var seek, end []byte
-	if !r.set().Unbounded() {
-		end = r.set().Upper()
-	}
+	var seek []byte
 	for ok := it.SeekGE(appendPrefix(nil, r.Key)); ok; {
 		if steps != nil {
 			steps.Add(1)
@@ -106,7 +104,7 @@ func (it diskIter) walkVersions(r Range, main int64, steps *atomic.Uint64,
 		if err != nil {
 			return it.db.ReadFailed(err)
 		}
-		if end != nil && bytes.Compare(key, end) >= 0 {
+		if !keys.EndsAfter(key) {
 			break
 		}
 		atKey := true // otherwise the key was created after main, and the iterator has left it

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"math/rand/v2"
 
+	"github.com/cleatd/cleat/internal/keyrange"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -62,17 +63,9 @@ func (x *index) match(matches []*cursorSet, key []byte) []*cursorSet {
 func single(r kv.Range) bool { return len(r.End) == 0 }
 
 // rangeEnd returns the end of a range, nil if it is unbounded.
-func rangeEnd(r kv.Range) []byte {
-	if len(r.End) == 1 && r.End[0] == 0 {
-		return nil
-	}
-	return r.End
-}
+func rangeEnd(r kv.Range) []byte { return keyrange.Of(r.Key, r.End).To }
 
-func emptyRange(r kv.Range) bool {
-	end := rangeEnd(r)
-	return !single(r) && end != nil && bytes.Compare(r.Key, end) >= 0
-}
+func emptyRange(r kv.Range) bool { return keyrange.Of(r.Key, r.End).Empty() }
 
 // rangeTree is an interval tree of half-open ranges, sorted by start, then by
 // end. Each node knows the highest end in its subtree, so that a search can

@@ -15,13 +15,13 @@ import (
 	"bytes"
 	"sync"
 
-	"github.com/cleatd/cleat/kv/internal/keyset"
+	"github.com/cleatd/cleat/internal/keyrange"
 )
 
 // Changes returns the number of keys of r that were created in the revisions [from, to],
 // minus those that were deleted. ok is false if that is unknown.
 type Changes interface {
-	CountDelta(r keyset.Range, from, to int64) (keys int64, ok bool)
+	CountDelta(r keyrange.Interval, from, to int64) (keys int64, ok bool)
 }
 
 // Cache has two generations: when the current one is full, it replaces the previous one. Its
@@ -75,7 +75,7 @@ func (c *Cache) find(first, end []byte, main int64) (keys int64, known bool) {
 	if to-from > min(cached.keys, maxCountDistance) {
 		return 0, false
 	}
-	delta, known := c.events.CountDelta(keyset.Range{Key: first, End: end}, from+1, to)
+	delta, known := c.events.CountDelta(keyrange.Of(first, end), from+1, to)
 	if !known {
 		return 0, false
 	}

@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/cleatd/cleat/kv/internal/keyset"
+	"github.com/cleatd/cleat/internal/keyrange"
 )
 
 // growing creates one key in each revision up to its value, and does not know later ones.
 type growing int64
 
-func (g growing) CountDelta(_ keyset.Range, from, to int64) (int64, bool) {
+func (g growing) CountDelta(_ keyrange.Interval, from, to int64) (int64, bool) {
 	return to - from + 1, to <= int64(g)
 }
 

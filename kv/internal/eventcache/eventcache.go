@@ -15,6 +15,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/cleatd/cleat/internal/keyrange"
 	"github.com/cleatd/cleat/kv/internal/codec"
 	"github.com/cleatd/cleat/kv/internal/keyset"
 )
@@ -124,7 +125,7 @@ func (c *Cache) Append(events []Event, last int64) {
 
 // Read returns the events of r in [from, to], and the first revision that the
 // result does not cover. ok is false if the cache does not reach back to from.
-func (c *Cache) Read(r keyset.Range, from, to int64, maxBytes int) (events []Event, next int64, ok bool) {
+func (c *Cache) Read(r keyrange.Interval, from, to int64, maxBytes int) (events []Event, next int64, ok bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	if from < c.first {
@@ -150,7 +151,7 @@ func (c *Cache) Read(r keyset.Range, from, to int64, maxBytes int) (events []Eve
 // CountDelta returns the number of keys of r that were created between two
 // revisions, minus those that were deleted. ok is false if the cache does not have
 // all revisions.
-func (c *Cache) CountDelta(r keyset.Range, from, to int64) (keys int64, ok bool) {
+func (c *Cache) CountDelta(r keyrange.Interval, from, to int64) (keys int64, ok bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	if from < c.first || from <= c.uncountable.Load() || to >= c.next { // the store's content may have been replaced

@@ -5,11 +5,11 @@ package eventcache
 import (
 	"testing"
 
+	"github.com/cleatd/cleat/internal/keyrange"
 	"github.com/cleatd/cleat/kv/internal/codec"
-	"github.com/cleatd/cleat/kv/internal/keyset"
 )
 
-var everything = keyset.Range{End: []byte{0}}
+var everything = keyrange.Of(nil, []byte{0})
 
 // put appends a revision with one put of 1000 bytes.
 func put(c *Cache, key string, main, version int64) {

@@ -1,5 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
+// Package keyset has a sorted [List] of keys that takes less memory than its keys have bytes.
+//
+// Package kv keeps the keys of a large delete in a List, which the event cache shares.
 package keyset
 
 import (
@@ -10,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/cleatd/cleat/internal/keyrange"
 	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
@@ -70,11 +74,11 @@ func (l *List) firstOf(block int) []byte {
 }
 
 // Within yields the keys of r in order. Each is valid until the next.
-func (l *List) Within(r Range) iter.Seq[[]byte] {
+func (l *List) Within(r keyrange.Interval) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
-		after := sort.Search(len(l.blocks), func(i int) bool { return bytes.Compare(l.firstOf(i), r.Key) > 0 })
+		after := sort.Search(len(l.blocks), func(i int) bool { return bytes.Compare(l.firstOf(i), r.From) > 0 })
 		for keys := (Reader{blocks: l.blocks[max(after-1, 0):]}); keys.Next(); {
-			if bytes.Compare(keys.Key, r.Key) >= 0 && (!r.Contains(keys.Key) || !yield(keys.Key)) {
+			if bytes.Compare(keys.Key, r.From) >= 0 && (!r.Contains(keys.Key) || !yield(keys.Key)) {
 				return
 			}
 		}
@@ -82,11 +86,11 @@ func (l *List) Within(r Range) iter.Seq[[]byte] {
 }
 
 // Overlaps reports whether a list that is not empty has a key of r.
-func (l *List) Overlaps(r Range) bool {
-	if first := l.firstOf(0); bytes.Compare(r.Key, first) <= 0 {
+func (l *List) Overlaps(r keyrange.Interval) bool {
+	if first := l.firstOf(0); bytes.Compare(r.From, first) <= 0 {
 		return r.Contains(first)
 	}
-	if bytes.Compare(r.Key, l.last) <= 0 {
+	if bytes.Compare(r.From, l.last) <= 0 {
 		for range l.Within(r) {
 			return true
 		}

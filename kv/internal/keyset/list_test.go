@@ -8,6 +8,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"github.com/cleatd/cleat/internal/keyrange"
 )
 
 func TestList_FindsTheKeysOfARange(t *testing.T) {
@@ -16,7 +18,7 @@ func TestList_FindsTheKeysOfARange(t *testing.T) {
 	for _, n := range []int{1, keysPerBlock, keysPerBlock + 1, 300} {
 		var keys [][]byte
 		for len(keys) < n {
-			if k := key(); !slices.ContainsFunc(keys, Range{Key: k}.Contains) {
+			if k := key(); !slices.ContainsFunc(keys, keyrange.Of(k, nil).Contains) {
 				keys = append(keys, k)
 			}
 		}
@@ -26,7 +28,7 @@ func TestList_FindsTheKeysOfARange(t *testing.T) {
 			list.Add(k)
 		}
 		for i := range 1000 {
-			r := Range{Key: key(), End: [][]byte{nil, {0}, key()}[i%3]}
+			r := keyrange.Of(key(), [][]byte{nil, {0}, key()}[i%3])
 			want := slices.DeleteFunc(slices.Clone(keys), func(k []byte) bool { return !r.Contains(k) })
 			var got [][]byte
 			for k := range list.Within(r) {
