@@ -98,15 +98,8 @@ func (b *batchReader) latestCommitted(key []byte, headOnly bool) (codec.Stored, 
 		return nil, err
 	}
 	b.seek = appendPrefix(b.seek[:0], key)
-	if !it.SeekPrefixGE(b.seek) {
-		return nil, it.err()
-	}
-	_, _, deleted, err := decodeVersionedKey(it.Key())
-	if err != nil {
-		return nil, b.store.db.ReadFailed(err)
-	}
-	if deleted {
-		return nil, nil
+	if _, exists, err := it.seekKey(b.seek); err != nil || !exists {
+		return nil, err
 	}
 	record, err := it.record()
 	if err != nil {

@@ -53,26 +53,17 @@ func (s *Store) readNewestVersion(key []byte, res *Result, reserve func(bytes in
 	if rev < s.Compacted() {
 		return nil, false, ErrCompacted
 	}
-	last = true
-	for found := it.SeekPrefixGE(appendPrefix(nil, key)); found; {
-		_, main, deleted, err := decodeVersionedKey(it.Key())
-		if err != nil {
-			return nil, false, s.db.ReadFailed(err)
-		}
-		if main > rev {
-			last = false
-			found = it.SeekPrefixGE(appendVersionedKey(nil, key, seekVersion(rev)))
-			continue
-		}
-		if deleted {
-			return nil, last, nil
-		}
-		if record, err = it.record(); err == nil {
-			record, err = s.copyRecord(record, res, reserve)
-		}
-		return record, last, err
+	main, exists, err := it.seekKey(appendPrefix(nil, key))
+	if last = main <= rev; !last {
+		_, exists, err = it.seekKey(appendVersionedKey(nil, key, seekVersion(rev)))
 	}
-	return nil, last, it.err()
+	if err != nil || !exists {
+		return nil, last, err
+	}
+	if record, err = it.record(); err == nil {
+		record, err = s.copyRecord(record, res, reserve)
+	}
+	return record, last, err
 }
 
 // Previous returns the record that the change of a key at a revision has replaced, nil if

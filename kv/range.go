@@ -309,15 +309,8 @@ func (c *collector) collect(it diskIter, r Range, main int64) error {
 }
 
 func (c *collector) collectOne(it diskIter, key []byte, main int64) error {
-	if !it.SeekPrefixGE(appendVersionedKey(nil, key, seekVersion(main))) {
-		return it.err()
-	}
-	_, _, deleted, err := decodeVersionedKey(it.Key())
-	if err != nil {
-		return c.db.ReadFailed(err)
-	}
-	if deleted {
-		return nil
+	if _, exists, err := it.seekKey(appendVersionedKey(nil, key, seekVersion(main))); err != nil || !exists {
+		return err
 	}
 	if c.options.CountOnly {
 		c.count++

@@ -85,6 +85,19 @@ func (it diskIter) record() (codec.Stored, error) {
 	return record, nil
 }
 
+// seekKey moves to the first version of one key at or after seek, and returns its revision.
+// exists is false if that version is a tombstone, or if there is none.
+func (it diskIter) seekKey(seek []byte) (main int64, exists bool, err error) {
+	if !it.SeekPrefixGE(seek) {
+		return 0, false, it.err()
+	}
+	_, main, deleted, err := decodeVersionedKey(it.Key())
+	if err != nil {
+		return 0, false, it.db.ReadFailed(err)
+	}
+	return main, !deleted, nil
+}
+
 // walkVersions calls fn for each key in r that has a version, in key order, with
 // the revision of its newest version and whether it exists at revision main. If
 // it does, the iterator is at that record. The iterator must be limited to
