@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/kv/internal/eventcache"
 )
 
@@ -240,15 +241,8 @@ func countCommit(steps *atomic.Uint64, entries uint32) (done func()) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Duration(entries)*commitTimePerEntry)
 	var counting sync.WaitGroup
 	counting.Go(func() {
-		tick := time.NewTicker(commitStepInterval)
-		defer tick.Stop()
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-tick.C:
-				steps.Add(1)
-			}
+		for range backoff.Ticks(ctx, commitStepInterval) {
+			steps.Add(1)
 		}
 	})
 	return func() {

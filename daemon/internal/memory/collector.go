@@ -9,6 +9,8 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 const (
@@ -32,15 +34,9 @@ const (
 // returns unused memory to the operating system after a burst. It runs until ctx is done.
 func TuneCollector(ctx context.Context) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/total:bytes"}, {Name: "/gc/heap/allocs:bytes"}}
-	tick := time.NewTicker(tuneInterval)
-	defer tick.Stop()
 	var load burst
-	for percent := 0; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	percent := 0
+	for range backoff.Ticks(ctx, tuneInterval) {
 		metrics.Read(samples)
 		live, scanned, allocated := samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64()
 		if next := gcPercent(live, scanned, allocated-load.last); next != percent && os.Getenv("GOGC") == "" {
