@@ -150,11 +150,11 @@ func (p *process) hasPeers(node *raft.Node) bool {
 
 // memoryLimit returns how much memory the process may use, and tells the garbage collector.
 func (p *process) memoryLimit(setting int64) int64 {
-	setGoLimit := debug.SetMemoryLimit
-	if p.sharesRuntime() {
-		setGoLimit = func(int64) int64 { return p.goMemLimit }
+	limit, collector := memory.Limit(setting, p.goMemLimit, "/", p.log)
+	if !p.sharesRuntime() {
+		debug.SetMemoryLimit(collector) // also if there is none: a reload may have removed the setting
 	}
-	return memory.Limit(setting, p.goMemLimit, setGoLimit, p.log)
+	return limit
 }
 
 // sharesRuntime reports whether the settings of Go's runtime belong to another program.

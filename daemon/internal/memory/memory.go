@@ -16,33 +16,27 @@ import (
 	"github.com/cleatd/cleat/internal/cgroup"
 )
 
-// Limit returns how much memory the member may use, and sets the soft
-// limit of Go's garbage collector. In this order it takes the setting,
-// GOMEMLIMIT (which Go has read), 90 % of the cgroup's limit (the rest is
-// for the program's code and the kernel's buffers), or half of the
-// machine's memory. The last is no limit for the garbage collector, because the
-// machine may run other programs. A cgroup's limit above the machine's memory is ignored.
-func Limit(setting, goMemLimit int64, setGoLimit func(int64) int64, log *slog.Logger) int64 {
-	return memoryLimitIn(setting, goMemLimit, "/", setGoLimit, log)
-}
-
-func memoryLimitIn(setting, goMemLimit int64, root string, setGoLimit func(int64) int64, log *slog.Logger) int64 {
+// Limit returns how much memory the process may use, and the soft limit for Go's garbage
+// collector. root contains proc and sys.
+//
+// In this order it takes the setting, GOMEMLIMIT, 90 % of the cgroup's limit (the rest is for
+// the program's code and the kernel's buffers), or half of the machine's memory. The last is no
+// limit for the garbage collector, because the machine may run other programs. A cgroup's limit
+// above the machine's memory is ignored.
+func Limit(setting, goMemLimit int64, root string, log *slog.Logger) (limit, collector int64) {
 	if setting > 0 {
-		setGoLimit(setting)
-		return setting
+		return setting, setting
 	}
-	setGoLimit(goMemLimit) // a reload may have removed the setting
 	if goMemLimit != math.MaxInt64 {
-		return goMemLimit
+		return goMemLimit, goMemLimit
 	}
 	machine := machineMemory(root)
 	if group := cgroup.MemoryLimit(root, "self"); group > 0 && (group <= machine || machine == 0) {
-		limit := group / 10 * 9
-		setGoLimit(limit)
+		limit = group / 10 * 9
 		log.Info("memory limited by the cgroup", "group", group, "limit", limit)
-		return limit
+		return limit, limit
 	}
-	return machine / 2
+	return machine / 2, math.MaxInt64
 }
 
 // machineMemory returns the machine's memory, zero if it is unknown.

@@ -40,7 +40,7 @@ func TestMemoryLimit_Precedence(t *testing.T) {
 		"no limit is known":                {0, math.MaxInt64, nil, 0, math.MaxInt64},
 	} {
 		t.Run(name, func(t *testing.T) {
-			root, limit := t.TempDir(), c.environment
+			root := t.TempDir()
 			for path, content := range c.files {
 				path = filepath.Join(root, path)
 				if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -50,14 +50,7 @@ func TestMemoryLimit_Precedence(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			set := func(n int64) int64 {
-				was := limit
-				if n >= 0 {
-					limit = n
-				}
-				return was
-			}
-			if got := memoryLimitIn(c.setting, c.environment, root, set, slog.New(slog.DiscardHandler)); got != c.want || limit != c.limit {
+			if got, limit := Limit(c.setting, c.environment, root, slog.New(slog.DiscardHandler)); got != c.want || limit != c.limit {
 				t.Errorf("memory %d, the collector's limit %d; want %d and %d", got, limit, c.want, c.limit)
 			}
 		})
