@@ -99,7 +99,7 @@ func (h *Hub) follow(ctx context.Context) error {
 		if err := h.source.Wait(ctx, from); err != nil {
 			return err
 		}
-		if events := h.largeRevision(from); events != nil {
+		if events := h.recent.LargeRevision(from); events != nil {
 			h.dispatchRevision(events, from)
 			continue
 		}
@@ -119,27 +119,12 @@ func (h *Hub) follow(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// largeSource is a Source that streams a revision with very many events, so that the hub
-// holds only those that are watched.
-type largeSource interface {
-	LargeRevision(rev int64) iter.Seq[kv.Event]
-}
-
-var _ largeSource = (*kv.Store)(nil)
-
-func (h *Hub) largeRevision(rev int64) iter.Seq[kv.Event] {
-	if source, ok := h.source.(largeSource); ok {
-		return source.LargeRevision(rev)
-	}
-	return nil
-}
-
 // tooManyEvents reports whether a revision has more events of r than a group's batch may hold.
 func (h *Hub) tooManyEvents(r kv.Range, rev int64) bool {
 	if len(r.End) == 0 {
 		return false
 	}
-	events := h.largeRevision(rev)
+	events := h.recent.LargeRevision(rev)
 	if events == nil {
 		return false
 	}

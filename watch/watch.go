@@ -38,6 +38,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -75,10 +76,12 @@ type Source interface {
 
 // recentSource is a Source that keeps recent events in memory, even if they are
 // compacted. The hub reads events after their commit, so without it a compaction
-// could overtake watchers that are up to date.
+// could overtake watchers that are up to date. It also streams a revision with very many
+// events, so that the hub holds only those that are watched.
 type recentSource interface {
 	RecentEvents(r kv.Range, from, to int64, maxBytes int) (events []kv.Event, next int64, ok bool)
 	RetainEvents(from int64)
+	LargeRevision(rev int64) iter.Seq[kv.Event]
 }
 
 var _ recentSource = (*kv.Store)(nil)
@@ -91,6 +94,8 @@ func (noRecentEvents) RecentEvents(kv.Range, int64, int64, int) ([]kv.Event, int
 }
 
 func (noRecentEvents) RetainEvents(int64) {}
+
+func (noRecentEvents) LargeRevision(int64) iter.Seq[kv.Event] { return nil }
 
 // Options configure a [Hub]. All are optional.
 type Options struct {
