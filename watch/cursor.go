@@ -3,6 +3,7 @@
 package watch
 
 import (
+	"container/list"
 	"context"
 	"slices"
 
@@ -39,7 +40,7 @@ type Cursor struct {
 	bytes        int      // of pending
 	overflowed   bool     // detach it after the current revision
 
-	listPrev, listNext *Cursor // in Hub.withPending, unless pending is empty
+	place *list.Element // in Hub.withPending, unless pending is empty
 }
 
 // Watch returns a cursor for the events of r, starting at a revision. Zero

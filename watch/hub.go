@@ -4,6 +4,7 @@ package watch
 
 import (
 	"cmp"
+	"container/list"
 	"context"
 	"errors"
 	"fmt"
@@ -31,11 +32,11 @@ type Hub struct {
 	// source is read under it only for a large revision.
 	mu sync.Mutex
 
-	next            int64       // attached cursors have all events before this revision
-	index           index       // the attached cursors
-	withPending     pendingList // cursors with pending events
-	pendingBytes    int         // memory of all pending events
-	maxPendingBytes int         // see LimitPendingBytes; 0: not called
+	next            int64     // attached cursors have all events before this revision
+	index           index     // the attached cursors
+	withPending     list.List // of the cursors with pending events; the first has waited longest to be served
+	pendingBytes    int       // memory of all pending events
+	maxPendingBytes int       // see LimitPendingBytes; 0: not called
 	groups          map[*Group]struct{}
 	progressWaiters map[*Group]struct{} // groups that wait until next passes their wantedProgress
 	minWanted       int64               // lower bound of wantedProgress in progressWaiters
@@ -231,7 +232,7 @@ func (h *Hub) dispatchRevision(events iter.Seq[kv.Event], rev int64) {
 	}
 	h.overflowed = h.overflowed[:0]
 	for h.isFullLocked() {
-		h.fallBehindLocked(h.withPending.first)
+		h.fallBehindLocked(h.withPending.Front().Value.(*Cursor))
 	}
 	h.advanceLocked(rev + 1)
 }

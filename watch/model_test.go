@@ -367,7 +367,7 @@ func (h *fixture) wantFree() {
 	h.t.Helper()
 	h.hub.mu.Lock()
 	defer h.hub.mu.Unlock()
-	if hub := h.hub; hub.pendingBytes != 0 || hub.withPending.first != nil || hub.withPending.last != nil || len(hub.groups) != 0 ||
+	if hub := h.hub; hub.pendingBytes != 0 || hub.withPending.Len() != 0 || len(hub.groups) != 0 ||
 		len(hub.progressWaiters) != 0 || len(hub.index.keys) != 0 || hub.index.ranges != nil {
 		h.t.Errorf("left behind: %d bytes, groups %v, index %+v", hub.pendingBytes, hub.groups, hub.index)
 	}

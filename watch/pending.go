@@ -24,7 +24,7 @@ func (h *Hub) addPendingLocked(c *Cursor, e *Event) {
 	c.pending = append(c.pending, e)
 	c.bytes += e.size()
 	if len(c.pending) == 1 {
-		h.withPending.add(c)
+		c.place = h.withPending.PushBack(c)
 	}
 	if c.synced() {
 		c.group.enqueueLocked(c)
@@ -44,14 +44,14 @@ func (h *Hub) removePendingLocked(c *Cursor, n int) []*Event {
 	// clone, so that the remaining slice does not keep the returned events in
 	// memory
 	c.pending = slices.Clone(c.pending[n:])
-	if n > 0 {
-		h.withPending.remove(c)
-	}
-	if len(c.pending) == 0 {
-		c.pending = nil
+	if len(c.pending) > 0 {
+		h.withPending.MoveToBack(c.place)
 		return events
 	}
-	h.withPending.add(c)
+	if n > 0 {
+		h.withPending.Remove(c.place)
+	}
+	c.pending, c.place = nil, nil
 	return events
 }
 
@@ -74,32 +74,4 @@ func (h *Hub) detachLocked(c *Cursor) {
 	h.removePendingLocked(c, len(c.pending))
 	h.index.remove(c)
 	c.overflowed, c.nearEnd = false, false
-}
-
-// pendingList is a linked list of the cursors with pending events. The one that
-// was not served for the longest time is first.
-type pendingList struct{ first, last *Cursor }
-
-func (l *pendingList) add(c *Cursor) {
-	c.listPrev = l.last
-	if l.last == nil {
-		l.first = c
-	} else {
-		l.last.listNext = c
-	}
-	l.last = c
-}
-
-func (l *pendingList) remove(c *Cursor) {
-	if c.listPrev == nil {
-		l.first = c.listNext
-	} else {
-		c.listPrev.listNext = c.listNext
-	}
-	if c.listNext == nil {
-		l.last = c.listPrev
-	} else {
-		c.listNext.listPrev = c.listPrev
-	}
-	c.listPrev, c.listNext = nil, nil
 }
