@@ -43,15 +43,12 @@ func (s *Store) storedEvents(r Range, from, to int64, maxBytes int) (events []ev
 	if from > to {
 		return nil, from, nil
 	}
-	single := len(r.End) == 0
-	if !single {
+	read := s.changes.changesOfKey
+	if len(r.End) > 0 {
 		if events, next, ok := s.events.Read(r.interval(), from, to, maxBytes); ok {
 			return events, max(next, from), nil
 		}
-	}
-	read := s.changes.changesByRevision
-	if single {
-		read = s.changes.changesOfKey
+		read = s.changes.changesByRevision
 	}
 	changes, next, err := read(r, from, to, maxBytes)
 	if err != nil {
