@@ -3,7 +3,9 @@
 package api
 
 import (
+	"context"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -11,9 +13,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/watch"
 )
 
 // deleteMany stores keys, deletes them in one revision, and puts one more key before and after
@@ -131,5 +135,38 @@ func TestWatch_KeyThatALargeRevisionRecreatesHasNoPreviousValue(t *testing.T) {
 	})
 	if r := w.receive(); len(r.Events) != 1 || r.Events[0].Kv.Version != 1 || r.Events[0].PrevKv != nil {
 		t.Errorf("got %v, want one new key without a previous value", r.Events)
+	}
+}
+
+// canceledAfterOneEvent is the context of a client that goes away while blocks are filled.
+type canceledAfterOneEvent struct {
+	context.Context
+	blocks *wire.EventBlocks
+}
+
+func (c canceledAfterOneEvent) Err() error {
+	if c.blocks.Empty() {
+		return nil
+	}
+	return context.Canceled
+}
+
+// Otherwise the sender would read every previous value for nobody, while other streams wait
+// for its turn.
+func TestWatch_CanceledStreamStopsEncodingALargeRevision(t *testing.T) {
+	s := startServer(t, nil)
+	s.watchStream(t).create(&pb.WatchCreateRequest{Key: []byte("other")})
+	s.deleteMany(t, 6000, 10, func() {})
+	blocks := &wire.EventBlocks{Limit: 1 << 20}
+	w := &watchStream{server: s.services.watch, stream: &rpcStream{ctx: canceledAfterOneEvent{t.Context(), blocks}}}
+	for open := range w.server.open.Range {
+		w.stream.caller = open.(*watchStream).stream.caller
+	}
+	defer w.dropClaim()
+
+	target := &watcher{keys: kv.Range{Key: []byte("k/"), End: []byte("k0")}, prevKV: true}
+	granted, err := w.fillBlocks(blocks, target, []*watch.Event{{Revision: s.store.Revision() - 1}})
+	if granted || !errors.Is(err, context.Canceled) || blocks.Empty() {
+		t.Errorf("granted: %t, no events: %t, %v; want it to be canceled after the first event", granted, blocks.Empty(), err)
 	}
 }
