@@ -68,15 +68,18 @@ func (r *FS) Unwrap() vfs.FS { return r.FS }
 
 func isBlob(name string) bool { return path.Ext(name) == ".blob" }
 
+// Open ignores the options for a blob file, because they turn the kernel's readahead off.
+// Pebble's own readahead follows only five blob files, and a scan alternates between all.
 func (r *FS) Open(name string, o ...vfs.OpenOption) (vfs.File, error) {
-	if isBlob(name) {
-		if err := r.check(name); err != nil {
-			return nil, err
-		}
+	if !isBlob(name) {
+		return r.FS.Open(name, o...)
 	}
-	f, err := r.FS.Open(name, o...)
-	if err != nil || !isBlob(name) {
-		return f, err
+	if err := r.check(name); err != nil {
+		return nil, err
+	}
+	f, err := r.FS.Open(name)
+	if err != nil {
+		return nil, err
 	}
 	return blobReader{f, name, r}, nil
 }
