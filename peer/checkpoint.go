@@ -75,16 +75,18 @@ func handleCheckpoint(to any, stream grpc.ServerStream) error {
 
 type streamReader struct {
 	stream grpc.ServerStream
-	chunk  payload // its value is what has not been read yet
+	chunk  []byte // rest of the current chunk
 }
 
 func (r *streamReader) Read(b []byte) (int, error) {
-	for len(r.chunk.value) == 0 {
-		if err := r.stream.RecvMsg(&r.chunk); err != nil {
+	for len(r.chunk) == 0 {
+		message := new(wrapperspb.BytesValue)
+		if err := r.stream.RecvMsg(message); err != nil {
 			return 0, err // io.EOF at the end
 		}
+		r.chunk = message.Value
 	}
-	n := copy(b, r.chunk.value)
-	r.chunk.value = r.chunk.value[n:]
+	n := copy(b, r.chunk)
+	r.chunk = r.chunk[n:]
 	return n, nil
 }

@@ -11,8 +11,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/keepalive"
 	grpcpeer "google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
@@ -37,7 +35,6 @@ func newMemberServer(s Services) *grpc.Server {
 	server := grpc.NewServer(
 		grpc.Creds(acceptedCredentials{}),
 		grpc.NumStreamWorkers(callWorkers),
-		grpc.ForceServerCodecV2(payloadCodec{encoding.GetCodecV2(proto.Name)}),
 		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes),
 		grpc.InitialWindowSize(flowControlWindow), grpc.InitialConnWindowSize(flowControlWindow),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
@@ -56,11 +53,11 @@ func handleCall(to any, ctx context.Context, decode func(any) error, _ grpc.Unar
 	if err != nil {
 		return nil, err
 	}
-	request := new(payload)
+	request := new(wrapperspb.BytesValue)
 	if err := decode(request); err != nil {
 		return nil, err
 	}
-	reply, err := to.(Services).HandleCall(ctx, from, request.value)
+	reply, err := to.(Services).HandleCall(ctx, from, request.Value)
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
