@@ -11,8 +11,8 @@
 //
 // Users take turns by weight: after a heavy request, others get as much in light ones.
 //
-// The invariant: a user who had no waiter waits for at most one request of each other user,
-// however many connections and requests those have.
+// The invariant: a user whose turn is due waits for at most one request of each other user,
+// however many connections and requests those have. A new user's turn is due at once.
 //
 // Neighbours: admission and api decide what a semaphore counts, and who bypasses it.
 package fair
@@ -44,14 +44,16 @@ type Semaphore struct {
 	mu    sync.Mutex // guards the fields below, and the queues
 	size  int64
 	held  int64
-	turns []*userQueue // by due; the first is served next
+	turns []*userQueue // by due; the first with a waiter is served next; empty if nobody waits
 	clock int64        // the due of the user that was served last
 	users map[string]*userQueue
 	conns map[Client]*connQueue
 }
 
-// A queue exists only while it has waiters.
+// A userQueue without waiters exists until it is due. Otherwise a user with one request at a
+// time would never pay for its weight.
 type userQueue struct {
+	name    string
 	due     int64 // just after the clock when it began to wait, plus the weight that it has got since
 	waiting int
 	turns   []*connQueue // the first is served next
@@ -143,17 +145,15 @@ func (s *Semaphore) enqueue(from Client, weight int64) (*waiter, error) {
 	defer s.mu.Unlock()
 	user, conn := s.users[from.User], s.conns[from]
 	if user == nil {
-		user = new(userQueue)
+		user = &userQueue{name: from.User, due: s.clock + 1}
+		s.users[from.User] = user
+		s.scheduleLocked(user)
 	}
 	if conn == nil {
 		conn = &connQueue{client: from, user: user}
 	}
 	if s.maxWaiting-s.Waiting() <= user.waiting+len(conn.waiters) {
 		return nil, ErrQueueFull
-	}
-	if user.waiting == 0 {
-		s.users[from.User], user.due = user, s.clock+1
-		s.scheduleLocked(user)
 	}
 	if len(conn.waiters) == 0 {
 		s.conns[from], user.turns = conn, append(user.turns, conn)
@@ -182,6 +182,11 @@ func (s *Semaphore) cancel(w *waiter) {
 func (s *Semaphore) grantLocked() {
 	for len(s.turns) > 0 {
 		user := s.turns[0]
+		if user.waiting == 0 {
+			s.turns = s.turns[1:]
+			delete(s.users, user.name)
+			continue
+		}
 		conn := user.turns[0]
 		w := conn.waiters[0]
 		if !s.fitsLocked(w.weight) {
@@ -193,10 +198,9 @@ func (s *Semaphore) grantLocked() {
 		if len(conn.waiters) > 0 {
 			user.turns = append(user.turns[1:], conn)
 		}
-		if s.clock = user.due; user.waiting > 0 {
-			s.turns, user.due = s.turns[1:], user.due+w.weight
-			s.scheduleLocked(user)
-		}
+		s.turns, s.clock = s.turns[1:], user.due
+		user.due += w.weight
+		s.scheduleLocked(user)
 	}
 }
 
@@ -209,14 +213,11 @@ func (s *Semaphore) scheduleLocked(user *userQueue) {
 func (s *Semaphore) dequeueLocked(w *waiter) {
 	conn, user := w.conn, w.conn.user
 	w.conn = nil
+	user.waiting--
 	s.waiting.Add(-1)
 	if conn.waiters = without(conn.waiters, w); len(conn.waiters) == 0 {
 		delete(s.conns, conn.client)
 		user.turns = without(user.turns, conn)
-	}
-	if user.waiting--; user.waiting == 0 {
-		delete(s.users, conn.client.User)
-		s.turns = without(s.turns, user)
 	}
 }
 

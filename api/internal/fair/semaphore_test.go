@@ -88,6 +88,24 @@ func TestSemaphore_SharesWeightAndNotRequests(t *testing.T) {
 	})
 }
 
+// Bob and Carol send one request at a time, so each of theirs finds their queue empty.
+func TestSemaphore_UsersWithOneRequestPayItsWeightToo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, order := newLine(512, 100), ""
+		for _, user := range strings.Split("aaabc", "") {
+			l.join(t.Context(), Client{user, 0}, 512, user)
+		}
+		for range 9 {
+			user := l.release(512)
+			order += user
+			l.join(t.Context(), Client{user, 0}, 512, user)
+		}
+		if order != "abcabcabc" {
+			t.Errorf("served as %s, want abcabcabc", order)
+		}
+	})
+}
+
 func TestSemaphore_ConnectionsGainAUserNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLine(1, 4000)
