@@ -45,7 +45,7 @@ type Semaphore struct {
 	size  int64
 	held  int64
 	turns []*userQueue // by due; the first with a waiter is served next; empty if nobody waits
-	clock int64        // the due of the user that was served last
+	clock int64        // the due of the user that was first in turns most recently
 	users map[string]*userQueue
 	conns map[Client]*connQueue
 }
@@ -144,7 +144,7 @@ func (s *Semaphore) enqueue(from Client, weight int64) (*waiter, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	user, conn := s.users[from.User], s.conns[from]
-	if user == nil {
+	if user == nil && s.Waiting() < s.maxWaiting {
 		user = &userQueue{name: from.User, due: s.clock + 1}
 		s.users[from.User] = user
 		s.scheduleLocked(user)
@@ -152,7 +152,7 @@ func (s *Semaphore) enqueue(from Client, weight int64) (*waiter, error) {
 	if conn == nil {
 		conn = &connQueue{client: from, user: user}
 	}
-	if s.maxWaiting-s.Waiting() <= user.waiting+len(conn.waiters) {
+	if user == nil || s.maxWaiting-s.Waiting() <= user.waiting+len(conn.waiters) {
 		return nil, ErrQueueFull
 	}
 	if len(conn.waiters) == 0 {
@@ -182,7 +182,7 @@ func (s *Semaphore) cancel(w *waiter) {
 func (s *Semaphore) grantLocked() {
 	for len(s.turns) > 0 {
 		user := s.turns[0]
-		if user.waiting == 0 {
+		if s.clock = user.due; user.waiting == 0 {
 			s.turns = s.turns[1:]
 			delete(s.users, user.name)
 			continue
@@ -198,7 +198,7 @@ func (s *Semaphore) grantLocked() {
 		if len(conn.waiters) > 0 {
 			user.turns = append(user.turns[1:], conn)
 		}
-		s.turns, s.clock = s.turns[1:], user.due
+		s.turns = s.turns[1:]
 		user.due += w.weight
 		s.scheduleLocked(user)
 	}

@@ -5,6 +5,9 @@ package fair
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -203,4 +206,90 @@ func TestSemaphore_Resize(t *testing.T) {
 			t.Error("growing served nobody")
 		}
 	})
+}
+
+// Bob and Carol send one request at a time, and both are idle whenever Alice is next.
+func TestSemaphore_IdleUsersDoNotStarveAHeavierOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, order := newLine(512, 100), ""
+		weight := map[string]int64{"a": 2048, "b": 512, "c": 512}
+		for _, user := range strings.Split("aaabc", "") {
+			l.join(t.Context(), Client{user, 0}, weight[user], user)
+		}
+		for last := "c"; len(order) < 30; order += last {
+			next := l.release(weight[last])
+			if order != "" {
+				l.join(t.Context(), Client{last, 0}, weight[last], last)
+			}
+			last = next
+		}
+		if strings.Count(order, "a") < 3 {
+			t.Errorf("served as %s, want at least 3 of a", order)
+		}
+	})
+}
+
+func TestSemaphore_RandomOperationsKeepTheInvariants(t *testing.T) {
+	for seed := range uint64(200) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		s, users := NewSemaphore(64, r.IntN(30)), 1<<r.IntN(13)
+		var live []*waiter                      // holders and waiters
+		passed := map[*waiter]map[string]bool{} // who was served while a new user waited
+		owner := map[*waiter]string{}           // of the waiters that have not been seen granted
+		for step := 0; step < 500 || len(live) > 0; step++ {
+			switch op := r.IntN(10); {
+			case op == 0:
+				s.Resize(r.Int64N(128))
+			case op < 6 && step < 500:
+				from, known := Client{strconv.Itoa(r.IntN(users)), r.IntN(3)}, len(s.users)
+				isNew := s.users[from.User] == nil
+				if w, err := s.enqueue(from, 1<<r.IntN(8)); err == nil {
+					live, owner[w] = append(live, w), from.User
+					if isNew {
+						passed[w] = map[string]bool{}
+					}
+				} else if len(s.users) > known {
+					t.Fatalf("seed %d: a refused request left a queue", seed)
+				}
+			case len(live) > 0:
+				i := r.IntN(len(live))
+				w := live[i]
+				live = slices.Delete(live, i, i+1)
+				delete(owner, w)
+				delete(passed, w)
+				s.cancel(w) // releases, if w is a holder
+			}
+			var held int64
+			for _, w := range live {
+				if w.conn != nil {
+					continue
+				}
+				held += w.weight
+				user, fresh := owner[w]
+				delete(owner, w)
+				for quiet, by := range passed {
+					if fresh && quiet.conn != nil && user != owner[quiet] {
+						if by[user] {
+							t.Fatalf("seed %d: user %s passed a new user twice", seed, user)
+						}
+						by[user] = true
+					} else if fresh && user == owner[quiet] {
+						delete(passed, quiet) // another of its connections took the turn
+					}
+				}
+			}
+			if held != s.held || len(owner) != s.Waiting() || len(s.users) != len(s.turns) {
+				t.Fatalf("seed %d: %d held and %d waiting, want %d and %d", seed, s.held, s.Waiting(), held, len(owner))
+			}
+			if s.Waiting() == 0 && len(s.users)+len(s.conns) > 0 {
+				t.Fatalf("seed %d: queues remain: %v, %v", seed, s.users, s.conns)
+			}
+			if s.Waiting() > 0 && (s.turns[0].waiting == 0 || s.fitsLocked(s.turns[0].turns[0].waiters[0].weight)) {
+				t.Fatalf("seed %d: lost wake-up", seed)
+			}
+		}
+		if !s.TryAcquire(1) {
+			t.Fatalf("seed %d: TryAcquire fails although nobody waits", seed)
+		}
+	}
 }
