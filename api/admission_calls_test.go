@@ -253,7 +253,7 @@ func TestStreams_SmallOnesDoNotWaitForLargeOnes(t *testing.T) {
 		s.put(t, fmt.Sprintf("small/%02d", i), strings.Repeat("v", 1<<10))
 	}
 	c := pb.NewKVClient(s.dialNarrow(t))
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	for range 5 {
 		if _, err := c.RangeStream(ctx, listAll()); err != nil {

@@ -9,10 +9,11 @@
 //	       └─ connection 2: d          served as a x d y b c
 //	bob ───── connection 3: x y
 //
-// Users take turns by weight: after a heavy request, others get as much in light ones.
+// A user's turn lasts until it has got an eighth of the semaphore, or has no waiter left. So
+// many light requests pass for each heavy one.
 //
-// The invariant: a user whose turn is due waits for at most one request of each other user,
-// however many connections and requests those have. A new user's turn is due at once.
+// The invariant: between two turns of a user, each other user has at most one, however many
+// connections and requests it has.
 //
 // Neighbours: admission and api decide what a semaphore counts, and who bypasses it.
 package fair
@@ -21,10 +22,12 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sort"
 	"sync"
 	"sync/atomic"
 )
+
+// turnFraction of the semaphore's size ends a user's turn.
+const turnFraction = 8
 
 // ErrQueueFull means that a client has its share of a semaphore's waiters.
 var ErrQueueFull = errors.New("fair: too many requests are waiting")
@@ -44,17 +47,14 @@ type Semaphore struct {
 	mu    sync.Mutex // guards the fields below, and the queues
 	size  int64
 	held  int64
-	turns []*userQueue // by due; the first with a waiter is served next; empty if nobody waits
-	clock int64        // the due of the user that was first in turns most recently
+	turns []*userQueue // the first is served next
 	users map[string]*userQueue
 	conns map[Client]*connQueue
 }
 
-// A userQueue without waiters exists until it is due. Otherwise a user with one request at a
-// time would never pay for its weight.
+// A queue exists only while it has waiters.
 type userQueue struct {
-	name    string
-	due     int64 // just after the clock when it began to wait, plus the weight that it has got since
+	got     int64 // the weight of its current turn
 	waiting int
 	turns   []*connQueue // the first is served next
 }
@@ -144,16 +144,17 @@ func (s *Semaphore) enqueue(from Client, weight int64) (*waiter, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	user, conn := s.users[from.User], s.conns[from]
-	if user == nil && s.Waiting() < s.maxWaiting {
-		user = &userQueue{name: from.User, due: s.clock + 1}
-		s.users[from.User] = user
-		s.scheduleLocked(user)
+	if user == nil {
+		user = new(userQueue)
 	}
 	if conn == nil {
 		conn = &connQueue{client: from, user: user}
 	}
-	if user == nil || s.maxWaiting-s.Waiting() <= user.waiting+len(conn.waiters) {
+	if s.maxWaiting-s.Waiting() <= user.waiting+len(conn.waiters) {
 		return nil, ErrQueueFull
+	}
+	if user.waiting == 0 {
+		s.users[from.User], s.turns = user, append(s.turns, user)
 	}
 	if len(conn.waiters) == 0 {
 		s.conns[from], user.turns = conn, append(user.turns, conn)
@@ -182,11 +183,6 @@ func (s *Semaphore) cancel(w *waiter) {
 func (s *Semaphore) grantLocked() {
 	for len(s.turns) > 0 {
 		user := s.turns[0]
-		if s.clock = user.due; user.waiting == 0 {
-			s.turns = s.turns[1:]
-			delete(s.users, user.name)
-			continue
-		}
 		conn := user.turns[0]
 		w := conn.waiters[0]
 		if !s.fitsLocked(w.weight) {
@@ -198,26 +194,23 @@ func (s *Semaphore) grantLocked() {
 		if len(conn.waiters) > 0 {
 			user.turns = append(user.turns[1:], conn)
 		}
-		s.turns = s.turns[1:]
-		user.due += w.weight
-		s.scheduleLocked(user)
+		if user.got += w.weight; user.waiting > 0 && user.got >= s.size/turnFraction {
+			s.turns, user.got = append(s.turns[1:], user), 0
+		}
 	}
-}
-
-// scheduleLocked puts a user behind all that are due no later.
-func (s *Semaphore) scheduleLocked(user *userQueue) {
-	i := sort.Search(len(s.turns), func(i int) bool { return s.turns[i].due > user.due })
-	s.turns = slices.Insert(s.turns, i, user)
 }
 
 func (s *Semaphore) dequeueLocked(w *waiter) {
 	conn, user := w.conn, w.conn.user
 	w.conn = nil
-	user.waiting--
 	s.waiting.Add(-1)
 	if conn.waiters = without(conn.waiters, w); len(conn.waiters) == 0 {
 		delete(s.conns, conn.client)
 		user.turns = without(user.turns, conn)
+	}
+	if user.waiting--; user.waiting == 0 {
+		delete(s.users, conn.client.User)
+		s.turns = without(s.turns, user)
 	}
 }
 

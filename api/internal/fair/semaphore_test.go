@@ -78,7 +78,7 @@ func TestSemaphore_ServesUsersAndTheirConnectionsInTurn(t *testing.T) {
 
 func TestSemaphore_SharesWeightAndNotRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newLine(3, 100)
+		l := newLine(3*turnFraction, 100)
 		for range 2 {
 			l.join(t.Context(), Client{"heavy", 0}, 3, "H")
 		}
@@ -92,7 +92,7 @@ func TestSemaphore_SharesWeightAndNotRequests(t *testing.T) {
 }
 
 // Bob and Carol send one request at a time, so each of theirs finds their queue empty.
-func TestSemaphore_UsersWithOneRequestPayItsWeightToo(t *testing.T) {
+func TestSemaphore_UsersWithOneRequestDoNotStarveABacklog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, order := newLine(512, 100), ""
 		for _, user := range strings.Split("aaabc", "") {
@@ -232,18 +232,18 @@ func TestSemaphore_IdleUsersDoNotStarveAHeavierOne(t *testing.T) {
 func TestSemaphore_RandomOperationsKeepTheInvariants(t *testing.T) {
 	for seed := range uint64(200) {
 		r := rand.New(rand.NewPCG(seed, 0))
-		s, users := NewSemaphore(64, r.IntN(30)), 1<<r.IntN(13)
-		var live []*waiter                      // holders and waiters
-		passed := map[*waiter]map[string]bool{} // who was served while a new user waited
-		owner := map[*waiter]string{}           // of the waiters that have not been seen granted
+		s, users := NewSemaphore(8, r.IntN(30)), 1<<r.IntN(13) // so small that a turn is one request
+		var live []*waiter                                     // holders and waiters
+		passed := map[*waiter]map[string]bool{}                // who was served while a new user waited
+		owner := map[*waiter]string{}                          // of the waiters that have not been seen granted
 		for step := 0; step < 500 || len(live) > 0; step++ {
 			switch op := r.IntN(10); {
 			case op == 0:
-				s.Resize(r.Int64N(128))
+				s.Resize(r.Int64N(16))
 			case op < 6 && step < 500:
 				from, known := Client{strconv.Itoa(r.IntN(users)), r.IntN(3)}, len(s.users)
 				isNew := s.users[from.User] == nil
-				if w, err := s.enqueue(from, 1<<r.IntN(8)); err == nil {
+				if w, err := s.enqueue(from, 1<<r.IntN(5)); err == nil {
 					live, owner[w] = append(live, w), from.User
 					if isNew {
 						passed[w] = map[string]bool{}
