@@ -9,8 +9,8 @@
 //	       └─ connection 2: d          served as a x d y b c
 //	bob ───── connection 3: x y
 //
-// A user's turn lasts until it has got an eighth of the semaphore, or has no waiter left. So
-// many light requests pass for each heavy one.
+// The waiting users divide an eighth of the semaphore between them. A turn lasts until the
+// user has got its part or has no waiter left: one heavy request, or several light ones.
 //
 // The invariant: between two turns of a user, each other user has at most one, however many
 // connections and requests it has.
@@ -26,8 +26,8 @@ import (
 	"sync/atomic"
 )
 
-// turnFraction of the semaphore's size ends a user's turn.
-const turnFraction = 8
+// roundFraction of the semaphore's size is the weight of one turn of all users together.
+const roundFraction = 8
 
 // ErrQueueFull means that a client has its share of a semaphore's waiters.
 var ErrQueueFull = errors.New("fair: too many requests are waiting")
@@ -194,7 +194,7 @@ func (s *Semaphore) grantLocked() {
 		if len(conn.waiters) > 0 {
 			user.turns = append(user.turns[1:], conn)
 		}
-		if user.got += w.weight; user.waiting > 0 && user.got >= s.size/turnFraction {
+		if user.got += w.weight; user.waiting > 0 && user.got >= s.size/roundFraction/int64(len(s.turns)) {
 			s.turns, user.got = append(s.turns[1:], user), 0
 		}
 	}

@@ -78,15 +78,32 @@ func TestSemaphore_ServesUsersAndTheirConnectionsInTurn(t *testing.T) {
 
 func TestSemaphore_SharesWeightAndNotRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newLine(3*turnFraction, 100)
-		for range 2 {
+		l, order := newLine(2*3*roundFraction, 100), "" // a turn of each of two users weighs 3
+		for range 4 {
 			l.join(t.Context(), Client{"heavy", 0}, 3, "H")
 		}
-		for range 6 {
+		for range 9 {
 			l.join(t.Context(), Client{"light", 0}, 1, "l")
 		}
-		if order := l.release(3) + l.release(3) + l.release(3) + l.release(3); order != "HlllHlll" {
-			t.Errorf("served as %s, want HlllHlll", order)
+		for range 6 {
+			order += l.release(3)
+		}
+		if order != "HlllHlllHlll" {
+			t.Errorf("served as %s, want HlllHlllHlll", order)
+		}
+	})
+}
+
+func TestSemaphore_TurnsShortenAsMoreUsersWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const users = 20
+		l := newLine(users*roundFraction, 10_000)
+		for i := range users * users {
+			l.join(t.Context(), Client{strconv.Itoa(i % users), 0}, 1, "b")
+		}
+		l.join(t.Context(), Client{"quiet", 0}, 1, "q")
+		if served := l.release(users + 1); !strings.Contains(served, "q") {
+			t.Errorf("served %s, want q after one request of each other user", served)
 		}
 	})
 }
