@@ -38,11 +38,12 @@ type Permission struct {
 
 // Caller is the caller of a request. Root may do anything. Revision is the auth
 // revision at which Name was authenticated; it is zero if the caller is not
-// authenticated.
+// authenticated. Issuer is only recorded: it has no effect on permissions.
 type Caller struct {
 	Root     bool
 	Name     string
 	Revision uint64
+	Issuer   string
 }
 
 // Rules contain all users and roles at one auth revision. They are immutable

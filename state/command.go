@@ -20,11 +20,13 @@ import (
 // Unix socket. Name is the common name of a client certificate, the user of a
 // caller on the socket, or the user of a token. Revision is the auth revision
 // at which the name was checked; it is zero while authentication is disabled or
-// if the caller has no name.
+// if the caller has no name. Issuer names the outside CA whose certificate gave the
+// name; it is empty for all other callers, and has no effect on permissions.
 type Identity struct {
 	Root     bool
 	Name     string
 	Revision uint64
+	Issuer   string
 }
 
 // commandVersion is the first byte of every command: the format that it
