@@ -2945,6 +2945,8 @@ type StatusResponse struct {
 	// rotation is the current step of a CA rotation; empty if none is in
 	// progress.
 	Rotation string `protobuf:"bytes,31,opt,name=rotation,proto3" json:"rotation,omitempty"`
+	// notices are the problems that this member has found with its own settings and files.
+	Notices []*Notice `protobuf:"bytes,32,rep,name=notices,proto3" json:"notices,omitempty"`
 	// agent is set if this machine is an agent and has no member. All fields about
 	// raft and data are then missing.
 	Agent         *Agent `protobuf:"bytes,40,opt,name=agent,proto3" json:"agent,omitempty"`
@@ -3164,11 +3166,87 @@ func (x *StatusResponse) GetRotation() string {
 	return ""
 }
 
+func (x *StatusResponse) GetNotices() []*Notice {
+	if x != nil {
+		return x.Notices
+	}
+	return nil
+}
+
 func (x *StatusResponse) GetAgent() *Agent {
 	if x != nil {
 		return x.Agent
 	}
 	return nil
+}
+
+// Notice is a problem that only the member itself can see.
+type Notice struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Check         string                 `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"` // the subject, in a word or two
+	What          string                 `protobuf:"bytes,2,opt,name=what,proto3" json:"what,omitempty"`
+	Advice        string                 `protobuf:"bytes,3,opt,name=advice,proto3" json:"advice,omitempty"`
+	Fault         bool                   `protobuf:"varint,4,opt,name=fault,proto3" json:"fault,omitempty"` // something fails now; otherwise it is a warning
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Notice) Reset() {
+	*x = Notice{}
+	mi := &file_admin_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Notice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Notice) ProtoMessage() {}
+
+func (x *Notice) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Notice.ProtoReflect.Descriptor instead.
+func (*Notice) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *Notice) GetCheck() string {
+	if x != nil {
+		return x.Check
+	}
+	return ""
+}
+
+func (x *Notice) GetWhat() string {
+	if x != nil {
+		return x.What
+	}
+	return ""
+}
+
+func (x *Notice) GetAdvice() string {
+	if x != nil {
+		return x.Advice
+	}
+	return ""
+}
+
+func (x *Notice) GetFault() bool {
+	if x != nil {
+		return x.Fault
+	}
+	return false
 }
 
 // BackupSchedule describes a member's scheduled backups.
@@ -3183,7 +3261,7 @@ type BackupSchedule struct {
 
 func (x *BackupSchedule) Reset() {
 	*x = BackupSchedule{}
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3195,7 +3273,7 @@ func (x *BackupSchedule) String() string {
 func (*BackupSchedule) ProtoMessage() {}
 
 func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3208,7 +3286,7 @@ func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSchedule.ProtoReflect.Descriptor instead.
 func (*BackupSchedule) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{47}
+	return file_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *BackupSchedule) GetTo() string {
@@ -3247,7 +3325,7 @@ type KeptData struct {
 
 func (x *KeptData) Reset() {
 	*x = KeptData{}
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3259,7 +3337,7 @@ func (x *KeptData) String() string {
 func (*KeptData) ProtoMessage() {}
 
 func (x *KeptData) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3272,7 +3350,7 @@ func (x *KeptData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptData.ProtoReflect.Descriptor instead.
 func (*KeptData) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{48}
+	return file_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *KeptData) GetName() string {
@@ -3313,7 +3391,7 @@ type DeleteKeptRequest struct {
 
 func (x *DeleteKeptRequest) Reset() {
 	*x = DeleteKeptRequest{}
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3325,7 +3403,7 @@ func (x *DeleteKeptRequest) String() string {
 func (*DeleteKeptRequest) ProtoMessage() {}
 
 func (x *DeleteKeptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3338,7 +3416,7 @@ func (x *DeleteKeptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeptRequest.ProtoReflect.Descriptor instead.
 func (*DeleteKeptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{49}
+	return file_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DeleteKeptRequest) GetName() string {
@@ -3356,7 +3434,7 @@ type DeleteKeptResponse struct {
 
 func (x *DeleteKeptResponse) Reset() {
 	*x = DeleteKeptResponse{}
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3368,7 +3446,7 @@ func (x *DeleteKeptResponse) String() string {
 func (*DeleteKeptResponse) ProtoMessage() {}
 
 func (x *DeleteKeptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3381,7 +3459,7 @@ func (x *DeleteKeptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeptResponse.ProtoReflect.Descriptor instead.
 func (*DeleteKeptResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{50}
+	return file_admin_proto_rawDescGZIP(), []int{51}
 }
 
 // OtherCluster is a member of another cluster.
@@ -3401,7 +3479,7 @@ type OtherCluster struct {
 
 func (x *OtherCluster) Reset() {
 	*x = OtherCluster{}
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3413,7 +3491,7 @@ func (x *OtherCluster) String() string {
 func (*OtherCluster) ProtoMessage() {}
 
 func (x *OtherCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3426,7 +3504,7 @@ func (x *OtherCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OtherCluster.ProtoReflect.Descriptor instead.
 func (*OtherCluster) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{51}
+	return file_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *OtherCluster) GetAddress() string {
@@ -3469,7 +3547,7 @@ type Agent struct {
 
 func (x *Agent) Reset() {
 	*x = Agent{}
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3481,7 +3559,7 @@ func (x *Agent) String() string {
 func (*Agent) ProtoMessage() {}
 
 func (x *Agent) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3494,7 +3572,7 @@ func (x *Agent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Agent.ProtoReflect.Descriptor instead.
 func (*Agent) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{52}
+	return file_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Agent) GetAccess() []*AgentAccess {
@@ -3522,7 +3600,7 @@ type AgentAccess struct {
 
 func (x *AgentAccess) Reset() {
 	*x = AgentAccess{}
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3534,7 +3612,7 @@ func (x *AgentAccess) String() string {
 func (*AgentAccess) ProtoMessage() {}
 
 func (x *AgentAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3547,7 +3625,7 @@ func (x *AgentAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentAccess.ProtoReflect.Descriptor instead.
 func (*AgentAccess) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{53}
+	return file_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *AgentAccess) GetWho() string {
@@ -3592,7 +3670,7 @@ type AgentUser struct {
 
 func (x *AgentUser) Reset() {
 	*x = AgentUser{}
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3604,7 +3682,7 @@ func (x *AgentUser) String() string {
 func (*AgentUser) ProtoMessage() {}
 
 func (x *AgentUser) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3617,7 +3695,7 @@ func (x *AgentUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentUser.ProtoReflect.Descriptor instead.
 func (*AgentUser) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{54}
+	return file_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AgentUser) GetName() string {
@@ -3693,7 +3771,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3705,7 +3783,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3718,7 +3796,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{55}
+	return file_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Process) GetPid() int64 {
@@ -3759,7 +3837,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3771,7 +3849,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3784,7 +3862,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{56}
+	return file_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *MemberStatus) GetId() uint64 {
@@ -3867,7 +3945,7 @@ type Alarm struct {
 
 func (x *Alarm) Reset() {
 	*x = Alarm{}
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3879,7 +3957,7 @@ func (x *Alarm) String() string {
 func (*Alarm) ProtoMessage() {}
 
 func (x *Alarm) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3892,7 +3970,7 @@ func (x *Alarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alarm.ProtoReflect.Descriptor instead.
 func (*Alarm) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{57}
+	return file_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Alarm) GetType() string {
@@ -3923,7 +4001,7 @@ type Doors struct {
 
 func (x *Doors) Reset() {
 	*x = Doors{}
-	mi := &file_admin_proto_msgTypes[58]
+	mi := &file_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3935,7 +4013,7 @@ func (x *Doors) String() string {
 func (*Doors) ProtoMessage() {}
 
 func (x *Doors) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[58]
+	mi := &file_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3948,7 +4026,7 @@ func (x *Doors) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Doors.ProtoReflect.Descriptor instead.
 func (*Doors) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{58}
+	return file_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Doors) GetClient() string {
@@ -3999,7 +4077,7 @@ type Certificate struct {
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_admin_proto_msgTypes[59]
+	mi := &file_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4011,7 +4089,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[59]
+	mi := &file_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4024,7 +4102,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{59}
+	return file_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Certificate) GetKind() string {
@@ -4079,7 +4157,7 @@ type Raft struct {
 
 func (x *Raft) Reset() {
 	*x = Raft{}
-	mi := &file_admin_proto_msgTypes[60]
+	mi := &file_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4091,7 +4169,7 @@ func (x *Raft) String() string {
 func (*Raft) ProtoMessage() {}
 
 func (x *Raft) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[60]
+	mi := &file_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4104,7 +4182,7 @@ func (x *Raft) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Raft.ProtoReflect.Descriptor instead.
 func (*Raft) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{60}
+	return file_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Raft) GetLeader() uint64 {
@@ -4188,7 +4266,7 @@ type LagReport struct {
 
 func (x *LagReport) Reset() {
 	*x = LagReport{}
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4200,7 +4278,7 @@ func (x *LagReport) String() string {
 func (*LagReport) ProtoMessage() {}
 
 func (x *LagReport) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4213,7 +4291,7 @@ func (x *LagReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LagReport.ProtoReflect.Descriptor instead.
 func (*LagReport) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{61}
+	return file_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *LagReport) GetMembers() []*Lag {
@@ -4237,7 +4315,7 @@ type Lag struct {
 
 func (x *Lag) Reset() {
 	*x = Lag{}
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4249,7 +4327,7 @@ func (x *Lag) String() string {
 func (*Lag) ProtoMessage() {}
 
 func (x *Lag) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4262,7 +4340,7 @@ func (x *Lag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lag.ProtoReflect.Descriptor instead.
 func (*Lag) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{62}
+	return file_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Lag) GetMember() uint64 {
@@ -4308,7 +4386,7 @@ type Database struct {
 
 func (x *Database) Reset() {
 	*x = Database{}
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4320,7 +4398,7 @@ func (x *Database) String() string {
 func (*Database) ProtoMessage() {}
 
 func (x *Database) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4333,7 +4411,7 @@ func (x *Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Database.ProtoReflect.Descriptor instead.
 func (*Database) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{63}
+	return file_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Database) GetSize() int64 {
@@ -4401,7 +4479,7 @@ type Space struct {
 
 func (x *Space) Reset() {
 	*x = Space{}
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4413,7 +4491,7 @@ func (x *Space) String() string {
 func (*Space) ProtoMessage() {}
 
 func (x *Space) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4426,7 +4504,7 @@ func (x *Space) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Space.ProtoReflect.Descriptor instead.
 func (*Space) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{64}
+	return file_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Space) GetOk() bool {
@@ -4473,7 +4551,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4485,7 +4563,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4498,7 +4576,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{65}
+	return file_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListCertificatesRequest) GetCertificate() string {
@@ -4552,7 +4630,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4564,7 +4642,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4577,7 +4655,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{66}
+	return file_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*IssuedCertificate {
@@ -4603,7 +4681,7 @@ type IssuedCertificate struct {
 
 func (x *IssuedCertificate) Reset() {
 	*x = IssuedCertificate{}
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4615,7 +4693,7 @@ func (x *IssuedCertificate) String() string {
 func (*IssuedCertificate) ProtoMessage() {}
 
 func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4628,7 +4706,7 @@ func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssuedCertificate.ProtoReflect.Descriptor instead.
 func (*IssuedCertificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{67}
+	return file_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *IssuedCertificate) GetSerial() string {
@@ -4697,7 +4775,7 @@ type Revocation struct {
 
 func (x *Revocation) Reset() {
 	*x = Revocation{}
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4709,7 +4787,7 @@ func (x *Revocation) String() string {
 func (*Revocation) ProtoMessage() {}
 
 func (x *Revocation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4722,7 +4800,7 @@ func (x *Revocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Revocation.ProtoReflect.Descriptor instead.
 func (*Revocation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{68}
+	return file_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Revocation) GetTime() *timestamppb.Timestamp {
@@ -4758,7 +4836,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4770,7 +4848,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4783,7 +4861,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{69}
+	return file_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RevokeCertificateRequest) GetCertificate() string {
@@ -4825,7 +4903,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4837,7 +4915,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4850,7 +4928,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{70}
+	return file_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RevokeCertificateResponse) GetCertificates() []*IssuedCertificate {
@@ -4870,7 +4948,7 @@ type RevocationListRequest struct {
 
 func (x *RevocationListRequest) Reset() {
 	*x = RevocationListRequest{}
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4882,7 +4960,7 @@ func (x *RevocationListRequest) String() string {
 func (*RevocationListRequest) ProtoMessage() {}
 
 func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4895,7 +4973,7 @@ func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListRequest.ProtoReflect.Descriptor instead.
 func (*RevocationListRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{71}
+	return file_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RevocationListRequest) GetIssuer() string {
@@ -4914,7 +4992,7 @@ type RevocationListResponse struct {
 
 func (x *RevocationListResponse) Reset() {
 	*x = RevocationListResponse{}
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4926,7 +5004,7 @@ func (x *RevocationListResponse) String() string {
 func (*RevocationListResponse) ProtoMessage() {}
 
 func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4939,7 +5017,7 @@ func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListResponse.ProtoReflect.Descriptor instead.
 func (*RevocationListResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{72}
+	return file_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RevocationListResponse) GetDer() []byte {
@@ -4960,7 +5038,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4972,7 +5050,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4985,7 +5063,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{73}
+	return file_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *AuditRequest) GetSince() *timestamppb.Timestamp {
@@ -5011,7 +5089,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5023,7 +5101,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5036,7 +5114,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{74}
+	return file_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *AuditResponse) GetEvents() []*AuditEvent {
@@ -5072,7 +5150,7 @@ type AuditEvent struct {
 
 func (x *AuditEvent) Reset() {
 	*x = AuditEvent{}
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5084,7 +5162,7 @@ func (x *AuditEvent) String() string {
 func (*AuditEvent) ProtoMessage() {}
 
 func (x *AuditEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5097,7 +5175,7 @@ func (x *AuditEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEvent.ProtoReflect.Descriptor instead.
 func (*AuditEvent) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{75}
+	return file_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *AuditEvent) GetTime() *timestamppb.Timestamp {
@@ -5239,7 +5317,7 @@ type ClusterKey struct {
 
 func (x *ClusterKey) Reset() {
 	*x = ClusterKey{}
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5251,7 +5329,7 @@ func (x *ClusterKey) String() string {
 func (*ClusterKey) ProtoMessage() {}
 
 func (x *ClusterKey) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5264,7 +5342,7 @@ func (x *ClusterKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKey.ProtoReflect.Descriptor instead.
 func (*ClusterKey) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{76}
+	return file_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ClusterKey) GetId() string {
@@ -5341,7 +5419,7 @@ type LockCARequest struct {
 
 func (x *LockCARequest) Reset() {
 	*x = LockCARequest{}
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5353,7 +5431,7 @@ func (x *LockCARequest) String() string {
 func (*LockCARequest) ProtoMessage() {}
 
 func (x *LockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5366,7 +5444,7 @@ func (x *LockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCARequest.ProtoReflect.Descriptor instead.
 func (*LockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{77}
+	return file_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *LockCARequest) GetRemoveFile() bool {
@@ -5384,7 +5462,7 @@ type LockCAResponse struct {
 
 func (x *LockCAResponse) Reset() {
 	*x = LockCAResponse{}
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5396,7 +5474,7 @@ func (x *LockCAResponse) String() string {
 func (*LockCAResponse) ProtoMessage() {}
 
 func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5409,7 +5487,7 @@ func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCAResponse.ProtoReflect.Descriptor instead.
 func (*LockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{78}
+	return file_admin_proto_rawDescGZIP(), []int{79}
 }
 
 type UnlockCARequest struct {
@@ -5423,7 +5501,7 @@ type UnlockCARequest struct {
 
 func (x *UnlockCARequest) Reset() {
 	*x = UnlockCARequest{}
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5435,7 +5513,7 @@ func (x *UnlockCARequest) String() string {
 func (*UnlockCARequest) ProtoMessage() {}
 
 func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5448,7 +5526,7 @@ func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCARequest.ProtoReflect.Descriptor instead.
 func (*UnlockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{79}
+	return file_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *UnlockCARequest) GetKeys() []byte {
@@ -5467,7 +5545,7 @@ type UnlockCAResponse struct {
 
 func (x *UnlockCAResponse) Reset() {
 	*x = UnlockCAResponse{}
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5479,7 +5557,7 @@ func (x *UnlockCAResponse) String() string {
 func (*UnlockCAResponse) ProtoMessage() {}
 
 func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5492,7 +5570,7 @@ func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCAResponse.ProtoReflect.Descriptor instead.
 func (*UnlockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{80}
+	return file_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *UnlockCAResponse) GetId() string {
@@ -5513,7 +5591,7 @@ type RotateClusterKeyRequest struct {
 
 func (x *RotateClusterKeyRequest) Reset() {
 	*x = RotateClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5525,7 +5603,7 @@ func (x *RotateClusterKeyRequest) String() string {
 func (*RotateClusterKeyRequest) ProtoMessage() {}
 
 func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5538,7 +5616,7 @@ func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{81}
+	return file_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RotateClusterKeyRequest) GetPatienceSeconds() int64 {
@@ -5560,7 +5638,7 @@ type RotateClusterKeyResponse struct {
 
 func (x *RotateClusterKeyResponse) Reset() {
 	*x = RotateClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5572,7 +5650,7 @@ func (x *RotateClusterKeyResponse) String() string {
 func (*RotateClusterKeyResponse) ProtoMessage() {}
 
 func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5585,7 +5663,7 @@ func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{82}
+	return file_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RotateClusterKeyResponse) GetOld() string {
@@ -5617,7 +5695,7 @@ type ExportClusterKeyRequest struct {
 
 func (x *ExportClusterKeyRequest) Reset() {
 	*x = ExportClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5629,7 +5707,7 @@ func (x *ExportClusterKeyRequest) String() string {
 func (*ExportClusterKeyRequest) ProtoMessage() {}
 
 func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5642,7 +5720,7 @@ func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{83}
+	return file_admin_proto_rawDescGZIP(), []int{84}
 }
 
 type ExportClusterKeyResponse struct {
@@ -5657,7 +5735,7 @@ type ExportClusterKeyResponse struct {
 
 func (x *ExportClusterKeyResponse) Reset() {
 	*x = ExportClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5669,7 +5747,7 @@ func (x *ExportClusterKeyResponse) String() string {
 func (*ExportClusterKeyResponse) ProtoMessage() {}
 
 func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5682,7 +5760,7 @@ func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{84}
+	return file_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ExportClusterKeyResponse) GetKeys() []byte {
@@ -5708,7 +5786,7 @@ type ConfirmExportRequest struct {
 
 func (x *ConfirmExportRequest) Reset() {
 	*x = ConfirmExportRequest{}
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5720,7 +5798,7 @@ func (x *ConfirmExportRequest) String() string {
 func (*ConfirmExportRequest) ProtoMessage() {}
 
 func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5733,7 +5811,7 @@ func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmExportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{85}
+	return file_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ConfirmExportRequest) GetId() string {
@@ -5751,7 +5829,7 @@ type ConfirmExportResponse struct {
 
 func (x *ConfirmExportResponse) Reset() {
 	*x = ConfirmExportResponse{}
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5763,7 +5841,7 @@ func (x *ConfirmExportResponse) String() string {
 func (*ConfirmExportResponse) ProtoMessage() {}
 
 func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5776,7 +5854,7 @@ func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmExportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{86}
+	return file_admin_proto_rawDescGZIP(), []int{87}
 }
 
 type RemovePlainKeyRequest struct {
@@ -5787,7 +5865,7 @@ type RemovePlainKeyRequest struct {
 
 func (x *RemovePlainKeyRequest) Reset() {
 	*x = RemovePlainKeyRequest{}
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5799,7 +5877,7 @@ func (x *RemovePlainKeyRequest) String() string {
 func (*RemovePlainKeyRequest) ProtoMessage() {}
 
 func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5812,7 +5890,7 @@ func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyRequest.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{87}
+	return file_admin_proto_rawDescGZIP(), []int{88}
 }
 
 type RemovePlainKeyResponse struct {
@@ -5823,7 +5901,7 @@ type RemovePlainKeyResponse struct {
 
 func (x *RemovePlainKeyResponse) Reset() {
 	*x = RemovePlainKeyResponse{}
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5835,7 +5913,7 @@ func (x *RemovePlainKeyResponse) String() string {
 func (*RemovePlainKeyResponse) ProtoMessage() {}
 
 func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5848,7 +5926,7 @@ func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyResponse.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{88}
+	return file_admin_proto_rawDescGZIP(), []int{89}
 }
 
 type ClusterKeyRequest struct {
@@ -5862,7 +5940,7 @@ type ClusterKeyRequest struct {
 
 func (x *ClusterKeyRequest) Reset() {
 	*x = ClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5874,7 +5952,7 @@ func (x *ClusterKeyRequest) String() string {
 func (*ClusterKeyRequest) ProtoMessage() {}
 
 func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5887,7 +5965,7 @@ func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{89}
+	return file_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ClusterKeyRequest) GetWant() string {
@@ -5913,7 +5991,7 @@ type ClusterKeyResponse struct {
 
 func (x *ClusterKeyResponse) Reset() {
 	*x = ClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5925,7 +6003,7 @@ func (x *ClusterKeyResponse) String() string {
 func (*ClusterKeyResponse) ProtoMessage() {}
 
 func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5938,7 +6016,7 @@ func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{90}
+	return file_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ClusterKeyResponse) GetSealed() []byte {
@@ -5975,7 +6053,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5987,7 +6065,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6000,7 +6078,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{91}
+	return file_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Incarnation) GetId() uint64 {
@@ -6077,7 +6155,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6089,7 +6167,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6102,7 +6180,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{92}
+	return file_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *IdentifyRequest) GetCaller() *Incarnation {
@@ -6131,7 +6209,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6143,7 +6221,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6156,7 +6234,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{93}
+	return file_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *IdentifyResponse) GetCalled() *Incarnation {
@@ -6189,7 +6267,7 @@ type RefusedIncarnation struct {
 
 func (x *RefusedIncarnation) Reset() {
 	*x = RefusedIncarnation{}
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6201,7 +6279,7 @@ func (x *RefusedIncarnation) String() string {
 func (*RefusedIncarnation) ProtoMessage() {}
 
 func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6214,7 +6292,7 @@ func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedIncarnation.ProtoReflect.Descriptor instead.
 func (*RefusedIncarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{94}
+	return file_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *RefusedIncarnation) GetMember() uint64 {
@@ -6265,7 +6343,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6277,7 +6355,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6290,7 +6368,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{95}
+	return file_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Moment) GetRevision() int64 {
@@ -6324,7 +6402,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6336,7 +6414,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6349,7 +6427,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{96}
+	return file_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ChangesRequest) GetKey() []byte {
@@ -6400,7 +6478,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6412,7 +6490,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6425,7 +6503,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{97}
+	return file_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ChangesResponse) GetChanges() []*Change {
@@ -6468,7 +6546,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6480,7 +6558,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6493,7 +6571,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{98}
+	return file_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Change) GetKey() []byte {
@@ -6564,7 +6642,7 @@ type LocateRequest struct {
 
 func (x *LocateRequest) Reset() {
 	*x = LocateRequest{}
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6576,7 +6654,7 @@ func (x *LocateRequest) String() string {
 func (*LocateRequest) ProtoMessage() {}
 
 func (x *LocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6589,7 +6667,7 @@ func (x *LocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
 func (*LocateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{99}
+	return file_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *LocateRequest) GetRevision() int64 {
@@ -6621,7 +6699,7 @@ type LocateResponse struct {
 
 func (x *LocateResponse) Reset() {
 	*x = LocateResponse{}
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6633,7 +6711,7 @@ func (x *LocateResponse) String() string {
 func (*LocateResponse) ProtoMessage() {}
 
 func (x *LocateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6646,7 +6724,7 @@ func (x *LocateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResponse.ProtoReflect.Descriptor instead.
 func (*LocateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{100}
+	return file_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *LocateResponse) GetAt() *Moment {
@@ -6883,7 +6961,7 @@ const file_admin_proto_rawDesc = "" +
 	"\alearner\x18\x05 \x01(\bR\alearner\"C\n" +
 	"\rStatusRequest\x12\x18\n" +
 	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
-	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xaa\t\n" +
+	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xdc\t\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -6915,8 +6993,14 @@ const file_admin_proto_rawDesc = "" +
 	"\x0ereload_failure\x18\x1d \x01(\tR\rreloadFailure\x12;\n" +
 	"\vcluster_key\x18\x1e \x01(\v2\x1a.cleat.admin.v1.ClusterKeyR\n" +
 	"clusterKey\x12\x1a\n" +
-	"\brotation\x18\x1f \x01(\tR\brotation\x12+\n" +
-	"\x05agent\x18( \x01(\v2\x15.cleat.admin.v1.AgentR\x05agent\"\x85\x01\n" +
+	"\brotation\x18\x1f \x01(\tR\brotation\x120\n" +
+	"\anotices\x18  \x03(\v2\x16.cleat.admin.v1.NoticeR\anotices\x12+\n" +
+	"\x05agent\x18( \x01(\v2\x15.cleat.admin.v1.AgentR\x05agent\"`\n" +
+	"\x06Notice\x12\x14\n" +
+	"\x05check\x18\x01 \x01(\tR\x05check\x12\x12\n" +
+	"\x04what\x18\x02 \x01(\tR\x04what\x12\x16\n" +
+	"\x06advice\x18\x03 \x01(\tR\x06advice\x12\x14\n" +
+	"\x05fault\x18\x04 \x01(\bR\x05fault\"\x85\x01\n" +
 	"\x0eBackupSchedule\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\tR\x02to\x12/\n" +
 	"\x05every\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05every\x122\n" +
@@ -7231,7 +7315,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 101)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
 var file_admin_proto_goTypes = []any{
 	(*IssueCertificateRequest)(nil),   // 0: cleat.admin.v1.IssueCertificateRequest
 	(*IssueCertificateResponse)(nil),  // 1: cleat.admin.v1.IssueCertificateResponse
@@ -7280,221 +7364,223 @@ var file_admin_proto_goTypes = []any{
 	(*Member)(nil),                    // 44: cleat.admin.v1.Member
 	(*StatusRequest)(nil),             // 45: cleat.admin.v1.StatusRequest
 	(*StatusResponse)(nil),            // 46: cleat.admin.v1.StatusResponse
-	(*BackupSchedule)(nil),            // 47: cleat.admin.v1.BackupSchedule
-	(*KeptData)(nil),                  // 48: cleat.admin.v1.KeptData
-	(*DeleteKeptRequest)(nil),         // 49: cleat.admin.v1.DeleteKeptRequest
-	(*DeleteKeptResponse)(nil),        // 50: cleat.admin.v1.DeleteKeptResponse
-	(*OtherCluster)(nil),              // 51: cleat.admin.v1.OtherCluster
-	(*Agent)(nil),                     // 52: cleat.admin.v1.Agent
-	(*AgentAccess)(nil),               // 53: cleat.admin.v1.AgentAccess
-	(*AgentUser)(nil),                 // 54: cleat.admin.v1.AgentUser
-	(*Process)(nil),                   // 55: cleat.admin.v1.Process
-	(*MemberStatus)(nil),              // 56: cleat.admin.v1.MemberStatus
-	(*Alarm)(nil),                     // 57: cleat.admin.v1.Alarm
-	(*Doors)(nil),                     // 58: cleat.admin.v1.Doors
-	(*Certificate)(nil),               // 59: cleat.admin.v1.Certificate
-	(*Raft)(nil),                      // 60: cleat.admin.v1.Raft
-	(*LagReport)(nil),                 // 61: cleat.admin.v1.LagReport
-	(*Lag)(nil),                       // 62: cleat.admin.v1.Lag
-	(*Database)(nil),                  // 63: cleat.admin.v1.Database
-	(*Space)(nil),                     // 64: cleat.admin.v1.Space
-	(*ListCertificatesRequest)(nil),   // 65: cleat.admin.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),  // 66: cleat.admin.v1.ListCertificatesResponse
-	(*IssuedCertificate)(nil),         // 67: cleat.admin.v1.IssuedCertificate
-	(*Revocation)(nil),                // 68: cleat.admin.v1.Revocation
-	(*RevokeCertificateRequest)(nil),  // 69: cleat.admin.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil), // 70: cleat.admin.v1.RevokeCertificateResponse
-	(*RevocationListRequest)(nil),     // 71: cleat.admin.v1.RevocationListRequest
-	(*RevocationListResponse)(nil),    // 72: cleat.admin.v1.RevocationListResponse
-	(*AuditRequest)(nil),              // 73: cleat.admin.v1.AuditRequest
-	(*AuditResponse)(nil),             // 74: cleat.admin.v1.AuditResponse
-	(*AuditEvent)(nil),                // 75: cleat.admin.v1.AuditEvent
-	(*ClusterKey)(nil),                // 76: cleat.admin.v1.ClusterKey
-	(*LockCARequest)(nil),             // 77: cleat.admin.v1.LockCARequest
-	(*LockCAResponse)(nil),            // 78: cleat.admin.v1.LockCAResponse
-	(*UnlockCARequest)(nil),           // 79: cleat.admin.v1.UnlockCARequest
-	(*UnlockCAResponse)(nil),          // 80: cleat.admin.v1.UnlockCAResponse
-	(*RotateClusterKeyRequest)(nil),   // 81: cleat.admin.v1.RotateClusterKeyRequest
-	(*RotateClusterKeyResponse)(nil),  // 82: cleat.admin.v1.RotateClusterKeyResponse
-	(*ExportClusterKeyRequest)(nil),   // 83: cleat.admin.v1.ExportClusterKeyRequest
-	(*ExportClusterKeyResponse)(nil),  // 84: cleat.admin.v1.ExportClusterKeyResponse
-	(*ConfirmExportRequest)(nil),      // 85: cleat.admin.v1.ConfirmExportRequest
-	(*ConfirmExportResponse)(nil),     // 86: cleat.admin.v1.ConfirmExportResponse
-	(*RemovePlainKeyRequest)(nil),     // 87: cleat.admin.v1.RemovePlainKeyRequest
-	(*RemovePlainKeyResponse)(nil),    // 88: cleat.admin.v1.RemovePlainKeyResponse
-	(*ClusterKeyRequest)(nil),         // 89: cleat.admin.v1.ClusterKeyRequest
-	(*ClusterKeyResponse)(nil),        // 90: cleat.admin.v1.ClusterKeyResponse
-	(*Incarnation)(nil),               // 91: cleat.admin.v1.Incarnation
-	(*IdentifyRequest)(nil),           // 92: cleat.admin.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),          // 93: cleat.admin.v1.IdentifyResponse
-	(*RefusedIncarnation)(nil),        // 94: cleat.admin.v1.RefusedIncarnation
-	(*Moment)(nil),                    // 95: cleat.admin.v1.Moment
-	(*ChangesRequest)(nil),            // 96: cleat.admin.v1.ChangesRequest
-	(*ChangesResponse)(nil),           // 97: cleat.admin.v1.ChangesResponse
-	(*Change)(nil),                    // 98: cleat.admin.v1.Change
-	(*LocateRequest)(nil),             // 99: cleat.admin.v1.LocateRequest
-	(*LocateResponse)(nil),            // 100: cleat.admin.v1.LocateResponse
-	(*timestamppb.Timestamp)(nil),     // 101: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 102: google.protobuf.Duration
+	(*Notice)(nil),                    // 47: cleat.admin.v1.Notice
+	(*BackupSchedule)(nil),            // 48: cleat.admin.v1.BackupSchedule
+	(*KeptData)(nil),                  // 49: cleat.admin.v1.KeptData
+	(*DeleteKeptRequest)(nil),         // 50: cleat.admin.v1.DeleteKeptRequest
+	(*DeleteKeptResponse)(nil),        // 51: cleat.admin.v1.DeleteKeptResponse
+	(*OtherCluster)(nil),              // 52: cleat.admin.v1.OtherCluster
+	(*Agent)(nil),                     // 53: cleat.admin.v1.Agent
+	(*AgentAccess)(nil),               // 54: cleat.admin.v1.AgentAccess
+	(*AgentUser)(nil),                 // 55: cleat.admin.v1.AgentUser
+	(*Process)(nil),                   // 56: cleat.admin.v1.Process
+	(*MemberStatus)(nil),              // 57: cleat.admin.v1.MemberStatus
+	(*Alarm)(nil),                     // 58: cleat.admin.v1.Alarm
+	(*Doors)(nil),                     // 59: cleat.admin.v1.Doors
+	(*Certificate)(nil),               // 60: cleat.admin.v1.Certificate
+	(*Raft)(nil),                      // 61: cleat.admin.v1.Raft
+	(*LagReport)(nil),                 // 62: cleat.admin.v1.LagReport
+	(*Lag)(nil),                       // 63: cleat.admin.v1.Lag
+	(*Database)(nil),                  // 64: cleat.admin.v1.Database
+	(*Space)(nil),                     // 65: cleat.admin.v1.Space
+	(*ListCertificatesRequest)(nil),   // 66: cleat.admin.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 67: cleat.admin.v1.ListCertificatesResponse
+	(*IssuedCertificate)(nil),         // 68: cleat.admin.v1.IssuedCertificate
+	(*Revocation)(nil),                // 69: cleat.admin.v1.Revocation
+	(*RevokeCertificateRequest)(nil),  // 70: cleat.admin.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil), // 71: cleat.admin.v1.RevokeCertificateResponse
+	(*RevocationListRequest)(nil),     // 72: cleat.admin.v1.RevocationListRequest
+	(*RevocationListResponse)(nil),    // 73: cleat.admin.v1.RevocationListResponse
+	(*AuditRequest)(nil),              // 74: cleat.admin.v1.AuditRequest
+	(*AuditResponse)(nil),             // 75: cleat.admin.v1.AuditResponse
+	(*AuditEvent)(nil),                // 76: cleat.admin.v1.AuditEvent
+	(*ClusterKey)(nil),                // 77: cleat.admin.v1.ClusterKey
+	(*LockCARequest)(nil),             // 78: cleat.admin.v1.LockCARequest
+	(*LockCAResponse)(nil),            // 79: cleat.admin.v1.LockCAResponse
+	(*UnlockCARequest)(nil),           // 80: cleat.admin.v1.UnlockCARequest
+	(*UnlockCAResponse)(nil),          // 81: cleat.admin.v1.UnlockCAResponse
+	(*RotateClusterKeyRequest)(nil),   // 82: cleat.admin.v1.RotateClusterKeyRequest
+	(*RotateClusterKeyResponse)(nil),  // 83: cleat.admin.v1.RotateClusterKeyResponse
+	(*ExportClusterKeyRequest)(nil),   // 84: cleat.admin.v1.ExportClusterKeyRequest
+	(*ExportClusterKeyResponse)(nil),  // 85: cleat.admin.v1.ExportClusterKeyResponse
+	(*ConfirmExportRequest)(nil),      // 86: cleat.admin.v1.ConfirmExportRequest
+	(*ConfirmExportResponse)(nil),     // 87: cleat.admin.v1.ConfirmExportResponse
+	(*RemovePlainKeyRequest)(nil),     // 88: cleat.admin.v1.RemovePlainKeyRequest
+	(*RemovePlainKeyResponse)(nil),    // 89: cleat.admin.v1.RemovePlainKeyResponse
+	(*ClusterKeyRequest)(nil),         // 90: cleat.admin.v1.ClusterKeyRequest
+	(*ClusterKeyResponse)(nil),        // 91: cleat.admin.v1.ClusterKeyResponse
+	(*Incarnation)(nil),               // 92: cleat.admin.v1.Incarnation
+	(*IdentifyRequest)(nil),           // 93: cleat.admin.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),          // 94: cleat.admin.v1.IdentifyResponse
+	(*RefusedIncarnation)(nil),        // 95: cleat.admin.v1.RefusedIncarnation
+	(*Moment)(nil),                    // 96: cleat.admin.v1.Moment
+	(*ChangesRequest)(nil),            // 97: cleat.admin.v1.ChangesRequest
+	(*ChangesResponse)(nil),           // 98: cleat.admin.v1.ChangesResponse
+	(*Change)(nil),                    // 99: cleat.admin.v1.Change
+	(*LocateRequest)(nil),             // 100: cleat.admin.v1.LocateRequest
+	(*LocateResponse)(nil),            // 101: cleat.admin.v1.LocateResponse
+	(*timestamppb.Timestamp)(nil),     // 102: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 103: google.protobuf.Duration
 }
 var file_admin_proto_depIdxs = []int32{
-	101, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
+	102, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
 	8,   // 1: cleat.admin.v1.InviteResponse.info:type_name -> cleat.admin.v1.Token
 	8,   // 2: cleat.admin.v1.CreateTokenResponse.info:type_name -> cleat.admin.v1.Token
-	101, // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
-	101, // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
-	101, // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	101, // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
+	102, // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
+	102, // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
+	102, // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	102, // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
 	8,   // 7: cleat.admin.v1.ListTokensResponse.tokens:type_name -> cleat.admin.v1.Token
 	8,   // 8: cleat.admin.v1.RevokeTokenResponse.token:type_name -> cleat.admin.v1.Token
-	101, // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
+	102, // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
 	44,  // 10: cleat.admin.v1.RecoverResponse.removed:type_name -> cleat.admin.v1.Member
 	25,  // 11: cleat.admin.v1.ReloadResponse.changed:type_name -> cleat.admin.v1.Setting
 	25,  // 12: cleat.admin.v1.ReloadResponse.waiting:type_name -> cleat.admin.v1.Setting
 	28,  // 13: cleat.admin.v1.CAStatusResponse.roots:type_name -> cleat.admin.v1.CACertificate
 	28,  // 14: cleat.admin.v1.CAStatusResponse.intermediates:type_name -> cleat.admin.v1.CACertificate
 	29,  // 15: cleat.admin.v1.CAStatusResponse.rotation:type_name -> cleat.admin.v1.CARotation
-	101, // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
-	101, // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
-	101, // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
+	102, // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
+	102, // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
+	102, // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
 	30,  // 19: cleat.admin.v1.CARotation.members:type_name -> cleat.admin.v1.CAMember
 	31,  // 20: cleat.admin.v1.CARotation.hanging:type_name -> cleat.admin.v1.CAHanging
-	101, // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
-	101, // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
+	102, // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
+	102, // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
 	44,  // 23: cleat.admin.v1.ArriveResponse.members:type_name -> cleat.admin.v1.Member
-	58,  // 24: cleat.admin.v1.StatusResponse.doors:type_name -> cleat.admin.v1.Doors
-	59,  // 25: cleat.admin.v1.StatusResponse.certificates:type_name -> cleat.admin.v1.Certificate
-	60,  // 26: cleat.admin.v1.StatusResponse.raft:type_name -> cleat.admin.v1.Raft
-	63,  // 27: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
-	64,  // 28: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
-	101, // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
-	101, // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
-	57,  // 31: cleat.admin.v1.StatusResponse.alarms:type_name -> cleat.admin.v1.Alarm
-	56,  // 32: cleat.admin.v1.StatusResponse.members:type_name -> cleat.admin.v1.MemberStatus
-	55,  // 33: cleat.admin.v1.StatusResponse.process:type_name -> cleat.admin.v1.Process
-	94,  // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
-	48,  // 35: cleat.admin.v1.StatusResponse.kept:type_name -> cleat.admin.v1.KeptData
-	51,  // 36: cleat.admin.v1.StatusResponse.other_clusters:type_name -> cleat.admin.v1.OtherCluster
-	47,  // 37: cleat.admin.v1.StatusResponse.backups:type_name -> cleat.admin.v1.BackupSchedule
-	76,  // 38: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
-	52,  // 39: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
-	102, // 40: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
-	101, // 41: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
-	53,  // 42: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
-	54,  // 43: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
-	59,  // 44: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
-	46,  // 45: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
-	102, // 46: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
-	102, // 47: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
-	101, // 48: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
-	101, // 49: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
-	61,  // 50: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
-	62,  // 51: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
-	102, // 52: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
-	67,  // 53: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	101, // 54: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
-	101, // 55: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
-	68,  // 56: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
-	101, // 57: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
-	67,  // 58: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	101, // 59: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
-	75,  // 60: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
-	101, // 61: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
-	101, // 62: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
-	91,  // 63: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
-	91,  // 64: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
-	91,  // 65: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
-	91,  // 66: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
-	101, // 67: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
-	101, // 68: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	98,  // 69: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
-	95,  // 70: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
-	95,  // 71: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
-	95,  // 72: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
-	101, // 73: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
-	95,  // 74: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
-	95,  // 75: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
-	95,  // 76: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
-	95,  // 77: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
-	0,   // 78: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
-	45,  // 79: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
-	2,   // 80: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
-	4,   // 81: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
-	6,   // 82: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
-	9,   // 83: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
-	11,  // 84: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
-	13,  // 85: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
-	21,  // 86: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
-	49,  // 87: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
-	23,  // 88: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
-	26,  // 89: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
-	32,  // 90: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
-	33,  // 91: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
-	35,  // 92: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
-	65,  // 93: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
-	69,  // 94: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
-	71,  // 95: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
-	73,  // 96: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
-	77,  // 97: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
-	79,  // 98: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
-	81,  // 99: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
-	83,  // 100: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
-	85,  // 101: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
-	87,  // 102: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
-	15,  // 103: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
-	17,  // 104: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
-	19,  // 105: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
-	36,  // 106: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
-	38,  // 107: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
-	40,  // 108: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
-	42,  // 109: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
-	45,  // 110: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
-	89,  // 111: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
-	92,  // 112: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
-	96,  // 113: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
-	99,  // 114: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
-	1,   // 115: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
-	46,  // 116: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
-	3,   // 117: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
-	5,   // 118: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
-	7,   // 119: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
-	10,  // 120: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
-	12,  // 121: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
-	14,  // 122: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
-	22,  // 123: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
-	50,  // 124: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
-	24,  // 125: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
-	27,  // 126: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
-	27,  // 127: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
-	34,  // 128: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
-	27,  // 129: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
-	66,  // 130: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
-	70,  // 131: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
-	72,  // 132: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
-	74,  // 133: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
-	78,  // 134: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
-	80,  // 135: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
-	82,  // 136: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
-	84,  // 137: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
-	86,  // 138: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
-	88,  // 139: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
-	16,  // 140: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
-	18,  // 141: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
-	20,  // 142: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
-	37,  // 143: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
-	39,  // 144: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
-	41,  // 145: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
-	43,  // 146: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
-	46,  // 147: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
-	90,  // 148: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
-	93,  // 149: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
-	97,  // 150: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
-	100, // 151: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
-	115, // [115:152] is the sub-list for method output_type
-	78,  // [78:115] is the sub-list for method input_type
-	78,  // [78:78] is the sub-list for extension type_name
-	78,  // [78:78] is the sub-list for extension extendee
-	0,   // [0:78] is the sub-list for field type_name
+	59,  // 24: cleat.admin.v1.StatusResponse.doors:type_name -> cleat.admin.v1.Doors
+	60,  // 25: cleat.admin.v1.StatusResponse.certificates:type_name -> cleat.admin.v1.Certificate
+	61,  // 26: cleat.admin.v1.StatusResponse.raft:type_name -> cleat.admin.v1.Raft
+	64,  // 27: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
+	65,  // 28: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
+	102, // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
+	102, // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
+	58,  // 31: cleat.admin.v1.StatusResponse.alarms:type_name -> cleat.admin.v1.Alarm
+	57,  // 32: cleat.admin.v1.StatusResponse.members:type_name -> cleat.admin.v1.MemberStatus
+	56,  // 33: cleat.admin.v1.StatusResponse.process:type_name -> cleat.admin.v1.Process
+	95,  // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
+	49,  // 35: cleat.admin.v1.StatusResponse.kept:type_name -> cleat.admin.v1.KeptData
+	52,  // 36: cleat.admin.v1.StatusResponse.other_clusters:type_name -> cleat.admin.v1.OtherCluster
+	48,  // 37: cleat.admin.v1.StatusResponse.backups:type_name -> cleat.admin.v1.BackupSchedule
+	77,  // 38: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
+	47,  // 39: cleat.admin.v1.StatusResponse.notices:type_name -> cleat.admin.v1.Notice
+	53,  // 40: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
+	103, // 41: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
+	102, // 42: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
+	54,  // 43: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
+	55,  // 44: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
+	60,  // 45: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
+	46,  // 46: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
+	103, // 47: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
+	103, // 48: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
+	102, // 49: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
+	102, // 50: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
+	62,  // 51: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
+	63,  // 52: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
+	103, // 53: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
+	68,  // 54: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	102, // 55: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
+	102, // 56: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
+	69,  // 57: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
+	102, // 58: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
+	68,  // 59: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	102, // 60: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
+	76,  // 61: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
+	102, // 62: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
+	102, // 63: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
+	92,  // 64: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
+	92,  // 65: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
+	92,  // 66: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
+	92,  // 67: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
+	102, // 68: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
+	102, // 69: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	99,  // 70: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
+	96,  // 71: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
+	96,  // 72: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
+	96,  // 73: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
+	102, // 74: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
+	96,  // 75: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
+	96,  // 76: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
+	96,  // 77: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
+	96,  // 78: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
+	0,   // 79: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
+	45,  // 80: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
+	2,   // 81: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
+	4,   // 82: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
+	6,   // 83: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
+	9,   // 84: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
+	11,  // 85: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
+	13,  // 86: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
+	21,  // 87: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
+	50,  // 88: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
+	23,  // 89: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
+	26,  // 90: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
+	32,  // 91: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
+	33,  // 92: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
+	35,  // 93: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
+	66,  // 94: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
+	70,  // 95: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
+	72,  // 96: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
+	74,  // 97: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
+	78,  // 98: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
+	80,  // 99: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
+	82,  // 100: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
+	84,  // 101: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
+	86,  // 102: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
+	88,  // 103: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
+	15,  // 104: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
+	17,  // 105: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
+	19,  // 106: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
+	36,  // 107: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
+	38,  // 108: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
+	40,  // 109: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
+	42,  // 110: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
+	45,  // 111: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
+	90,  // 112: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
+	93,  // 113: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
+	97,  // 114: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
+	100, // 115: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
+	1,   // 116: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
+	46,  // 117: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
+	3,   // 118: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
+	5,   // 119: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
+	7,   // 120: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
+	10,  // 121: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
+	12,  // 122: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
+	14,  // 123: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
+	22,  // 124: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
+	51,  // 125: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
+	24,  // 126: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
+	27,  // 127: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
+	27,  // 128: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
+	34,  // 129: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
+	27,  // 130: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
+	67,  // 131: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
+	71,  // 132: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
+	73,  // 133: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
+	75,  // 134: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
+	79,  // 135: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
+	81,  // 136: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
+	83,  // 137: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
+	85,  // 138: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
+	87,  // 139: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
+	89,  // 140: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
+	16,  // 141: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
+	18,  // 142: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
+	20,  // 143: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
+	37,  // 144: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
+	39,  // 145: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
+	41,  // 146: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
+	43,  // 147: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
+	46,  // 148: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
+	91,  // 149: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
+	94,  // 150: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
+	98,  // 151: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
+	101, // 152: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
+	116, // [116:153] is the sub-list for method output_type
+	79,  // [79:116] is the sub-list for method input_type
+	79,  // [79:79] is the sub-list for extension type_name
+	79,  // [79:79] is the sub-list for extension extendee
+	0,   // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -7508,7 +7594,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   101,
+			NumMessages:   102,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

@@ -34,6 +34,9 @@ func partial(s *admin.StatusResponse) *admin.StatusResponse {
 	if s.ReloadFailure != "" {
 		p.ReloadFailure = "cleatctl status on its machine shows why"
 	}
+	for _, n := range s.Notices {
+		p.Notices = append(p.Notices, &admin.Notice{Check: n.Check, Fault: n.Fault, What: "a problem with its " + n.Check, Advice: "cleatctl status on its machine shows it"})
+	}
 	if s.Superseded != "" {
 		p.Superseded = "another member was recovered as a new cluster, so this cluster accepts no more writes: " +
 			"use the new cluster; cleatctl status on the machine of " + s.Name + " says how to join it"

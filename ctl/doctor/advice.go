@@ -154,6 +154,7 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 		f.add(Warning, "backup", "remove the cause, then run cleatctl backup now on its machine", "%s cannot make its backups: %s", name, why)
 	}
 	f.reload(name, own)
+	f.notices(name, own)
 	f.kept(name, own)
 	f.clusterKey(name, own.GetClusterKey())
 	for _, c := range own.GetCertificates() {
@@ -171,6 +172,16 @@ func (f *Findings) reload(name string, own *admin.StatusResponse) {
 	if why := own.GetReloadFailure(); why != "" {
 		f.add(Warning, "reload", "correct that and run systemctl reload cleatd there, or its next start may fail",
 			"%s failed to reload its settings, and runs with the previous ones: %s", name, strings.TrimPrefix(why, "configuration: "))
+	}
+}
+
+func (f *Findings) notices(name string, own *admin.StatusResponse) {
+	for _, n := range own.GetNotices() {
+		grade := Warning
+		if n.GetFault() {
+			grade = Fault
+		}
+		f.add(grade, n.GetCheck(), n.GetAdvice(), "%s reports: %s", name, n.GetWhat())
 	}
 }
 
