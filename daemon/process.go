@@ -123,9 +123,15 @@ func (p *process) openListeners() (err error) {
 	if p.embedded {
 		open = listen.OpenPrivate
 	}
-	p.listeners, err = open(p.config().Socket, func() string { return p.advertisedWith(p.config()) }, p.log)
+	p.listeners, err = open(p.config().Socket, p.advertised, p.log)
 	p.joiner = join.New(p.dir, p.reserve, p.settings, p.listeners, &p.startProgress, p.newestFormat, p.log)
 	return err
+}
+
+func (p *process) advertised() listen.Advertised {
+	c := p.config()
+	host, port := c.AdvertisedClient()
+	return listen.Advertised{Host: p.advertisedWith(c), ClientHost: host, ClientPort: port}
 }
 
 // advertisedWith returns the host at which others reach this member, "" if none is known.

@@ -135,6 +135,13 @@ var effects = map[string]struct {
 		retention, _ := r.d.config().Retention()
 		return want(retention, 2*time.Hour)
 	}},
+	"advertise-client": {"db.example:7", func(r *reloadableMember) error {
+		return r.until(func() error {
+			urls := strings.Join(clientEndpoints(r.member().machine), " ")
+			return errors.Join(want(urls, "https://db.example:7"), r.checkCertifiedAs("db.example"))
+		})
+	}},
+	"cert-names":    {"lb.example,10.0.0.9", func(r *reloadableMember) error { return r.checkCertifiedAs("lb.example", "10.0.0.9") }},
 	"listen-client": {"127.0.0.1:0 ", func(r *reloadableMember) error { return nil }}, // TestListeners_MoveToAnOverlappingAddress
 	"metrics-users": {"5", func(r *reloadableMember) error {
 		return want(r.d.role.(*member).limits().MetricsUsers, 5) // and api: TestActivity_CountsForTheUserOfAToken

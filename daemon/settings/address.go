@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"strconv"
 	"strings"
 	"unicode"
 )
@@ -61,6 +62,45 @@ func exampleAddress(host, port string) string {
 // notInHost allows more than DNS does, because the system's resolver decides.
 func notInHost(r rune) bool {
 	return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune(".-_:%", r)
+}
+
+// AdvertisedClient splits advertise-client. The port is empty if it is that of the client
+// listener, and both are empty without the setting.
+func (c *Config) AdvertisedClient() (host, port string) {
+	if host, port, err := net.SplitHostPort(c.AdvertiseClient); err == nil {
+		return host, port
+	}
+	return TrimBrackets(c.AdvertiseClient), ""
+}
+
+func (c *Config) checkAdvertiseClient() error {
+	text := c.AdvertiseClient
+	if strings.Contains(text, "://") || strings.Contains(text, ",") {
+		return checkListen(text, "2379") // it says what to write instead
+	}
+	host, port := c.AdvertisedClient()
+	if n, err := strconv.ParseUint(port, 10, 16); isHostPort(text) && (err != nil || n == 0) {
+		return fmt.Errorf("%q: %q is not a port between 1 and 65535", text, port)
+	}
+	if text != "" && (host == "" || CheckAdvertise(host) != nil) {
+		return fmt.Errorf("%q is not HOST or HOST:PORT with a name or address to which clients can connect", text)
+	}
+	return nil
+}
+
+// These limits keep a member's certificate below the size that listeners accept.
+const maxCertNames, maxCertNamesBytes = 64, 2048
+
+func checkCertNames(names []string) error {
+	if size := len(strings.Join(names, "")); len(names) > maxCertNames || size > maxCertNamesBytes {
+		return fmt.Errorf("%d names with %d bytes do not fit into a certificate; use at most %d with %d bytes", len(names), size, maxCertNames, maxCertNamesBytes)
+	}
+	for _, name := range names {
+		if CheckAdvertise(name) != nil {
+			return fmt.Errorf("%q is not a host name or address to which clients can connect; write it without a scheme, port or wildcard", name)
+		}
+	}
+	return nil
 }
 
 // AgentAddress splits listen-agent into the user of the cluster as which all callers act,

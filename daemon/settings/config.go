@@ -47,6 +47,9 @@ type Config struct {
 	TokenFile     string   // empty: the systemd credential join-token
 	LogLevel      slog.Level
 
+	AdvertiseClient string   // see AdvertisedClient
+	CertNames       []string // further hosts in the member's certificate
+
 	ClusterTokenFile      string // empty: the systemd credential cluster-token
 	OnRemoval             string // StopOnRemoval or RejoinOnRemoval
 	MaxRequestBytes       int64
@@ -206,6 +209,8 @@ func (c *Config) checkBackupTo() error {
 
 func (c *Config) addressProblems() (found Problems) {
 	found.add("advertise", CheckAdvertise(c.Advertise))
+	found.add("advertise-client", c.checkAdvertiseClient())
+	found.add("cert-names", checkCertNames(c.CertNames))
 	if !IsHost(c.Advertise) {
 		return found // the addresses below would repeat it
 	}
@@ -343,15 +348,23 @@ func (c *Config) parseACME() (p ca.Policy, found Problems) {
 // CertificateHosts returns the names for this member's certificate.
 func (c *Config) CertificateHosts(advertised string) []string {
 	hosts := []string{c.Name, "localhost", "127.0.0.1", "::1"}
-	if a := TrimBrackets(advertised); a != "" {
-		hosts = append(hosts, a)
+	own := TrimBrackets(advertised)
+	client, peer, login := boundHost(c.ClientAddress(own)), boundHost(c.PeerAddress(own)), boundHost(c.CAAddress(own))
+	hosts = append(hosts, own, client)
+	if own != "" && (own == client || own == peer) { // no NAT, so the CA listener is advertised at its own host
+		hosts = append(hosts, login)
 	}
-	if host, _, err := net.SplitHostPort(c.ClientAddress(advertised)); err == nil {
-		if ip := net.ParseIP(host); host != "" && (ip == nil || !ip.IsUnspecified()) {
-			hosts = append(hosts, host)
-		}
+	forClients, _ := c.AdvertisedClient()
+	return slices.DeleteFunc(unique(slices.Concat(hosts, []string{forClients}, c.CertNames)), func(host string) bool { return host == "" })
+}
+
+// boundHost returns the host of a listen address, "" if it stands for all addresses.
+func boundHost(address string) string {
+	host, _, _ := net.SplitHostPort(address) // an empty address has none
+	if net.ParseIP(host).IsUnspecified() {
+		return ""
 	}
-	return unique(hosts)
+	return host
 }
 
 // TrimBrackets removes the brackets around an IPv6 address in a URL.

@@ -41,6 +41,30 @@ func TestCheckAdvertise_RefusesWhereNobodyAnswers(t *testing.T) {
 	}
 }
 
+func TestAdvertisedClient_IsAHostWithOrWithoutAPort(t *testing.T) {
+	for text, want := range map[string][2]string{
+		"": {}, "db": {"db"}, "db:1": {"db", "1"}, "fd00::1": {"fd00::1"}, "[fd00::1]": {"fd00::1"}, "[fd00::1]:1": {"fd00::1", "1"},
+	} {
+		c, err := Load("", nil, map[string]string{"advertise-client": text})
+		if host, port := c.AdvertisedClient(); err != nil || [2]string{host, port} != want {
+			t.Errorf("%q: %q, %q, %v", text, host, port, err)
+		}
+	}
+}
+
+func TestLoad_RefusesNamesThatClientsCannotUse(t *testing.T) {
+	for setting, values := range map[string][]string{
+		"advertise-client": {":2379", "0.0.0.0", "[::]:1", "db:", "db:0", "db:65536", "db:https", "https://db:1", "a:1,b:1", "a,b", "a:1:2", "[]", "a b", "10.0.0.256"},
+		"cert-names":       {"db:1", "https://db", "*.example", "0.0.0.0", "10.0.0.0/8", "[]", strings.Repeat("a,", 65), strings.Repeat(strings.Repeat("a", 60)+",", 40)},
+	} {
+		for _, value := range values {
+			if _, err := Load("", nil, map[string]string{setting: value}); err == nil || !strings.Contains(err.Error(), setting) {
+				t.Errorf("%s = %q: %v", setting, value, err)
+			}
+		}
+	}
+}
+
 func loadAdvertise(host string) error {
 	_, err := Load("", nil, map[string]string{"advertise": host})
 	return err

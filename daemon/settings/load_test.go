@@ -36,6 +36,7 @@ func TestLoad_Precedence(t *testing.T) {
 func TestLoad_EverySettingFromEverySource(t *testing.T) {
 	valid := map[string]string{
 		"name": "n", "data-dir": "/d", "socket": "/s", "advertise": "host", "listen-client": "[::1]:0",
+		"advertise-client": "host:1", "cert-names": "lb,10.0.0.9",
 		"listen-peer": "[::1]:0", "listen-ca": "[::1]:0", "listen-metrics": "[::1]:0", "listen-agent": "web@[::1]:0", "join": "[::1]:2380", "token-file": "/t", "cluster-token-file": "/c", "on-removal": "rejoin",
 		"log-level": "error", "max-request-bytes": "2048", "max-txn-ops": "9", "watch-progress-interval": "1s",
 		"election-timeout": "1s", "hash-interval": "0", "cert-ttl": "3s", "raft-log": "boltdb", "reserve-bytes": "0", "memory-bytes": "268435456",

@@ -91,6 +91,8 @@ func All() []Setting {
 		{"data-dir", OnRestart, "directory for all data of this member (default: /var/lib/cleat)", func(c *Config) any { return &c.DataDir }},
 		{"socket", OnRestart, "path of the Unix socket for local clients (default: /run/cleat/cleat.sock)", func(c *Config) any { return &c.Socket }},
 		{"advertise", OnReload, "host name or address at which clients and other members reach this member; it also listens there, unless listen-client, listen-peer or listen-ca say otherwise", func(c *Config) any { return &c.Advertise }},
+		{"advertise-client", OnReload, "HOST or HOST:PORT at which clients reach this member, if that differs from advertise; it does not change where the member listens (default: the advertised host and the port of listen-client)", func(c *Config) any { return &c.AdvertiseClient }},
+		{"cert-names", OnReload, "further host names and addresses in this member's certificate, such as those of a load balancer or a virtual IP (default: none)", func(c *Config) any { return &c.CertNames }},
 		{"listen-client", OnReload, "HOST:PORT to listen on for clients, port 0 for any free one (default: port 2379 of the advertised host, or of 127.0.0.1)", func(c *Config) any { return &c.ListenClient }},
 		{"listen-peer", OnReload, "HOST:PORT to listen on for other members, port 0 for any free one (default: port 2380 of the advertised host)", func(c *Config) any { return &c.ListenPeer }},
 		{"listen-ca", OnReload, "HOST:PORT to listen on for cleatctl login, step and ACME clients, port 0 for any free one (default: port 2381 of the advertised host)", func(c *Config) any { return &c.ListenCA }},

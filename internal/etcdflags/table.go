@@ -23,7 +23,8 @@ var table = []struct {
 		{"listen-client-http-urls", "set `listen-client`, which serves both gRPC and HTTP"},
 		{"listen-peer-urls", "set `listen-peer` to one HOST:PORT, without a scheme"},
 		{"listen-metrics-urls", "set `listen-metrics` to one HOST:PORT, without a scheme"},
-		{"advertise-client-urls initial-advertise-peer-urls", "set `advertise` to this machine's host name or address"},
+		{"advertise-client-urls", "set `advertise` to this machine's host name or address, and `advertise-client` to one HOST:PORT if clients use another"},
+		{"initial-advertise-peer-urls", "set `advertise` to this machine's host name or address"},
 	}},
 	{"Cluster", []row{
 		{"initial-cluster discovery discovery-endpoints discovery-srv discovery-srv-name", "set `join` to HOST:PORT of the members, and the same `cluster-token-file` on all of them"},

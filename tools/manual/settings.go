@@ -123,6 +123,11 @@ socket itself.`,
 	"advertise": `A host name or address without a port, not 0.0.0.0 or ::. Set it on every machine of a cluster: other members connect to it, and
 certificates contain it. When it changes, the member issues itself a new certificate. Without it, a member that listens on all
 addresses (as with cleatd-net.socket) advertises the address from which it connects to others.`,
+	"advertise-client": `The member list, logins and agents give this address to clients, and the member's certificate contains its host.
+Logins also use that host if the CA listens on all addresses or on that of the client listener. Without this setting, a member that
+listens at advertise, but for clients or logins at another address, advertises that address to them.`,
+	"cert-names": `For example ["etcd.example.internal", "10.0.0.100"]. Members may share a name, and ACME clients get no certificate for
+it. When the list changes, the member issues itself a new certificate. An imported CA's name constraints must allow the names.`,
 	"listen-client": `Clients need a certificate from the cluster's CA. Applications on this machine can use the Unix socket without one. With
 cleatd-net.socket, systemd defines this address.`,
 	"listen-peer": `Only members can connect, and machines that join with a token. A member that is not part of a larger cluster needs no

@@ -3,6 +3,7 @@
 package listen
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"net"
@@ -17,8 +18,15 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
+// Advertised is what the settings say about the addresses at which others reach this
+// member. Each field may be empty.
+type Advertised struct {
+	Host                   string // advertise, or the host with which the member joined
+	ClientHost, ClientPort string // advertise-client
+}
+
 // ClientURLs returns the client URLs for the member list.
-func (ls *Set) ClientURLs() []string { return ls.advertisedURLs(Client) }
+func (ls *Set) ClientURLs() []string { return slices.Compact(ls.advertisedURLs(Client)) }
 
 // PeerURLs returns the peer URLs for the member list.
 func (ls *Set) PeerURLs() []string { return ls.advertisedURLs(Peer) }
@@ -26,7 +34,7 @@ func (ls *Set) PeerURLs() []string { return ls.advertisedURLs(Peer) }
 func (ls *Set) advertisedURLs(name string) []string {
 	var urls []string
 	for _, l := range ls.Named(name) {
-		if address := ls.advertisedAddress(l); address != "" {
+		if address := ls.advertisedAddress(name, l); address != "" {
 			urls = append(urls, "https://"+address)
 		}
 	}
@@ -42,23 +50,55 @@ func (ls *Set) LoginAddress() string { return ls.firstAddress(CA) }
 
 func (ls *Set) firstAddress(name string) string {
 	for _, l := range ls.Named(name) {
-		return ls.advertisedAddress(l)
+		return ls.advertisedAddress(name, l)
 	}
 	return ""
 }
 
-func (ls *Set) advertisedAddress(l net.Listener) string {
+// advertisedAddress returns where others reach a listener. A CA listener shares the host
+// of advertise-client if it accepts connections wherever the client listener does.
+func (ls *Set) advertisedAddress(name string, l net.Listener) string {
 	host, port, err := net.SplitHostPort(l.Addr().String())
 	if err != nil {
 		return "" // not a TCP address
 	}
-	switch advertised := ls.advertised(); {
-	case advertised != "":
-		host = advertised
-	case isWildcard(l.Addr().String()):
+	to, wildcard := ls.advertised(), isWildcard(l.Addr().String())
+	configured, _ := ls.hosts(name)
+	_, clientIP := ls.hosts(Client)
+	switch {
+	case name == Client && to.ClientHost != "":
+		host, port = to.ClientHost, cmp.Or(to.ClientPort, port)
+	case name == CA && to.ClientHost != "" && (wildcard || host == clientIP):
+		host = to.ClientHost
+	case name != Peer && !wildcard && configured != "" && ls.isElsewhere(to.Host, host):
+		host = configured
+	case to.Host != "":
+		host = to.Host
+	case wildcard:
 		host = HostAddress()
 	}
 	return net.JoinHostPort(settings.TrimBrackets(host), port)
+}
+
+// isElsewhere reports whether the advertised host is known to be another address of this
+// machine than ip, because a listener was opened at it. Behind NAT, none is.
+func (ls *Set) isElsewhere(advertised, ip string) bool {
+	return advertised != "" && slices.ContainsFunc([]string{Client, Peer, CA}, func(name string) bool {
+		configured, bound := ls.hosts(name)
+		return configured == settings.TrimBrackets(advertised) && bound != ip
+	})
+}
+
+// hosts returns the host at which a listener was opened, "" for an inherited one, and the
+// IP address to which it is bound.
+func (ls *Set) hosts(name string) (configured, bound string) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	configured, _, _ = net.SplitHostPort(ls.addresses[name]) // an empty address has none
+	if open := ls.network[name]; len(open) > 0 {
+		bound, _, _ = net.SplitHostPort(open[0].Addr().String()) // nor has a Unix socket
+	}
+	return configured, bound
 }
 
 // lookupTimeout bounds how long a name delays the search at other addresses.

@@ -5,9 +5,48 @@ package listen
 import (
 	"context"
 	"errors"
+	"log/slog"
+	"net"
 	"slices"
+	"strings"
 	"testing"
+
+	"github.com/cleatd/cleat/daemon/settings"
 )
+
+func TestAdvertisedAddress_IsWhereTheListenerIsReached(t *testing.T) {
+	const a, b, c, all, public = "127.0.0.2", "127.0.0.3", "127.0.0.4", "0.0.0.0", "db.example"
+	for name, tc := range map[string]struct {
+		advertise, forClients string
+		listen, want          [3]string // the hosts of the client, the peer and the CA listener
+	}{
+		"one network":                 {a, "", [3]string{a, a, a}, [3]string{a, a, a}},
+		"two networks":                {a, "", [3]string{b, a, b}, [3]string{b, a, b}},
+		"three networks":              {a, "", [3]string{b, a, c}, [3]string{b, a, c}},
+		"only the CA shows no NAT":    {a, "", [3]string{b, all, a}, [3]string{b, a, a}},
+		"NAT":                         {public, "", [3]string{b, a, b}, [3]string{public, public, public}},
+		"all addresses":               {a, "", [3]string{all, a, all}, [3]string{a, a, a}},
+		"a name and its address":      {"localhost", "", [3]string{"127.0.0.1", "localhost", "127.0.0.1"}, [3]string{"localhost", "localhost", "localhost"}},
+		"clients behind NAT":          {a, public, [3]string{b, a, b}, [3]string{public, a, public}},
+		"clients on all addresses":    {a, public, [3]string{all, a, all}, [3]string{public, a, public}},
+		"the CA stays with the peers": {a, b, [3]string{b, a, a}, [3]string{b, a, a}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			config := &settings.Config{AdvertiseClient: tc.forClients, ListenClient: tc.listen[0] + ":0", ListenPeer: tc.listen[1] + ":0", ListenCA: tc.listen[2] + ":0"}
+			ls := newSet(func() Advertised { return Advertised{Host: tc.advertise, ClientHost: tc.forClients} }, slog.New(slog.DiscardHandler))
+			defer ls.Close()
+			if err := ls.Apply(t.Context(), MemberAddresses(config, tc.advertise), nil); err != nil {
+				t.Fatal(err)
+			}
+			for i, address := range []string{strings.TrimPrefix(ls.ClientURLs()[0], "https://"), ls.PeerAddress(), ls.LoginAddress()} {
+				host, _, _ := net.SplitHostPort(address)
+				if certified := config.CertificateHosts(tc.advertise); host != tc.want[i] || !slices.Contains(certified, host) {
+					t.Errorf("listener %d is at %s, want %s; the certificate has %q", i, address, tc.want[i], certified)
+				}
+			}
+		})
+	}
+}
 
 func TestResolveAll_ExpandsNames(t *testing.T) {
 	lookup := func(_ context.Context, host string) ([]string, error) {

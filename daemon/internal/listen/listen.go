@@ -48,7 +48,7 @@ const (
 // Set is the listeners of a process, inherited from systemd or opened here.
 type Set struct {
 	socket     []*Listener
-	advertised func() string // see Open
+	advertised func() Advertised // see Open
 	log        *slog.Logger
 	usage      usage
 	refused    atomic.Uint64
@@ -81,9 +81,8 @@ func (ls *Set) Borrow(name string) (borrowed []net.Listener) {
 }
 
 // Open takes the sockets that systemd has passed, and opens the Unix
-// socket if it is not among them. advertised returns the host at which others reach
-// this machine, "" if none is known.
-func Open(socket string, advertised func() string, log *slog.Logger) (*Set, error) {
+// socket if it is not among them. advertised follows the active settings.
+func Open(socket string, advertised func() Advertised, log *slog.Logger) (*Set, error) {
 	inherited, err := activation.ListenersWithNames()
 	if err != nil {
 		return nil, fmt.Errorf("%w: inherited sockets: %v", settings.ErrConfig, err)
@@ -117,7 +116,7 @@ func Open(socket string, advertised func() string, log *slog.Logger) (*Set, erro
 
 // OpenPrivate is Open for a member inside another program: it inherits no sockets and does
 // not change the umask. The socket's directory must keep other users out.
-func OpenPrivate(socket string, advertised func() string, log *slog.Logger) (*Set, error) {
+func OpenPrivate(socket string, advertised func() Advertised, log *slog.Logger) (*Set, error) {
 	l, err := net.Listen("unix", socket)
 	if err != nil {
 		return nil, socketError(err)
@@ -127,7 +126,7 @@ func OpenPrivate(socket string, advertised func() string, log *slog.Logger) (*Se
 	return ls, nil
 }
 
-func newSet(advertised func() string, log *slog.Logger) *Set {
+func newSet(advertised func() Advertised, log *slog.Logger) *Set {
 	return &Set{advertised: advertised, log: log, warnings: rate.Sometimes{Interval: time.Minute}, network: map[string][]*Listener{}, addresses: map[string]string{}}
 }
 
