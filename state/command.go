@@ -33,6 +33,9 @@ type Identity struct {
 // requires (see format.go).
 const commandVersion = 1
 
+// issuerFormat is the format that a command with an issuer requires.
+const issuerFormat = 8
+
 // kind is the type of a command. The numbers are stored in the log: never reuse
 // one.
 type kind byte
@@ -99,26 +102,33 @@ const (
 	flagRoot     = 1
 	flagRevision = 2 // the auth revision follows the name
 	flagTagged   = 4 // values may be compressed (see compress.go)
+	flagIssuer   = 8 // the issuer precedes the body
 )
 
 // ErrCommand: the bytes are not a command of this format.
 var ErrCommand = errors.New("state: malformed command")
 
 // appendPrefix encodes the beginning of a command: version, kind, flags, name,
-// and the auth revision if there is one.
+// and the auth revision and the issuer if there are any.
 func appendPrefix(b []byte, k kind, id Identity) []byte {
-	var flags byte
+	var version, flags byte = commandVersion, 0
 	if id.Root {
 		flags |= flagRoot
 	}
 	if id.Revision != 0 {
 		flags |= flagRevision
 	}
-	b = append(b, commandVersion, byte(k), flags)
+	if id.Issuer != "" {
+		version, flags = issuerFormat, flags|flagIssuer
+	}
+	b = append(b, version, byte(k), flags)
 	b = binary.AppendUvarint(b, uint64(len(id.Name)))
 	b = append(b, id.Name...)
 	if id.Revision != 0 {
 		b = binary.AppendUvarint(b, id.Revision)
+	}
+	if id.Issuer != "" {
+		b = append(binary.AppendUvarint(b, uint64(len(id.Issuer))), id.Issuer...)
 	}
 	return b
 }
@@ -128,24 +138,42 @@ func splitCommand(c []byte) (k kind, id Identity, body []byte, err error) {
 	if len(c) < 4 || c[0] == 0 {
 		return 0, Identity{}, nil, fmt.Errorf("%w: %d bytes", ErrCommand, len(c))
 	}
-	n, size := binary.Uvarint(c[3:])
-	if size <= 0 || n > uint64(len(c)-3-size) {
+	f := fieldReader{rest: c[3:]}
+	id = Identity{Root: c[2]&flagRoot != 0, Name: string(f.bytes())}
+	if c[2]&flagRevision != 0 {
+		var size int
+		if id.Revision, size = binary.Uvarint(f.rest); size <= 0 {
+			return 0, Identity{}, nil, fmt.Errorf("%w: truncated auth revision", ErrCommand)
+		}
+		f.rest = f.rest[size:]
+	}
+	if c[2]&flagIssuer != 0 {
+		id.Issuer = string(f.bytes())
+	}
+	if f.err != nil {
 		return 0, Identity{}, nil, fmt.Errorf("%w: truncated identity", ErrCommand)
 	}
-	rest := c[3+size:]
-	id, rest = Identity{Root: c[2]&flagRoot != 0, Name: string(rest[:n])}, rest[n:]
-	if c[2]&flagRevision == 0 {
-		return kind(c[1]), id, rest, nil
+	return kind(c[1]), id, f.rest, nil
+}
+
+// Downgrade returns a command without its caller's issuer if the cluster's format does not
+// allow one, and otherwise its argument. Every command of a client needs it, before
+// [Machine.Compress]. It may be called concurrently.
+func (m *Machine) Downgrade(command []byte) []byte {
+	if m.Format() >= issuerFormat {
+		return command
 	}
-	if id.Revision, size = binary.Uvarint(rest); size <= 0 {
-		return 0, Identity{}, nil, fmt.Errorf("%w: truncated auth revision", ErrCommand)
+	k, id, body, err := splitCommand(command)
+	if err != nil || id.Issuer == "" {
+		return command
 	}
-	return kind(c[1]), id, rest[size:], nil
+	id.Issuer = ""
+	return append(appendPrefix(nil, k, id), body...)
 }
 
 func requestCommand(k kind, id Identity, m proto.Message) []byte {
 	options := proto.MarshalOptions{}
-	b := make([]byte, 0, 8+binary.MaxVarintLen64+len(id.Name)+options.Size(m))
+	b := make([]byte, 0, 8+binary.MaxVarintLen64+len(id.Name)+len(id.Issuer)+options.Size(m))
 	b, err := options.MarshalAppend(appendPrefix(b, k, id), m)
 	if err != nil {
 		// Marshal fails only for strings that are not UTF-8, and decoded

@@ -44,7 +44,7 @@ type fieldPath [][]protowire.Number
 //
 // The allowance of a command shrinks with its length, so ErrEntryFull becomes more likely.
 func (m *Machine) Compress(command []byte) []byte {
-	if len(command) < compressed.MinLen || command[0] != commandVersion || m.Format() < compressedFormat {
+	if len(command) < compressed.MinLen || command[2]&flagTagged != 0 || m.Format() < compressedFormat {
 		return command
 	}
 	k, _, body, err := splitCommand(command)
@@ -60,7 +60,7 @@ func (m *Machine) Compress(command []byte) []byte {
 		return command
 	}
 	out := append(make([]byte, 0, len(command)-c.saved+len(c.values)), command[:len(command)-len(body)]...)
-	out[0], out[2] = compressedFormat, out[2]|flagTagged
+	out[0], out[2] = max(out[0], compressedFormat), out[2]|flagTagged
 	return c.rewrite(out, body, path)
 }
 

@@ -24,6 +24,9 @@ import (
 // An entry has a record in tableUser only if its user is not that of the revisions
 // before. Each run is a distance from the record's revision, flags and a name. So a
 // cluster with one user writes nothing, and an entry with many writes one record.
+//
+// A user's issuer is a run of its own, at the same distance and before the user's. Versions
+// before issuerFormat use the last run at a distance, so they can read newer backups.
 
 // originFormat is the format that both tables require.
 const originFormat = 3
@@ -83,9 +86,14 @@ type writer struct {
 	recorded bool
 	expired  bool // the leader, because a lease has expired
 	user     string
+	issuer   string
 }
 
-const flagExpired = 1
+// The flags of a run.
+const (
+	flagExpired   = 1
+	flagIssuerRun = 2 // the name is the issuer of the next run's user
+)
 
 // userRuns collects the record of an entry.
 type userRuns struct {
@@ -98,8 +106,12 @@ func (a *applier) recordUser(k kind, before int64) {
 	if a.format < originFormat || a.batch.Revision() == before {
 		return
 	}
-	w := writer{recorded: true, expired: k == kindLeaseExpire, user: a.caller.Name}
-	if a.machine.lastWriter == w {
+	w := writer{recorded: true, expired: k == kindLeaseExpire, user: a.caller.Name, issuer: a.caller.Issuer}
+	last := a.machine.lastWriter
+	if a.format < issuerFormat {
+		last.issuer = "" // a backup may have brought one, which older members do not see
+	}
+	if last == w {
 		return
 	}
 	a.machine.lastWriter = w
@@ -107,13 +119,19 @@ func (a *applier) recordUser(k kind, before int64) {
 	if len(r.value) == 0 {
 		r.first, r.value = before+1, append(r.value, originVersion)
 	}
-	r.value = binary.AppendVarint(r.value, before+1-r.first)
+	if w.issuer != "" {
+		r.add(before+1, flagIssuerRun, w.issuer)
+	}
 	flags := byte(0)
 	if w.expired {
 		flags = flagExpired
 	}
-	r.value = binary.AppendUvarint(append(r.value, flags), uint64(len(w.user)))
-	r.value = append(r.value, w.user...)
+	r.add(before+1, flags, w.user)
+}
+
+func (r *userRuns) add(revision int64, flags byte, name string) {
+	r.value = append(binary.AppendVarint(r.value, revision-r.first), flags)
+	r.value = append(binary.AppendUvarint(r.value, uint64(len(name))), name...)
 }
 
 // endUsers writes the record of an entry.
@@ -135,11 +153,16 @@ func decodeUsers(i kv.Item) (runs []userRun, err error) {
 	}
 	first := int64(binary.BigEndian.Uint64(i.Key))
 	for f := (fieldReader{rest: i.Value[1:]}); len(f.rest) > 0; {
-		distance, flags, user := f.varint(), f.flags(), f.bytes()
+		var issuer []byte
+		distance, flags, name := f.varint(), f.flags(), f.bytes()
+		if flags&flagIssuerRun != 0 {
+			issuer = name
+			distance, flags, name = f.varint(), f.flags(), f.bytes()
+		}
 		if f.err != nil {
 			return nil, fmt.Errorf("state: users of revision %d: %w", first, f.err)
 		}
-		runs = append(runs, userRun{first + distance, writer{true, flags&flagExpired != 0, string(user)}})
+		runs = append(runs, userRun{first + distance, writer{true, flags&flagExpired != 0, string(name), string(issuer)}})
 	}
 	return runs, nil
 }

@@ -17,7 +17,8 @@ import (
 type Origin struct {
 	Time    time.Time // to about a second
 	User    string
-	Expired bool // by the end of a lease
+	Issuer  string // see [Identity]
+	Expired bool   // by the end of a lease
 }
 
 // Origins calls fn for each record of times and users in encoded form, in key order.
@@ -92,7 +93,7 @@ func (o *Origins) Of(revision int64) (Origin, error) {
 			return Origin{}, err
 		}
 	}
-	return Origin{Time: o.time, User: o.writer.user, Expired: o.writer.expired}, nil
+	return Origin{Time: o.time, User: o.writer.user, Issuer: o.writer.issuer, Expired: o.writer.expired}, nil
 }
 
 // existing returns the revisions that a following lookup can cover. Later ones may get

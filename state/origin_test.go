@@ -43,18 +43,19 @@ func (o *originModel) entry(index uint64) Entry {
 		o.origins = append(o.origins, origin)
 	}
 	for range o.rand.IntN(5) {
-		user := fmt.Sprint("user", o.rand.IntN(3))
+		id := Identity{Name: fmt.Sprint("user", o.rand.IntN(2)), Issuer: strings.Repeat("CA", o.rand.IntN(3))}
+		origin := Origin{User: id.Name, Issuer: id.Issuer}
 		key := fmt.Append(nil, "k", len(o.origins))
 		switch o.rand.IntN(8) {
 		case 0:
-			e.Commands = append(e.Commands, DeleteRangeCommand(Identity{Name: user}, &pb.DeleteRangeRequest{Key: []byte("missing")}))
+			e.Commands = append(e.Commands, DeleteRangeCommand(id, &pb.DeleteRangeRequest{Key: []byte("missing")}))
 		case 1:
 			o.leases++
-			e.Commands = append(e.Commands, LeaseGrantCommand(Identity{Name: user}, &pb.LeaseGrantRequest{ID: o.leases, TTL: 9}))
-			add(Origin{User: user}, PutCommand(Identity{Name: user}, &pb.PutRequest{Key: key, Lease: o.leases}))
+			e.Commands = append(e.Commands, LeaseGrantCommand(id, &pb.LeaseGrantRequest{ID: o.leases, TTL: 9}))
+			add(origin, PutCommand(id, &pb.PutRequest{Key: key, Lease: o.leases}))
 			add(Origin{Expired: true}, ExpireCommand(term, []lease.Ref{{ID: o.leases, Granted: index}}))
 		default:
-			add(Origin{User: user}, PutCommand(Identity{Name: user}, &pb.PutRequest{Key: key}))
+			add(origin, PutCommand(id, &pb.PutRequest{Key: key}))
 		}
 	}
 	if o.rand.IntN(4) == 0 {
@@ -216,8 +217,29 @@ func TestOrigin_IsNotRecordedInOlderFormats(t *testing.T) {
 	}
 }
 
+// A restored cluster begins in the first format, so older members can get records with issuers.
+func TestOrigin_RestoredIssuerIsIgnoredInOlderFormats(t *testing.T) {
+	m := newMachine(t)
+	record := []byte{originVersion, 0, flagIssuerRun, 2, 'C', 'A', 0, 0, 1, 'a'}
+	err := m.LoadOrigins(func(add func(key, value []byte) error) error {
+		return add(append([]byte{tableUser}, revisionKey(1)...), record)
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, format := range []uint32{issuerFormat - 1, issuerFormat} {
+		mustFollow(t, m, MemberSetCommand(Identity{Root: true}, Member{ID: 1, Name: "one", Format: format}), FormatCommand(format))
+		before := tablesOf(t, m)
+		mustFollow(t, m, PutCommand(Identity{Name: "a"}, &pb.PutRequest{Key: []byte("k")}))
+		if recorded := strings.Count(tablesOf(t, m), "\n") > strings.Count(before, "\n"); recorded != (format == issuerFormat) {
+			t.Errorf("format %d: a put without the issuer has a record: %v", format, recorded)
+		}
+	}
+}
+
 func FuzzOrigin(f *testing.F) {
 	f.Add(revisionKey(7), []byte{originVersion, 0, 0, 1, 'a', 4, 1, 0})
+	f.Add(revisionKey(7), []byte{originVersion, 0, flagIssuerRun, 1, 'C', 0, 0, 1, 'a', 2, flagIssuerRun, 1, 'D'})
 	f.Add(revisionKey(7), []byte{originVersion, 0x80, 1})
 	f.Fuzz(func(t *testing.T, key, value []byte) {
 		item := kv.Item{Key: key, Value: value}
