@@ -371,6 +371,7 @@ type Requester struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"` // an IP address, "uid N" at the Unix socket, or "other"
+	Issuer        string                 `protobuf:"bytes,3,opt,name=issuer,proto3" json:"issuer,omitempty"`   // the outside CA of the user's certificate, if any
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -415,6 +416,13 @@ func (x *Requester) GetUser() string {
 func (x *Requester) GetAddress() string {
 	if x != nil {
 		return x.Address
+	}
+	return ""
+}
+
+func (x *Requester) GetIssuer() string {
+	if x != nil {
+		return x.Issuer
 	}
 	return ""
 }
@@ -1379,10 +1387,11 @@ const file_activity_proto_rawDesc = "" +
 	"\bwatchers\x18\b \x03(\v2\x17.cleat.admin.v1.WatcherR\bwatchers\x12#\n" +
 	"\rwatcher_count\x18\t \x01(\x03R\fwatcherCount\x125\n" +
 	"\x06leases\x18\n" +
-	" \x03(\v2\x1d.cleat.admin.v1.LeaseActivityR\x06leases\"9\n" +
+	" \x03(\v2\x1d.cleat.admin.v1.LeaseActivityR\x06leases\"Q\n" +
 	"\tRequester\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
-	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xcd\x01\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +
+	"\x06issuer\x18\x03 \x01(\tR\x06issuer\"\xcd\x01\n" +
 	"\aTraffic\x120\n" +
 	"\x05since\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12.\n" +
 	"\x04last\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x1a\n" +

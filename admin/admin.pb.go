@@ -6539,7 +6539,9 @@ type Change struct {
 	// user changed the key; "" if that is not known.
 	User string `protobuf:"bytes,7,opt,name=user,proto3" json:"user,omitempty"`
 	// expired: the key was deleted because its lease had expired.
-	Expired       bool `protobuf:"varint,8,opt,name=expired,proto3" json:"expired,omitempty"`
+	Expired bool `protobuf:"varint,8,opt,name=expired,proto3" json:"expired,omitempty"`
+	// issuer names the outside CA of the user's certificate, if any.
+	Issuer        string `protobuf:"bytes,9,opt,name=issuer,proto3" json:"issuer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6628,6 +6630,13 @@ func (x *Change) GetExpired() bool {
 		return x.Expired
 	}
 	return false
+}
+
+func (x *Change) GetIssuer() string {
+	if x != nil {
+		return x.Issuer
+	}
+	return ""
 }
 
 type LocateRequest struct {
@@ -7239,7 +7248,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x0fChangesResponse\x120\n" +
 	"\achanges\x18\x01 \x03(\v2\x16.cleat.admin.v1.ChangeR\achanges\x12.\n" +
 	"\x06oldest\x18\x02 \x01(\v2\x16.cleat.admin.v1.MomentR\x06oldest\x12.\n" +
-	"\x06newest\x18\x03 \x01(\v2\x16.cleat.admin.v1.MomentR\x06newest\"\xca\x01\n" +
+	"\x06newest\x18\x03 \x01(\v2\x16.cleat.admin.v1.MomentR\x06newest\"\xe2\x01\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12&\n" +
 	"\x02at\x18\x02 \x01(\v2\x16.cleat.admin.v1.MomentR\x02at\x12\x18\n" +
@@ -7248,7 +7257,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x05value\x18\x05 \x01(\fR\x05value\x12\x14\n" +
 	"\x05lease\x18\x06 \x01(\x03R\x05lease\x12\x12\n" +
 	"\x04user\x18\a \x01(\tR\x04user\x12\x18\n" +
-	"\aexpired\x18\b \x01(\bR\aexpired\"[\n" +
+	"\aexpired\x18\b \x01(\bR\aexpired\x12\x16\n" +
+	"\x06issuer\x18\t \x01(\tR\x06issuer\"[\n" +
 	"\rLocateRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xc6\x01\n" +

@@ -47,7 +47,7 @@ func (rec *recorder) record(c call, a *accesslog.Access, err error) {
 	a.Result = code.String()
 	// A write that fails otherwise may have run.
 	a.Refused = err != nil && !a.Write || code == codes.PermissionDenied || code == codes.Unauthenticated || code == codes.InvalidArgument
-	a.Time, a.User, a.Remote, a.UID = c.start, c.id.Name, c.Remote, c.UID
+	a.Time, a.User, a.Issuer, a.Remote, a.UID = c.start, c.id.Name, c.id.Issuer, c.Remote, c.UID
 	l.Record(a)
 }
 

@@ -309,7 +309,7 @@ func (s *activityServer) addOrigins(queue []*admin.Contender) error {
 			c.Age = durationpb.New(max(0, now.Sub(origin.Time)))
 		}
 		if origin.User != "" {
-			c.Lease.Owner = activity.Client{User: origin.User}.Proto()
+			c.Lease.Owner = activity.Client{User: origin.User, Issuer: origin.Issuer}.Proto()
 		}
 	}
 	return nil

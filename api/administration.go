@@ -122,6 +122,9 @@ func logAdministration(ctx context.Context, log *slog.Logger, from *admission.Ca
 		}
 	}
 	attrs = append(attrs, "user", from.User())
+	if issuer := from.Issuer(); issuer != "" {
+		attrs = append(attrs, "issuer", issuer)
+	}
 	if from.UID >= 0 {
 		attrs = append(attrs, "uid", from.UID)
 	} else {

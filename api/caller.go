@@ -211,7 +211,9 @@ func (c *caller) isAdmin() bool {
 func (c *caller) fairClient() fair.Client { return fair.Client{User: c.User(), Conn: c.Peer} }
 
 // client returns the name under which the activity counters know the caller.
-func (c *caller) client() activity.Client { return activity.Client{User: c.User(), Address: c.Host} }
+func (c *caller) client() activity.Client {
+	return activity.Client{User: c.User(), Issuer: c.Issuer(), Address: c.Host}
+}
 
 // generatedCaller returns the caller of a generated service. These services ignore tokens:
 // every accepted peer may use health and reflection, and only root the admin services.

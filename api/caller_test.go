@@ -4,7 +4,10 @@ package api
 
 import (
 	"bytes"
+	"errors"
+	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +16,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -146,4 +151,79 @@ func send2(t *testing.T, web *http.Client, r *http.Request) (int, string) {
 	t.Helper()
 	reply, err := web.Do(r)
 	return answer(t, reply, err)
+}
+
+// startIssued starts a server whose socket has alice with a certificate from an outside CA.
+func startIssued(t *testing.T, format uint32) *testServer {
+	t.Helper()
+	s := startServer(t, func(c *Config) {
+		c.AuthorizeSocketUser = func(uint32, []uint32) (state.Identity, error) {
+			return state.Identity{Name: "alice", Issuer: "A\nCA"}, nil
+		}
+	})
+	s.apply(t, state.MemberSetCommand(state.Identity{Root: true}, state.Member{ID: 42, Name: "one", Format: format}))
+	s.apply(t, state.FormatCommand(format))
+	return s
+}
+
+// wantIssuers checks the issuers in the history of all keys, newest first.
+func (s *testServer) wantIssuers(t *testing.T, want ...string) {
+	t.Helper()
+	var got []string
+	stream, err := admin.NewHistoryClient(s.dial(t)).Changes(t.Context(), &admin.ChangesRequest{Key: []byte("a"), RangeEnd: []byte("b")})
+	for err == nil {
+		var reply *admin.ChangesResponse
+		reply, err = stream.Recv()
+		for _, c := range reply.GetChanges() {
+			got = append(got, c.Issuer)
+		}
+	}
+	if !errors.Is(err, io.EOF) || !slices.Equal(got, want) {
+		t.Errorf("the history has the issuers %q, %v; want %q", got, err, want)
+	}
+}
+
+func TestCaller_IssuerIsRecordedForEveryWrite(t *testing.T) {
+	for format, inHistory := range map[uint32]string{7: "", 8: "A\nCA"} {
+		s, ctx := startIssued(t, format), t.Context()
+		c, conn := s.client(t), s.dial(t)
+		log := s.accessesOf(t, "writes", func() {
+			s.post(t, "/v3/kv/put", `{"key":"YQ=="}`)
+			_, e1 := pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: 1, TTL: 600})
+			lock, e2 := recipe.NewLockClient(conn).Lock(ctx, &recipe.LockRequest{Name: []byte("a/lock"), Lease: 1})
+			_, e3 := recipe.NewLockClient(conn).Unlock(ctx, &recipe.UnlockRequest{Key: lock.GetKey()})
+			won, e4 := recipe.NewElectionClient(conn).Campaign(ctx, &recipe.CampaignRequest{Name: []byte("a/leader"), Lease: 1})
+			_, e5 := recipe.NewElectionClient(conn).Proclaim(ctx, &recipe.ProclaimRequest{Leader: won.GetLeader(), Value: []byte("v")})
+			_, e6 := c.Revoke(ctx, 1)
+			if err := errors.Join(e1, e2, e3, e4, e5, e6); err != nil {
+				t.Fatalf("format %d: %v", format, err)
+			}
+		})
+		if n := strings.Count(log, `"user":"alice","issuer":"A\nCA"`); n < 6 || n != strings.Count(log, "\n") {
+			t.Errorf("format %d: the access log has\n%s", format, log)
+		}
+		s.wantIssuers(t, slices.Repeat([]string{inHistory}, 6)...)
+		if clients := s.activity().Clients; len(clients) != 1 || clients[0].Client.Issuer != "A\nCA" {
+			t.Errorf("format %d: the clients are %v", format, clients)
+		}
+	}
+}
+
+func TestCaller_TokenHasNoIssuer(t *testing.T) {
+	s := startIssued(t, state.Format)
+	s.enableAuth(t)
+	if s.logged(`user=alice issuer="A\nCA"`) == 0 {
+		t.Errorf("the administrative requests lack the issuer: %s", s.logs)
+	}
+	conn := s.dial(t)
+	token := withToken(t.Context(), logIn(t, conn, "alice"))
+	wantStatus(t, "put with the certificate", putKey(t.Context(), conn, "a"), nil)
+	log := s.accessesOf(t, "all", func() { wantStatus(t, "put with the token", putKey(token, conn, "a"), nil) })
+	if !strings.Contains(log, `"user":"alice"`) || strings.Contains(log, "issuer") {
+		t.Errorf("the access log has %s", log)
+	}
+	s.wantIssuers(t, "", "A\nCA")
+	if clients := s.activity().Clients; len(clients) != 2 {
+		t.Errorf("the clients are %v, want alice with and without the issuer", clients)
+	}
 }

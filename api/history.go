@@ -141,7 +141,7 @@ func change(o *state.Origins, e kv.Event, values bool) (*admin.Change, error) {
 	value := e.Record.Value()
 	c := &admin.Change{
 		Key: e.Record.Key(), At: at, Deleted: e.Delete, Size: int64(len(value)), Lease: e.Record.Lease(),
-		User: origin.User, Expired: origin.Expired,
+		User: origin.User, Issuer: origin.Issuer, Expired: origin.Expired,
 	}
 	if values {
 		c.Value = value

@@ -35,6 +35,7 @@ type Access struct {
 	Grant Grant
 
 	User   string // on whose behalf; empty if nobody is known
+	Issuer string // the outside CA of the user's certificate, if any
 	UID    int64  // of the process at the Unix socket; -1 for the network
 	Remote string // address and port on the network
 	Result string // OK, or a gRPC code such as PermissionDenied
@@ -79,6 +80,7 @@ type entry struct {
 	Permission string     `json:"permission,omitempty"`
 	Range      *keyRange  `json:"range,omitempty"`
 	User       string     `json:"user,omitempty"`
+	Issuer     string     `json:"issuer,omitempty"`
 	UID        *int64     `json:"uid,omitempty"`
 	Remote     string     `json:"remote,omitempty"`
 	Result     string     `json:"result"`
@@ -154,7 +156,7 @@ func (q *queued) lines() iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		e := entry{
 			Time: q.Time.UTC().Format("2006-01-02T15:04:05.000000Z"), Call: q.Call, Lease: q.Lease, Name: q.Name,
-			Role: q.Grant.Role, Permission: q.Grant.Permission, User: q.User, Remote: q.Remote, Result: q.Result,
+			Role: q.Grant.Role, Permission: q.Grant.Permission, User: q.User, Issuer: q.Issuer, Remote: q.Remote, Result: q.Result,
 		}
 		if q.Grant.Range != nil {
 			e.Range = new(q.Grant.Range.logged())

@@ -32,11 +32,12 @@ const (
 )
 
 // Client stands for all connections of one user from one host, so that it outlasts them.
-type Client struct{ User, Address string }
+// A user counts separately for each issuer, which is the outside CA of its certificate.
+type Client struct{ User, Issuer, Address string }
 
 // Proto returns the client as a report has it.
 func (c Client) Proto() *admin.Requester {
-	return &admin.Requester{User: validName(c.User), Address: c.Address}
+	return &admin.Requester{User: validName(c.User), Issuer: validName(c.Issuer), Address: c.Address}
 }
 
 // Traffic is an amount of it, from the member's point of view.
@@ -69,7 +70,7 @@ func New(leases Leases) *Tracker {
 
 // Count adds traffic to a client and its user.
 func (t *Tracker) Count(c Client, now time.Time, traffic Traffic) {
-	hash := 31*maphash.String(t.seed, c.User) + maphash.String(t.seed, c.Address)
+	hash := maphash.Comparable(t.seed, c)
 	if e := t.clients.entry(hash, now, func() knownClient { return knownClient{c, t.Users.named(c.User, now)} }); e != nil {
 		e.add(now, traffic)
 		e.key.user.total.add(now, traffic)
@@ -103,7 +104,7 @@ func (t *Tracker) Report(to *admin.MemberActivity, now time.Time, watchers map[C
 	}
 	for _, u := range t.Users.all() {
 		if u.unlisted.used() {
-			row(Client{u.name, "other"}).Traffic = u.unlisted.proto()
+			row(Client{User: u.name, Address: "other"}).Traffic = u.unlisted.proto()
 		}
 	}
 	for c, n := range watchers {

@@ -45,7 +45,7 @@ func written(t *Tracker) map[string]int64 {
 func requests(t *Tracker) map[Client]int64 {
 	counts := map[Client]int64{}
 	for _, c := range report(t).Clients {
-		counts[Client{c.Client.User, c.Client.Address}] = c.Traffic.GetRequests()
+		counts[Client{c.Client.User, c.Client.Issuer, c.Client.Address}] = c.Traffic.GetRequests()
 	}
 	return counts
 }
@@ -84,7 +84,7 @@ func TestTracker_CountsExactlyWhileThereIsRoom(t *testing.T) {
 	clients, prefixes := map[Client]int64{}, map[string]int64{}
 	var callers sync.WaitGroup
 	for range 2000 {
-		c, key := Client{fmt.Sprint(random.IntN(2)), fmt.Sprint(random.IntN(4))}, ""
+		c, key := Client{fmt.Sprint(random.IntN(2)), strings.Repeat("CA", random.IntN(2)), fmt.Sprint(random.IntN(4))}, ""
 		for range 1 + random.IntN(5) {
 			key += fmt.Sprint("/", random.IntN(2))
 		}
@@ -105,9 +105,9 @@ func TestTracker_CountsExactlyWhileThereIsRoom(t *testing.T) {
 
 func TestTracker_FindsALateHeavyHitterInAFlood(t *testing.T) {
 	const n = 40_000
-	tracker, heavy := New(nil), Client{"app", "heavy"}
+	tracker, heavy := New(nil), Client{"app", "", "heavy"}
 	for i := range n {
-		tracker.Count(Client{"app", fmt.Sprint(i)}, noon, one)
+		tracker.Count(Client{"app", "", fmt.Sprint(i)}, noon, one)
 		tracker.CountKeys(&pb.PutRequest{Key: fmt.Appendf(nil, "/jobs/%d/state", i)}, noon, one)
 		if i >= n/2 {
 			tracker.Count(heavy, noon, one)
@@ -115,13 +115,13 @@ func TestTracker_FindsALateHeavyHitterInAFlood(t *testing.T) {
 		}
 	}
 	clients, prefixes := requests(tracker), written(tracker)
-	if other := clients[Client{"app", "other"}]; len(clients) > maxClients+1 || clients[heavy] < n/2*0.95 || other < n*0.85 {
+	if other := clients[Client{"app", "", "other"}]; len(clients) > maxClients+1 || clients[heavy] < n/2*0.95 || other < n*0.85 {
 		t.Errorf("%d clients; the heavy one has %d requests, the unlisted have %d", len(clients), clients[heavy], other)
 	}
 	if len(prefixes) > prefixesPerDepth+2 || prefixes["/hot/spot/"] < n/2*0.95 || prefixes["/jobs/"] < n*0.95 {
 		t.Errorf("%d prefixes; /hot/spot/ has %d writes, /jobs/ has %d", len(prefixes), prefixes["/hot/spot/"], prefixes["/jobs/"])
 	}
-	cron := Client{"cron", "once"}
+	cron := Client{"cron", "", "once"}
 	if tracker.Count(cron, noon.Add(2*time.Minute), one); requests(tracker)[cron] != 1 {
 		t.Error("a new client has not replaced an idle one")
 	}

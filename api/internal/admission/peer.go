@@ -49,6 +49,14 @@ func (c *Caller) User() string {
 	return c.Peer.Identity.Name
 }
 
+// Issuer returns the outside CA that has named the call's user, if any. A token has none.
+func (c *Caller) Issuer() string {
+	if c.tokenUser.Load() != nil {
+		return ""
+	}
+	return c.Peer.Identity.Issuer
+}
+
 // SetTokenUser records whom the call's token names.
 func (c *Caller) SetTokenUser(name string) { c.tokenUser.Store(&name) }
 

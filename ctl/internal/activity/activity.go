@@ -44,12 +44,13 @@ func Explain(operation string, err error) error {
 // Client stands for all connections of one user from one host. It is zero if unknown.
 type Client struct {
 	User    string `json:"user"`
+	Issuer  string `json:"issuer,omitempty"`  // the outside CA of the user's certificate, if any
 	Address string `json:"address"`           // an IP address, "uid N" at a Unix socket, or "other"
 	Machine string `json:"machine,omitempty"` // the member's name, if the address is local to it
 }
 
 func clientOf(r *admin.Requester, member string) Client {
-	c := Client{User: text(r.GetUser()), Address: text(r.GetAddress())}
+	c := Client{User: text(r.GetUser()), Issuer: text(r.GetIssuer()), Address: text(r.GetAddress())}
 	if strings.HasPrefix(c.Address, "uid ") || net.ParseIP(c.Address).IsLoopback() {
 		c.Machine = member
 	}
@@ -65,7 +66,7 @@ func (c Client) Location() string {
 }
 
 func (c Client) compare(other Client) int {
-	return cmp.Or(cmp.Compare(c.User, other.User), cmp.Compare(c.Address, other.Address))
+	return cmp.Or(cmp.Compare(c.User, other.User), cmp.Compare(c.Address, other.Address), cmp.Compare(c.Issuer, other.Issuer))
 }
 
 // Missing is a member whose clients a result lacks.

@@ -112,3 +112,11 @@ func TestSince_CountsASessionAtTwoMembersOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestSince_KeepsIssuersApartAndPrintable(t *testing.T) {
+	plain, issued := member(1, "192.0.2.1", 10, 1, 1), member(2, "192.0.2.1", 10, 1, 1)
+	issued.Clients[0].Client.Issuer = "\x1b[2J"
+	if got := sample(issued, plain).Since(Sample{}).Clients; len(got) != 2 || got[0].Issuer != "" || got[1].Issuer != `"\x1b[2J"` {
+		t.Errorf("got %+v", got)
+	}
+}

@@ -76,10 +76,14 @@ func (s store) history(ctx context.Context, r struct{ Key escaped }) (any, error
 	_, err := receive(ctx, admin.NewHistoryClient(s.cluster.ActiveConnection()).Changes, request, func(part *admin.ChangesResponse) {
 		oldest = max(oldest, part.GetOldest().GetRevision())
 		for _, c := range part.GetChanges() {
-			versions = append(versions, object{
+			version := object{
 				"revision": c.GetAt().GetRevision(), "time": timeOrNull(c.GetAt().GetTime()), "user": escaped(c.GetUser()),
 				"bytes": c.GetSize(), "deleted": c.GetDeleted(), "expired": c.GetExpired(),
-			})
+			}
+			if c.GetIssuer() != "" {
+				version["issuer"] = escaped(c.GetIssuer())
+			}
+			versions = append(versions, version)
 		}
 	})
 	if err != nil {

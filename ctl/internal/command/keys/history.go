@@ -23,8 +23,9 @@ func historyCommand() *cli.Command {
 		Usage:     "Show who changed keys, and when",
 		ArgsUsage: "KEY [RANGE_END]",
 		Description: `Prints a line for each change, newest first: revision, time, user, what happened, the
-size of the value, and the key. The history goes back as far as the cluster keeps
-revisions, by default one day.
+size of the value, and the key. If the user's certificate is from an outside CA, the line
+ends with its issuer. The history goes back as far as the cluster keeps revisions, by
+default one day.
 
 Examples:
   cleatctl history foo --values
@@ -135,6 +136,7 @@ func printHistory(ctx context.Context, s *connect.Session, r *admin.ChangesReque
 type keyChange struct {
 	timeline.Moment
 	User   string `json:"user,omitempty"`
+	Issuer string `json:"issuer,omitempty"`
 	Change string `json:"change"` // put, delete or expire
 	Key    []byte `json:"key"`
 	Size   int64  `json:"size"`
@@ -151,7 +153,7 @@ func changeOf(c *admin.Change) keyChange {
 		what = "delete"
 	}
 	return keyChange{
-		Moment: timeline.MomentOf(c.GetAt()), User: c.GetUser(), Change: what,
+		Moment: timeline.MomentOf(c.GetAt()), User: c.GetUser(), Issuer: c.GetIssuer(), Change: what,
 		Key: c.GetKey(), Size: c.GetSize(), Value: c.GetValue(), Lease: c.GetLease(),
 	}
 }
@@ -174,6 +176,9 @@ func (k keyChange) text(hex, values bool) string {
 	line := fmt.Sprintf("%-8d %-19s %-12s %-6s %8s  %s", k.Revision, when, user, k.Change, size, format(k.Key))
 	if values && k.Change == "put" {
 		line += " = " + format(k.Value)
+	}
+	if k.Issuer != "" {
+		line += "  issuer=" + output.QuoteField(k.Issuer)
 	}
 	return line
 }

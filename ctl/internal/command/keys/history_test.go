@@ -48,12 +48,14 @@ func TestHistory_PrintsALinePerChange(t *testing.T) {
 	f := &fakeHistory{changes: []*admin.Change{
 		{Key: []byte("a\nb"), At: &admin.Moment{Revision: 9, Time: timestamppb.New(at)}, Deleted: true, Expired: true},
 		{Key: []byte("c"), At: &admin.Moment{Revision: 7}, User: "a b", Size: 2, Value: []byte("x\x1b")},
+		{Key: []byte("d"), At: &admin.Moment{Revision: 6}, User: "app", Issuer: "A\nCA", Deleted: true},
 	}}
 	socket := f.serve(t)
 	gone := fmt.Sprintf("9        %s -            expire        -  \"a\\nb\"\n", at.Local().Format(time.DateTime))
 	kept := `7        -                   "a b"        put           2  c = "x\x1b"` + "\n"
+	issued := `6        -                   app          delete        -  d  issuer="A\nCA"` + "\n"
 	code, stdout, stderr := ctltest.Run(t, "history", "--values", "a", "z", "--socket", socket)
-	if want := gone + gone + kept + kept; code != failure.ExitOK || stdout != want || stderr != "cleatctl: the history begins at revision 5\n" {
+	if want := gone + gone + kept + kept + issued + issued; code != failure.ExitOK || stdout != want || stderr != "cleatctl: the history begins at revision 5\n" {
 		t.Errorf("exit code %d, got\n%s%s\nwant\n%s", code, stdout, stderr, want)
 	}
 	if string(f.asked.Key) != "a" || string(f.asked.RangeEnd) != "z" || !f.asked.Values {
@@ -61,7 +63,7 @@ func TestHistory_PrintsALinePerChange(t *testing.T) {
 	}
 	_, stdout, _ = ctltest.Run(t, "history", "a", "--json", "--socket", socket)
 	want := `{"revision":9,"time":"2026-05-01T08:00:00Z","change":"expire","key":"YQpi","size":0}` + "\n"
-	if !strings.HasPrefix(stdout, want+want) || strings.Count(stdout, "\n") != 4 {
+	if !strings.HasPrefix(stdout, want+want) || strings.Count(stdout, "\n") != 6 || !strings.Contains(stdout, `"user":"app","issuer":"A\nCA"`) {
 		t.Errorf("got\n%s\nwant\n%s", stdout, want)
 	}
 }

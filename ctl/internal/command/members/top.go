@@ -242,6 +242,12 @@ func clientRows(clients []activity.ClientLoad, now time.Time) output.Table {
 		row := append([]string{c.User, c.Address}, loadCells(c.Load, now)...)
 		rows = append(rows, append(row, humanize.Comma(c.Watchers), humanize.Comma(c.Leases), strings.Join(c.Members, ",")))
 	}
+	if slices.ContainsFunc(clients, func(c activity.ClientLoad) bool { return c.Issuer != "" }) {
+		rows[0] = append(rows[0], "ISSUER")
+		for i, c := range clients {
+			rows[i+1] = append(rows[i+1], c.Issuer)
+		}
+	}
 	return rows
 }
 

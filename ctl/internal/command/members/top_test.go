@@ -26,6 +26,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/internal/activity"
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/top"
@@ -234,6 +235,15 @@ func (crowdedMember) Report(context.Context, *admin.ReportRequest) (*admin.Repor
 		m.Clients = append(m.Clients, &admin.ClientActivity{Client: &admin.Requester{User: fmt.Sprint("user", i)}})
 	}
 	return &admin.ReportResponse{Members: []*admin.MemberActivity{m}}, nil
+}
+
+func TestTop_HasAColumnOfIssuersOnlyIfThereAreAny(t *testing.T) {
+	clients := []activity.ClientLoad{{Client: activity.Client{User: "alice"}}, {Client: activity.Client{User: "app", Issuer: "CA"}}}
+	without, with := clientRows(clients[:1], time.Time{}), clientRows(clients, time.Time{})
+	n := len(without[0])
+	if len(with[0]) != n+1 || with[0][n] != "ISSUER" || with[1][n] != "" || with[2][n] != "CA" {
+		t.Errorf("without an issuer %q, with one %q", without, with)
+	}
 }
 
 func TestTop_KeysSwitchTheView(t *testing.T) {

@@ -3,11 +3,11 @@
 // The pages about who uses the cluster.
 
 import { live } from "./api.js";
-import { badge, card, field, folderLink, h, keyLink, muted, notice, query, table } from "./dom.js";
+import { badge, card, field, folderLink, h, keyLink, muted, notice, query, table, user } from "./dom.js";
 import { bytes, count, seconds, time } from "./format.js";
 
 const maxRows = 20;
-const client = (c) => (c.user || c.address ? [c.user, " ", h("span.muted", c.machine ? `${c.address} on ${c.machine}` : c.address)] : "unknown");
+const client = (c) => (c.user || c.address ? [user(c), " ", h("span.muted", c.machine ? `${c.address} on ${c.machine}` : c.address)] : "unknown");
 const known = (n) => (n < 0 ? "unknown" : seconds(n));
 const missing = (list) => list.missing.map((m) => notice(`The clients of ${m.member} are missing: ${m.reason}`, "warning"));
 const rest = (shown, all, command) => all > shown.length && muted(`${count(shown.length)} of ${count(all)} are shown. ${command} lists more.`);

@@ -4,7 +4,7 @@
 // user saw, and fails if the key has changed since.
 
 import { callInTime, live, show, write } from "./api.js";
-import { badge, button, card, difference, fill, h, marked, mayDiscard, muted, notice, table } from "./dom.js";
+import { badge, button, card, difference, fill, h, marked, mayDiscard, muted, notice, table, user } from "./dom.js";
 import { bytes, time } from "./format.js";
 
 export function keyDetails(key, signal, about) {
@@ -53,7 +53,7 @@ export function keyDetails(key, signal, about) {
       table(versions, {
         Revision: (v) => v.revision,
         Time: (v) => time(v.time),
-        User: (v) => v.user,
+        User: user,
         "#Size": (v) => (v.deleted ? badge(v.expired ? "expired" : "deleted", "fault") : bytes(v.bytes)),
         "#": (v, i) => [
           about.write && !v.deleted && i > 0 &&
