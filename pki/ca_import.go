@@ -257,6 +257,16 @@ func (a *Authority) memberSubjects(ctx context.Context) ([]profile.Subject, erro
 	return subjects, nil
 }
 
+// checkNameConstraints fails with ErrName if an imported CA forbids one of a member's names.
+// Smallstep's authority does not check the certificates between intermediate and root.
+func (i *issuer) checkNameConstraints(s profile.Subject) error {
+	invalid, is := errors.AsType[x509.CertificateInvalidError](trySubject(i.generation, i.signer, s))
+	if !is || invalid.Reason != x509.CANotAuthorizedForThisName {
+		return nil
+	}
+	return fmt.Errorf("%w: the name constraints of the imported CA forbid it: %s; remove it from the member's settings, or import a CA that allows it", ErrName, invalid.Detail)
+}
+
 func trySubject(g generation, signer crypto.Signer, s profile.Subject) error {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -282,6 +282,32 @@ func TestCAImport_RefusesNameConstraintsThatExcludeAMember(t *testing.T) {
 	}
 }
 
+func TestCAImport_NameConstraintsRefuseALaterNameOfAMember(t *testing.T) {
+	for i, where := range []string{"the intermediate", "the CA above it"} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFleet(t, 1)
+			f.run()
+			templates := []*x509.Certificate{caOf("ACME cleat", 365*24*time.Hour), caOf("ACME Issuing", 365*24*time.Hour)}
+			templates[i].ExcludedDNSDomains = []string{"example.com"}
+			root, a := newExternalCA(t), f.members[0]
+			between := root.below(templates[1])
+			ca := between.below(templates[0])
+			if err := a.Import(t.Context(), EncodePEM(ca.cert, between.cert, root.cert), ca.keyPEM(), StepIssuing); err != nil {
+				t.Fatal(err)
+			}
+			pass(time.Second)
+			if _, err := a.PrepareReload([]string{"lb.example.com"}, 0); !errors.Is(err, ErrName) || !strings.Contains(err.Error(), `"lb.example.com"`) {
+				t.Fatalf("with constraints in %s: %v", where, err)
+			}
+			install, err := a.PrepareReload([]string{"lb.example.org"}, 0)
+			if err != nil {
+				t.Fatalf("a name that %s allows: %v", where, err)
+			}
+			install()
+		})
+	}
+}
+
 // padded returns the template of a CA with an extension of that size.
 func padded(name string, size int) *x509.Certificate {
 	c := caOf(name, 365*24*time.Hour)

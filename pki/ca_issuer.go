@@ -103,6 +103,11 @@ func (i *issuer) sign(ctx context.Context, csr *x509.CertificateRequest, p Profi
 		return nil, fmt.Errorf("%w: %v is longer than the CA itself is valid (until %s)",
 			ErrTTL, ttl, i.intermediate.NotAfter.Format(time.RFC3339))
 	}
+	if p == Peer {
+		if err := i.checkNameConstraints(s); err != nil {
+			return nil, err
+		}
+	}
 	a, err := i.authority(ctx)
 	if err != nil {
 		return nil, err

@@ -133,6 +133,20 @@ func TestCALock_LastsOverRestartsUntilUnlock(t *testing.T) {
 	}
 }
 
+func TestCALock_IsNamedWhenItPreventsNewNames(t *testing.T) {
+	c := testConfig(t)
+	a := open(t, c)
+	if err := a.Lock(t.Context(), false); err != nil {
+		t.Fatal(err)
+	}
+	c.Hosts = []string{"lb.example"}
+	for when, a := range map[string]*Authority{"before a restart": a, "after it": open(t, c)} {
+		if _, err := a.PrepareReload(c.Hosts, 0); !errors.Is(err, ErrLocked) {
+			t.Fatalf("%s: %v", when, err)
+		}
+	}
+}
+
 func TestCALock_KeepsTheLastClusterKey(t *testing.T) {
 	c := testConfig(t)
 	a := open(t, c)

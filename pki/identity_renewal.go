@@ -203,6 +203,9 @@ func (r *renewer) prepareReload(hosts []string, ttl time.Duration) (install func
 	}()
 	now := r.options.Load()
 	id, err := r.load()
+	if locked := r.trust.ca().locked; err != nil && locked != nil { // the start could not replace it
+		return nil, fmt.Errorf("this member's certificate must be replaced: %w: %w", err, locked)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("reload %s: %w", r.path(), err)
 	}
