@@ -65,6 +65,7 @@ type member struct {
 	// startClusterTasks
 	hub      *watch.Hub
 	liveness liveness
+	loopback loopbackNotices
 
 	// openExistingPeers or acceptPeers
 	joins       *membership.Admission
@@ -157,6 +158,7 @@ func (m *member) startClusterTasks(run context.Context) error {
 	m.supervise(run, "watch", m.hub.Run)
 	m.supervise(run, "liveness", func(ctx context.Context) error { return m.liveness.run(ctx, m.applyProgress) })
 	m.supervise(run, "status", func(ctx context.Context) error { return m.systemd.ReportStatus(ctx, m.statusText) })
+	m.supervise(run, "check of advertised names", m.checkAdvertised)
 	if !m.state.Replicates() {
 		return nil
 	}

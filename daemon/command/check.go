@@ -7,11 +7,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/etcdflags"
 )
@@ -48,6 +50,9 @@ func check(c *cli.Context) error {
 	host, _ := os.Hostname() // without it, config has a name for none
 	for _, warning := range warnings(config, os.Environ(), host) {
 		fmt.Fprintln(os.Stderr, warningPrefix+warning)
+	}
+	for _, n := range listen.LoopbackNotices(c.Context, &config, config.Advertise, net.DefaultResolver.LookupHost) {
+		fmt.Fprintln(os.Stderr, warningPrefix+n.What+"; "+n.Advice)
 	}
 	var problems settings.Problems
 	if !errors.As(err, &problems) {

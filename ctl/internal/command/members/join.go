@@ -60,6 +60,12 @@ func invite(ctx context.Context, s *connect.Session, request *admin.InviteReques
 	info := made.GetInfo()
 	terminal.Note(s.CLI, "valid for %s until %s; the token is secret, and cleatctl token revoke %s revokes it",
 		countMachines(info.GetUsesLeft()), info.GetExpires().AsTime().Format(time.RFC3339), output.TokenID(info.GetId()))
+	own, _ := s.Admin().Status(ctx, &admin.StatusRequest{}) // the token is valid without it
+	for _, n := range own.GetNotices() {
+		if n.GetCheck() == "advertise" {
+			terminal.Note(s.CLI, "warning: %s; %s", n.GetWhat(), n.GetAdvice())
+		}
+	}
 	return nil
 }
 

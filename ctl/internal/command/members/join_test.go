@@ -65,7 +65,7 @@ func (g *fakeJoinAdmin) Status(ctx context.Context, r *admin.StatusRequest) (*ad
 	if g.looks > 1 {
 		return nil, status.Error(codes.Unavailable, "the member restarts")
 	}
-	if g.looks < 0 {
+	if g.looks < 0 && g.joined != nil {
 		g.Reports.Raft.Applied, g.Reports.Raft.Learner = 7, g.joined.GetDiscard()
 	}
 	return g.Admin.Status(ctx, r)
