@@ -36,7 +36,7 @@ const socketStreamWorkers = 128
 // accepts messages up to maxMessageBytes.
 func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grpc.Server {
 	urgent := map[string]bool{healthpb.Health_Check_FullMethodName: true, healthpb.Health_Watch_FullMethodName: true}
-	options = slices.Concat(options, listener.ServerOptions(), s.admission.ServerOptions(urgent))
+	options = slices.Concat(listener.ServerOptions(), options, s.admission.ServerOptions(urgent))
 	g := grpc.NewServer(append(options,
 		grpc.ForceServerCodecV2(wire.Codec{Sent: s.dispatcher.metrics.sentBytes, Received: s.dispatcher.metrics.receivedBytes}),
 		grpc.MaxRecvMsgSize(maxMessageBytes),
@@ -109,7 +109,8 @@ func (w streamWithContext) Context() context.Context { return w.ctx }
 
 func (s *Server) newNetworkServer(maxMessageBytes int) *grpc.Server {
 	workers := cmp.Or(s.config.StreamWorkers, defaultStreamWorkers)
-	g := s.newGRPC(maxMessageBytes, grpc.WriteBufferSize(tlsconn.MaxJoined), grpc.NumStreamWorkers(workers))
+	options := []grpc.ServerOption{grpc.WriteBufferSize(tlsconn.MaxJoined), grpc.NumStreamWorkers(workers)}
+	g := s.newGRPC(maxMessageBytes, append(options, s.config.NetworkOptions...)...)
 	registerPartialStatus(g, s.dispatcher, s.config.PartialStatus)
 	return g
 }

@@ -69,6 +69,10 @@ type Config struct {
 	RequestTimeout time.Duration
 	Limits         // initial values; see SetLimits
 
+	// NetworkOptions override the options of the gRPC server for TLS listeners, such
+	// as its keepalive.
+	NetworkOptions []grpc.ServerOption
+
 	// Passwords hashes and checks passwords.
 	Passwords *auth.Passwords
 	// JWT issues and verifies tokens. If nil, tokens are simple tokens.

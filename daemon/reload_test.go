@@ -199,7 +199,7 @@ func TestReload_SettingsTakeEffectAsDocumented(t *testing.T) {
 	fixed := map[string]string{
 		"name": "other", "data-dir": "/elsewhere", "socket": "/elsewhere.sock", "election-timeout": "7s", "on-removal": "rejoin",
 		"auth-token": "simple,", "distributed-tracing-address": "localhost:4317",
-		"token-file": "/t",
+		"token-file": "/t", "grpc-keepalive-min-time": "1s", "grpc-keepalive-interval": "1s", "grpc-keepalive-timeout": "1s", "grpc-keepalive-idle-pings": "allow",
 	}
 	dir := shortDir(t)
 	write(t, filepath.Join(dir, "token"), rand.Text()+rand.Text())

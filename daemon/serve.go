@@ -7,8 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"os"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
 
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/api/accesslog"
@@ -29,7 +34,7 @@ func (m *member) serve(run context.Context) error {
 		Node: m.node, Machine: m.machine, Hub: m.hub, LeaseKeeper: m.keeper,
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(), Version: m.version,
 		Members: m.members, ForwardToLeader: m.keeper.forwardToLeader, OtherActivity: m.activity.ofOthers, EstimateRemaining: m.keeper.estimateRemaining,
-		Passwords: m.passwords, JWT: tokens, Limits: m.limits(), EventBytes: m.steps.EventBytes,
+		Passwords: m.passwords, JWT: tokens, Limits: m.limits(), EventBytes: m.steps.EventBytes, NetworkOptions: keepaliveOptions(m.config()),
 		MinLeaseTTL: m.config().MinLeaseTTL(), RequestTimeout: m.config().RequestTimeout(), StreamWorkers: m.steps.StreamWorkers,
 		ReserveSpace: m.guard.AdmitWrite, DiskHasSpace: m.reserve.Enough, ShortMembers: m.guard.Blocking, Deletes: m.guard.Deletes(),
 		AuthorizeSocketUser: listen.AuthorizeSocketUser(m.listeners.SocketPath(), os.Getuid()),
@@ -110,6 +115,16 @@ func (m *member) limits() api.Limits {
 		WatchProgressInterval: c.WatchProgressInterval, QuotaBytes: max(c.QuotaBytes, 0),
 		MemoryBytes: m.memoryBytes, MetricsUsers: int(c.MetricsUsers),
 	}
+}
+
+// keepaliveOptions translates the zeros of the settings, which gRPC would take for its defaults.
+func keepaliveOptions(c *settings.Config) []grpc.ServerOption {
+	pings := keepalive.ServerParameters{Time: c.KeepaliveInterval, Timeout: c.KeepaliveTimeout}
+	if pings.Time == 0 || pings.Timeout == 0 {
+		pings.Time = math.MaxInt64
+	}
+	policy := keepalive.EnforcementPolicy{MinTime: max(c.KeepaliveMinTime, time.Nanosecond), PermitWithoutStream: c.KeepaliveIdlePings == "allow"}
+	return []grpc.ServerOption{grpc.KeepaliveParams(pings), grpc.KeepaliveEnforcementPolicy(policy)}
 }
 
 func (m *member) openTracing(ctx context.Context) (err error) {

@@ -50,6 +50,11 @@ type Config struct {
 	AdvertiseClient string   // see AdvertisedClient
 	CertNames       []string // further hosts in the member's certificate
 
+	KeepaliveMinTime   time.Duration // 0: clients may ping at any rate
+	KeepaliveInterval  time.Duration // 0: the member does not ping
+	KeepaliveTimeout   time.Duration // likewise
+	KeepaliveIdlePings string        // refuse or allow
+
 	ClusterTokenFile      string // empty: the systemd credential cluster-token
 	OnRemoval             string // StopOnRemoval or RejoinOnRemoval
 	MaxRequestBytes       int64
@@ -114,6 +119,10 @@ func Default() Config {
 		WatchProgressInterval: 10 * time.Minute,
 		ElectionTimeout:       500 * time.Millisecond,
 		HashInterval:          time.Minute,
+		KeepaliveMinTime:      5 * time.Second,
+		KeepaliveInterval:     2 * time.Hour,
+		KeepaliveTimeout:      20 * time.Second,
+		KeepaliveIdlePings:    "refuse",
 		CertTTL:               30 * 24 * time.Hour,
 		RaftLog:               "wal",
 		AuthToken:             "simple",
@@ -167,6 +176,10 @@ func (c *Config) problems() (found Problems) {
 	check(c.WatchProgressInterval < 100*time.Millisecond, "watch-progress-interval", "%v is less than 100ms", c.WatchProgressInterval)
 	check(c.ElectionTimeout < 50*time.Millisecond || c.ElectionTimeout > time.Minute, "election-timeout", "%v is not between 50ms and 1m", c.ElectionTimeout)
 	check(c.HashInterval < 0, "hash-interval", "%v is negative", c.HashInterval)
+	check(c.KeepaliveMinTime < 0, "grpc-keepalive-min-time", "%v is negative", c.KeepaliveMinTime)
+	check(c.KeepaliveInterval != 0 && c.KeepaliveInterval < time.Second, "grpc-keepalive-interval", "%v is neither 0 nor at least 1s", c.KeepaliveInterval)
+	check(c.KeepaliveTimeout < 0, "grpc-keepalive-timeout", "%v is negative", c.KeepaliveTimeout)
+	check(c.KeepaliveIdlePings != "refuse" && c.KeepaliveIdlePings != "allow", "grpc-keepalive-idle-pings", "%q is neither refuse nor allow", c.KeepaliveIdlePings)
 	check(c.CertTTL < time.Second, "cert-ttl", "%v is less than 1s", c.CertTTL) // only a member has an upper limit
 	check(c.RaftLog != "wal" && c.RaftLog != "boltdb", "raft-log", "%q is neither wal nor boltdb", c.RaftLog)
 	check(c.AuthTokenTTL < 1 || c.AuthTokenTTL > 365*24*60*60, "auth-token-ttl", "%d is not between 1 and 31536000 seconds", c.AuthTokenTTL)

@@ -36,6 +36,7 @@ func TestLoad_Precedence(t *testing.T) {
 func TestLoad_EverySettingFromEverySource(t *testing.T) {
 	valid := map[string]string{
 		"name": "n", "data-dir": "/d", "socket": "/s", "advertise": "host", "listen-client": "[::1]:0",
+		"grpc-keepalive-min-time": "0", "grpc-keepalive-interval": "0", "grpc-keepalive-timeout": "0", "grpc-keepalive-idle-pings": "allow",
 		"advertise-client": "host:1", "cert-names": "lb,10.0.0.9",
 		"listen-peer": "[::1]:0", "listen-ca": "[::1]:0", "listen-metrics": "[::1]:0", "listen-agent": "web@[::1]:0", "join": "[::1]:2380", "token-file": "/t", "cluster-token-file": "/c", "on-removal": "rejoin",
 		"log-level": "error", "max-request-bytes": "2048", "max-txn-ops": "9", "watch-progress-interval": "1s",

@@ -14,6 +14,7 @@ var table = []struct {
 }{
 	{"Same name", []row{
 		{"name log-level max-request-bytes max-txn-ops quota-backend-bytes auto-compaction-mode auto-compaction-retention " +
+			"grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout " +
 			"auth-token auth-token-ttl bcrypt-cost distributed-tracing-address distributed-tracing-sampling-rate", "use the setting of the same name"},
 		{"data-dir", "set `data-dir` to an empty directory, and migrate etcd's data with `cleatctl follow` or `cleatd restore`"},
 		{"election-timeout", "set `election-timeout` with a unit, such as `1000ms`"},
@@ -62,7 +63,6 @@ var table = []struct {
 	{"Requests", []row{
 		{"watch-progress-notify-interval", "set `watch-progress-interval`"},
 		{"max-concurrent-streams", "set `memory-bytes`, which limits concurrent requests"},
-		{"grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout", "remove it: etcd's defaults apply"},
 		{"socket-reuse-address socket-reuse-port", "remove it: a restarted member can listen at once"},
 		{"enable-grpc-gateway", "remove it: the JSON gateway is always on"},
 		{"cors host-whitelist", "remove it: the JSON gateway refuses requests from other web sites"},

@@ -43,7 +43,7 @@ func configFile() string {
 }
 
 // values are descriptions that begin with a value, which keeps its case.
-var values = []string{"wal or ", "debug, ", "simple, ", "periodic or "}
+var values = []string{"wal or ", "debug, ", "simple, ", "periodic or ", "refuse or "}
 
 func sentence(usage string) string {
 	if !slices.ContainsFunc(values, func(v string) bool { return strings.HasPrefix(usage, v) }) {
@@ -128,6 +128,12 @@ Logins also use that host if the CA listens on all addresses or on that of the c
 listens at advertise, but for clients or logins at another address, advertises that address to them.`,
 	"cert-names": `For example ["etcd.example.internal", "10.0.0.100"]. Members may share a name, and ACME clients get no certificate for
 it. When the list changes, the member issues itself a new certificate. An imported CA's name constraints must allow the names.`,
+	"grpc-keepalive-min-time": `A client that pings more often gets GOAWAY with too_many_pings. The keepalive settings apply to the client
+listener, not to the Unix socket or to other members.`,
+	"grpc-keepalive-interval": `At least 1s. Lower it if a firewall or load balancer drops idle connections.`,
+	"grpc-keepalive-timeout":  `Allow for the longest pause of a client.`,
+	"grpc-keepalive-idle-pings": `Allow them for clients that set PermitWithoutStream or keepalive_permit_without_calls, and are disconnected
+with too_many_pings. grpc-keepalive-min-time still applies.`,
 	"listen-client": `Clients need a certificate from the cluster's CA. Applications on this machine can use the Unix socket without one. With
 cleatd-net.socket, systemd defines this address.`,
 	"listen-peer": `Only members can connect, and machines that join with a token. A member that is not part of a larger cluster needs no
