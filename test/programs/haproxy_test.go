@@ -5,6 +5,8 @@
 package programs
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -13,8 +15,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
+
+	"go.etcd.io/etcd/client/pkg/v3/transport"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 
 	"github.com/cleatd/cleat/internal/testprocess"
 )
@@ -100,4 +109,124 @@ func TestHAProxy_FollowsTheKeys(t *testing.T) {
 	put("/services/web/c", backend(t, "c"))
 	run(t, ctl("del", "/services/web/b"))
 	await("c")
+}
+
+// balancerConfig returns the manual's configuration, with loopback addresses.
+func balancerConfig(t *testing.T) []byte {
+	t.Helper()
+	page, err := os.ReadFile("../../docs/operate/addresses.md")
+	block := regexp.MustCompile("(?s)listen cleat\n[^`]*\n").Find(page)
+	if block == nil {
+		t.Fatalf("the page has no configuration: %v", err)
+	}
+	return []byte(strings.ReplaceAll(string(block), "10.0.0.", "127.0.0."))
+}
+
+// writer puts new keys through a connection of its own.
+type writer struct {
+	*clientv3.Client
+	mu    sync.Mutex
+	acked []string // under mu
+}
+
+func (w *writer) run(ctx context.Context, prefix string) {
+	for n := 0; ctx.Err() == nil; n++ {
+		key := fmt.Sprint(prefix, n)
+		if _, err := w.Put(ctx, key, "v"); err == nil {
+			w.mu.Lock()
+			w.acked = append(w.acked, key)
+			w.mu.Unlock()
+		}
+	}
+}
+
+func (w *writer) acknowledged() []string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Clone(w.acked)
+}
+
+// startWriters returns clients that know only the load balancer, and verify its address.
+func startWriters(t *testing.T, files string) (writers []*writer) {
+	t.Helper()
+	config, err := transport.TLSInfo{TrustedCAFile: files + "/ca.crt", CertFile: files + "/app.crt", KeyFile: files + "/app.key"}.ClientConfig()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range 3 {
+		c, err := clientv3.New(clientv3.Config{Endpoints: []string{"https://127.0.0.100:2379"}, TLS: config, Logger: zap.NewNop()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		w := &writer{Client: c}
+		var running sync.WaitGroup
+		running.Go(func() { w.run(t.Context(), fmt.Sprint("/", i, "/")) })
+		t.Cleanup(func() { running.Wait(); _ = c.Close() }) // it has nothing to lose
+		writers = append(writers, w)
+	}
+	return writers
+}
+
+// awaitProgress waits until each writer has had more writes acknowledged.
+func awaitProgress(t *testing.T, writers []*writer, when string) {
+	t.Helper()
+	for _, w := range writers {
+		before := len(w.acknowledged())
+		testprocess.Eventually(t, "a client writes "+when, func() error {
+			if len(w.acknowledged()) < before+10 {
+				return errors.New("too few writes are acknowledged")
+			}
+			return nil
+		})
+	}
+}
+
+func TestHAProxy_BalancesClientsDuringARollingRestart(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("only root has a network of its own, in which the ports are free")
+	}
+	dir, names := testprocess.TempDir(t), []string{"one", "two", "three"}
+	ctl := func(i int, args ...string) *exec.Cmd {
+		return exec.Command(testprocess.Program(t, "bin/cleatctl"), append([]string{"--socket", dir + "/" + names[i] + ".sock"}, args...)...)
+	}
+	members := make([]*testprocess.Process, len(names))
+	start := func(i int) {
+		host, home := fmt.Sprint("127.0.0.", i+1), dir+"/"+names[i]
+		members[i] = testprocess.Start(t, exec.Command(testprocess.Program(t, "bin/cleatd"), "--name", names[i], "--data-dir", home, "--socket", home+".sock",
+			"--advertise", host, "--listen-metrics", host+":2382", "--cert-names", "etcd.example.internal,127.0.0.100"))
+		members[i].Await(t, "msg=ready", 1)
+	}
+	start(0)
+	invitation, err := ctl(0, "invite", "--uses", "2").Output()
+	if err := errors.Join(err, os.WriteFile(dir+"/haproxy.cfg", balancerConfig(t), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	for i := 1; i < len(names); i++ {
+		start(i)
+		run(t, ctl(i, strings.Fields(string(invitation))[1:]...))
+	}
+	run(t, ctl(0, "cert", "issue", "app", "--out", dir+"/client"))
+	proxy := testprocess.Start(t, exec.Command("haproxy", "-db", "-f", dir+"/haproxy.cfg"))
+	writers := startWriters(t, dir+"/client")
+	awaitProgress(t, writers, "at first")
+	for i, name := range names {
+		members[i].Stop()
+		awaitProgress(t, writers, "without "+name)
+		proxy.Await(t, "cleat/"+name+" is DOWN", 1)
+		start(i)
+		proxy.Await(t, "cleat/"+name+" is UP", 1)
+	}
+	for _, w := range writers {
+		acked, stored := w.acknowledged(), map[string]bool{}
+		got, err := w.Get(t.Context(), "/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, kv := range got.Kvs {
+			stored[string(kv.Key)] = true
+		}
+		if lost := slices.DeleteFunc(acked, func(key string) bool { return stored[key] }); len(lost) > 0 {
+			t.Errorf("acknowledged writes are lost: %q", lost)
+		}
+	}
 }
