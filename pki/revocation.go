@@ -3,8 +3,10 @@
 package pki
 
 import (
+	"bytes"
 	"context"
 	"crypto/x509"
+	"fmt"
 
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/revocation"
@@ -33,8 +35,23 @@ func CheckReasonCode(code int) error { return revocation.CheckReasonCode(code) }
 // if all selected certificates have expired. Any other error is the ledger's; the
 // certificates may then be revoked.
 func (a *Authority) Revoke(ctx context.Context, r RevokeRequest) ([]IssuedCertificate, error) {
-	return a.issued.Revoke(ctx, r)
+	c, err := x509.ParseCertificate(r.DER)
+	if !r.Outside || err != nil || a.trust.verifySignature(c) == nil {
+		return a.issued.Revoke(ctx, r)
+	}
+	if c.IsCA && bytes.Equal(c.RawSubject, c.RawIssuer) { // by mistake, this would shut out all of its clients for good
+		return nil, fmt.Errorf("%w: %q is a root: to refuse its clients, remove it from trusted-ca-file", ErrCertificateUnknown, c.Subject)
+	}
+	return a.issued.RevokeOutside(ctx, c, r)
 }
+
+// ListRevokedOutside returns the revoked certificates of outside CAs.
+func (a *Authority) ListRevokedOutside(ctx context.Context) ([]IssuedCertificate, error) {
+	return a.issued.ListOutside(ctx)
+}
+
+// RevokedOutside reports, from memory, whether a certificate of an outside CA is revoked.
+func (a *Authority) RevokedOutside(c *x509.Certificate) bool { return a.revoked.HasOutside(c) }
 
 // RevokeMember revokes the certificates of a removed member, for applications that use
 // the revocation list. cleat's listeners refuse a removed member by its id.

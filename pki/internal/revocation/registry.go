@@ -25,6 +25,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
@@ -74,7 +75,12 @@ type IssuedCertificate struct {
 }
 
 // Name returns the user, host or member that the certificate names.
-func (i IssuedCertificate) Name() string { return profile.Name(i.Certificate) }
+func (i IssuedCertificate) Name() string {
+	if i.Profile == outsideProfile {
+		return certificate.Holder(i.Certificate)
+	}
+	return profile.Name(i.Certificate)
+}
 
 // Revocation is when and why a certificate was revoked.
 type Revocation struct {
@@ -82,8 +88,9 @@ type Revocation struct {
 	Code   int    // the reason's code in RFC 5280
 	Reason string // the reason's name, or free text
 
-	record []byte // in the ledger
-	final  bool   // an administrator gave the reason
+	record  []byte    // in the ledger
+	final   bool      // an administrator gave the reason
+	expires time.Time // of the record of an outside certificate
 }
 
 // Registry is the certificates and revocations in the ledger. It is safe for concurrent

@@ -78,13 +78,23 @@ type RevokeRequest struct {
 	// The ledger lacks certificates that were signed elsewhere with an imported key.
 	DER        []byte // such a certificate, or any other of this CA; replaces Which
 	Unrecorded bool   // Which is a serial number, and may be that of one
+
+	Outside bool // DER may be an outside CA's certificate
+}
+
+// checkReason also sets the default.
+func (r *RevokeRequest) checkReason() error {
+	r.Reason = cmp.Or(r.Reason, unspecified)
+	if _, known := reasonCodes[r.Reason]; !known {
+		return fmt.Errorf("%w: %q is none of %s", ErrRevocationReason, r.Reason, strings.Join(Reasons(), ", "))
+	}
+	return nil
 }
 
 // Revoke revokes the certificates that an administrator selects, and returns them.
 func (g *Registry) Revoke(ctx context.Context, r RevokeRequest) ([]IssuedCertificate, error) {
-	r.Reason = cmp.Or(r.Reason, unspecified)
-	if _, known := reasonCodes[r.Reason]; !known {
-		return nil, fmt.Errorf("%w: %q is none of %s", ErrRevocationReason, r.Reason, strings.Join(Reasons(), ", "))
+	if err := r.checkReason(); err != nil {
+		return nil, err
 	}
 	for range ledger.MaxAttempts {
 		found, err := g.findRevocable(ctx, r)

@@ -95,7 +95,17 @@ func (s *Set) readRevocations() error {
 		if leaf, err := x509.ParseCertificate(der); err == nil {     // otherwise it was signed elsewhere
 			name := profile.Name(leaf)
 			updated.names[name] = max(updated.names[name], leaf.NotBefore.Unix())
+			// After a rotation it counts as an outside certificate, if its root is trusted as such.
+			updated.all[string(issuedID(leaf).Bytes())] = revocationExpiry(item.Value)
 		}
+	}
+	outside, err := decodeOutside(s.replica.List(outsideBucket, nil))
+	if err != nil {
+		return err
+	}
+	for _, c := range outside {
+		id, name := string(issuedID(c.Certificate).Bytes()), outsideName(c.Certificate)
+		updated.all[id], updated.names[name] = max(updated.all[id], c.Revoked.expires.Unix()), max(updated.names[name], c.NotBefore.Unix())
 	}
 	now := time.Now()
 	for serial, until := range s.saved {
@@ -142,7 +152,7 @@ func (s *Set) Follow(ctx context.Context, updated func()) error {
 		return nil
 	}
 	for {
-		revoked, crls := s.replica.Changed(stepdb.RevokedBucket), s.replica.Changed(crlBucket)
+		revoked, outside, crls := s.replica.Changed(stepdb.RevokedBucket), s.replica.Changed(outsideBucket), s.replica.Changed(crlBucket)
 		if err := s.read(); err != nil {
 			return err
 		}
@@ -151,6 +161,7 @@ func (s *Set) Follow(ctx context.Context, updated func()) error {
 		case <-ctx.Done():
 			return nil
 		case <-revoked:
+		case <-outside:
 		case <-crls:
 		}
 	}
