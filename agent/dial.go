@@ -181,6 +181,6 @@ func clusterAt(ctx context.Context, address string) (string, error) {
 
 func protocol(b *client.Bundle, name string) *tls.Config {
 	config := b.TLS()
-	config.NextProtos = []string{name}
+	config.NextProtos = append([]string{name}, config.NextProtos...)
 	return config
 }

@@ -30,6 +30,7 @@ import (
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/watch"
@@ -105,6 +106,10 @@ type Config struct {
 	// CertificateRevoked reports whether a client certificate was revoked after
 	// its handshake. If nil, none ever is. See CloseRevoked.
 	CertificateRevoked func(*x509.Certificate) bool
+	// AdmitOutside gets the certificates that VerifyConnection of a TLS listener has
+	// refused, and its error. It returns the client if an outside CA vouches for it, or
+	// else the error of the handshake. May be nil.
+	AdmitOutside func(presented []*x509.Certificate, refused error) (*certificate.Client, error)
 	// OnRefusedConnection logs a connection that a TLS listener refused. If
 	// nil, the server logs it.
 	OnRefusedConnection func(reason, remote string, err error)
@@ -226,8 +231,8 @@ func New(c Config) (*Server, error) {
 	s.metricsHTTP = s.newMetricsServer()
 	s.listeners = listener.NewGroup(s.lifetime, listener.Config{
 		NetworkGRPC: s.networkGRPC, SocketGRPC: s.socketGRPC, HTTP: s.http, Metrics: s.metricsHTTP, Admission: s.admission,
-		AuthorizeSocketUser: c.AuthorizeSocketUser, CertificateRevoked: c.CertificateRevoked, OnRefusedConnection: c.OnRefusedConnection,
-		Logger: c.Logger, Registerer: c.Registerer,
+		AuthorizeSocketUser: c.AuthorizeSocketUser, CertificateRevoked: c.CertificateRevoked, AdmitOutside: c.AdmitOutside,
+		OnRefusedConnection: c.OnRefusedConnection, Logger: c.Logger, Registerer: c.Registerer,
 	})
 	return s, nil
 }
@@ -275,8 +280,8 @@ func (s *Server) ServeMetrics(l net.Listener) error {
 
 // CloseRevoked closes the TLS connections whose certificates were revoked, with
 // their requests and streams. Call it whenever Config.CertificateRevoked
-// changes its result for a certificate; new connections are refused by the
-// handshake.
+// or Config.AdmitOutside changes its result for a certificate; new connections
+// are refused by the handshake.
 func (s *Server) CloseRevoked(revoked func(*x509.Certificate) bool) {
 	s.listeners.CloseRevoked(revoked)
 }

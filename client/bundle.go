@@ -19,6 +19,7 @@ import (
 
 	"google.golang.org/grpc/credentials"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/pemtext"
 	"github.com/cleatd/cleat/internal/servercheck"
 )
@@ -177,10 +178,12 @@ func (b *Bundle) Of(token string) (bool, error) {
 // TLS returns settings for any number of connections, such as clientv3.Config.TLS or
 // HTTP. Each handshake uses the current files. The server must be a member of the cluster;
 // if it was dialed by name, its certificate must also contain the name. crypto/tls does not
-// report addresses, which only [Bundle.Credentials] checks.
+// report addresses, which only [Bundle.Credentials] checks. NextProtos asks a member that
+// serves an outside certificate for its own, so append to it instead of replacing it.
 func (b *Bundle) TLS() *tls.Config {
 	return &tls.Config{
 		MinVersion:           tls.VersionTLS13,
+		NextProtos:           []string{certificate.MemberProtocol},
 		GetClientCertificate: b.files.clientCertificate,
 		InsecureSkipVerify:   true, // VerifyConnection verifies with the current roots
 		VerifyConnection: func(c tls.ConnectionState) error {
@@ -200,7 +203,7 @@ func (b *Bundle) TLS() *tls.Config {
 // They check the name or address that was dialed, and call [Bundle.CheckServer] as for a
 // chosen endpoint.
 func (b *Bundle) Credentials() credentials.TransportCredentials {
-	return servercheck.Credentials(&reloadingCredentials{files: b.files}, func(leaf *x509.Certificate) error { return b.CheckServer(leaf, true) })
+	return servercheck.Credentials(&reloadingCredentials{files: b.files, member: true}, func(leaf *x509.Certificate) error { return b.CheckServer(leaf, true) })
 }
 
 // RenewAt returns when the certificate should be renewed: at a random point between

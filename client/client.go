@@ -40,6 +40,7 @@ import (
 
 	"google.golang.org/grpc/credentials"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/pemtext"
 )
 
@@ -162,13 +163,17 @@ func (c Config) Credentials() (credentials.TransportCredentials, error) {
 }
 
 type reloadingCredentials struct {
-	files *credentialFiles
-	name  string // set by OverrideServerName
+	files  *credentialFiles
+	name   string // set by OverrideServerName
+	member bool   // ask for the member's certificate, whichever CA is trusted
 }
 
 func (r *reloadingCredentials) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	config := r.files.config()
 	config.ServerName = r.name
+	if r.member || certificate.HasClusterRoot(r.files.CACert) {
+		config.NextProtos = []string{certificate.MemberProtocol}
+	}
 	return credentials.NewTLS(config).ClientHandshake(ctx, authority, conn)
 }
 
@@ -181,7 +186,7 @@ func (r *reloadingCredentials) Info() credentials.ProtocolInfo {
 }
 
 func (r *reloadingCredentials) Clone() credentials.TransportCredentials {
-	return &reloadingCredentials{files: r.files, name: r.name}
+	return &reloadingCredentials{files: r.files, name: r.name, member: r.member}
 }
 
 // OverrideServerName implements a deprecated method of gRPC's interface.

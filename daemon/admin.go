@@ -31,6 +31,8 @@ func (m *member) newAdminServer() *adminserver.Server {
 		Metrics:       m.registry,
 		Members:       m.members.Statuses,
 		CAMembers:     m.view.MemberIDs,
+		TrustsOutside: func() bool { return m.port.Digest() != "" },
+		Identify:      m.port.Identify,
 		Join:          m.handover().join,
 		LogInAgent:    m.handover().becomeAgent,
 		Recover:       m.handover().recoverRunning,
@@ -40,7 +42,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 			s.Kept, s.OtherClusters, s.Superseded = membership.KeptData(m.dir, m.machine), m.detector.List(), m.facts.Superseded
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Schedule()
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
-			s.Notices = append(s.Notices, m.loopback.list()...)
+			s.Trust, s.Notices = m.port.Digest(), append(m.port.Notices(time.Now()), m.loopback.list()...)
 			if lag, known := m.machine.FollowLag(time.Now()); known {
 				s.Database.SourceLag = durationpb.New(lag)
 			}

@@ -12,6 +12,8 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
+	"github.com/cleatd/cleat/daemon/internal/outside"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/ca"
@@ -86,7 +88,25 @@ func (m *member) openPKI(ctx context.Context, offline bool) error {
 	if diagnosis.IsAny(err, pki.ErrClusterKey, pki.ErrLocked, pki.ErrName, pki.ErrTTL, pki.ErrFormat) {
 		return fmt.Errorf("%w: %w", ErrConfig, err)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	m.port = outside.Open(outsideConfig(m.config()), m.pki, m.log)
+	m.port.Register(m.registry)
+	return nil
+}
+
+func outsideConfig(c *settings.Config) outside.Config {
+	return outside.Config{
+		CAFiles: c.TrustedCAFiles, Users: c.TrustedCAUsers, CRLFile: c.ClientCRLFile,
+		CertFile: c.CertFile, KeyFile: c.KeyFile, MinVersion: c.MinTLSVersion(),
+	}
+}
+
+// followOutsideFiles polls only while the settings name a file.
+func (m *member) followOutsideFiles(ctx context.Context) error {
+	names := []string{"trusted-ca-file", "client-crl-file", "cert-file"}
+	return m.settings.Run(ctx, names, func(ctx context.Context, _ *settings.Config) error { return m.port.Run(ctx) })
 }
 
 func (m *member) openCA() (err error) {
@@ -110,7 +130,7 @@ func clientEndpoints(machine *state.Machine) []string {
 
 // closeRevokedConnections closes the connections of revoked certificates and of
 // removed members as soon as this member's state contains the revocation or
-// removal.
+// removal, and those of outside CAs that are no longer trusted.
 func (m *member) closeRevokedConnections(ctx context.Context) error {
 	for {
 		revoked, removed := m.pki.RevocationsChanged(), m.machine.MembersChanged()
@@ -125,6 +145,7 @@ func (m *member) closeRevokedConnections(ctx context.Context) error {
 			return nil
 		case <-revoked:
 		case <-removed:
+		case <-m.port.Changed():
 		}
 	}
 }

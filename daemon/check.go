@@ -19,6 +19,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/daemon/internal/outside"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/etcdflags"
 	"github.com/cleatd/cleat/pki"
@@ -55,6 +56,7 @@ func Check(path string, environ []string, flags map[string]string) (settings.Con
 		add(err)
 	}
 	add(append(checkMember(&c), checkAccessLog(&c), checkClusterToken(&c))...)
+	add(checkOutsideFiles(new(settings.Config), &c)...)
 	return c, found.ErrorOrNil()
 }
 
@@ -90,6 +92,15 @@ func checkAccessLog(c *settings.Config) error {
 		return datadir.SettingError("access-log", err)
 	}
 	return nil
+}
+
+// checkOutsideFiles is not in checkMember: a member starts although a file is bad. It skips
+// the files that old names too, so that they do not block other changes.
+func checkOutsideFiles(old, next *settings.Config) (errs []error) {
+	for _, err := range outside.Check(outsideConfig(old), outsideConfig(next)) {
+		errs = append(errs, fmt.Errorf("%w: %w", ErrConfig, err))
+	}
+	return errs
 }
 
 // checkClusterToken is not in checkMember: a member of a cluster must restart without the

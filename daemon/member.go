@@ -20,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/membership"
+	"github.com/cleatd/cleat/daemon/internal/outside"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/internal/tracing"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -60,7 +61,8 @@ type member struct {
 	backups      *backups.Service
 
 	// openExistingCertificates or openCertificates
-	pki *pki.Authority
+	pki  *pki.Authority
+	port *outside.Port
 
 	// startClusterTasks
 	hub      *watch.Hub

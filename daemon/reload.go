@@ -81,6 +81,9 @@ func (m *member) reload(next settings.Config) reloadResult {
 	if err := m.checkFixedSettings(&next); err != nil {
 		return reloadResult{err: err}
 	}
+	if err := cmp.Or(checkOutsideFiles(m.config(), &next)...); err != nil {
+		return reloadResult{err: err}
+	}
 	// A peer listener can only be added or removed by a restart, because raft's network is
 	// fixed when the node opens.
 	needsRestart := (m.peers == nil) != (next.PeerAddress(m.advertisedWith(&next)) == "")
@@ -172,6 +175,7 @@ func (m *member) applyConfig(next settings.Config, moves []listen.Move) {
 	}
 	m.server.SetLimits(m.limits())
 	m.server.RestrictAdministration(next.Administrators == settings.RootAdministrator)
+	m.port.Configure(outsideConfig(&next))
 	m.ca.SetPolicy(next.ACMEPolicy())
 	for _, move := range moves {
 		for _, l := range move.Opened {

@@ -165,6 +165,12 @@ var effects = map[string]struct {
 	"backup-s3-region":     {"", nil}, // likewise
 	"backup-s3-addressing": {"", nil}, // likewise
 	"backup-s3-ca-file":    {"", nil}, // likewise
+	"trusted-ca-file":      {"", nil}, // test/session: TestOutside_ReloadAndStatus
+	"trusted-ca-users":     {"", nil}, // likewise
+	"client-crl-file":      {"", nil}, // likewise
+	"cert-file":            {"", nil}, // likewise
+	"key-file":             {"", nil}, // likewise
+	"tls-min-version":      {"", nil}, // likewise
 	"listen-agent":         {"", nil}, // TestAgent_ServesLoopbackAsTheNamedUser
 	"listen-peer":          {"", nil}, // TestCAListener_OpenedMovedAndClosedByReload
 	"advertise":            {"", nil}, // likewise

@@ -44,7 +44,7 @@ func (m *member) serve(run context.Context) error {
 		Tracer:              m.tracing.Tracer(),
 		Logger:              m.log, Registerer: m.registry, Gatherer: m.registry,
 		Snapshot:           m.backups.Snapshot,
-		CertificateRevoked: m.pki.Revoked, OnRefusedConnection: auditRefused(m.pki, listen.Client),
+		CertificateRevoked: m.pki.Revoked, AdmitOutside: m.port.Admit, OnRefusedConnection: auditRefused(m.pki, listen.Client),
 	})
 	if err != nil {
 		return err
@@ -65,6 +65,7 @@ func (m *member) serve(run context.Context) error {
 		return err
 	}
 	m.supervise(run, "revocations", m.pki.FollowRevocations)
+	m.supervise(run, "outside certificates", m.followOutsideFiles)
 	m.supervise(run, "closing revoked connections", m.closeRevokedConnections)
 	m.superviseAsLeader(run, "member names in ACME certificates", m.pki.GuardMemberNames)
 	m.superviseAsLeader(run, "CRL publication", m.pki.PublishCRLs)
@@ -98,7 +99,7 @@ func parseAuthToken(c *settings.Config) (*auth.JWT, error) {
 func (m *member) serveOn(run context.Context, name string, l *listen.Listener) {
 	switch name {
 	case listen.Client:
-		m.serveUntilRetired(run, name, l, func(l net.Listener) error { return m.server.ServeTLS(l, m.pki.ClientListenerTLS()) })
+		m.serveUntilRetired(run, name, l, func(l net.Listener) error { return m.server.ServeTLS(l, m.port.TLS()) })
 	case listen.Peer:
 		m.peers.AddListener(l.Borrow())
 	case listen.CA:

@@ -4,14 +4,17 @@ package server
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -49,6 +52,13 @@ func (s *Server) listCertificates(ctx context.Context, r *admin.ListCertificates
 	if err != nil {
 		return nil, err
 	}
+	outside, err := s.config.Authority.ListRevokedOutside(ctx)
+	if err != nil {
+		return nil, err
+	}
+	unrecorded = append(unrecorded, slices.DeleteFunc(outside, func(i pki.IssuedCertificate) bool {
+		return !slices.Contains([]string{"", i.Name(), i.SerialNumber.String()}, r.Certificate)
+	})...)
 	var found []pki.IssuedCertificate
 	if r.Certificate == "" {
 		found, err = s.config.Authority.ListIssued(ctx, matches)
@@ -64,12 +74,28 @@ func (s *Server) listCertificates(ctx context.Context, r *admin.ListCertificates
 // RevokeCertificate revokes certificates.
 func (s *Server) RevokeCertificate(ctx context.Context, r *admin.RevokeCertificateRequest) (*admin.RevokeCertificateResponse, error) {
 	done, err := s.config.Authority.Revoke(ctx, pki.RevokeRequest{
-		Which: r.Certificate, DER: r.Der, Unrecorded: r.Unrecorded, Reason: r.Reason, By: s.config.Name,
+		Which: r.Certificate, DER: r.Der, Unrecorded: r.Unrecorded, Outside: optional(s.config.TrustsOutside), Reason: r.Reason, By: s.config.Name,
 	})
 	if err != nil {
 		return nil, statusError(s.log, "RevokeCertificate", err)
 	}
 	return &admin.RevokeCertificateResponse{Certificates: issuedCertificates(done)}, nil
+}
+
+// IdentifyCertificate decides about a certificate as the client listener does.
+func (s *Server) IdentifyCertificate(ctx context.Context, r *admin.IdentifyCertificateRequest) (*admin.IdentifyCertificateResponse, error) {
+	if s.config.Identify == nil {
+		return s.UnimplementedAdminServer.IdentifyCertificate(ctx, r)
+	}
+	chain, err := x509.ParseCertificates(r.Der)
+	var client *certificate.Client
+	if err == nil {
+		client, err = s.config.Identify(chain)
+	}
+	if err != nil {
+		return &admin.IdentifyCertificateResponse{Refusal: strings.ToValidUTF8(err.Error(), "?")}, nil
+	}
+	return &admin.IdentifyCertificateResponse{User: client.User, Issuer: client.Issuer}, nil
 }
 
 // RevocationList returns the CRL of an issuer.

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/raft"
@@ -59,6 +60,11 @@ type Config struct {
 	BackupFailure  func() string // why the last backup failed; "": it did not
 	LogEnd         func() (raft.LogEnd, error)
 	CompleteStatus func(*admin.StatusResponse) // adds all other parts
+
+	// TrustsOutside reports whether an outside CA is configured. Identify returns the client
+	// of a chain of certificates, or why the client listener refuses it.
+	TrustsOutside func() bool
+	Identify      func([]*x509.Certificate) (*certificate.Client, error)
 
 	// Members returns all members, and the status of the others with the given metrics.
 	Members func(ctx context.Context, metrics []string) []*admin.MemberStatus

@@ -3,6 +3,7 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -50,6 +51,7 @@ func Advise(s *admin.StatusResponse, now time.Time) Findings {
 	f.caCertificates(s, now)
 	f.rotation(s)
 	f.versions(s)
+	f.trust(s)
 	f.voters(s)
 	slices.SortStableFunc(f, func(a, b Finding) int { return strings.Compare(string(a.Grade), string(b.Grade)) }) // "fault" < "warning"
 	return f
@@ -284,21 +286,35 @@ func (f *Findings) rotation(s *admin.StatusResponse) {
 }
 
 func (f *Findings) versions(s *admin.StatusResponse) {
+	if each := differences(s, (*admin.StatusResponse).GetVersion); each != "" {
+		f.add(Warning, "version", "upgrade all members to the newest version, one at a time", "the members run different versions: %s", each)
+	}
+}
+
+func (f *Findings) trust(s *admin.StatusResponse) {
+	if each := differences(s, func(own *admin.StatusResponse) string { return cmp.Or(own.GetTrust(), "none") }); each != "" {
+		f.add(Warning, "trust", "make trusted-ca-file, trusted-ca-users, client-crl-file and their files the same on all members",
+			"the members admit different outside certificates: %s", each)
+	}
+}
+
+// differences lists a value with the members that report it, or nothing if they agree.
+func differences(s *admin.StatusResponse, value func(*admin.StatusResponse) string) string {
 	members := map[string][]string{}
 	for _, m := range s.GetMembers() {
-		if v := m.GetStatus().GetVersion(); v != "" {
+		if v := value(m.GetStatus()); v != "" && m.GetStatus() != nil {
 			members[v] = append(members[v], m.GetName())
 		}
 	}
 	if len(members) < 2 {
-		return
+		return ""
 	}
 	var each []string
 	for v, names := range members {
 		each = append(each, v+" on "+strings.Join(names, ", "))
 	}
 	slices.Sort(each)
-	f.add(Warning, "version", "upgrade all members to the newest version, one at a time", "the members run different versions: %s", strings.Join(each, "; "))
+	return strings.Join(each, "; ")
 }
 
 func (f *Findings) voters(s *admin.StatusResponse) {

@@ -88,6 +88,12 @@ type Config struct {
 	ACMEAllow             []string
 	ACMEDeny              []string
 	CompactionRetention   string // see Retention
+
+	TrustedCAFiles    []string
+	TrustedCAUsers    []string // see outside.CheckRules
+	ClientCRLFile     string
+	CertFile, KeyFile string // empty: the member's certificate
+	TLSMinVersion     string // see MinTLSVersion
 }
 
 // The values of on-removal.
@@ -124,6 +130,7 @@ func Default() Config {
 		KeepaliveTimeout:      20 * time.Second,
 		KeepaliveIdlePings:    "refuse",
 		CertTTL:               30 * 24 * time.Hour,
+		TLSMinVersion:         "TLS1.3",
 		RaftLog:               "wal",
 		AuthToken:             "simple",
 		AuthTokenTTL:          300,
@@ -203,7 +210,7 @@ func (c *Config) problems() (found Problems) {
 	found.add("backup-s3-endpoint", s3.CheckEndpoint(c.BackupS3Endpoint))
 	check(!slices.Contains([]string{"auto", "path", "virtual-host"}, c.BackupS3Addressing), "backup-s3-addressing", "%q is none of auto, path and virtual-host", c.BackupS3Addressing)
 	_, acme := c.parseACME()
-	return slices.Concat(found, c.addressProblems(), acme)
+	return slices.Concat(found, c.addressProblems(), c.outsideProblems(), acme)
 }
 
 func (c *Config) checkBackupTo() error {

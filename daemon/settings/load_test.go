@@ -4,6 +4,7 @@ package settings
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -37,6 +38,7 @@ func TestLoad_EverySettingFromEverySource(t *testing.T) {
 	valid := map[string]string{
 		"name": "n", "data-dir": "/d", "socket": "/s", "advertise": "host", "listen-client": "[::1]:0",
 		"grpc-keepalive-min-time": "0", "grpc-keepalive-interval": "0", "grpc-keepalive-timeout": "0", "grpc-keepalive-idle-pings": "allow",
+		"trusted-ca-file": "/a,/b", "trusted-ca-users": "app-*,root", "client-crl-file": "/crl", "cert-file": "/c", "key-file": "/k", "tls-min-version": "1.2",
 		"advertise-client": "host:1", "cert-names": "lb,10.0.0.9",
 		"listen-peer": "[::1]:0", "listen-ca": "[::1]:0", "listen-metrics": "[::1]:0", "listen-agent": "web@[::1]:0", "join": "[::1]:2380", "token-file": "/t", "cluster-token-file": "/c", "on-removal": "rejoin",
 		"log-level": "error", "max-request-bytes": "2048", "max-txn-ops": "9", "watch-progress-interval": "1s",
@@ -60,14 +62,15 @@ func TestLoad_EverySettingFromEverySource(t *testing.T) {
 		if s.Name == "max-txn-ops" {
 			line = s.Name + " = " + value + "\n" // a number may be written as one
 		}
+		needed := map[string][]string{"client-crl-file": {"CLEATD_TRUSTED_CA_FILE=/a"}, "key-file": {"CLEATD_CERT_FILE=/c"}}[s.Name]
 		want := Default()
 		if err := s.Set(&want, value); err != nil {
 			t.Fatal(err)
 		}
 		for place, load := range map[string]func() (Config, error){
-			"file":     func() (Config, error) { return Load(writeConfig(t, line), nil, nil) },
-			"variable": func() (Config, error) { return Load("", []string{s.Env() + "=" + value}, nil) },
-			"flag":     func() (Config, error) { return Load("", nil, map[string]string{s.Name: value}) },
+			"file":     func() (Config, error) { return Load(writeConfig(t, line), needed, nil) },
+			"variable": func() (Config, error) { return Load("", append(needed, s.Env()+"="+value), nil) },
+			"flag":     func() (Config, error) { return Load("", needed, map[string]string{s.Name: value}) },
 		} {
 			got, err := load()
 			if err != nil || !s.Equal(&got, &want) {
@@ -338,5 +341,21 @@ func TestLoad_AdviceNamesTheFile(t *testing.T) {
 	var problems Problems
 	if !errors.Is(err, ErrConfig) || !errors.As(err, &problems) || len(problems) != 2 || !strings.Contains(err.Error(), "run cleatd check --config "+path+" ") {
 		t.Error(err)
+	}
+}
+
+func TestLoad_RefusesOutsideSettingsThatCannotWork(t *testing.T) {
+	for text, want := range map[string]string{
+		`trusted-ca-file = "ca.crt"`:  "not an absolute path",
+		`trusted-ca-users = ["/a=x"]`: "is not in trusted-ca-file",
+		`client-crl-file = "/crl"`:    "applies only to the CAs in trusted-ca-file",
+		`key-file = "/k"`:             "set cert-file too",
+		`tls-min-version = "TLSv1.1"`: "neither TLS1.3 nor TLS1.2",
+		`tls-min-version = "tlsv1.2"`: "<nil>",
+		`tls-min-version = 1.2`:       "<nil>",
+	} {
+		if _, err := Load(writeConfig(t, text), nil, nil); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: %v, want %s", text, err, want)
+		}
 	}
 }

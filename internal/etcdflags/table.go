@@ -14,7 +14,7 @@ var table = []struct {
 }{
 	{"Same name", []row{
 		{"name log-level max-request-bytes max-txn-ops quota-backend-bytes auto-compaction-mode auto-compaction-retention " +
-			"grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout " +
+			"grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout cert-file key-file trusted-ca-file client-crl-file tls-min-version " +
 			"auth-token auth-token-ttl bcrypt-cost distributed-tracing-address distributed-tracing-sampling-rate", "use the setting of the same name"},
 		{"data-dir", "set `data-dir` to an empty directory, and migrate etcd's data with `cleatctl follow` or `cleatd restore`"},
 		{"election-timeout", "set `election-timeout` with a unit, such as `1000ms`"},
@@ -42,14 +42,15 @@ var table = []struct {
 		{"proxy proxy-dial-timeout proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout", "make the machine an agent instead: `cleatctl login --agent`"},
 	}},
 	{"TLS", []row{
-		{"cert-file key-file client-cert-file client-key-file auto-tls peer-cert-file peer-key-file peer-client-cert-file peer-client-key-file peer-auto-tls",
+		{"client-cert-file client-key-file auto-tls peer-cert-file peer-key-file peer-client-cert-file peer-client-key-file peer-auto-tls",
 			"remove it: the cluster CA issues and renews the certificates of members"},
-		{"trusted-ca-file peer-trusted-ca-file", "remove it: members trust the cluster CA, which your own CA can sign (`cleatctl ca --help`)"},
-		{"client-cert-auth client-cert-allowed-hostname", "remove it: every client needs a certificate, from `cleatctl cert issue`"},
+		{"peer-trusted-ca-file", "remove it: members trust the cluster CA, which your own CA can sign (`cleatctl ca --help`)"},
+		{"client-cert-auth", "remove it: every client needs a certificate, of the cluster CA or of one in `trusted-ca-file`"},
+		{"client-cert-allowed-hostname", "set `trusted-ca-users`, which limits common names and URI names"},
 		{"peer-client-cert-auth peer-cert-allowed-cn peer-cert-allowed-hostname peer-skip-client-san-verification", "remove it: only member certificates of the cluster CA are accepted as members"},
-		{"client-crl-file peer-crl-file", "revoke certificates with `cleatctl cert revoke`"},
+		{"peer-crl-file", "shut a member out with `cleatctl member remove`"},
 		{"self-signed-cert-validity", "set `cert-ttl`"},
-		{"cipher-suites tls-min-version tls-max-version", "remove it: members use TLS 1.3"},
+		{"cipher-suites tls-max-version", "remove it: members use TLS 1.3, and with `tls-min-version` also the safe suites of TLS 1.2"},
 	}},
 	{"Storage", []row{
 		{"wal-dir", "remove it: the raft log is in `data-dir`"},

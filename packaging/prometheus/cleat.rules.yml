@@ -155,6 +155,14 @@ groups:
           summary: "The {{ $labels.kind }} certificate of cleat member {{ $labels.instance }} expires in {{ $value | humanizeDuration }} and was not renewed."
           description: "Renewal needs a quorum. If there is one, the log of the member has the reason."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"
+      - alert: CleatOutsideCertificates
+        expr: cleat_outside_problems{job="cleat"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An outside CA, server certificate or revocation list of cleat member {{ $labels.instance }} expires soon, or cannot be loaded."
+          description: "cleatctl status on that member names the file."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatoutsidecertificates"
       - alert: CleatFilesShort
         expr: os_fd_used{job="cleat"} > 0.8 * os_fd_limit{job="cleat"} or increase(cleat_fd_refused_total{job="cleat"}[15m]) > 0
         for: 5m

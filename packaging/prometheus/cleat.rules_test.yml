@@ -32,6 +32,17 @@ tests:
       - {eval_time: 50m, alertname: CleatCertificateExpires, exp_alerts: []}
       - {eval_time: 50m, alertname: CleatFilesShort, exp_alerts: []}
       - {eval_time: 50m, alertname: CleatBackupFailing, exp_alerts: []}
+  - name: an outside certificate that is replaced at once, and one that is not
+    interval: 1m
+    input_series:
+      - {series: 'cleat_outside_problems{job="cleat", instance="replaced"}', values: '0x8 1 1'}
+      - {series: 'cleat_outside_problems{job="cleat", instance="a"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: CleatOutsideCertificates
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: a, severity: warning}
+            exp_annotations: {summary: "An outside CA, server certificate or revocation list of cleat member a expires soon, or cannot be loaded.", description: "cleatctl status on that member names the file.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatoutsidecertificates"}
   - name: second sites whose follower runs, restarts, has stopped or has never reported, and one that takes over
     interval: 1m
     input_series:

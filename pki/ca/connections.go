@@ -9,9 +9,11 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/audit"
 )
@@ -39,6 +41,12 @@ func (c *clientConn) trackingCertificate(d *Server, config *tls.Config) *tls.Con
 			d.authority.AuditDenial(context.Background(), audit.Denial{Listener: "ca", Reason: reason, Remote: c.RemoteAddr().String(), Err: err})
 		}
 		return err
+	}
+	own.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if slices.Equal(hello.SupportedProtos, []string{certificate.MemberProtocol}) {
+			own.NextProtos = nil // net/http would close a connection with that protocol
+		}
+		return nil, c.acquireSlot(hello.Context())
 	}
 	return own
 }
@@ -104,13 +112,6 @@ type clientConn struct {
 
 	hasSlot atomic.Bool
 	closed  atomic.Bool
-}
-
-func awaitSlot(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-	if c, ok := hello.Conn.(*clientConn); ok {
-		return nil, c.acquireSlot(hello.Context())
-	}
-	return nil, nil
 }
 
 func (c *clientConn) acquireSlot(ctx context.Context) error {

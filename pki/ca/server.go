@@ -163,7 +163,6 @@ func (s *Server) httpServer(ctx context.Context) *http.Server {
 func (s *Server) tlsConfig() *tls.Config {
 	config := s.authority.CAListenerTLS()
 	config.NextProtos = []string{"http/1.1"}
-	config.GetConfigForClient = awaitSlot
 	return config
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/accept"
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -26,9 +27,10 @@ type Config struct {
 	Metrics                 *Metrics
 	Admission               *admission.Controller
 
-	// These three are as in api.Config. The last two may be nil.
+	// These four are as in api.Config. All but the first may be nil.
 	AuthorizeSocketUser func(uid uint32, gids []uint32) (state.Identity, error)
 	CertificateRevoked  func(*x509.Certificate) bool
+	AdmitOutside        func(presented []*x509.Certificate, refused error) (*certificate.Client, error)
 	OnRefusedConnection func(reason, remote string, err error)
 
 	Logger     *slog.Logger

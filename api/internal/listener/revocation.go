@@ -5,16 +5,25 @@ package listener
 import (
 	"crypto/x509"
 	"net"
+	"time"
 	"unique"
 
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/internal/certificate"
+	"github.com/cleatd/cleat/internal/inflow"
 )
 
 // tlsConn is an open TLS connection, which is closed when its certificate is revoked.
 type tlsConn struct {
-	raw         net.Conn // under TLS
-	certificate encodedCertificate
+	raw         net.Conn           // under TLS
+	certificate encodedCertificate // of the cluster CA; or else:
+	outside     *certificate.Client
+	http2       *inflow.Drainable // nil with HTTP/1.1
 }
+
+// drainTimeout is the time for the requests in flight on a connection whose CA is no longer
+// trusted. Its client may have had a certificate of the next CA for long.
+const drainTimeout = 400 * time.Millisecond
 
 // encodedCertificate is in DER, which takes a sixth of the memory of a parsed one.
 type encodedCertificate = unique.Handle[string]
@@ -29,30 +38,52 @@ func (revokedError) Reason() string { return "revoked" }
 // trackTLS registers a connection. It returns false if the certificate was
 // revoked since it was checked: CloseRevoked may have run before the connection
 // was registered.
-func (g *Group) trackTLS(c *admission.Conn, raw net.Conn, certificate *x509.Certificate) bool {
-	if g.config.CertificateRevoked == nil {
-		return true
+func (g *Group) trackTLS(c *admission.Conn, open tlsConn, leaf *x509.Certificate) bool {
+	if open.outside == nil {
+		if g.config.CertificateRevoked == nil {
+			return true
+		}
+		open.certificate = unique.Make(string(leaf.Raw))
 	}
 	c.OnClose = func() { g.tlsConns.Delete(c) }
-	g.tlsConns.Store(c, tlsConn{raw, unique.Make(string(certificate.Raw))})
-	return !g.config.CertificateRevoked(certificate)
+	g.tlsConns.Store(c, open)
+	if open.outside != nil {
+		trusted, _ := open.outside.Check()
+		return trusted
+	}
+	return !g.config.CertificateRevoked(leaf)
 }
 
-// CloseRevoked closes the TLS connections whose certificates were revoked.
+// CloseRevoked closes the TLS connections whose certificates were revoked, and those of
+// outside certificates that are no longer trusted.
 func (g *Group) CloseRevoked(revoked func(*x509.Certificate) bool) {
 	byCertificate := map[encodedCertificate][]net.Conn{}
 	for _, open := range g.tlsConns.Range {
-		c := open.(tlsConn)
-		byCertificate[c.certificate] = append(byCertificate[c.certificate], c.raw)
+		if c := open.(tlsConn); c.outside != nil {
+			c.checkOutside()
+		} else {
+			byCertificate[c.certificate] = append(byCertificate[c.certificate], c.raw)
+		}
 	}
 	for encoded, conns := range byCertificate {
-		certificate, err := x509.ParseCertificate([]byte(encoded.Value())) // as the handshake did
-		if err == nil && !revoked(certificate) {
+		leaf, err := x509.ParseCertificate([]byte(encoded.Value())) // as the handshake did
+		if err == nil && !revoked(leaf) {
 			continue
 		}
 		for _, raw := range conns {
 			_ = raw.Close() // without a TLS close_notify, which could wait for a client that hangs
 		}
+	}
+}
+
+func (c tlsConn) checkOutside() {
+	switch trusted, revoked := c.outside.Check(); {
+	case trusted:
+	case revoked || c.http2 == nil:
+		_ = c.raw.Close() // as in CloseRevoked
+	default:
+		time.AfterFunc(drainTimeout, func() { _ = c.raw.Close() })
+		go c.http2.GoAway() // it returns when the connection is closed, at the latest
 	}
 }
 

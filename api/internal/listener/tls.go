@@ -3,6 +3,7 @@
 package listener
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -12,11 +13,12 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/accept"
+	"github.com/cleatd/cleat/internal/certificate"
+	"github.com/cleatd/cleat/internal/inflow"
 	"github.com/cleatd/cleat/internal/tlsconn"
 	"github.com/cleatd/cleat/state"
 )
@@ -28,51 +30,49 @@ import (
 // that offer http/1.1 too may send gRPC, other requests, or both over one
 // connection, as reverse proxies do. net/http serves them and passes gRPC
 // requests on by their content type (see dispatchGRPC).
-var alpnProtocols = []string{"h2", "http/1.1"}
+var alpnProtocols = []string{"h2", "http/1.1", certificate.MemberProtocol}
 
 // helloConn is the connection under a TLS handshake. It notes what the client
 // offers, because the TLS connection knows only what was negotiated.
 type helloConn struct {
 	accept.ReplayConn
-	offersHTTP1 bool // written during the handshake
+
+	// These are written during the handshake.
+	offersHTTP1 bool
+	outside     *certificate.Client // nil: the TLS configuration itself accepted the client
 }
 
 // ServeTLS serves a TCP listener until Close, and then returns nil. A connection
 // without a client certificate is refused, whatever the TLS configuration says.
 func (g *Group) ServeTLS(l net.Listener, config *tls.Config) error {
-	config = withALPN(config)
-	return g.serve(l, func(c net.Conn) { g.acceptTLS(c, config) })
+	own := config.Clone()
+	own.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) { return g.configure(hello, config) }
+	return g.serve(l, func(c net.Conn) { g.acceptTLS(c, own) })
 }
 
-// withALPN returns a copy of the configuration that negotiates our protocols
-// and fills the helloConn, including those that GetConfigForClient returns. It
-// caches the copy of the last one.
-func withALPN(config *tls.Config) *tls.Config {
+// configure returns the configuration of one handshake: a copy that negotiates our
+// protocols and fills the helloConn.
+func (g *Group) configure(hello *tls.ClientHelloInfo, config *tls.Config) (*tls.Config, error) {
+	c := tlsconn.Raw(hello.Conn).(*helloConn)
+	c.offersHTTP1 = slices.Contains(hello.SupportedProtos, "http/1.1")
+	if config.GetConfigForClient != nil {
+		chosen, err := config.GetConfigForClient(hello)
+		if err != nil {
+			return nil, err
+		}
+		config = cmp.Or(chosen, config)
+	}
 	config = config.Clone()
 	config.NextProtos = alpnProtocols
-	choose := config.GetConfigForClient
-	type pair struct{ from, to *tls.Config }
-	var last atomic.Pointer[pair]
-	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if c, ok := tlsconn.Raw(hello.Conn).(*helloConn); ok {
-			c.offersHTTP1 = slices.Contains(hello.SupportedProtos, "http/1.1")
+	if verify := config.VerifyConnection; verify != nil && g.config.AdmitOutside != nil {
+		config.VerifyConnection = func(s tls.ConnectionState) (err error) {
+			if err = verify(s); err != nil {
+				c.outside, err = g.config.AdmitOutside(s.PeerCertificates, err)
+			}
+			return err
 		}
-		if choose == nil {
-			return nil, nil // the configuration itself applies
-		}
-		chosen, err := choose(hello)
-		if err != nil || chosen == nil {
-			return chosen, err
-		}
-		if p := last.Load(); p != nil && p.from == chosen {
-			return p.to, nil
-		}
-		to := chosen.Clone()
-		to.NextProtos = alpnProtocols
-		last.Store(&pair{chosen, to})
-		return to, nil
 	}
-	return config
+	return config, nil
 }
 
 func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
@@ -91,10 +91,18 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 		g.refuseTLS(raw, err)
 		return
 	}
-	certificate := handshake.PeerCertificates[0]
-	from := g.config.Admission.NetworkPeer(state.Identity{Name: certificate.Subject.CommonName}, raw.RemoteAddr().String())
-	accepted := &admission.Conn{Conn: c, Peer: from}
-	if !g.trackTLS(accepted, raw, certificate) {
+	leaf := handshake.PeerCertificates[0]
+	accepted, id := &admission.Conn{Conn: c}, state.Identity{Name: leaf.Subject.CommonName}
+	open := tlsConn{raw: raw, outside: under.outside}
+	if open.outside != nil {
+		id = state.Identity{Name: open.outside.User, Issuer: open.outside.Issuer}
+		if handshake.NegotiatedProtocol == "h2" {
+			open.http2 = &inflow.Drainable{Conn: c}
+			accepted.Conn = open.http2
+		}
+	}
+	accepted.Peer = g.config.Admission.NetworkPeer(id, raw.RemoteAddr().String())
+	if !g.trackTLS(accepted, open, leaf) {
 		g.refuseTLS(raw, revokedError{})
 		_ = accepted.Close()
 		return

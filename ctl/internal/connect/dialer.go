@@ -26,6 +26,7 @@ import (
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/servercheck"
 	"github.com/cleatd/cleat/internal/usertext"
 )
@@ -332,12 +333,15 @@ func (d Dialer) usesTLS(endpoint string) bool {
 
 func (d Dialer) credentials() (credentials.TransportCredentials, error) {
 	if d.Verify.skipVerify {
-		config, err := d.tlsConfig()
+		config, err := d.tlsConfig("h2")
 		return credentials.NewTLS(config), err
 	}
 	certificates, err := d.Files.Credentials()
 	if err != nil {
 		return nil, explainFiles(err)
+	}
+	if d.usesBundle() {
+		certificates = d.Verify.Bundle.Credentials()
 	}
 	certificates = servercheck.Credentials(certificates, d.Verify.checkServer)
 	if d.Verify.serverName == "" {
@@ -347,13 +351,20 @@ func (d Dialer) credentials() (credentials.TransportCredentials, error) {
 	return certificates, certificates.OverrideServerName(d.Verify.serverName)
 }
 
+func (d Dialer) usesBundle() bool {
+	return d.Verify.Bundle != nil && d.Files == d.Verify.Bundle.Files()
+}
+
 // tlsConfig is for connections that gRPC does not make.
-func (d Dialer) tlsConfig() (*tls.Config, error) {
+func (d Dialer) tlsConfig(protocol string) (*tls.Config, error) {
 	config, err := d.Files.TLS()
 	if err != nil {
 		return nil, explainFiles(err)
 	}
 	config.ServerName, config.InsecureSkipVerify = d.Verify.serverName, d.Verify.skipVerify
+	if config.NextProtos = []string{protocol}; d.usesBundle() || certificate.HasClusterRoot(d.Files.CACert) {
+		config.NextProtos = append(config.NextProtos, certificate.MemberProtocol)
+	}
 	config.VerifyConnection = func(c tls.ConnectionState) error { return d.Verify.checkServer(c.PeerCertificates[0]) }
 	return config, nil
 }

@@ -58,14 +58,13 @@ func (d Dialer) probeEndpoint(c *cli.Context, endpoint string, otherwise error) 
 	if !d.usesTLS(endpoint) {
 		return errors.New("no response without TLS: a cleat member requires --cacert, --cert and --key; cleatctl cert issue NAME on a member writes these files")
 	}
-	config, err := d.tlsConfig()
+	config, err := d.tlsConfig("h2")
 	if err != nil {
 		return err
 	}
 	if config.ServerName == "" {
 		config.ServerName, _, _ = net.SplitHostPort(address)
 	}
-	config.NextProtos = []string{"h2"}
 	secure := tls.Client(conn, config)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		return d.explainTLS(err)
@@ -100,11 +99,11 @@ func (d Dialer) explainTLS(err error) error {
 	case unknownCA:
 		return fmt.Errorf("%w: --cacert does not contain this cluster's CA; cleatctl cert issue writes the current CA certificates", err)
 	case errors.As(err, new(x509.HostnameError)):
-		return fmt.Errorf("%w: use a name or address from the member's certificate", err)
+		return fmt.Errorf("%w: use a name or address from the member's certificate, or add this one to its setting cert-names", err)
 	case refused && strings.Contains(alert.Error(), "certificate required"):
 		return fmt.Errorf("%w: use --cert and --key", err)
 	case refused:
-		return fmt.Errorf("the member rejects the certificate (%w): issue a new one with cleatctl cert issue NAME", err)
+		return fmt.Errorf("the member rejects the certificate (%w): on a member, cleatctl doctor FILE says why, and cleatctl cert issue NAME issues a new one", err)
 	}
 	return err
 }
@@ -122,6 +121,6 @@ func (d Dialer) HTTPClient() (client *http.Client, address string, err error) {
 	if !d.usesTLS(d.Endpoints[0]) {
 		return &http.Client{Transport: transport}, "http://" + address, nil
 	}
-	transport.TLSClientConfig, err = d.tlsConfig()
+	transport.TLSClientConfig, err = d.tlsConfig("http/1.1")
 	return &http.Client{Transport: transport}, "https://" + address, err
 }

@@ -3,6 +3,7 @@
 package access
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"crypto/x509"
@@ -175,7 +176,11 @@ func certShow(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("show certificate %s: %w", which, err)
 		}
-		for _, i := range reply.GetCertificates() {
+		found := reply.GetCertificates()
+		if at := slices.IndexFunc(found, func(i *admin.IssuedCertificate) bool { return leaf != nil && bytes.Equal(i.GetDer(), leaf.Raw) }); at >= 0 {
+			found = found[at : at+1] // other CAs may have used its serial number
+		}
+		for _, i := range found {
 			if len(i.GetDer()) == 0 {
 				terminal.Note(c, "the cluster has no record of this certificate, only the revocation of its serial number")
 				return printUnrecorded(s, leaf, i)
@@ -309,7 +314,10 @@ whose certificate is revoked issues itself a new one; to shut a member out, use
 The cluster has no record of a certificate that was signed elsewhere with an imported
 CA key. Revoke it by its FILE, or by its SERIAL with --unrecorded. Write a hexadecimal
 SERIAL, as openssl prints it, after 0x. All certificates in FILE are revoked, except
-those of CAs.
+those of their CAs.
+
+A certificate of an outside CA (setting trusted-ca-file) is revoked only by its FILE.
+A FILE with only an outside intermediate revokes all that it has signed.
 
 Reasons: ` + strings.Join(revocationReasons, ", ") + `.
 
@@ -371,7 +379,7 @@ func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.
 		if r.Unrecorded {
 			return nil, err
 		}
-		return nil, fmt.Errorf("%w; for a certificate that was signed elsewhere, give its file, or its serial number with --unrecorded", err)
+		return nil, fmt.Errorf("%w; for a certificate that was signed elsewhere, give its file; or, if it is of an imported CA key, its serial number with --unrecorded", err)
 	}
 	certs, err := readCertificates(r.Certificate)
 	if err != nil {
@@ -387,7 +395,7 @@ func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.
 	var failed []error
 	for _, leaf := range certs {
 		done, err := member.RevokeCertificate(ctx, &admin.RevokeCertificateRequest{Der: leaf.Raw, Reason: r.Reason})
-		if status.Code(err) == codes.NotFound { // it has ignored the certificate
+		if status.Code(err) == codes.NotFound && strings.Contains(err.Error(), `name ""`) { // it has ignored the certificate
 			err = errors.New("this version of cleatd cannot revoke by file: give the serial number, or upgrade the member")
 		}
 		if err != nil {

@@ -9,6 +9,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"strings"
 	"text/tabwriter"
 
@@ -22,12 +24,15 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 func doctorCommand() *cli.Command {
 	return &cli.Command{
-		Name:  "doctor",
-		Usage: "Diagnose problems of this machine and its member",
+		Name:      "doctor",
+		Usage:     "Diagnose problems of this machine and its member",
+		ArgsUsage: "[FILE]",
 		Description: `Checks the settings, data directory, disk, memory, open files, clock, certificates,
 ports, socket, systemd units and the other members. It changes nothing, and also works
 while the member is down. Run it as root for all checks. To measure the disk's latency
@@ -36,13 +41,17 @@ it writes to a temporary file in the data directory.
 It checks the settings of the running member, or else those in --config. The exit code
 is 1 if there is a fault; warnings do not change it.
 
+With a FILE that contains a client's certificate and intermediates, it only says which
+user the member takes it for, or why it refuses it.
+
 Examples:
   cleatctl doctor
+  cleatctl doctor app.crt
   cleatctl doctor --json`,
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "config", DefaultText: doctor.DefaultConfigFile + ", if it exists", Usage: "Check the settings in `FILE`"},
 		},
-		Action: cmdline.WithoutArguments(output.Action(output.AdminFormats, runDoctor)),
+		Action: output.Action(output.AdminFormats, runDoctor),
 	}
 }
 
@@ -50,7 +59,10 @@ func runDoctor(c *cli.Context, out *output.Printer) error {
 	if _, err := connect.ChooseSocket(c); err != nil && cmdline.SourceOf(c, "endpoints") == cmdline.FromCommandLine {
 		return err
 	}
-	findings := examiner(c)(c.Context)
+	findings, err := diagnose(c)
+	if err != nil {
+		return err
+	}
 	if err := out.Print(output.Result{
 		JSON: struct {
 			Findings doctor.Findings `json:"findings"`
@@ -60,6 +72,44 @@ func runDoctor(c *cli.Context, out *output.Printer) error {
 		return err
 	}
 	return findings.Err()
+}
+
+func diagnose(c *cli.Context) (findings doctor.Findings, err error) {
+	if c.NArg() == 0 {
+		return examiner(c)(c.Context), nil
+	}
+	text, err := os.ReadFile(c.Args().First())
+	if c.NArg() > 1 || errors.Is(err, fs.ErrNotExist) {
+		return nil, cmdline.Errorf("doctor takes no argument but one certificate's file, which %q is not", strings.Join(c.Args().Slice(), " "))
+	}
+	if err != nil {
+		return nil, err
+	}
+	chain, err := pemtext.Certificates(text)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", c.Args().First(), err)
+	}
+	var request admin.IdentifyCertificateRequest
+	for _, cert := range chain {
+		request.Der = append(request.Der, cert.Raw...)
+	}
+	err = connect.WithSocket(c, output.AnyFormat, func(ctx context.Context, member *connect.Session) error {
+		reply, err := member.Admin().IdentifyCertificate(ctx, &request)
+		findings = doctor.Findings{certificateFinding(reply, chain[0].IsCA)}
+		return err
+	})
+	return findings, err
+}
+
+func certificateFinding(r *admin.IdentifyCertificateResponse, isCA bool) doctor.Finding {
+	f := doctor.Finding{Check: "certificate", Grade: doctor.Fault, What: "this member refuses " + usertext.Line(failure.WithoutPackageNames(r.GetRefusal()))}
+	if r.GetRefusal() == "" {
+		f.Grade, f.What = doctor.OK, fmt.Sprintf("this member accepts it as the user %q, from %q", r.GetUser(), cmp.Or(r.GetIssuer(), "the cluster CA"))
+	}
+	if isCA {
+		f.Mend = "the file begins with a CA's certificate, but a client's must come first"
+	}
+	return f
 }
 
 func examiner(c *cli.Context) func(context.Context) doctor.Findings {

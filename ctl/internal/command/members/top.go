@@ -34,8 +34,9 @@ import (
 
 func topCommand() *cli.Command {
 	return &cli.Command{
-		Name:  "top",
-		Usage: "Show live request rates and resource use of all members",
+		Name:      "top",
+		Usage:     "Show live request rates and resource use of all members",
+		ArgsUsage: "[VIEW]",
 		Description: `One member asks the others; it is chosen as for cleatctl status. In a terminal the
 display updates until q or Ctrl-C is pressed; otherwise one report follows the other.
 With --json each report is one line.
@@ -49,18 +50,23 @@ and recent requests of 100 ms or more. In a terminal, a view's first letter sele
 
 Examples:
   cleatctl top
-  cleatctl top --view clients
+  cleatctl top clients
   cleatctl top --once --json`,
 		Flags: []cli.Flag{
 			&cli.DurationFlag{Name: "interval", Value: time.Second, Usage: "Update every `DURATION`"},
 			&cli.StringFlag{Name: "view", Value: membersView, Usage: "Show `VIEW`: " + strings.Join(topViews, ", ")},
 			&cli.BoolFlag{Name: "once", Usage: "Print one report and exit"},
 		},
-		Action: cmdline.WithoutArguments(showTop),
+		Action: showTop,
 	}
 }
 
 func showTop(c *cli.Context) error {
+	if c.NArg() == 1 && !c.IsSet("view") && slices.Contains(topViews, c.Args().First()) {
+		_ = c.Set("view", c.Args().First()) // the flag exists and takes any text
+	} else if c.NArg() > 0 {
+		return cmdline.Errorf("top takes no argument but one view: %s", strings.Join(topViews, ", "))
+	}
 	if c.Duration("interval") < 100*time.Millisecond {
 		return cmdline.Errorf("--interval %s is too short: use 100ms or more", c.Duration("interval"))
 	}

@@ -1,0 +1,164 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package outside
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"unique"
+
+	"github.com/cleatd/cleat/internal/certificate"
+	"github.com/cleatd/cleat/pki"
+)
+
+const (
+	// Each write of a user carries its name and the issuer's.
+	maxUserBytes   = 512
+	maxIssuerBytes = 64
+
+	reasonNotAllowed = "name_not_allowed"
+)
+
+// refusal is the error for an outside certificate. Its reason is a metric label.
+type refusal struct{ reason, text string }
+
+func (r *refusal) Error() string  { return r.text }
+func (r *refusal) Reason() string { return r.reason }
+
+func refuse(c *x509.Certificate, reason, format string, args ...any) *refusal {
+	return &refusal{reason, fmt.Sprintf("certificate %s of %.128q from %q: ", c.SerialNumber, certificate.Holder(c), issuerOf(c)) + fmt.Sprintf(format, args...)}
+}
+
+// Admit decides about certificates that the configuration of TLS has refused with the
+// given error. It returns that error unless they may be an outside CA's.
+func (p *Port) Admit(presented []*x509.Certificate, refused error) (*certificate.Client, error) {
+	v := p.current.Load()
+	if why, is := refused.(interface{ Reason() string }); len(v.CAFiles) == 0 || !is || why.Reason() != pki.ReasonUnknownAuthority {
+		return nil, refused
+	}
+	options := x509.VerifyOptions{Intermediates: certificate.Pool(presented[1:]...), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	var why *refusal // the most specific one
+	for _, s := range v.sources {
+		if s.setting != caSetting || s.content == nil {
+			continue
+		}
+		options.Roots = s.content.pool
+		chains, err := presented[0].Verify(options)
+		if err != nil {
+			why = cmp.Or(why, explain(presented[0], err))
+		}
+		for _, chain := range chains {
+			var user string
+			if user, why = p.judge(v, chain); why == nil {
+				return p.client(user, chain), nil
+			}
+		}
+	}
+	return nil, cmp.Or(why, refuse(presented[0], pki.ReasonUnknownAuthority,
+		"neither the cluster CA nor one in trusted-ca-file has signed it, or the client does not send its intermediates"))
+}
+
+// explain returns nil if the roots are not those of the certificate.
+func explain(leaf *x509.Certificate, err error) *refusal {
+	var invalid x509.CertificateInvalidError
+	switch errors.As(err, &invalid); {
+	case errors.As(err, new(x509.UnknownAuthorityError)) && !strings.Contains(err.Error(), "insecure algorithm"):
+		return nil
+	case invalid.Reason == x509.Expired:
+		return refuse(invalid.Cert, pki.ReasonExpired, "%v", err)
+	case invalid.Reason == x509.IncompatibleUsage:
+		return refuse(leaf, pki.ReasonWrongUsage, "it or one of its CAs lacks the extended key usage clientAuth")
+	}
+	return refuse(leaf, pki.ReasonBadCertificate, "%v", err)
+}
+
+var memberURI = regexp.MustCompile(`(?i)^spiffe://[0-9a-f]{16}/member/`)
+
+// judge returns the user of a verified chain, which ends with a trusted CA. It checks all
+// that can change while a connection is open, and no signature.
+func (p *Port) judge(v *version, chain []*x509.Certificate) (string, *refusal) {
+	leaf, root, lists := chain[0], chain[len(chain)-1], v.find(crlSetting).crls
+	if slices.ContainsFunc(namesOf(leaf), memberURI.MatchString) {
+		return "", refuse(leaf, pki.ReasonBadCertificate, "it names a member, which only the cluster CA may do")
+	}
+	if v.CRLFile != "" && lists == nil {
+		return "", refuse(leaf, pki.ReasonBadCertificate, "client-crl-file cannot be read")
+	}
+	for _, c := range chain {
+		if p.cluster.RevokedOutside(c) {
+			return "", refuse(c, pki.ReasonRevoked, "it was revoked with cleatctl cert revoke")
+		}
+		if slices.ContainsFunc(lists, func(l crl) bool { return l.revokes(c) }) {
+			return "", refuse(c, pki.ReasonRevoked, "client-crl-file lists it as revoked")
+		}
+	}
+	var rules []rule
+	for _, s := range v.sources {
+		if s.setting == caSetting && s.content != nil && slices.ContainsFunc(s.content.certificates, root.Equal) {
+			rules = append(rules, s.rules...)
+		}
+	}
+	user, allowed := userOf(rules, leaf)
+	if !allowed {
+		return "", refuse(leaf, reasonNotAllowed, "trusted-ca-users allows its CA only %s, and root only if that is listed", patternsOf(rules))
+	}
+	if len(user) > maxUserBytes {
+		return "", refuse(leaf, reasonNotAllowed, "its user has more than %d bytes", maxUserBytes)
+	}
+	return user, nil
+}
+
+// client keeps the chain in DER, which connections with the same one share.
+func (p *Port) client(user string, chain []*x509.Certificate) *certificate.Client {
+	var der []byte
+	for _, c := range chain {
+		der = append(der, c.Raw...)
+	}
+	kept := unique.Make(string(der))
+	return &certificate.Client{User: user, Issuer: issuerOf(chain[0]), Check: func() (trusted, revoked bool) {
+		chain, _ := x509.ParseCertificates([]byte(kept.Value())) // as the handshake did
+		now, why := p.judge(p.current.Load(), chain)
+		return why == nil && now == user, why != nil && why.reason == pki.ReasonRevoked
+	}}
+}
+
+// Identify returns whom a handshake with these certificates would admit, or why none.
+func (p *Port) Identify(presented []*x509.Certificate) (*certificate.Client, error) {
+	if err := p.cluster.ClientListenerTLS().VerifyConnection(tls.ConnectionState{PeerCertificates: presented}); err != nil {
+		return p.Admit(presented, err)
+	}
+	return &certificate.Client{User: presented[0].Subject.CommonName}, nil
+}
+
+// issuerOf returns a short name of the certificate's issuer, which is not empty.
+func issuerOf(c *x509.Certificate) string {
+	name := cmp.Or(c.Issuer.CommonName, c.Issuer.String(), "unnamed")
+	return strings.ToValidUTF8(name[:min(len(name), maxIssuerBytes)], "")
+}
+
+func patternsOf(rules []rule) string {
+	var patterns []string
+	for _, r := range rules {
+		patterns = append(patterns, r.pattern)
+	}
+	return strings.Join(patterns, ", ")
+}
+
+func (v *version) digest() string {
+	if len(v.CAFiles) == 0 {
+		return ""
+	}
+	parts := []string{v.find(crlSetting).digest}
+	for _, s := range v.sources {
+		if s.setting == caSetting && s.content != nil {
+			parts = append(parts, s.content.digest+" "+patternsOf(s.rules))
+		}
+	}
+	return digestOf(parts)
+}
