@@ -38,12 +38,15 @@ type writers struct {
 	mu   sync.Mutex
 	kept map[string]string // name → resource version of the objects that must exist
 	last error             // of a failed request
+
+	writtenAt time.Time     // of the last acknowledged write; guarded by mu
+	pause     time.Duration // the longest time between two; guarded by mu
 }
 
 func startWriters(t testing.TB, maps corev1.ConfigMapInterface) *writers {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
-	w := &writers{maps: maps, stop: stop, kept: map[string]string{}}
+	w := &writers{maps: maps, stop: stop, kept: map[string]string{}, writtenAt: time.Now()}
 	for i := range writerCount {
 		w.done.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
@@ -106,7 +109,7 @@ func (w *writers) write(ctx context.Context, object *v1.ConfigMap, number string
 			}
 		}
 		if err == nil {
-			w.written.Add(1)
+			w.acknowledge()
 			return got, nil
 		}
 		if err := w.retry(ctx, err); err != nil {
@@ -123,13 +126,20 @@ func (w *writers) remove(ctx context.Context, object *v1.ConfigMap) error {
 			return fmt.Errorf("%s is lost: %w", object.Name, err)
 		}
 		if err == nil || apierrors.IsNotFound(err) {
-			w.written.Add(1)
+			w.acknowledge()
 			return nil
 		}
 		if err := w.retry(ctx, err); err != nil {
 			return fmt.Errorf("delete %s: %w", object.Name, err)
 		}
 	}
+}
+
+func (w *writers) acknowledge() {
+	w.written.Add(1)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.pause, w.writtenAt = max(w.pause, time.Since(w.writtenAt)), time.Now()
 }
 
 // retry counts a failed request and waits before the next.
