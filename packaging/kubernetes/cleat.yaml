@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 583894c17e07cf1091009e1b7feb084c85003c04d678f719008f3d7af09c6937
+# 5ac9b6e8e5f53ad7d19022705d7bf286cf51bc9320c15a16dda705743ca9a350
 
 ---
 # Source: cleat/templates/service.yaml

@@ -181,7 +181,8 @@ func TestChart_KeepsClientCertificatesInSecrets(t *testing.T) {
 	a.createServiceMonitors(t)
 	dir := t.TempDir()
 	a.writeKubeconfig(t, dir)
-	values := []string{"--set", "clients[0].user=app,clients[1].user=other,serviceMonitor.enabled=true,serviceMonitor.labels.release=prometheus"}
+	values := []string{"--set", "clients[0].user=app,clients[1].user=other,serviceMonitor.enabled=true,serviceMonitor.labels.release=prometheus",
+		"--set", "trustedCAs[0].secret=ca,trustedCAs[1].configMap=bundle,clientCRL.configMap=crl,serverSecret=server"}
 	plain, err := os.ReadFile(manifests)
 	if err != nil {
 		t.Fatal(err)

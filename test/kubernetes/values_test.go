@@ -19,6 +19,12 @@ func TestChart_RendersValues(t *testing.T) {
 		{[]string{openShift, "--set=fixedUser=true"}, "fsGroup: 65532", "fixedUser"},
 		{[]string{"--set=terminationGracePeriodSeconds=2000000"}, "--command-timeout, 1999990s", "e+06"},
 		{[]string{"--set=terminationGracePeriodSeconds=null,fixedUser=null"}, "--command-timeout, 3590s", "<no value>"},
+		{[]string{`--set-json=settings={"tls-min-version":1.2}`}, `value: "1.2"`, `value: "1"`},
+		{[]string{`--set-json=settings={"quota-backend-bytes":8e9}`}, `value: "8000000000"`, "e+09"},
+		{[]string{"--set=serverSecret=s,settings.reserve-bytes=0"}, `value: "0"`, "<no value>"},
+		{[]string{"--set=trustedCAs=null,clientCRL=null,serverSecret=null,settings=null"}, "CLEATD_JOIN", "CLEATD_TRUSTED"},
+		{[]string{"--set=trustedCAs[0].secret=ca"}, `"/run/secrets/trusted-ca-0/ca.crt=*"`, "tls.key"},
+		{[]string{"--set=trustedCAs[0].secret=ca,trustedCAs[0].users[0]=$(B)"}, `ca.crt=$$(B)"`, "ca.crt=*"},
 		{[]string{"--set=clients[0].user=App_1"}, `- "App_1=cleat-app-1"`, "cleat-App_1"},
 		{[]string{"--set=clients[0].user=a.b--c"}, `name: "cleat-a.b--c"`, "cleat-a-b"},
 		{[]string{"--set-string=clients[0].user=a: $(B),clients[0].namespace=123"}, `- "a: $$(B)=123/cleat-a-b"`, "namespace: 123"},
@@ -30,11 +36,17 @@ func TestChart_RendersValues(t *testing.T) {
 	}
 }
 
-func TestChart_RefusesUnusableNamesOfSecrets(t *testing.T) {
+func TestChart_RefusesUnusableValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"clients[0].user=App_1,clients[1].user=app-1": `is taken by user "App_1"`,
 		"clients[0].user=cluster-token":               "is taken by the release itself",
 		"clients[0].user=app,clients[0].secret=App_1": "values don't meet the specifications",
+
+		"trustedCAs[0].key=ca.crt":                             "trustedCAs[0] needs either secret or configMap",
+		"clientCRL.secret=a,clientCRL.configMap=b":             "clientCRL needs either secret or configMap",
+		"trustedCAs[0].secret=a,settings.trusted-ca-users=app": "settings.trusted-ca-users conflicts",
+		`trustedCAs[0].secret=a,trustedCAs[0].users[0]=a\,b`:   "values don't meet the specifications",
+		"trustedCAs[0].secret=a,trustedCAs[0].user=app":        "values don't meet the specifications",
 	} {
 		if _, err := tryHelm(t, t.TempDir(), "template", "cleat", chart, "--set", values); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", values, err, want)

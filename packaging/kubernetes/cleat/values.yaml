@@ -5,7 +5,8 @@ replicas: 3
 image: cleat:0.1.0
 imagePullSecrets: []
 
-# Settings of cleatd by their names, such as auto-compaction-retention: 7d.
+# Settings of cleatd by their names, such as auto-compaction-retention: 7d. In a value,
+# $(CLEATD_NAME) is the name of the pod, and $(NAMESPACE) its namespace.
 settings: {}
 
 # A Secret with the key "token": 32 random bytes in base64 (openssl rand -base64 32).
@@ -21,6 +22,17 @@ backupSecret: ""
 # them. An entry is {user: app}, or {user: app, namespace: shop, secret: cleat-app}. The
 # default Secret is RELEASE-USER in lower case, with dashes for other characters.
 clients: []
+
+# Outside CAs whose certificates clients may use. An entry is {secret: NAME} or
+# {configMap: NAME}, with key (default: ca.crt) and users, the patterns of the setting
+# trusted-ca-users (default: every common name but root).
+trustedCAs: []
+
+# Their revocation lists: {secret: NAME} or {configMap: NAME}, with key (default: ca.crl).
+clientCRL: {}
+
+# A Secret with tls.crt and tls.key: the outside certificate that the client port serves.
+serverSecret: ""
 
 storage:
   size: 8Gi

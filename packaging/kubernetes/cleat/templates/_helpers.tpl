@@ -39,5 +39,48 @@ to that user.
 
 {{- /* Helm reads every number as a float, which it would write as 8e+09. */ -}}
 {{- define "cleat.setting" -}}
-{{- if kindIs "slice" . }}{{ join "," . }}{{ else if kindIs "float64" . }}{{ int64 . }}{{ else }}{{ . }}{{ end }}
+{{- if kindIs "slice" . }}{{ join "," . }}{{ else if and (kindIs "float64" .) (eq (floor .) .) }}{{ int64 . }}{{ else }}{{ . }}{{ end }}
+{{- end }}
+
+{{- /*
+The volumes with outside certificates, by name, and the settings that name their files, as
+JSON. A volume has only the keys that it needs: a CA's Secret also has its private key.
+*/ -}}
+{{- define "cleat.outside" -}}
+{{- $volumes := dict }}
+{{- $settings := dict }}
+{{- $files := list }}
+{{- $users := list }}
+{{- range $i, $ca := .Values.trustedCAs }}
+{{- $key := .key | default "ca.crt" }}
+{{- $file := printf "/run/secrets/trusted-ca-%d/%s" $i $key }}
+{{- $_ := set $volumes (printf "trusted-ca-%d" $i) (dict "value" (printf "trustedCAs[%d]" $i) "from" . "keys" (list $key)) }}
+{{- $files = append $files $file }}
+{{- range .users | default (list "*") }}
+{{- $users = append $users (printf "%s=%s" $file . | replace "$" "$$") }}
+{{- end }}
+{{- $_ = set $settings "trusted-ca-file" $files }}
+{{- $_ = set $settings "trusted-ca-users" $users }}
+{{- end }}
+{{- with .Values.clientCRL }}
+{{- $key := .key | default "ca.crl" }}
+{{- $_ := set $volumes "client-crl" (dict "value" "clientCRL" "from" . "keys" (list $key)) }}
+{{- $_ = set $settings "client-crl-file" (printf "/run/secrets/client-crl/%s" $key) }}
+{{- end }}
+{{- with .Values.serverSecret }}
+{{- $_ := set $volumes "server" (dict "from" (dict "secret" .) "keys" (list "tls.crt" "tls.key")) }}
+{{- $_ = set $settings "cert-file" "/run/secrets/server/tls.crt" }}
+{{- $_ = set $settings "key-file" "/run/secrets/server/tls.key" }}
+{{- end }}
+{{- range $volumes }}
+{{- if eq (empty .from.secret) (empty .from.configMap) }}
+{{- fail (printf "%s needs either secret or configMap" .value) }}
+{{- end }}
+{{- end }}
+{{- range $name, $value := .Values.settings }}
+{{- if hasKey $settings $name }}
+{{- fail (printf "settings.%s conflicts with trustedCAs, clientCRL or serverSecret, which set it; remove it" $name) }}
+{{- end }}
+{{- end }}
+{{- dict "volumes" $volumes "settings" $settings | toJson }}
 {{- end }}

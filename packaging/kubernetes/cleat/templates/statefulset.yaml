@@ -1,5 +1,6 @@
 {{- /* helm upgrade --reuse-values has no values that an older chart lacked. */ -}}
 {{- $grace := .Values.terminationGracePeriodSeconds | default 3600 | int -}}
+{{- $outside := include "cleat.outside" . | fromJson -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -74,7 +75,7 @@ spec:
             - name: SSL_CERT_DIR # in place of the public CAs, if there is a ca.crt
               value: /run/secrets/backup
             {{- end }}
-            {{- range $name, $value := .Values.settings }}
+            {{- range $name, $value := merge $outside.settings (.Values.settings | default dict) }}
             - name: CLEATD_{{ $name | upper | replace "-" "_" }}
               value: {{ include "cleat.setting" $value | quote }}
             {{- end }}
@@ -112,6 +113,9 @@ spec:
             {{- if .Values.backupSecret }}
             - { name: backup, mountPath: /run/secrets/backup, readOnly: true }
             {{- end }}
+            {{- range $name, $_ := $outside.volumes }}{{/* The kubelet would not update a subPath. */}}
+            - { name: {{ $name }}, mountPath: /run/secrets/{{ $name }}, readOnly: true }
+            {{- end }}
         {{- if .Values.clients }}
         - name: certificates
           image: {{ .Values.image }}
@@ -139,6 +143,21 @@ spec:
         {{- with .Values.backupSecret }}
         - name: backup
           secret: { secretName: {{ . }}, defaultMode: 0440, optional: true, items: [{ key: ca.crt, path: ca.crt }] }
+        {{- end }}
+        {{- range $name, $volume := $outside.volumes }}
+        - name: {{ $name }}
+          {{- if .from.secret }}
+          secret:
+            secretName: {{ quote .from.secret }}
+          {{- else }}
+          configMap:
+            name: {{ quote .from.configMap }}
+          {{- end }}
+            defaultMode: 0440
+            items:
+              {{- range .keys }}
+              - { key: {{ quote . }}, path: {{ quote . }} }
+              {{- end }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:
