@@ -22,7 +22,7 @@ var (
 func (p *plan) drawUpkeep() {
 	d := newDice(p.seed, 31)
 	if slices.Contains(p.kinds, upgradeFault) {
-		p.oldFormat = uint32(state.Format - 1 - d.IntN(3))
+		p.oldFormat = uint32(state.Format - 1 - d.IntN(4))
 		if p.learners > 1 {
 			p.oldFormat = max(p.oldFormat, state.LearnersFormat)
 		}
