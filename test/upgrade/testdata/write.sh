@@ -32,7 +32,7 @@ record() {
 start() {
 	"$bin/cleatd" --name one --data-dir "$work/data" --socket "$work/cleat.sock" --raft-log "$log" --bcrypt-cost 4 \
 		--advertise 127.0.0.1 --listen-client 127.0.0.1:0 --listen-peer 127.0.0.1:0 --listen-ca 127.0.0.1:0 \
-		--auto-compaction-retention 0 2>>"$work/log" &
+		--auto-compaction-retention 0 "$@" 2>>"$work/log" &
 	pid=$!
 	until [ -S "$work/cleat.sock" ]; do sleep 0.1; done
 	ctl get ready # waits until the member serves
@@ -76,6 +76,20 @@ login() {
 	ctl login "$ca" --token "$token" --context released
 }
 
+# outside_ca makes a CA, and a certificate with which it names bob.
+outside_ca() {
+	local new=(openssl req -x509 -newkey ed25519 -noenc)
+	"${new[@]}" -subj '/CN=Outside CA' -keyout "$work/outside.key" -out "$work/outside.crt"
+	"${new[@]}" -subj /CN=bob -keyout "$work/user.key" -out "$work/user.crt" -CA "$work/outside.crt" -CAkey "$work/outside.key" \
+		-addext basicConstraints=CA:false -addext extendedKeyUsage=clientAuth
+}
+
+# outside_put makes a revision whose user has an issuer.
+outside_put() {
+	"$bin/cleatctl" --endpoints "$(ctl --json status | sed 's/.*"client":"\([^"]*\)".*/\1/')" --cacert "$work/alice/ca.crt" \
+		--cert "$work/user.crt" --key "$work/user.key" put k0 "$(compressible)"
+}
+
 # compressible prints a value that format 7 stores compressed.
 compressible() { seq -f 'line %g of a value that repeats itself' 40; }
 
@@ -98,7 +112,12 @@ echo 'six words that nobody else knows' >"$out/passphrase.txt"
 
 for log in wal boltdb; do
 	rm -rf "$out/$log".* "${work:?}"/*
-	start
+	if [ "$2" -lt 8 ]; then
+		start
+	else
+		outside_ca
+		start --trusted-ca-file "$work/outside.crt"
+	fi
 	revisions early
 	head -c 5000 /dev/zero | tr '\0' v | ctl put large
 	lease=$(ctl lease grant 1000000 | cut -d' ' -f2)
@@ -110,6 +129,7 @@ for log in wal boltdb; do
 	[ "$2" -lt 7 ] || compressible | ctl put --lease="$lease" long-in-table
 	snapshot
 	[ "$2" -lt 7 ] || compressible | ctl put long-in-log
+	[ "$2" -lt 8 ] || outside_put
 	revisions late
 	if [ "$2" -ge 6 ]; then # puts and deletes k5
 		curl -sf --unix-socket "$work/cleat.sock" http://cleat/v3/kv/txn \
