@@ -12,25 +12,26 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
-// checkAdvertised resolves the advertised names at the start and when a reload changes
-// them, as the listeners do. It is a task, so that nothing waits for DNS.
+// checkAdvertised checks the advertised hosts at the start and when a reload changes them
+// or the listeners. It is a task, so that nothing waits for DNS.
 func (m *member) checkAdvertised(run context.Context) error {
-	return m.settings.Run(run, []string{"advertise", "advertise-client"}, func(ctx context.Context, c *settings.Config) error {
-		found := listen.LoopbackNotices(ctx, c, m.advertisedWith(c), net.DefaultResolver.LookupHost)
+	names := []string{"advertise", "advertise-client", "listen-client", "listen-peer"}
+	return m.settings.Run(run, names, func(ctx context.Context, c *settings.Config) error {
+		found := listen.Notices(ctx, c, m.advertisedWith(c), net.DefaultResolver.LookupHost)
 		for _, n := range found {
-			m.log.Warn("an advertised name resolves to loopback", "cause", n.What, "advice", n.Advice)
+			m.log.Warn("an advertised address may be unreachable", "cause", n.What, "advice", n.Advice)
 		}
-		m.loopback.Store(&found)
+		m.addressNotices.Store(&found)
 		return nil
 	})
 }
 
-// loopbackNotices holds the last result of checkAdvertised.
-type loopbackNotices struct {
+// addressNotices holds the last result of checkAdvertised.
+type addressNotices struct {
 	atomic.Pointer[[]*admin.Notice]
 }
 
-func (l *loopbackNotices) list() []*admin.Notice {
+func (l *addressNotices) list() []*admin.Notice {
 	if found := l.Load(); found != nil {
 		return *found
 	}

@@ -65,9 +65,9 @@ type member struct {
 	port *outside.Port
 
 	// startClusterTasks
-	hub      *watch.Hub
-	liveness liveness
-	loopback loopbackNotices
+	hub            *watch.Hub
+	liveness       liveness
+	addressNotices addressNotices
 
 	// openExistingPeers or acceptPeers
 	joins       *membership.Admission

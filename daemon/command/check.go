@@ -51,7 +51,7 @@ func check(c *cli.Context) error {
 	for _, warning := range warnings(config, os.Environ(), host) {
 		fmt.Fprintln(os.Stderr, warningPrefix+warning)
 	}
-	for _, n := range listen.LoopbackNotices(c.Context, &config, config.Advertise, net.DefaultResolver.LookupHost) {
+	for _, n := range listen.Notices(c.Context, &config, config.Advertise, net.DefaultResolver.LookupHost) {
 		fmt.Fprintln(os.Stderr, warningPrefix+n.What+"; "+n.Advice)
 	}
 	var problems settings.Problems

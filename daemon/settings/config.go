@@ -368,23 +368,13 @@ func (c *Config) parseACME() (p ca.Policy, found Problems) {
 // CertificateHosts returns the names for this member's certificate.
 func (c *Config) CertificateHosts(advertised string) []string {
 	hosts := []string{c.Name, "localhost", "127.0.0.1", "::1"}
-	own := TrimBrackets(advertised)
-	client, peer, login := boundHost(c.ClientAddress(own)), boundHost(c.PeerAddress(own)), boundHost(c.CAAddress(own))
-	hosts = append(hosts, own, client)
-	if own != "" && (own == client || own == peer) { // no NAT, so the CA listener is advertised at its own host
-		hosts = append(hosts, login)
+	listening, _, _ := net.SplitHostPort(c.ClientAddress(advertised)) // the settings are valid
+	if net.ParseIP(listening).IsUnspecified() {
+		listening = ""
 	}
 	forClients, _ := c.AdvertisedClient()
-	return slices.DeleteFunc(unique(slices.Concat(hosts, []string{forClients}, c.CertNames)), func(host string) bool { return host == "" })
-}
-
-// boundHost returns the host of a listen address, "" if it stands for all addresses.
-func boundHost(address string) string {
-	host, _, _ := net.SplitHostPort(address) // an empty address has none
-	if net.ParseIP(host).IsUnspecified() {
-		return ""
-	}
-	return host
+	hosts = slices.Concat(hosts, []string{TrimBrackets(advertised), listening, forClients}, c.CertNames)
+	return slices.DeleteFunc(unique(hosts), func(host string) bool { return host == "" })
 }
 
 // TrimBrackets removes the brackets around an IPv6 address in a URL.

@@ -124,12 +124,13 @@ socket itself.`,
 certificates contain it. When it changes, the member issues itself a new certificate. Without it, a member that listens on all
 addresses (as with cleatd-net.socket) advertises the address from which it connects to others.`,
 	"advertise-client": `The member list, logins and agents give this address to clients, and the member's certificate contains its host.
-Logins also use that host if the CA listens on all addresses or on that of the client listener. Without this setting, a member that
-listens at advertise, but for clients or logins at another address, advertises that address to them.`,
+Logins also use that host if the CA listens on all addresses or on that of the client listener. Without this setting, a member whose
+advertise and listen-client are different IP addresses advertises the latter to clients, unless that is a loopback address or
+listen-peer is not at advertise.`,
 	"cert-names": `For example ["etcd.example.internal", "10.0.0.100"]. Members may share a name, and ACME clients get no certificate for
 it. When the list changes, the member issues itself a new certificate. An imported CA's name constraints must allow the names.`,
 	"grpc-keepalive-min-time": `A client that pings more often gets GOAWAY with too_many_pings. The keepalive settings apply to the client
-listener, not to the Unix socket or to other members.`,
+listener, not to the Unix socket or to other members. Agents ping every 10s.`,
 	"grpc-keepalive-interval": `At least 1s. Lower it if a firewall or load balancer drops idle connections.`,
 	"grpc-keepalive-timeout":  `Allow for the longest pause of a client.`,
 	"grpc-keepalive-idle-pings": `Allow them for clients that set PermitWithoutStream or keepalive_permit_without_calls, and are disconnected

@@ -56,22 +56,23 @@ func (ls *Set) firstAddress(name string) string {
 }
 
 // advertisedAddress returns where others reach a listener. A CA listener shares the host
-// of advertise-client if it accepts connections wherever the client listener does.
+// for clients if it accepts connections wherever the client listener does.
 func (ls *Set) advertisedAddress(name string, l net.Listener) string {
 	host, port, err := net.SplitHostPort(l.Addr().String())
 	if err != nil {
 		return "" // not a TCP address
 	}
+	ls.mu.Lock()
+	opened := Addresses{Client: ls.addresses[Client], Peer: ls.addresses[Peer]}
+	ls.mu.Unlock()
 	to, wildcard := ls.advertised(), isWildcard(l.Addr().String())
-	configured, _ := ls.hosts(name)
-	_, clientIP := ls.hosts(Client)
+	forClients := cmp.Or(to.ClientHost, opened.clientNetworkHost(to.Host))
+	sameHost := func(client *Listener) bool { return hostOf(client.Addr().String()) == host }
 	switch {
-	case name == Client && to.ClientHost != "":
-		host, port = to.ClientHost, cmp.Or(to.ClientPort, port)
-	case name == CA && to.ClientHost != "" && (wildcard || host == clientIP):
-		host = to.ClientHost
-	case name != Peer && !wildcard && configured != "" && ls.isElsewhere(to.Host, host):
-		host = configured
+	case forClients != "" && name == Client:
+		host, port = forClients, cmp.Or(to.ClientPort, port)
+	case forClients != "" && name == CA && (wildcard || slices.ContainsFunc(ls.Named(Client), sameHost)):
+		host = forClients
 	case to.Host != "":
 		host = to.Host
 	case wildcard:
@@ -80,25 +81,23 @@ func (ls *Set) advertisedAddress(name string, l net.Listener) string {
 	return net.JoinHostPort(settings.TrimBrackets(host), port)
 }
 
-// isElsewhere reports whether the advertised host is known to be another address of this
-// machine than ip, because a listener was opened at it. Behind NAT, none is.
-func (ls *Set) isElsewhere(advertised, ip string) bool {
-	return advertised != "" && slices.ContainsFunc([]string{Client, Peer, CA}, func(name string) bool {
-		configured, bound := ls.hosts(name)
-		return configured == settings.TrimBrackets(advertised) && bound != ip
-	})
+// clientNetworkHost returns the default of advertise-client: the address of the client
+// listener if it is in a network of its own, else "". The member's certificate always has
+// that host. The advertised host may still lead to the listener if it is a name (split DNS),
+// if the peer listener is not at it (NAT), or if the listener is on loopback (a proxy).
+func (at Addresses) clientNetworkHost(advertised string) string {
+	own, client := net.ParseIP(settings.TrimBrackets(advertised)), net.ParseIP(hostOf(at.Client))
+	if own == nil || client == nil || client.IsUnspecified() || client.Equal(own) ||
+		!own.Equal(net.ParseIP(hostOf(at.Peer))) || client.IsLoopback() != own.IsLoopback() {
+		return ""
+	}
+	return hostOf(at.Client)
 }
 
-// hosts returns the host at which a listener was opened, "" for an inherited one, and the
-// IP address to which it is bound.
-func (ls *Set) hosts(name string) (configured, bound string) {
-	ls.mu.Lock()
-	defer ls.mu.Unlock()
-	configured, _, _ = net.SplitHostPort(ls.addresses[name]) // an empty address has none
-	if open := ls.network[name]; len(open) > 0 {
-		bound, _, _ = net.SplitHostPort(open[0].Addr().String()) // nor has a Unix socket
-	}
-	return configured, bound
+// hostOf returns "" for an empty address and for that of a Unix socket.
+func hostOf(address string) string {
+	host, _, _ := net.SplitHostPort(address)
+	return host
 }
 
 // lookupTimeout bounds how long a name delays the search at other addresses.

@@ -22,8 +22,8 @@ func TestAdvertisedAddress_IsWhereTheListenerIsReached(t *testing.T) {
 	}{
 		"one network":                 {a, "", [3]string{a, a, a}, [3]string{a, a, a}},
 		"two networks":                {a, "", [3]string{b, a, b}, [3]string{b, a, b}},
-		"three networks":              {a, "", [3]string{b, a, c}, [3]string{b, a, c}},
-		"only the CA shows no NAT":    {a, "", [3]string{b, all, a}, [3]string{b, a, a}},
+		"the CA behind a proxy":       {a, "", [3]string{a, a, c}, [3]string{a, a, a}},
+		"a name with split DNS":       {"localhost", "", [3]string{b, "localhost", b}, [3]string{"localhost", "localhost", "localhost"}},
 		"NAT":                         {public, "", [3]string{b, a, b}, [3]string{public, public, public}},
 		"all addresses":               {a, "", [3]string{all, a, all}, [3]string{a, a, a}},
 		"a name and its address":      {"localhost", "", [3]string{"127.0.0.1", "localhost", "127.0.0.1"}, [3]string{"localhost", "localhost", "localhost"}},
@@ -45,6 +45,29 @@ func TestAdvertisedAddress_IsWhereTheListenerIsReached(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A test machine has only loopback addresses to listen at, so these listeners are elsewhere.
+func TestClientURLs_FollowTheListenerOnlyToAnotherNetwork(t *testing.T) {
+	for _, tc := range []struct{ advertise, peer, client, want string }{
+		{"10.0.0.1", "10.0.0.1:2380", "192.168.0.1:2379", "192.168.0.1"},
+		{"[fd00::1]", "[fd00::1]:2380", "[fd01::1]:2379", "fd01::1"},
+		{"10.0.0.1", "10.0.0.1:2380", "127.0.0.1:2379", "10.0.0.1"}, // behind a local proxy
+		{"10.0.0.1", "10.0.0.1:2380", "[::1]:2379", "10.0.0.1"},
+		{"10.0.0.1", "10.0.0.1:2380", "localhost:2379", "10.0.0.1"},
+		{"10.0.0.1", "", "192.168.0.1:2379", "10.0.0.1"}, // systemd has opened one of them
+		{"10.0.0.1", "10.0.0.1:2380", "", "10.0.0.1"},
+	} {
+		ls := newSet(func() Advertised { return Advertised{Host: tc.advertise} }, slog.New(slog.DiscardHandler))
+		defer ls.Close()
+		if err := ls.Apply(t.Context(), Addresses{Client: "127.0.0.1:0"}, nil); err != nil {
+			t.Fatal(err)
+		}
+		ls.addresses = map[string]string{Peer: tc.peer, Client: tc.client}
+		if host, _, _ := net.SplitHostPort(strings.TrimPrefix(ls.ClientURLs()[0], "https://")); host != tc.want {
+			t.Errorf("%+v: clients are sent to %s", tc, host)
+		}
 	}
 }
 
