@@ -17,6 +17,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/cleatd/cleat/admin"
 )
 
 // DefaultConfigFile is where the packages install the settings.
@@ -66,14 +68,16 @@ func (e *examination) configuration(ctx context.Context) {
 	e.configFileMode(configFile(args, nil))
 }
 
-// configurationWarnings adds the warnings that cleatd check printed, and returns the
-// other lines.
+// configurationWarnings adds the warnings that cleatd check printed, unless the member
+// reports them too, and returns the other lines.
 func (e *examination) configurationWarnings(printed, check string) (problems []string) {
 	for line := range strings.Lines(printed) {
 		line = strings.TrimPrefix(strings.TrimSpace(line), "cleatd: ")
 		if warning, is := strings.CutPrefix(line, "warning: "); is {
 			what, next, _ := strings.Cut(warning, "; ")
-			e.add(Warning, "configuration", cmp.Or(next, "see "+check), "%s", what)
+			if !slices.ContainsFunc(e.Status.GetNotices(), func(n *admin.Notice) bool { return n.GetWhat() == what }) {
+				e.add(Warning, "configuration", cmp.Or(next, "see "+check), "%s", what)
+			}
 		} else if line != "" {
 			problems = append(problems, line)
 		}

@@ -7,6 +7,8 @@ package doctor
 import (
 	"path/filepath"
 	"testing"
+
+	"github.com/cleatd/cleat/admin"
 )
 
 // examineSettings runs the check with a program in place of cleatd.
@@ -28,6 +30,14 @@ func TestConfiguration_ReportsWhatCleatdCheckPrints(t *testing.T) {
 		": correct the setting, then verify it with cleatd check --config /none")
 	p = examineSettings(t, `exit 2`)
 	p.expect(t, "without a reason", "cleatd rejects its settings (/none): exit status 2")
+}
+
+func TestConfiguration_OmitsWhatTheMemberReportsItself(t *testing.T) {
+	p := &examination{Subject: Subject{Status: &admin.StatusResponse{Notices: []*admin.Notice{{What: "known"}}}}}
+	p.configurationWarnings("cleatd: warning: known; x\ncleatd: warning: new; y\n", "")
+	if len(p.Findings) != 1 || p.Findings[0].What != "new" {
+		t.Errorf("%v, want only the new warning", p.Findings)
+	}
 }
 
 func TestConfigFile_FlagOverridesVariable(t *testing.T) {
