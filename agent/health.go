@@ -4,6 +4,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"net"
 	"slices"
 	"time"
@@ -86,13 +87,14 @@ func (i *identity) noteMembers(list []*pb.Member) {
 func (u *upstream) leave(ctx context.Context) bool {
 	here := u.currentLink()
 	u.mu.Lock()
-	endpoint := here.endpoint
+	endpoint, member := here.endpoint, here.member.ID
 	u.mu.Unlock()
 	if endpoint == "" {
 		return false // it was never connected
 	}
-	for _, other := range u.bundle.Endpoints() {
-		if other == endpoint || !u.quorumAt(ctx, other) {
+	others := slices.DeleteFunc(slices.Clone(u.bundle.Endpoints()), func(e string) bool { return e == endpoint })
+	for _, other := range append(others, endpoint) { // which may be a load balancer
+		if !u.quorumAt(ctx, other, member) {
 			continue
 		}
 		u.mu.Lock()
@@ -107,13 +109,17 @@ func (u *upstream) leave(ctx context.Context) bool {
 	return false
 }
 
-// quorumAt asks a member over a connection of its own.
-func (u *upstream) quorumAt(ctx context.Context, endpoint string) bool {
+// quorumAt asks the member at an endpoint over a connection of its own. It returns false
+// if that is the member with the ID except.
+func (u *upstream) quorumAt(ctx context.Context, endpoint, except string) bool {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	conn, err := grpc.NewClient("passthrough:///cleat", grpc.WithTransportCredentials(insecure.NewCredentials()), // as in newUpstream
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			won, err := dialNearest(ctx, []candidate{{endpoint: endpoint}}, protocol(u.bundle, "h2"), nil)
+			if err == nil && except != "" && memberOf(won.tls).ID == except { // a proxy has no ID
+				return nil, errors.Join(errors.New("the same member responds"), won.Close())
+			}
 			return won.Conn, err
 		}))
 	if err != nil {

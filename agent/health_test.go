@@ -1,0 +1,45 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package agent
+
+import (
+	"net"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cleatd/cleat/internal/handoff"
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+// A load balancer keeps its connections to a member that fails the health check.
+func TestUpstream_LeavesAMemberWithoutQuorumBehindALoadBalancer(t *testing.T) {
+	c, backends := newFakeCluster(t), []*handoff.Listener{handoff.New("one"), handoff.New("two")}
+	one, two := c.startMemberOn(backends[0], "0000000000000001"), c.startMemberOn(backends[1], "0000000000000002")
+	balancer, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer balancer.Close()
+	var healthy atomic.Int32
+	go func() { // it returns when the balancer is closed
+		for conn, err := balancer.Accept(); err == nil; conn, err = balancer.Accept() {
+			backends[healthy.Load()].Give(conn)
+		}
+	}()
+	u := c.connect("https://" + balancer.Addr().String())
+	if err := get(t, u); err != nil {
+		t.Fatal(err)
+	}
+	if u.leave(t.Context()) {
+		t.Error("left a member for the same one")
+	}
+	one.alone.Store(true)
+	healthy.Store(1)
+	if !u.leave(t.Context()) {
+		t.Fatal("stayed at a member without a quorum")
+	}
+	testprocess.Eventually(t, "a request succeeds", func() error { return get(t, u) })
+	if two.ranges.Load() == 0 {
+		t.Error("the other member has received no request")
+	}
+}
