@@ -212,6 +212,7 @@ func TestBundle_AddressesOfOtherMembers(t *testing.T) {
 		{"https://127.0.0.1:2379", "127.0.0.1:2381", "https://127.0.0.1:2379"},
 		{"https://127.0.0.1:2379", "db:2381", "https://db:2379"},
 		{"https://[::1]:2379 https://b:1", "db:2381", "https://b:1"},
+		{"https://lb:1 https://b:1 https://lb:1", "lb:2381", "https://lb:1 https://b:1"},
 		{"https://[::]:2379", "127.0.0.1:2381", "https://127.0.0.1:2379"},
 		{"", "[fd00::1]:2381", "https://[fd00::1]:2379"},
 	} {

@@ -132,7 +132,9 @@ func reachableEndpoints(endpoints []string, address string) []string {
 		if err != nil || parsed.Hostname() == "" || isUnspecified(parsed.Hostname()) || isLoopback(parsed.Hostname()) && !isLoopback(host) {
 			continue
 		}
-		out = append(out, endpoint)
+		if !slices.Contains(out, endpoint) { // members may share a load balancer's address
+			out = append(out, endpoint)
+		}
 	}
 	if len(out) == 0 {
 		out = []string{"https://" + net.JoinHostPort(host, clientPort)}
