@@ -14,6 +14,7 @@ import (
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
 )
 
 // ClusterFlag is --cluster, which Endpoints reads.
@@ -77,8 +78,12 @@ func clusterMembers(ctx context.Context, c *cli.Context, d Dialer) ([]Endpoint, 
 		known, _ = admin.NewAdminClient(connected.ActiveConnection()).Status(ctx, &admin.StatusRequest{Members: true}) // without it they are dialed
 	}
 	var out []Endpoint
+	listed := map[string]int{}
 	for _, member := range reply.Members {
 		for _, url := range member.ClientURLs {
+			if listed[url]++; listed[url] == 2 {
+				terminal.Note(c, "warning: several members advertise %s, so any of them may respond there; cleatctl status on a member checks each", url)
+			}
 			each := Endpoint{URL: url, Dialer: d}
 			if d.Socket == "" || member.ID != reply.Header.MemberId {
 				each.Dialer = Dialer{Endpoints: []string{url}, Files: d.Files, Verify: d.Verify, Identity: d.Identity}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 // fakeCluster answers as member 1's Cluster service; leader leads.
@@ -79,6 +80,15 @@ func TestMemberList_NeedsNoLeaderWithCluster(t *testing.T) {
 	code, stdout, stderr := ctltest.Run(t, "endpoint", "status", "--cluster", "--socket", c.open(t))
 	if code != failure.ExitOK || !strings.HasPrefix(stdout, "https://127.0.0.1:1, 1,") || c.asked != false {
 		t.Errorf("exit code %d, %q, %q; asked for agreement: %v", code, stdout, stderr, c.asked)
+	}
+}
+
+func TestEndpoint_WarnsThatASharedURLReachesAnyMember(t *testing.T) {
+	shared, own := []string{"https://" + testprocess.ClosedAddress(t)}, []string{"https://" + testprocess.ClosedAddress(t)}
+	c := &fakeCluster{leader: 1, members: []*pb.Member{{ID: 1, ClientURLs: shared}, {ID: 2, ClientURLs: shared}, {ID: 3, ClientURLs: own}}}
+	_, _, stderr := ctltest.Run(t, "endpoint", "status", "--cluster", "--socket", c.open(t))
+	if strings.Count(stderr, "warning") != 1 || !strings.Contains(stderr, "several members advertise "+shared[0]) {
+		t.Error(stderr)
 	}
 }
 
