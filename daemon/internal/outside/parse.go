@@ -7,7 +7,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/asn1"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -78,15 +77,14 @@ func findKey(text []byte) ([]byte, error) {
 // place, and it can only refuse.
 type crl struct {
 	issuer     string
-	keyID      []byte // of the issuer; may be missing
 	serials    map[string]bool
 	nextUpdate time.Time // may be zero
 }
 
-// revokes tells issuers of one name apart by their keys, if it can.
+// revokes ignores the issuer's key: after a CA has replaced that, its list still covers
+// the certificates of the old one.
 func (l crl) revokes(c *x509.Certificate) bool {
-	return l.serials[c.SerialNumber.String()] && l.issuer == c.Issuer.String() &&
-		(len(l.keyID) == 0 || len(c.AuthorityKeyId) == 0 || bytes.Equal(l.keyID, c.AuthorityKeyId))
+	return l.serials[c.SerialNumber.String()] && l.issuer == c.Issuer.String()
 }
 
 // parseCRLs reads one list in DER, or any number in PEM.
@@ -120,8 +118,6 @@ func parseCRLs(texts [][]byte) (*content, error) {
 	return &parsed, nil
 }
 
-var oidAuthorityKeyID = asn1.ObjectIdentifier{2, 5, 29, 35}
-
 func parseCRL(der []byte) (crl, error) {
 	//lint:ignore SA1019 its successor refuses version 1, which openssl ca writes by default
 	list, err := x509.ParseDERCRL(der)
@@ -133,15 +129,6 @@ func parseCRL(der []byte) (crl, error) {
 	l := crl{issuer: issuer.String(), serials: map[string]bool{}, nextUpdate: list.TBSCertList.NextUpdate}
 	for _, entry := range list.TBSCertList.RevokedCertificates {
 		l.serials[entry.SerialNumber.String()] = true
-	}
-	for _, e := range list.TBSCertList.Extensions {
-		if e.Id.Equal(oidAuthorityKeyID) {
-			var key struct {
-				ID []byte `asn1:"optional,tag:0"`
-			}
-			_, _ = asn1.Unmarshal(e.Value, &key) // without the ID the list applies by name
-			l.keyID = key.ID
-		}
 	}
 	return l, nil
 }

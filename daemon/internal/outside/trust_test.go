@@ -165,14 +165,14 @@ func FuzzRules(f *testing.F) {
 }
 
 func TestCRL_RevokesByIssuerAndSerialNumber(t *testing.T) {
-	root, namesake, other := testca.Root(t, "ca"), testca.Root(t, "ca"), testca.Root(t, "other")
+	root, oldKey, other := testca.Root(t, "ca"), testca.Root(t, "ca"), testca.Root(t, "other")
 	below, seven := other.Intermediate(t, "below"), testca.Serial(big.NewInt(7))
-	revoked := root.Client(t, "alice", seven)
-	lists := file(t, append(root.CRL(t, -time.Hour, revoked), other.CRL(t, time.Hour, below)...))
-	p := open(t, Config{CAFiles: []string{file(t, testca.PEM(root, namesake, other))}, CRLFile: lists})
+	revoked, earlier := root.Client(t, "alice", seven), oldKey.Client(t, "carol")
+	lists := file(t, append(root.CRL(t, -time.Hour, revoked, earlier), other.CRL(t, time.Hour, below)...))
+	p := open(t, Config{CAFiles: []string{file(t, testca.PEM(root, oldKey, other))}, CRLFile: lists})
 	for cert, want := range map[*testca.Cert]string{
 		revoked: "!revoked", below.Client(t, "bob"): "!revoked", root.Client(t, "bob"): "bob",
-		namesake.Client(t, "carol", seven): "carol", other.Client(t, "dave", seven): "dave",
+		earlier: "!revoked", other.Client(t, "dave", seven): "dave",
 	} {
 		if got := verdict(p, cert); got != want {
 			t.Errorf("%s from %s: %q, want %q", cert.Subject, cert.Issuer, got, want)
