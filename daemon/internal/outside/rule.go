@@ -72,7 +72,7 @@ func parseRule(pattern string) (rule, error) {
 		return rule{}, fmt.Errorf("%q is no pattern such as app-* or spiffe://example.org/sa/{*}, with at most one part in braces", pattern)
 	}
 	glob := func(text string) string { return strings.ReplaceAll(regexp.QuoteMeta(text), `\*`, ".*") }
-	names, err := regexp.Compile("^" + glob(parts[1]) + "(" + glob(parts[2]) + ")" + glob(parts[3]) + "$")
+	names, err := regexp.Compile("(?s)^" + glob(parts[1]) + "(" + glob(parts[2]) + ")" + glob(parts[3]) + "$")
 	return rule{pattern: pattern, names: names, uri: isURI(pattern), root: parts[2] == "root"}, err
 }
 

@@ -39,7 +39,7 @@ func refuse(c *x509.Certificate, reason, format string, args ...any) *refusal {
 // given error. It returns that error unless they may be an outside CA's.
 func (p *Port) Admit(presented []*x509.Certificate, refused error) (*certificate.Client, error) {
 	v := p.current.Load()
-	if why, is := refused.(interface{ Reason() string }); len(v.CAFiles) == 0 || !is || why.Reason() != pki.ReasonUnknownAuthority {
+	if len(v.CAFiles) == 0 || !isUnknown(refused) {
 		return nil, refused
 	}
 	options := x509.VerifyOptions{Intermediates: certificate.Pool(presented[1:]...), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
@@ -130,10 +130,20 @@ func (p *Port) client(user string, chain []*x509.Certificate) *certificate.Clien
 
 // Identify returns whom a handshake with these certificates would admit, or why none.
 func (p *Port) Identify(presented []*x509.Certificate) (*certificate.Client, error) {
-	if err := p.cluster.ClientListenerTLS().VerifyConnection(tls.ConnectionState{PeerCertificates: presented}); err != nil {
+	switch err := p.cluster.ClientListenerTLS().VerifyConnection(tls.ConnectionState{PeerCertificates: presented}); {
+	case err == nil:
+		return &certificate.Client{User: presented[0].Subject.CommonName}, nil
+	case isUnknown(err) && len(p.current.Load().CAFiles) == 0:
+		return nil, refuse(presented[0], pki.ReasonUnknownAuthority, "the cluster CA has not signed it, and trusted-ca-file is not set")
+	default:
 		return p.Admit(presented, err)
 	}
-	return &certificate.Client{User: presented[0].Subject.CommonName}, nil
+}
+
+// isUnknown reports whether the cluster has refused a certificate as another CA's.
+func isUnknown(err error) bool {
+	why, is := err.(interface{ Reason() string })
+	return is && why.Reason() == pki.ReasonUnknownAuthority
 }
 
 // issuerOf returns a short name of the certificate's issuer, which is not empty.

@@ -73,6 +73,7 @@ func TestAdmit_VerifiesTheChain(t *testing.T) {
 		"below an intermediate":    {below.Client(t, "alice"), "alice"},
 		"without any usage":        {first.Client(t, "alice", func(c *testca.Cert) { c.ExtKeyUsage = nil }), "alice"},
 		"without a name":           {first.Client(t, ""), ""},
+		"with a line break":        {first.Client(t, "", func(c *testca.Cert) { c.Subject.CommonName = "alice\n" }), "alice\n"},
 		"without its intermediate": {alone, "!unknown_authority"},
 		"of a namesake of a root":  {testca.Root(t, "first").Client(t, "alice"), "!unknown_authority"},
 		"signed by a client":       {first.Client(t, "bob").Client(t, "alice"), "!unknown_authority"},
@@ -96,6 +97,12 @@ func TestAdmit_KeepsTheClustersOwnRefusals(t *testing.T) {
 	revoked := &refusal{pki.ReasonRevoked, "revoked"}
 	p := open(t, Config{CAFiles: []string{file(t, testca.PEM(root))}})
 	if _, err := p.Admit(root.Client(t, "alice").Chain, revoked); err != revoked {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestIdentify_NamesTheMissingSetting(t *testing.T) {
+	if _, err := open(t, Config{}).Identify(testca.Root(t, "ca").Client(t, "alice").Chain); err == nil || !strings.Contains(err.Error(), caSetting) {
 		t.Errorf("got %v", err)
 	}
 }
