@@ -31,6 +31,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 func certListCommand() *cli.Command {
@@ -123,7 +124,7 @@ func (i certificateRow) state() string {
 }
 
 func (i certificateRow) row() []string {
-	return []string{i.Serial, i.Name, i.Profile, i.Member, i.NotAfter.Format(time.RFC3339), i.state()}
+	return []string{i.Serial, usertext.Line(i.Name), i.Profile, i.Member, i.NotAfter.Format(time.RFC3339), i.state()}
 }
 
 func printCertificates(s *connect.Session, found []*admin.IssuedCertificate) error {
@@ -289,7 +290,7 @@ func printDetails(s *connect.Session, leaf *x509.Certificate, known *admin.Issue
 			{"usages", strings.Join(d.Usages, " ")}, {"key", d.Key}, {"sha256", d.SHA256},
 		} {
 			if line[1] != "" {
-				p.Linef("%s: %s", line[0], line[1])
+				p.Linef("%s: %s", line[0], usertext.Line(line[1]))
 			}
 		}
 	}})
@@ -388,12 +389,9 @@ func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.
 	if certs == nil {
 		return nil, os.ErrNotExist // deleted meanwhile
 	}
-	if leaves := slices.DeleteFunc(slices.Clone(certs), func(c *x509.Certificate) bool { return c.IsCA }); len(leaves) > 0 {
-		certs = leaves // the rest is their chain
-	}
 	reply = new(admin.RevokeCertificateResponse)
 	var failed []error
-	for _, leaf := range certs {
+	for _, leaf := range withoutChains(certs) {
 		done, err := member.RevokeCertificate(ctx, &admin.RevokeCertificateRequest{Der: leaf.Raw, Reason: r.Reason})
 		if status.Code(err) == codes.NotFound && strings.Contains(err.Error(), `name ""`) { // it has ignored the certificate
 			err = errors.New("this version of cleatd cannot revoke by file: give the serial number, or upgrade the member")
@@ -404,6 +402,19 @@ func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.
 		reply.Certificates = append(reply.Certificates, done.GetCertificates()...)
 	}
 	return reply, errors.Join(failed...)
+}
+
+// withoutChains returns the certificates that are not CAs. If there are none, it returns
+// the CAs that have signed no other.
+func withoutChains(certs []*x509.Certificate) []*x509.Certificate {
+	if leaves := slices.DeleteFunc(slices.Clone(certs), func(c *x509.Certificate) bool { return c.IsCA }); len(leaves) > 0 {
+		return leaves
+	}
+	return slices.DeleteFunc(slices.Clone(certs), func(ca *x509.Certificate) bool {
+		return slices.ContainsFunc(certs, func(c *x509.Certificate) bool {
+			return !bytes.Equal(c.RawSubjectPublicKeyInfo, ca.RawSubjectPublicKeyInfo) && c.CheckSignatureFrom(ca) == nil
+		})
+	})
 }
 
 func certCRLCommand() *cli.Command {

@@ -29,6 +29,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/test/testca"
 )
 
 // fakeCertAdmin implements the part of a member's Admin service for
@@ -236,6 +237,32 @@ func TestCertRevoke_TakesEveryCertificateOfAFileButItsChain(t *testing.T) {
 	code, stdout, stderr := ctltest.Run(t, "cert", "revoke", file, "--socket", r.serve(t, r))
 	if code != 1 || strings.Count(stdout, "#") != 2 || !strings.Contains(stdout, "#3") || !strings.Contains(stderr, "certificate 2") {
 		t.Errorf("exit code %d, %q, %q; want 1 and 3 revoked and 2 reported", code, stdout, stderr)
+	}
+}
+
+func TestCertRevoke_SparesTheCAsAboveAnIntermediate(t *testing.T) {
+	root := testca.Root(t, "root")
+	company := root.Intermediate(t, "company")
+	team := company.Intermediate(t, "team")
+	r := &fileRevoker{}
+	socket := r.serve(t, r)
+	for _, chain := range [][]*testca.Cert{{team}, {team, company}, {root, company, team}} {
+		file := testca.Write(t, filepath.Join(t.TempDir(), "chain.crt"), testca.PEM(chain...))
+		code, stdout, stderr := ctltest.Run(t, "cert", "revoke", file, "--socket", socket)
+		if code != 0 || strings.Count(stdout, "#") != 1 || !strings.Contains(stdout, team.SerialNumber.String()) {
+			t.Errorf("a chain of %d: exit code %d, %q, %q; want only %s revoked", len(chain), code, stdout, stderr, team.SerialNumber)
+		}
+	}
+}
+
+func TestCertListAndShow_EscapeControlCharacters(t *testing.T) {
+	c := testca.Root(t, "ca\x1b[2J").Client(t, "eve\x1b[2J")
+	r := &fakeCertAdmin{certificates: []*admin.IssuedCertificate{{Serial: "7", Name: c.Subject.CommonName, Der: c.Raw}}}
+	socket := r.serve(t, r)
+	for _, line := range []string{"cert list", "cert show 7"} {
+		if _, stdout, stderr := ctltest.Run(t, append(strings.Fields(line), "--socket", socket)...); !strings.Contains(stdout, `eve\x1b`) || strings.Contains(stdout, "\x1b") {
+			t.Errorf("%s: %q, %q", line, stdout, stderr)
+		}
 	}
 }
 
