@@ -3,7 +3,6 @@
 package pki
 
 import (
-	"bytes"
 	"context"
 	"crypto/x509"
 	"fmt"
@@ -39,7 +38,8 @@ func (a *Authority) Revoke(ctx context.Context, r RevokeRequest) ([]IssuedCertif
 	if !r.Outside || err != nil || a.trust.verifySignature(c) == nil {
 		return a.issued.Revoke(ctx, r)
 	}
-	if c.IsCA && bytes.Equal(c.RawSubject, c.RawIssuer) { // by mistake, this would shut out all of its clients for good
+	// Revoking a root by mistake would shut out all of its clients for good. Old ones lack IsCA.
+	if c.CheckSignature(c.SignatureAlgorithm, c.RawTBSCertificate, c.Signature) == nil {
 		return nil, fmt.Errorf("%w: %q is a root: to refuse its clients, remove it from trusted-ca-file", ErrCertificateUnknown, c.Subject)
 	}
 	return a.issued.RevokeOutside(ctx, c, r)

@@ -262,7 +262,12 @@ func TestOutside_RevocationClosesConnectionsOnAllMembers(t *testing.T) {
 	all[0].must(t, "cert revoke "+p.file(t, alice)) // again
 	all[0].awaitOutput(t, "cert list --revoked", "alice, outside")
 	all[0].awaitOutput(t, "cert show "+p.file(t, alice), "revoked")
-	all[0].awaitOutput(t, "cert revoke "+testca.Write(t, p.dir+"/root.crt", testca.PEM(other)), "remove it from trusted-ca-file")
+	unmarked := testca.Root(t, "as in version 1", func(c *testca.Cert) { c.IsCA, c.BasicConstraintsValid = false, false })
+	for _, root := range []*testca.Cert{other, unmarked} {
+		if _, stderr, _ := all[0].ctl(t, "cert revoke "+testca.Write(t, p.dir+"/root.crt", testca.PEM(root))); !strings.Contains(stderr, "remove it from trusted-ca-file") {
+			t.Errorf("revoking the root %s: %q", root.Subject, stderr)
+		}
+	}
 	weak := p.tls(twin)
 	weak.MaxVersion, weak.CipherSuites = tls.VersionTLS12, []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA}
 	if _, err := hold(t, all[0].client, weak); err == nil {

@@ -82,9 +82,11 @@ func decodeOutside(items []ledger.Item, err error) ([]IssuedCertificate, error) 
 	var all []IssuedCertificate
 	for _, item := range items {
 		var r outsideRecord
-		malformed := json.Unmarshal(item.Value, &r)
+		err = cmp.Or(err, json.Unmarshal(item.Value, &r))
 		c, unparsed := x509.ParseCertificate(r.DER)
-		err = cmp.Or(err, malformed, unparsed)
+		if unparsed != nil {
+			continue // crypto/x509 has become stricter, so handshakes refuse it too
+		}
 		all = append(all, IssuedCertificate{Certificate: c, Profile: outsideProfile, Revoked: &Revocation{
 			Time: r.Time, Code: reasonCodes[r.Reason], Reason: r.Reason, expires: r.Expires,
 		}})
