@@ -318,6 +318,23 @@ func TestOutside_ReloadAndStatus(t *testing.T) {
 	awaitClosed(t, conn)
 }
 
+// getOverHTTP1 keeps one connection busy until ctx is done.
+func getOverHTTP1(ctx context.Context, t *testing.T, m member, config *tls.Config) {
+	gateway := &http.Client{Transport: &http.Transport{TLSClientConfig: config}}
+	defer gateway.CloseIdleConnections()
+	for ctx.Err() == nil {
+		r, err := gateway.Post("https://"+m.client+"/v3/kv/range", "application/json", strings.NewReader(`{"key":"aw=="}`))
+		if err == nil {
+			_, err = io.Copy(io.Discard, r.Body)
+			r.Body.Close()
+		}
+		if err != nil || r.StatusCode != http.StatusOK {
+			t.Errorf("get over HTTP/1.1: %v, %v", r, err)
+			return
+		}
+	}
+}
+
 // As SPIRE does it: the bundle gets the next CA, the workload gets its certificates from
 // that one, and the old CA leaves the bundle. The client's connections are older than all this.
 func TestOutside_SPIFFERotationFailsNoRequest(t *testing.T) {
@@ -359,6 +376,9 @@ func TestOutside_SPIFFERotationFailsNoRequest(t *testing.T) {
 				puts.Add(1)
 			}
 		})
+	}
+	for _, m := range all {
+		writers.Go(func() { getOverHTTP1(ctx, t, m, config) })
 	}
 	for round := 1; round <= 3; round++ {
 		next := testca.Root(t, fmt.Sprint("SPIRE ", round))

@@ -39,6 +39,8 @@ type connUsage struct {
 	open  atomic.Bool                  // it is among the controller's conns
 	meter atomic.Pointer[inflow.Meter] // nil until a gRPC server has the connection
 	slots atomic.Int64                 // that its reads hold
+
+	draining atomic.Bool
 }
 
 // AddConn counts a connection until it is closed. gRPC servers call it themselves. It closes a

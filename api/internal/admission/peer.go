@@ -86,6 +86,12 @@ func (a *Controller) newUsage(id state.Identity, copies int64) *connUsage {
 	return &connUsage{admission: a, copies: copies, memory: a.memory.Connect(budget.User{Name: id.Name, Administrator: id.Root})}
 }
 
+// Drain notes that the peer's connection is about to be closed.
+func (p *Peer) Drain() { p.usage.draining.Store(true) }
+
+// Draining reports whether Drain was called.
+func (p *Peer) Draining() bool { return p.usage.draining.Load() }
+
 // AuthType makes a peer gRPC's AuthInfo of a connection.
 func (*Peer) AuthType() string { return "cleat" }
 

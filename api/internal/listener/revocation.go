@@ -5,6 +5,7 @@ package listener
 import (
 	"crypto/x509"
 	"net"
+	"net/http"
 	"time"
 	"unique"
 
@@ -58,9 +59,9 @@ func (g *Group) trackTLS(c *admission.Conn, open tlsConn, leaf *x509.Certificate
 // outside certificates that are no longer trusted.
 func (g *Group) CloseRevoked(revoked func(*x509.Certificate) bool) {
 	byCertificate := map[encodedCertificate][]net.Conn{}
-	for _, open := range g.tlsConns.Range {
+	for conn, open := range g.tlsConns.Range {
 		if c := open.(tlsConn); c.outside != nil {
-			c.checkOutside()
+			c.checkOutside(conn.(*admission.Conn).Peer)
 		} else {
 			byCertificate[c.certificate] = append(byCertificate[c.certificate], c.raw)
 		}
@@ -76,15 +77,29 @@ func (g *Group) CloseRevoked(revoked func(*x509.Certificate) bool) {
 	}
 }
 
-func (c tlsConn) checkOutside() {
+func (c tlsConn) checkOutside(from *admission.Peer) {
 	switch trusted, revoked := c.outside.Check(); {
 	case trusted:
-	case revoked || c.http2 == nil:
+	case revoked:
 		_ = c.raw.Close() // as in CloseRevoked
 	default:
 		time.AfterFunc(drainTimeout, func() { _ = c.raw.Close() })
-		go c.http2.GoAway() // it returns when the connection is closed, at the latest
+		if c.http2 != nil {
+			go c.http2.GoAway() // it returns when the connection is closed, at the latest
+		} else {
+			from.Drain()
+		}
 	}
+}
+
+// closeDraining is GOAWAY for HTTP/1.1: it makes a response the last of a draining connection.
+func closeDraining(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if from, err := admission.HTTPPeerOf(r.Context()); err == nil && from.Draining() {
+			w.Header().Set("Connection", "close")
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 // TLSConns returns the number of open connections that CloseRevoked checks.
