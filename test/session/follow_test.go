@@ -97,6 +97,21 @@ func TestFollow_TakesOverFromARunningEtcd(t *testing.T) {
 	}
 }
 
+func TestFollow_NamesTheRoleThatItNeedsAtTheSource(t *testing.T) {
+	t.Parallel()
+	address, process := startEtcdIn(t, filepath.Join(t.TempDir(), "etcd"))
+	source := store{t, []string{"--endpoints=" + address}, process}
+	for _, line := range []string{"user add root:word", "user grant-role root root", "user add ann:word", "auth enable"} {
+		source.ctl(strings.Fields(line)...)
+	}
+	m := startCleatd(t)
+	for _, flags := range []string{"", "--user=ann:word"} {
+		if _, stderr, _ := m.ctl(t, "follow --from=http://"+address+" "+flags); !strings.HasSuffix(stderr, "add --user root, or use the certificate of such a user\n") {
+			t.Errorf("follow %s: %s", flags, stderr)
+		}
+	}
+}
+
 // startOldEtcd starts Debian's etcd 3.4.
 func startOldEtcd(t testing.TB) (address string, source store) {
 	t.Helper()

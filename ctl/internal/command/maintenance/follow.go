@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/client"
@@ -75,7 +76,7 @@ func followCluster(c *cli.Context) error {
 			defer connect.InBackground(c.Context, func(ctx context.Context) { keepRenewed(ctx, c, source.Context, bundle) })()
 		}
 		if err == nil {
-			err = followSource(c, source)
+			err = explainSourceUser(followSource(c, source))
 		}
 		if err == nil || !c.Bool("retry") || follow.IsRefusal(err) || errors.As(err, new(cmdline.Error)) {
 			return err
@@ -163,6 +164,17 @@ func followSource(c *cli.Context, source connect.Dialer) error {
 		defer connect.InBackground(c.Context, func(ctx context.Context) { trackMembers(ctx, bundle, f.Source) })()
 	}
 	return f.Run(c.Context)
+}
+
+// explainSourceUser replaces the usual hints, which are about this cluster's users. The
+// socket has all rights, so only the source returns these errors.
+func explainSourceUser(err error) error {
+	for _, refusal := range []error{rpctypes.ErrUserEmpty, rpctypes.ErrUserNotFound, rpctypes.ErrPermissionDenied} {
+		if errors.Is(failure.EtcdError(err), refusal) {
+			return failure.Explained(fmt.Errorf("%w: the source requires a user with the root role: add --user root, or use the certificate of such a user", err))
+		}
+	}
+	return err
 }
 
 // untilInterrupted returns a context that is canceled by the signals that would otherwise
