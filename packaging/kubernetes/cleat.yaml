@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 5ac9b6e8e5f53ad7d19022705d7bf286cf51bc9320c15a16dda705743ca9a350
+# 789fa79f33f48092729a52050ca3d5dfc3c08a66d3b48720d5fb46a247bd3509
 
 ---
 # Source: cleat/templates/service.yaml

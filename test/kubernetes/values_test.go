@@ -42,6 +42,8 @@ func TestChart_RefusesUnusableValues(t *testing.T) {
 		"clients[0].user=cluster-token":               "is taken by the release itself",
 		"clients[0].user=app,clients[0].secret=App_1": "values don't meet the specifications",
 
+		"clients[0].user=server,serverSecret=cleat-server":     "is taken by the release itself",
+		"clients[0].user=ca,trustedCAs[0].secret=cleat-ca":     "is taken by the release itself",
 		"trustedCAs[0].key=ca.crt":                             "trustedCAs[0] needs either secret or configMap",
 		"clientCRL.secret=a,clientCRL.configMap=b":             "clientCRL needs either secret or configMap",
 		"trustedCAs[0].secret=a,settings.trusted-ca-users=app": "settings.trusted-ca-users conflicts",

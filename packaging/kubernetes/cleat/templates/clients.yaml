@@ -1,5 +1,9 @@
 {{- $taken := dict }}
-{{- range list .Release.Name (include "cleat.tokenSecret" .) .Values.backupSecret }}
+{{- $own := list .Release.Name (include "cleat.tokenSecret" .) .Values.backupSecret }}
+{{- range (include "cleat.outside" . | fromJson).volumes }}
+{{- $own = append $own (.from.secret | default "") }}
+{{- end }}
+{{- range $own }}
 {{- $_ := set $taken (printf "%s/%s" $.Release.Namespace .) "the release itself" }}
 {{- end }}
 {{- range .Values.clients }}
