@@ -34,11 +34,11 @@ func Normalize(text []byte) []byte {
 	} {
 		text = bytes.ReplaceAll(text, []byte(r.old), []byte(r.new))
 	}
-	lines := bytes.Split(joined.ReplaceAll(text, []byte("-----\n$1")), []byte("\n"))
-	for i, line := range lines {
-		lines[i] = bytes.Trim(line, " \t")
+	plain := make([]byte, 0, len(text)+1)
+	for line := range bytes.SplitSeq(joined.ReplaceAll(text, []byte("-----\n$1")), []byte("\n")) {
+		plain = append(append(plain, bytes.Trim(line, " \t")...), '\n')
 	}
-	return bytes.Join(lines, []byte("\n"))
+	return plain[:len(plain)-1]
 }
 
 // Blocks returns all PEM blocks of a text. It fails if there is none, with the

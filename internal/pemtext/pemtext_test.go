@@ -11,6 +11,7 @@ import (
 	"encoding/binary"
 	"encoding/pem"
 	"math/big"
+	"runtime"
 	"strings"
 	"testing"
 	"unicode/utf16"
@@ -81,6 +82,18 @@ func TestCertificates_RefusalNamesTheCause(t *testing.T) {
 		if _, err := Certificates([]byte(c.text)); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, want %q", name, err, c.want)
 		}
+	}
+}
+
+// A member with little memory may be given any file by mistake.
+func TestNormalize_NeedsNoMemoryForEachLine(t *testing.T) {
+	text := []byte(strings.Repeat("\n", 1<<18))
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	Normalize(text)
+	runtime.ReadMemStats(&after)
+	if times := (after.TotalAlloc - before.TotalAlloc) / uint64(len(text)); times > 16 {
+		t.Errorf("it allocated %d times the size of the text", times)
 	}
 }
 
