@@ -175,11 +175,11 @@ sooner. Use the same value on all members. The minimum TTL of leases is 1.5 time
 	"hash-interval": `If the data of the members differs, the CORRUPT alarm is raised, as in etcd. A comparison of a large
 store takes longer than the interval, and continues across compactions. Data that has not changed is compared at most every
 4 hours. The metric cleat_hash_comparison_age_seconds is the time since the last complete comparison.`,
-	"trusted-ca-file": `Each file may contain several CAs and have up to 8 MiB. They count on the client port only. Give all members the same ones;
+	"trusted-ca-file": `Each file may contain several CAs and have up to 2 MiB. They count on the client port only. Give all members the same ones;
 cleatctl status reports a difference. A member starts although a file is missing, and refuses that file's clients until it appears.`,
 	"trusted-ca-users": `A * matches any text. A pattern with :// or urn: matches URI names, which are tried first, and any other the common name.
 A certificate that matches no pattern is refused. A user may have up to 512 bytes.`,
-	"client-crl-file": `A list applies to the certificates and intermediates of its issuer, and closes their connections. Its signature is not checked.
+	"client-crl-file": `A list applies to the certificates and intermediates of its issuer, and closes their connections. Its signature is not checked. The file may have up to 2 MiB.
 While the file has not been loaded since the start, all outside certificates are refused.`,
 	"cert-file": `The chain may be in any order. A pair that is incomplete, expired or not for servers is reported, and the previous one stays in use.
 Contexts and agents get the member's own certificate, and so do clients that dial a host name which only that one has.`,

@@ -21,6 +21,7 @@ import (
 	"crypto/x509"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -166,10 +167,11 @@ func (p *Port) TLS() *tls.Config {
 }
 
 // needsMember reports whether the client asks for the member's certificate, or for a name
-// that only that one has.
+// that only that one has. OpenSSL, unlike Go, accepts a common name in place of DNS names.
 func needsMember(hello *tls.ClientHelloInfo, outside, member *x509.Certificate) bool {
-	return slices.Contains(hello.SupportedProtos, certificate.MemberProtocol) ||
-		outside.VerifyHostname(hello.ServerName) != nil && member.VerifyHostname(hello.ServerName) == nil
+	name := hello.ServerName
+	fits := outside.VerifyHostname(name) == nil || len(outside.DNSNames) == 0 && strings.EqualFold(outside.Subject.CommonName, name)
+	return slices.Contains(hello.SupportedProtos, certificate.MemberProtocol) || !fits && member.VerifyHostname(name) == nil
 }
 
 // find returns the last good content of a setting with one source; it may be empty.

@@ -28,7 +28,8 @@ const (
 	// retryInterval is for errors that pass without a change of the file.
 	retryInterval = 5 * time.Second
 
-	maxFileBytes = 8 << 20
+	// Parsing a revocation list takes up to 16 times its size, and a member may have 128 MiB.
+	maxFileBytes = 2 << 20
 )
 
 // source is the file of a setting, or the two of a key pair.

@@ -72,6 +72,14 @@ func TestSource_IgnoresABundleThatIsBeingWritten(t *testing.T) {
 	}
 }
 
+// A list of 8 MiB took a member with 128 MiB to 164 MiB.
+func TestSource_RefusesAFileThatASmallMemberCannotLoad(t *testing.T) {
+	text := append(testca.Root(t, "ca").CRL(t, time.Hour), strings.Repeat("#", 2<<20)...)
+	if errs := Check(Config{}, Config{CRLFile: file(t, text)}); len(errs) != 1 || !strings.Contains(errs[0].Error(), "at most 2 MiB") {
+		t.Errorf("got %v", errs)
+	}
+}
+
 func TestSource_KeepsTheLastGoodPair(t *testing.T) {
 	root := testca.Root(t, "ca")
 	old, next := root.Server(t, "old"), root.Server(t, "next")
@@ -115,6 +123,15 @@ func TestPort_ChoosesTheServerCertificate(t *testing.T) {
 		if got := served(t, p, tls.ClientHelloInfo{ServerName: c.name, SupportedProtos: []string{c.protocol}}); got != c.want {
 			t.Errorf("%+v: got %s", c, got)
 		}
+	}
+}
+
+// Clients that use OpenSSL accept the common name of a certificate without DNS names.
+func TestPort_ServesACertificateForItsCommonName(t *testing.T) {
+	pair := testca.Root(t, "ca").Server(t, "MEMBER", func(c *testca.Cert) { c.DNSNames = nil })
+	p := open(t, Config{CertFile: file(t, pair.WithKey(t))})
+	if got := served(t, p, tls.ClientHelloInfo{ServerName: "member"}); got != "MEMBER" {
+		t.Errorf("got %s", got)
 	}
 }
 
