@@ -180,6 +180,7 @@ func (b *Bundle) Of(token string) (bool, error) {
 // if it was dialed by name, its certificate must also contain the name. crypto/tls does not
 // report addresses, which only [Bundle.Credentials] checks. NextProtos asks a member that
 // serves an outside certificate for its own, so append to it instead of replacing it.
+// For HTTP/1.1 to members that predate the setting cert-file, append "http/1.1".
 func (b *Bundle) TLS() *tls.Config {
 	return &tls.Config{
 		MinVersion:           tls.VersionTLS13,

@@ -57,7 +57,8 @@ type Config struct {
 
 // TLS returns settings for connections other than gRPC, such as HTTP. The certificate is
 // read again for each handshake; the CA certificates are those of this call, because
-// crypto/tls has no hook to replace them. Credentials reads both again.
+// crypto/tls has no hook to replace them. Credentials reads both again. A member with the
+// setting cert-file serves that certificate to these connections, so CACert needs its CA.
 func (c Config) TLS() (*tls.Config, error) {
 	f, err := open(c)
 	if err != nil {
@@ -171,7 +172,7 @@ type reloadingCredentials struct {
 func (r *reloadingCredentials) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	config := r.files.config()
 	config.ServerName = r.name
-	if r.member || certificate.HasClusterRoot(r.files.CACert) {
+	if r.member || certificate.TrustsCluster(config) {
 		config.NextProtos = []string{certificate.MemberProtocol}
 	}
 	return credentials.NewTLS(config).ClientHandshake(ctx, authority, conn)

@@ -3,24 +3,32 @@
 package certificate
 
 import (
+	"bytes"
+	"crypto/tls"
 	"crypto/x509"
-	"os"
 	"slices"
 	"strings"
-
-	"github.com/cleatd/cleat/internal/pemtext"
 )
 
 // MemberProtocol is the ALPN name by which a client asks for the member's own certificate,
 // in place of an outside one. It accompanies h2 or http/1.1, and alone stands for the latter.
 const MemberProtocol = "cleat-member/1"
 
-// HasClusterRoot reports whether a cluster has made one of the roots in a file. A client
-// that trusts it needs the member's certificate.
-func HasClusterRoot(file string) bool {
-	text, _ := os.ReadFile(file) // the caller reports a bad file
-	roots, _ := pemtext.Certificates(text)
-	return slices.ContainsFunc(roots, func(c *x509.Certificate) bool { return strings.HasPrefix(c.Subject.CommonName, "cleat root ") })
+// TrustsCluster reports whether a client has a cluster's root, and so needs the member's
+// certificate. It recognizes an imported root by the chain of the client's own certificate.
+// The configuration must have GetClientCertificate.
+func TrustsCluster(config *tls.Config) bool {
+	own, err := config.GetClientCertificate(nil)
+	if err != nil || config.RootCAs == nil {
+		return false
+	}
+	chain, _ := x509.ParseCertificates(slices.Concat(own.Certificate...)) // the server reports a bad one
+	issued := len(chain) > 0 && strings.HasPrefix(chain[0].Issuer.CommonName, "cleat intermediate ")
+	//lint:ignore SA1019 it omits only the system's roots
+	return slices.ContainsFunc(config.RootCAs.Subjects(), func(root []byte) bool {
+		return bytes.Contains(root, []byte("cleat root ")) ||
+			issued && slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return bytes.Equal(c.RawIssuer, root) })
+	})
 }
 
 // Client is the holder of a certificate that a handshake has accepted.

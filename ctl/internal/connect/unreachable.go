@@ -97,7 +97,7 @@ func (d Dialer) explainTLS(err error) error {
 	case unknownCA && d.Context != "":
 		return fmt.Errorf("%w: context %s is for another cluster, or the cluster's root was replaced: log in again: %s", err, d.Context, loginAgain)
 	case unknownCA:
-		return fmt.Errorf("%w: --cacert does not contain this cluster's CA; cleatctl cert issue writes the current CA certificates", err)
+		return fmt.Errorf("%w: --cacert does not contain this cluster's CA, or that of the member's cert-file; cleatctl cert issue writes the current CA certificates", err)
 	case errors.As(err, new(x509.HostnameError)):
 		return fmt.Errorf("%w: use a name or address from the member's certificate, or add this one to its setting cert-names", err)
 	case refused && strings.Contains(alert.Error(), "certificate required"):
