@@ -170,7 +170,11 @@ func (c *caller) localIdentity(ctx context.Context) (state.Identity, error) {
 	if c.err != nil {
 		return state.Identity{}, c.err
 	}
-	return c.id, nil
+	id := c.id
+	if c.authorizer.machine.Format() < state.IssuerFormat {
+		id.Issuer = "" // commands cannot have one yet
+	}
+	return id, nil
 }
 
 // requireUser is identity for requests that every user may send, but nobody else.

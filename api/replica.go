@@ -59,7 +59,6 @@ func (r *replica) propose(ctx context.Context, c call, command []byte) (state.Re
 	if len(command) > r.limits.Load().MaxRequestBytes {
 		return state.Reply{}, rpctypes.ErrGRPCRequestTooLarge
 	}
-	command = r.machine.Downgrade(command)
 	var reply state.Reply
 	err := r.traceStep(ctx, "agree", func(ctx context.Context) error {
 		result, err := r.proposeInTurn(r.deadlines.context(ctx, c.start), c, r.machine.Compress(command))

@@ -33,8 +33,8 @@ type Identity struct {
 // requires (see format.go).
 const commandVersion = 1
 
-// issuerFormat is the format that a command with an issuer requires.
-const issuerFormat = 8
+// IssuerFormat is the format that a command requires if its [Identity] has an issuer.
+const IssuerFormat = 8
 
 // kind is the type of a command. The numbers are stored in the log: never reuse
 // one.
@@ -119,7 +119,7 @@ func appendPrefix(b []byte, k kind, id Identity) []byte {
 		flags |= flagRevision
 	}
 	if id.Issuer != "" {
-		version, flags = issuerFormat, flags|flagIssuer
+		version, flags = IssuerFormat, flags|flagIssuer
 	}
 	b = append(b, version, byte(k), flags)
 	b = binary.AppendUvarint(b, uint64(len(id.Name)))
@@ -154,21 +154,6 @@ func splitCommand(c []byte) (k kind, id Identity, body []byte, err error) {
 		return 0, Identity{}, nil, fmt.Errorf("%w: truncated identity", ErrCommand)
 	}
 	return kind(c[1]), id, f.rest, nil
-}
-
-// Downgrade returns a command without its caller's issuer if the cluster's format does not
-// allow one, and otherwise its argument. Every command of a client needs it, before
-// [Machine.Compress]. It may be called concurrently.
-func (m *Machine) Downgrade(command []byte) []byte {
-	if m.Format() >= issuerFormat {
-		return command
-	}
-	k, id, body, err := splitCommand(command)
-	if err != nil || id.Issuer == "" {
-		return command
-	}
-	id.Issuer = ""
-	return append(appendPrefix(nil, k, id), body...)
 }
 
 func requestCommand(k kind, id Identity, m proto.Message) []byte {

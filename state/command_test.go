@@ -24,16 +24,13 @@ func TestCommand_ContainsTheIdentity(t *testing.T) {
 func TestCommand_HasAnIssuerOnlyInItsFormat(t *testing.T) {
 	r := compressiblePut(4 << 10)
 	plain, issued := PutCommand(Identity{Name: "alice"}, r), PutCommand(Identity{Name: "alice", Issuer: "CA"}, r)
-	old, m := machineOfFormat(t, issuerFormat-1), machineOfFormat(t, issuerFormat)
-	if !bytes.Equal(old.Downgrade(issued), plain) {
-		t.Error("an older member gets another command than for a user of the cluster's CA")
-	}
-	for _, command := range [][]byte{issued, m.Compress(m.Downgrade(issued))} {
+	old, m := machineOfFormat(t, IssuerFormat-1), machineOfFormat(t, IssuerFormat)
+	for _, command := range [][]byte{issued, m.Compress(issued)} {
 		if _, err := ParseResult(mustApply(t, old, old.AppliedIndex()+1, command)[0]); !errors.Is(err, ErrFormat) {
 			t.Errorf("%d bytes in the older format: %v", len(command), err)
 		}
 	}
-	command := m.Compress(m.Downgrade(issued))
+	command := m.Compress(issued)
 	mustFollow(t, m, command)
 	if got, err := m.Origins(time.Time{}).Of(2); err != nil || got.Issuer != "CA" || len(command) > len(plain)/2 {
 		t.Errorf("%+v, %v from %d of %d bytes", got, err, len(command), len(plain))
@@ -43,7 +40,7 @@ func TestCommand_HasAnIssuerOnlyInItsFormat(t *testing.T) {
 func FuzzCommandPrefix(f *testing.F) {
 	f.Add(appendPrefix(nil, kindPut, Identity{Name: "alice", Revision: 300}))
 	f.Add(appendPrefix(nil, kindPut, Identity{Name: "alice", Revision: 300, Issuer: "CA"}))
-	f.Add([]byte{issuerFormat, byte(kindPut), flagIssuer, 0, 2, 'C'})
+	f.Add([]byte{IssuerFormat, byte(kindPut), flagIssuer, 0, 2, 'C'})
 	f.Add(put("a", "1"))
 	f.Fuzz(func(t *testing.T, c []byte) {
 		k, id, body, err := splitCommand(c)

@@ -26,7 +26,7 @@ import (
 // cluster with one user writes nothing, and an entry with many writes one record.
 //
 // A user's issuer is a run of its own, at the same distance and before the user's. Versions
-// before issuerFormat use the last run at a distance, so they can read newer backups.
+// before IssuerFormat use the last run at a distance, so they can read newer backups.
 
 // originFormat is the format that both tables require.
 const originFormat = 3
@@ -108,7 +108,7 @@ func (a *applier) recordUser(k kind, before int64) {
 	}
 	w := writer{recorded: true, expired: k == kindLeaseExpire, user: a.caller.Name, issuer: a.caller.Issuer}
 	last := a.machine.lastWriter
-	if a.format < issuerFormat {
+	if a.format < IssuerFormat {
 		last.issuer = "" // a backup may have brought one, which older members do not see
 	}
 	if last == w {

@@ -227,11 +227,11 @@ func TestOrigin_RestoredIssuerIsIgnoredInOlderFormats(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, format := range []uint32{issuerFormat - 1, issuerFormat} {
+	for _, format := range []uint32{IssuerFormat - 1, IssuerFormat} {
 		mustFollow(t, m, MemberSetCommand(Identity{Root: true}, Member{ID: 1, Name: "one", Format: format}), FormatCommand(format))
 		before := tablesOf(t, m)
 		mustFollow(t, m, PutCommand(Identity{Name: "a"}, &pb.PutRequest{Key: []byte("k")}))
-		if recorded := strings.Count(tablesOf(t, m), "\n") > strings.Count(before, "\n"); recorded != (format == issuerFormat) {
+		if recorded := strings.Count(tablesOf(t, m), "\n") > strings.Count(before, "\n"); recorded != (format == IssuerFormat) {
 			t.Errorf("format %d: a put without the issuer has a record: %v", format, recorded)
 		}
 	}
