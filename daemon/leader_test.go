@@ -107,3 +107,24 @@ func TestFormat_RaisedOnceAllMembersSupportIt(t *testing.T) {
 		t.Errorf("an older version on newer data: %v", err)
 	}
 }
+
+func TestFormat_RaiseIsLoggedByAMemberThatHasJustJoined(t *testing.T) {
+	var log logBuffer
+	older, newer := advertisedOptions(t, "one"), advertisedOptions(t, "two")
+	older.newestFormat, newer.Logger = state.Format-1, NewLogger(&log, newer.Level)
+	one, two := startMember(t, older), startMember(t, newer)
+	two.join(one.invite(&admin.InviteRequest{}))
+	two.awaitVoter()
+	two.takeLeadership()
+	const message = "data format upgraded"
+	if strings.Contains(log.String(), message) {
+		t.Fatalf("a new cluster has logged an upgrade:\n%s", &log)
+	}
+	two.remove(one)
+	testprocess.Eventually(t, "the upgrade is logged", func() error {
+		if !strings.Contains(log.String(), message) {
+			return fmt.Errorf("the format is %d", two.member().machine.Format())
+		}
+		return nil
+	})
+}

@@ -272,10 +272,10 @@ func (s *Service) RaiseFormat(ctx context.Context) error {
 	for {
 		changed := s.Machine.MembersChanged()
 		var retry <-chan time.Time
-		if next := s.commonFormat(); next > s.Machine.Format() {
+		if next, current := s.commonFormat(), s.Machine.Format(); next > current {
 			_, err := cluster.Committed(s.Node.Propose(ctx, state.FormatCommand(next)))
 			switch {
-			case err == nil && s.Dir.Created(): // no older version has ever run here
+			case err == nil && s.Dir.Created() && current == 1: // a new cluster, in which no older version has run
 			case err == nil:
 				s.Logger.Info("data format upgraded: older versions of cleatd can no longer run in this cluster", "format", next)
 			case ctx.Err() == nil:
