@@ -34,6 +34,17 @@ func TestNotices_OfLoopbackAreAboutNamesOnly(t *testing.T) {
 	}
 }
 
+// Other machines resolve the name by themselves, and reach a listener on all addresses.
+func TestNotices_OfLoopbackSpareWildcardListeners(t *testing.T) {
+	lookup := func(context.Context, string) ([]string, error) { return []string{"127.0.1.1"}, nil }
+	for ca, want := range map[string]int{":2381": 0, "": 1} {
+		c := &settings.Config{ListenClient: "0.0.0.0:2379", ListenPeer: "[::]:2380", ListenCA: ca}
+		if got := Notices(t.Context(), c, "store1", lookup); len(got) != want {
+			t.Errorf("listen-ca %q: %v, want %d", ca, got, want)
+		}
+	}
+}
+
 func TestNotices_SayWhenClientsAreSentElsewhere(t *testing.T) {
 	lookup := func(_ context.Context, host string) ([]string, error) {
 		if ips, isName := map[string][]string{"db": {"fd00::1", "10.0.0.1"}, "localhost": {"127.0.0.1"}, "unknown": nil}[host]; isName {
@@ -45,11 +56,13 @@ func TestNotices_SayWhenClientsAreSentElsewhere(t *testing.T) {
 		advertise, forClients, client, peer string
 		want                                int
 	}{
-		{"10.0.0.1", "", "127.0.0.1:2379", "", 1},
-		{"10.0.0.1", "", "localhost:2379", "", 1},
-		{"10.0.0.1", "", "192.168.0.1:2379", ":2380", 1},
+		{"127.0.0.1", "", "192.168.0.1:2379", ":2380", 1}, // the one address that every machine has
 		{"db", "", "192.168.0.1:2379", "", 1},
-		{"10.0.0.1", "10.0.0.1", "127.0.0.1:2379", "", 0}, // the advice
+		{"db", "db", "192.168.0.1:2379", "", 0},            // the advice
+		{"203.0.113.1", "", "10.0.0.1:2379", ":2380", 0},   // NAT
+		{"203.0.113.1", "", "db:2379", "10.0.0.1:2380", 0}, // NAT
+		{"10.0.0.1", "", "127.0.0.1:2379", "", 0},          // a proxy, or only local clients
+		{"10.0.0.1", "", "localhost:2379", "", 0},
 		{"10.0.0.1", "", "192.168.0.1:2379", "", 0},
 		{"10.0.0.1", "", "192.168.0.1:2379", "192.168.0.1:2380", 0},
 		{"10.0.0.1", "", ":2379", "", 0},
