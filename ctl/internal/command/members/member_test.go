@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/internal/testprocess"
@@ -22,6 +23,7 @@ type fakeCluster struct {
 	members []*pb.Member
 	leader  uint64
 	asked   any
+	reports *admin.StatusResponse
 }
 
 func (c *fakeCluster) header() *pb.ResponseHeader {
@@ -67,7 +69,7 @@ func (c fakeMaintenance) MoveLeader(_ context.Context, r *pb.MoveLeaderRequest) 
 }
 
 func (c *fakeCluster) open(t *testing.T) string {
-	o := &ctltest.Admin{}
+	o := &ctltest.Admin{Reports: c.reports}
 	return ctltest.Serve(t, o, func(r grpc.ServiceRegistrar) {
 		pb.RegisterClusterServer(r, c)
 		pb.RegisterMaintenanceServer(r, fakeMaintenance{fakeCluster: c})
@@ -89,6 +91,16 @@ func TestEndpoint_WarnsThatASharedURLReachesAnyMember(t *testing.T) {
 	_, _, stderr := ctltest.Run(t, "endpoint", "status", "--cluster", "--socket", c.open(t))
 	if strings.Count(stderr, "warning") != 1 || !strings.Contains(stderr, "several members advertise "+shared[0]) {
 		t.Error(stderr)
+	}
+}
+
+// Members without the setting advertise all list 127.0.0.1:2379.
+func TestEndpoint_DoesNotWarnOfASharedURLThatItDoesNotDial(t *testing.T) {
+	shared := []string{"https://" + testprocess.ClosedAddress(t)}
+	c := &fakeCluster{leader: 1, members: []*pb.Member{{ID: 1, ClientURLs: shared}, {ID: 2, ClientURLs: shared}}}
+	c.reports = &admin.StatusResponse{Members: []*admin.MemberStatus{{Id: 1}, {Id: 2, Status: &admin.StatusResponse{}}}}
+	if code, _, stderr := ctltest.Run(t, "endpoint", "status", "--cluster", "--socket", c.open(t)); code != failure.ExitOK || stderr != "" {
+		t.Errorf("exit code %d: %s", code, stderr)
 	}
 }
 
