@@ -122,15 +122,19 @@ func (l listener) connect(ctx context.Context, timeout time.Duration) error {
 // remedy depends on how a connection failed: a refusal comes from a machine that is
 // reachable, whereas firewalls drop packets or report that there is no route.
 func (l listener) remedy(err error) string {
+	setting := "advertise"
+	if l.kind == "client" {
+		setting = "advertise-client (by default advertise)"
+	}
 	switch {
 	case l.own:
 		return "check which process uses the port (ss -tlnp), and the setting listen-" + l.kind
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return "start cleatd on that machine; if it runs, correct advertise and listen-" + l.kind + " there"
+		return "start cleatd on that machine; if it runs, correct " + setting + " and listen-" + l.kind + " there"
 	case errors.As(err, new(*net.DNSError)):
-		return "correct the name in DNS, or advertise there"
+		return "correct the name in DNS, or " + setting + " there"
 	}
-	return "check that the machine is up, and open the port in the firewalls between the machines, or correct advertise there"
+	return "check that the machine is up, and open the port in the firewalls between the machines, or correct " + setting + " there"
 }
 
 // localAddress is where a listener on all addresses is reached on this machine.

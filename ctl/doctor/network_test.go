@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -53,4 +54,13 @@ func TestPorts_OfAllMembers(t *testing.T) {
 	p.Status.Version = "9.9"
 	p.versions()
 	p.expect(t, "versions", "ok version: ", "warning version: the member runs version 9.9, but cleatctl is version "+p.Version)
+}
+
+func TestRemedy_NamesTheSettingForTheListener(t *testing.T) {
+	for _, err := range []error{syscall.ECONNREFUSED, new(net.DNSError), os.ErrDeadlineExceeded} {
+		client, peer := listener{kind: "client"}.remedy(err), listener{kind: "peer"}.remedy(err)
+		if !strings.Contains(client, "advertise-client") || strings.Contains(peer, "advertise-client") {
+			t.Errorf("%q for a client listener, %q for a peer listener", client, peer)
+		}
+	}
 }
