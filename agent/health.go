@@ -117,7 +117,7 @@ func (u *upstream) quorumAt(ctx context.Context, endpoint, except string) bool {
 	conn, err := grpc.NewClient("passthrough:///cleat", grpc.WithTransportCredentials(insecure.NewCredentials()), // as in newUpstream
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			won, err := dialNearest(ctx, []candidate{{endpoint: endpoint}}, protocol(u.bundle, "h2"), nil)
-			if err == nil && except != "" && memberOf(won.tls).ID == except { // a proxy has no ID
+			if err == nil && memberOf(won.tls).ID == except {
 				return nil, errors.Join(errors.New("the same member responds"), won.Close())
 			}
 			return won.Conn, err
