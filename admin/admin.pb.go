@@ -4948,111 +4948,6 @@ func (x *RevokeCertificateResponse) GetCertificates() []*IssuedCertificate {
 	return nil
 }
 
-type IdentifyCertificateRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// der is the client's certificate, followed by the intermediates that it sends.
-	Der           []byte `protobuf:"bytes,1,opt,name=der,proto3" json:"der,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *IdentifyCertificateRequest) Reset() {
-	*x = IdentifyCertificateRequest{}
-	mi := &file_admin_proto_msgTypes[72]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *IdentifyCertificateRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*IdentifyCertificateRequest) ProtoMessage() {}
-
-func (x *IdentifyCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[72]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use IdentifyCertificateRequest.ProtoReflect.Descriptor instead.
-func (*IdentifyCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{72}
-}
-
-func (x *IdentifyCertificateRequest) GetDer() []byte {
-	if x != nil {
-		return x.Der
-	}
-	return nil
-}
-
-type IdentifyCertificateResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Refusal       string                 `protobuf:"bytes,1,opt,name=refusal,proto3" json:"refusal,omitempty"` // empty if it is accepted
-	User          string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
-	Issuer        string                 `protobuf:"bytes,3,opt,name=issuer,proto3" json:"issuer,omitempty"` // empty for the cluster CA
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *IdentifyCertificateResponse) Reset() {
-	*x = IdentifyCertificateResponse{}
-	mi := &file_admin_proto_msgTypes[73]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *IdentifyCertificateResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*IdentifyCertificateResponse) ProtoMessage() {}
-
-func (x *IdentifyCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[73]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use IdentifyCertificateResponse.ProtoReflect.Descriptor instead.
-func (*IdentifyCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{73}
-}
-
-func (x *IdentifyCertificateResponse) GetRefusal() string {
-	if x != nil {
-		return x.Refusal
-	}
-	return ""
-}
-
-func (x *IdentifyCertificateResponse) GetUser() string {
-	if x != nil {
-		return x.User
-	}
-	return ""
-}
-
-func (x *IdentifyCertificateResponse) GetIssuer() string {
-	if x != nil {
-		return x.Issuer
-	}
-	return ""
-}
-
 type RevocationListRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// issuer is the ID of the issuer's key in hex; empty for the current one.
@@ -5063,7 +4958,7 @@ type RevocationListRequest struct {
 
 func (x *RevocationListRequest) Reset() {
 	*x = RevocationListRequest{}
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5075,7 +4970,7 @@ func (x *RevocationListRequest) String() string {
 func (*RevocationListRequest) ProtoMessage() {}
 
 func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5088,7 +4983,7 @@ func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListRequest.ProtoReflect.Descriptor instead.
 func (*RevocationListRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{74}
+	return file_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RevocationListRequest) GetIssuer() string {
@@ -5107,7 +5002,7 @@ type RevocationListResponse struct {
 
 func (x *RevocationListResponse) Reset() {
 	*x = RevocationListResponse{}
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5119,7 +5014,7 @@ func (x *RevocationListResponse) String() string {
 func (*RevocationListResponse) ProtoMessage() {}
 
 func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5132,7 +5027,7 @@ func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListResponse.ProtoReflect.Descriptor instead.
 func (*RevocationListResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{75}
+	return file_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RevocationListResponse) GetDer() []byte {
@@ -5153,7 +5048,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5165,7 +5060,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5178,7 +5073,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{76}
+	return file_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *AuditRequest) GetSince() *timestamppb.Timestamp {
@@ -5204,7 +5099,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5216,7 +5111,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5229,7 +5124,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{77}
+	return file_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *AuditResponse) GetEvents() []*AuditEvent {
@@ -5265,7 +5160,7 @@ type AuditEvent struct {
 
 func (x *AuditEvent) Reset() {
 	*x = AuditEvent{}
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5277,7 +5172,7 @@ func (x *AuditEvent) String() string {
 func (*AuditEvent) ProtoMessage() {}
 
 func (x *AuditEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5290,7 +5185,7 @@ func (x *AuditEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEvent.ProtoReflect.Descriptor instead.
 func (*AuditEvent) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{78}
+	return file_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *AuditEvent) GetTime() *timestamppb.Timestamp {
@@ -5432,7 +5327,7 @@ type ClusterKey struct {
 
 func (x *ClusterKey) Reset() {
 	*x = ClusterKey{}
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5444,7 +5339,7 @@ func (x *ClusterKey) String() string {
 func (*ClusterKey) ProtoMessage() {}
 
 func (x *ClusterKey) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5457,7 +5352,7 @@ func (x *ClusterKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKey.ProtoReflect.Descriptor instead.
 func (*ClusterKey) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{79}
+	return file_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ClusterKey) GetId() string {
@@ -5534,7 +5429,7 @@ type LockCARequest struct {
 
 func (x *LockCARequest) Reset() {
 	*x = LockCARequest{}
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5546,7 +5441,7 @@ func (x *LockCARequest) String() string {
 func (*LockCARequest) ProtoMessage() {}
 
 func (x *LockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5559,7 +5454,7 @@ func (x *LockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCARequest.ProtoReflect.Descriptor instead.
 func (*LockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{80}
+	return file_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *LockCARequest) GetRemoveFile() bool {
@@ -5577,7 +5472,7 @@ type LockCAResponse struct {
 
 func (x *LockCAResponse) Reset() {
 	*x = LockCAResponse{}
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5589,7 +5484,7 @@ func (x *LockCAResponse) String() string {
 func (*LockCAResponse) ProtoMessage() {}
 
 func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5602,7 +5497,7 @@ func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCAResponse.ProtoReflect.Descriptor instead.
 func (*LockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{81}
+	return file_admin_proto_rawDescGZIP(), []int{79}
 }
 
 type UnlockCARequest struct {
@@ -5616,7 +5511,7 @@ type UnlockCARequest struct {
 
 func (x *UnlockCARequest) Reset() {
 	*x = UnlockCARequest{}
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5628,7 +5523,7 @@ func (x *UnlockCARequest) String() string {
 func (*UnlockCARequest) ProtoMessage() {}
 
 func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5641,7 +5536,7 @@ func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCARequest.ProtoReflect.Descriptor instead.
 func (*UnlockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{82}
+	return file_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *UnlockCARequest) GetKeys() []byte {
@@ -5660,7 +5555,7 @@ type UnlockCAResponse struct {
 
 func (x *UnlockCAResponse) Reset() {
 	*x = UnlockCAResponse{}
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5672,7 +5567,7 @@ func (x *UnlockCAResponse) String() string {
 func (*UnlockCAResponse) ProtoMessage() {}
 
 func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5685,7 +5580,7 @@ func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCAResponse.ProtoReflect.Descriptor instead.
 func (*UnlockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{83}
+	return file_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *UnlockCAResponse) GetId() string {
@@ -5706,7 +5601,7 @@ type RotateClusterKeyRequest struct {
 
 func (x *RotateClusterKeyRequest) Reset() {
 	*x = RotateClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5718,7 +5613,7 @@ func (x *RotateClusterKeyRequest) String() string {
 func (*RotateClusterKeyRequest) ProtoMessage() {}
 
 func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5731,7 +5626,7 @@ func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{84}
+	return file_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RotateClusterKeyRequest) GetPatienceSeconds() int64 {
@@ -5753,7 +5648,7 @@ type RotateClusterKeyResponse struct {
 
 func (x *RotateClusterKeyResponse) Reset() {
 	*x = RotateClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5765,7 +5660,7 @@ func (x *RotateClusterKeyResponse) String() string {
 func (*RotateClusterKeyResponse) ProtoMessage() {}
 
 func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5778,7 +5673,7 @@ func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{85}
+	return file_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RotateClusterKeyResponse) GetOld() string {
@@ -5810,7 +5705,7 @@ type ExportClusterKeyRequest struct {
 
 func (x *ExportClusterKeyRequest) Reset() {
 	*x = ExportClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5822,7 +5717,7 @@ func (x *ExportClusterKeyRequest) String() string {
 func (*ExportClusterKeyRequest) ProtoMessage() {}
 
 func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5835,7 +5730,7 @@ func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{86}
+	return file_admin_proto_rawDescGZIP(), []int{84}
 }
 
 type ExportClusterKeyResponse struct {
@@ -5850,7 +5745,7 @@ type ExportClusterKeyResponse struct {
 
 func (x *ExportClusterKeyResponse) Reset() {
 	*x = ExportClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5862,7 +5757,7 @@ func (x *ExportClusterKeyResponse) String() string {
 func (*ExportClusterKeyResponse) ProtoMessage() {}
 
 func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5875,7 +5770,7 @@ func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{87}
+	return file_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ExportClusterKeyResponse) GetKeys() []byte {
@@ -5901,7 +5796,7 @@ type ConfirmExportRequest struct {
 
 func (x *ConfirmExportRequest) Reset() {
 	*x = ConfirmExportRequest{}
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5913,7 +5808,7 @@ func (x *ConfirmExportRequest) String() string {
 func (*ConfirmExportRequest) ProtoMessage() {}
 
 func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5926,7 +5821,7 @@ func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmExportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{88}
+	return file_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ConfirmExportRequest) GetId() string {
@@ -5944,7 +5839,7 @@ type ConfirmExportResponse struct {
 
 func (x *ConfirmExportResponse) Reset() {
 	*x = ConfirmExportResponse{}
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5956,7 +5851,7 @@ func (x *ConfirmExportResponse) String() string {
 func (*ConfirmExportResponse) ProtoMessage() {}
 
 func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5969,7 +5864,7 @@ func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmExportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{89}
+	return file_admin_proto_rawDescGZIP(), []int{87}
 }
 
 type RemovePlainKeyRequest struct {
@@ -5980,7 +5875,7 @@ type RemovePlainKeyRequest struct {
 
 func (x *RemovePlainKeyRequest) Reset() {
 	*x = RemovePlainKeyRequest{}
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5992,7 +5887,7 @@ func (x *RemovePlainKeyRequest) String() string {
 func (*RemovePlainKeyRequest) ProtoMessage() {}
 
 func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6005,7 +5900,7 @@ func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyRequest.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{90}
+	return file_admin_proto_rawDescGZIP(), []int{88}
 }
 
 type RemovePlainKeyResponse struct {
@@ -6016,7 +5911,7 @@ type RemovePlainKeyResponse struct {
 
 func (x *RemovePlainKeyResponse) Reset() {
 	*x = RemovePlainKeyResponse{}
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6028,7 +5923,7 @@ func (x *RemovePlainKeyResponse) String() string {
 func (*RemovePlainKeyResponse) ProtoMessage() {}
 
 func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6041,7 +5936,7 @@ func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyResponse.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{91}
+	return file_admin_proto_rawDescGZIP(), []int{89}
 }
 
 type ClusterKeyRequest struct {
@@ -6055,7 +5950,7 @@ type ClusterKeyRequest struct {
 
 func (x *ClusterKeyRequest) Reset() {
 	*x = ClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6067,7 +5962,7 @@ func (x *ClusterKeyRequest) String() string {
 func (*ClusterKeyRequest) ProtoMessage() {}
 
 func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6080,7 +5975,7 @@ func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{92}
+	return file_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ClusterKeyRequest) GetWant() string {
@@ -6106,7 +6001,7 @@ type ClusterKeyResponse struct {
 
 func (x *ClusterKeyResponse) Reset() {
 	*x = ClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6118,7 +6013,7 @@ func (x *ClusterKeyResponse) String() string {
 func (*ClusterKeyResponse) ProtoMessage() {}
 
 func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6131,7 +6026,7 @@ func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{93}
+	return file_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ClusterKeyResponse) GetSealed() []byte {
@@ -6168,7 +6063,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6180,7 +6075,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6193,7 +6088,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{94}
+	return file_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Incarnation) GetId() uint64 {
@@ -6270,7 +6165,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6282,7 +6177,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6295,7 +6190,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{95}
+	return file_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *IdentifyRequest) GetCaller() *Incarnation {
@@ -6324,7 +6219,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6336,7 +6231,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6349,7 +6244,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{96}
+	return file_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *IdentifyResponse) GetCalled() *Incarnation {
@@ -6382,7 +6277,7 @@ type RefusedIncarnation struct {
 
 func (x *RefusedIncarnation) Reset() {
 	*x = RefusedIncarnation{}
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6394,7 +6289,7 @@ func (x *RefusedIncarnation) String() string {
 func (*RefusedIncarnation) ProtoMessage() {}
 
 func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6407,7 +6302,7 @@ func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedIncarnation.ProtoReflect.Descriptor instead.
 func (*RefusedIncarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{97}
+	return file_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *RefusedIncarnation) GetMember() uint64 {
@@ -6458,7 +6353,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6470,7 +6365,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6483,7 +6378,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{98}
+	return file_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Moment) GetRevision() int64 {
@@ -6517,7 +6412,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6529,7 +6424,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6542,7 +6437,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{99}
+	return file_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ChangesRequest) GetKey() []byte {
@@ -6593,7 +6488,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6605,7 +6500,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6618,7 +6513,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{100}
+	return file_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ChangesResponse) GetChanges() []*Change {
@@ -6663,7 +6558,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_admin_proto_msgTypes[101]
+	mi := &file_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6675,7 +6570,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[101]
+	mi := &file_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6688,7 +6583,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{101}
+	return file_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Change) GetKey() []byte {
@@ -6766,7 +6661,7 @@ type LocateRequest struct {
 
 func (x *LocateRequest) Reset() {
 	*x = LocateRequest{}
-	mi := &file_admin_proto_msgTypes[102]
+	mi := &file_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6778,7 +6673,7 @@ func (x *LocateRequest) String() string {
 func (*LocateRequest) ProtoMessage() {}
 
 func (x *LocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[102]
+	mi := &file_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6791,7 +6686,7 @@ func (x *LocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
 func (*LocateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{102}
+	return file_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *LocateRequest) GetRevision() int64 {
@@ -6823,7 +6718,7 @@ type LocateResponse struct {
 
 func (x *LocateResponse) Reset() {
 	*x = LocateResponse{}
-	mi := &file_admin_proto_msgTypes[103]
+	mi := &file_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6835,7 +6730,7 @@ func (x *LocateResponse) String() string {
 func (*LocateResponse) ProtoMessage() {}
 
 func (x *LocateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[103]
+	mi := &file_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6848,7 +6743,7 @@ func (x *LocateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResponse.ProtoReflect.Descriptor instead.
 func (*LocateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{103}
+	return file_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *LocateResponse) GetAt() *Moment {
@@ -7258,13 +7153,7 @@ const file_admin_proto_rawDesc = "" +
 	"unrecorded\x18\x04 \x01(\bR\n" +
 	"unrecorded\"b\n" +
 	"\x19RevokeCertificateResponse\x12E\n" +
-	"\fcertificates\x18\x01 \x03(\v2!.cleat.admin.v1.IssuedCertificateR\fcertificates\".\n" +
-	"\x1aIdentifyCertificateRequest\x12\x10\n" +
-	"\x03der\x18\x01 \x01(\fR\x03der\"c\n" +
-	"\x1bIdentifyCertificateResponse\x12\x18\n" +
-	"\arefusal\x18\x01 \x01(\tR\arefusal\x12\x12\n" +
-	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +
-	"\x06issuer\x18\x03 \x01(\tR\x06issuer\"/\n" +
+	"\fcertificates\x18\x01 \x03(\v2!.cleat.admin.v1.IssuedCertificateR\fcertificates\"/\n" +
 	"\x15RevocationListRequest\x12\x16\n" +
 	"\x06issuer\x18\x01 \x01(\tR\x06issuer\"*\n" +
 	"\x16RevocationListResponse\x12\x10\n" +
@@ -7388,7 +7277,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x02at\x18\x01 \x01(\v2\x16.cleat.admin.v1.MomentR\x02at\x12.\n" +
 	"\x06oldest\x18\x02 \x01(\v2\x16.cleat.admin.v1.MomentR\x06oldest\x12.\n" +
 	"\x06newest\x18\x03 \x01(\v2\x16.cleat.admin.v1.MomentR\x06newest\x12,\n" +
-	"\x05timed\x18\x04 \x01(\v2\x16.cleat.admin.v1.MomentR\x05timed2\xfb\x13\n" +
+	"\x05timed\x18\x04 \x01(\v2\x16.cleat.admin.v1.MomentR\x05timed2\x8b\x13\n" +
 	"\x05Admin\x12e\n" +
 	"\x10IssueCertificate\x12'.cleat.admin.v1.IssueCertificateRequest\x1a(.cleat.admin.v1.IssueCertificateResponse\x12G\n" +
 	"\x06Status\x12\x1d.cleat.admin.v1.StatusRequest\x1a\x1e.cleat.admin.v1.StatusResponse\x12G\n" +
@@ -7408,8 +7297,7 @@ const file_admin_proto_rawDesc = "" +
 	"\tRequestCA\x12 .cleat.admin.v1.RequestCARequest\x1a!.cleat.admin.v1.RequestCAResponse\x12M\n" +
 	"\bImportCA\x12\x1f.cleat.admin.v1.ImportCARequest\x1a .cleat.admin.v1.CAStatusResponse\x12e\n" +
 	"\x10ListCertificates\x12'.cleat.admin.v1.ListCertificatesRequest\x1a(.cleat.admin.v1.ListCertificatesResponse\x12h\n" +
-	"\x11RevokeCertificate\x12(.cleat.admin.v1.RevokeCertificateRequest\x1a).cleat.admin.v1.RevokeCertificateResponse\x12n\n" +
-	"\x13IdentifyCertificate\x12*.cleat.admin.v1.IdentifyCertificateRequest\x1a+.cleat.admin.v1.IdentifyCertificateResponse\x12_\n" +
+	"\x11RevokeCertificate\x12(.cleat.admin.v1.RevokeCertificateRequest\x1a).cleat.admin.v1.RevokeCertificateResponse\x12_\n" +
 	"\x0eRevocationList\x12%.cleat.admin.v1.RevocationListRequest\x1a&.cleat.admin.v1.RevocationListResponse\x12F\n" +
 	"\x05Audit\x12\x1c.cleat.admin.v1.AuditRequest\x1a\x1d.cleat.admin.v1.AuditResponse0\x01\x12G\n" +
 	"\x06LockCA\x12\x1d.cleat.admin.v1.LockCARequest\x1a\x1e.cleat.admin.v1.LockCAResponse\x12M\n" +
@@ -7448,195 +7336,193 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 104)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
 var file_admin_proto_goTypes = []any{
-	(*IssueCertificateRequest)(nil),     // 0: cleat.admin.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),    // 1: cleat.admin.v1.IssueCertificateResponse
-	(*InviteRequest)(nil),               // 2: cleat.admin.v1.InviteRequest
-	(*InviteResponse)(nil),              // 3: cleat.admin.v1.InviteResponse
-	(*CreateTokenRequest)(nil),          // 4: cleat.admin.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),         // 5: cleat.admin.v1.CreateTokenResponse
-	(*CreateStepTokenRequest)(nil),      // 6: cleat.admin.v1.CreateStepTokenRequest
-	(*CreateStepTokenResponse)(nil),     // 7: cleat.admin.v1.CreateStepTokenResponse
-	(*Token)(nil),                       // 8: cleat.admin.v1.Token
-	(*ListTokensRequest)(nil),           // 9: cleat.admin.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),          // 10: cleat.admin.v1.ListTokensResponse
-	(*RevokeTokenRequest)(nil),          // 11: cleat.admin.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),         // 12: cleat.admin.v1.RevokeTokenResponse
-	(*JoinRequest)(nil),                 // 13: cleat.admin.v1.JoinRequest
-	(*JoinResponse)(nil),                // 14: cleat.admin.v1.JoinResponse
-	(*LogInAgentRequest)(nil),           // 15: cleat.admin.v1.LogInAgentRequest
-	(*LogInAgentResponse)(nil),          // 16: cleat.admin.v1.LogInAgentResponse
-	(*RemoveAgentAccessRequest)(nil),    // 17: cleat.admin.v1.RemoveAgentAccessRequest
-	(*RemoveAgentAccessResponse)(nil),   // 18: cleat.admin.v1.RemoveAgentAccessResponse
-	(*LogOutAgentRequest)(nil),          // 19: cleat.admin.v1.LogOutAgentRequest
-	(*LogOutAgentResponse)(nil),         // 20: cleat.admin.v1.LogOutAgentResponse
-	(*RecoverRequest)(nil),              // 21: cleat.admin.v1.RecoverRequest
-	(*RecoverResponse)(nil),             // 22: cleat.admin.v1.RecoverResponse
-	(*ReloadRequest)(nil),               // 23: cleat.admin.v1.ReloadRequest
-	(*ReloadResponse)(nil),              // 24: cleat.admin.v1.ReloadResponse
-	(*Setting)(nil),                     // 25: cleat.admin.v1.Setting
-	(*CAStatusRequest)(nil),             // 26: cleat.admin.v1.CAStatusRequest
-	(*CAStatusResponse)(nil),            // 27: cleat.admin.v1.CAStatusResponse
-	(*CACertificate)(nil),               // 28: cleat.admin.v1.CACertificate
-	(*CARotation)(nil),                  // 29: cleat.admin.v1.CARotation
-	(*CAMember)(nil),                    // 30: cleat.admin.v1.CAMember
-	(*CAHanging)(nil),                   // 31: cleat.admin.v1.CAHanging
-	(*RotateCARequest)(nil),             // 32: cleat.admin.v1.RotateCARequest
-	(*RequestCARequest)(nil),            // 33: cleat.admin.v1.RequestCARequest
-	(*RequestCAResponse)(nil),           // 34: cleat.admin.v1.RequestCAResponse
-	(*ImportCARequest)(nil),             // 35: cleat.admin.v1.ImportCARequest
-	(*DiscoverRequest)(nil),             // 36: cleat.admin.v1.DiscoverRequest
-	(*DiscoverResponse)(nil),            // 37: cleat.admin.v1.DiscoverResponse
-	(*AdmitRequest)(nil),                // 38: cleat.admin.v1.AdmitRequest
-	(*AdmitResponse)(nil),               // 39: cleat.admin.v1.AdmitResponse
-	(*ArriveRequest)(nil),               // 40: cleat.admin.v1.ArriveRequest
-	(*ArriveResponse)(nil),              // 41: cleat.admin.v1.ArriveResponse
-	(*DismissRequest)(nil),              // 42: cleat.admin.v1.DismissRequest
-	(*DismissResponse)(nil),             // 43: cleat.admin.v1.DismissResponse
-	(*Member)(nil),                      // 44: cleat.admin.v1.Member
-	(*StatusRequest)(nil),               // 45: cleat.admin.v1.StatusRequest
-	(*StatusResponse)(nil),              // 46: cleat.admin.v1.StatusResponse
-	(*Notice)(nil),                      // 47: cleat.admin.v1.Notice
-	(*BackupSchedule)(nil),              // 48: cleat.admin.v1.BackupSchedule
-	(*KeptData)(nil),                    // 49: cleat.admin.v1.KeptData
-	(*DeleteKeptRequest)(nil),           // 50: cleat.admin.v1.DeleteKeptRequest
-	(*DeleteKeptResponse)(nil),          // 51: cleat.admin.v1.DeleteKeptResponse
-	(*OtherCluster)(nil),                // 52: cleat.admin.v1.OtherCluster
-	(*Agent)(nil),                       // 53: cleat.admin.v1.Agent
-	(*AgentAccess)(nil),                 // 54: cleat.admin.v1.AgentAccess
-	(*AgentUser)(nil),                   // 55: cleat.admin.v1.AgentUser
-	(*Process)(nil),                     // 56: cleat.admin.v1.Process
-	(*MemberStatus)(nil),                // 57: cleat.admin.v1.MemberStatus
-	(*Alarm)(nil),                       // 58: cleat.admin.v1.Alarm
-	(*Doors)(nil),                       // 59: cleat.admin.v1.Doors
-	(*Certificate)(nil),                 // 60: cleat.admin.v1.Certificate
-	(*Raft)(nil),                        // 61: cleat.admin.v1.Raft
-	(*LagReport)(nil),                   // 62: cleat.admin.v1.LagReport
-	(*Lag)(nil),                         // 63: cleat.admin.v1.Lag
-	(*Database)(nil),                    // 64: cleat.admin.v1.Database
-	(*Space)(nil),                       // 65: cleat.admin.v1.Space
-	(*ListCertificatesRequest)(nil),     // 66: cleat.admin.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),    // 67: cleat.admin.v1.ListCertificatesResponse
-	(*IssuedCertificate)(nil),           // 68: cleat.admin.v1.IssuedCertificate
-	(*Revocation)(nil),                  // 69: cleat.admin.v1.Revocation
-	(*RevokeCertificateRequest)(nil),    // 70: cleat.admin.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil),   // 71: cleat.admin.v1.RevokeCertificateResponse
-	(*IdentifyCertificateRequest)(nil),  // 72: cleat.admin.v1.IdentifyCertificateRequest
-	(*IdentifyCertificateResponse)(nil), // 73: cleat.admin.v1.IdentifyCertificateResponse
-	(*RevocationListRequest)(nil),       // 74: cleat.admin.v1.RevocationListRequest
-	(*RevocationListResponse)(nil),      // 75: cleat.admin.v1.RevocationListResponse
-	(*AuditRequest)(nil),                // 76: cleat.admin.v1.AuditRequest
-	(*AuditResponse)(nil),               // 77: cleat.admin.v1.AuditResponse
-	(*AuditEvent)(nil),                  // 78: cleat.admin.v1.AuditEvent
-	(*ClusterKey)(nil),                  // 79: cleat.admin.v1.ClusterKey
-	(*LockCARequest)(nil),               // 80: cleat.admin.v1.LockCARequest
-	(*LockCAResponse)(nil),              // 81: cleat.admin.v1.LockCAResponse
-	(*UnlockCARequest)(nil),             // 82: cleat.admin.v1.UnlockCARequest
-	(*UnlockCAResponse)(nil),            // 83: cleat.admin.v1.UnlockCAResponse
-	(*RotateClusterKeyRequest)(nil),     // 84: cleat.admin.v1.RotateClusterKeyRequest
-	(*RotateClusterKeyResponse)(nil),    // 85: cleat.admin.v1.RotateClusterKeyResponse
-	(*ExportClusterKeyRequest)(nil),     // 86: cleat.admin.v1.ExportClusterKeyRequest
-	(*ExportClusterKeyResponse)(nil),    // 87: cleat.admin.v1.ExportClusterKeyResponse
-	(*ConfirmExportRequest)(nil),        // 88: cleat.admin.v1.ConfirmExportRequest
-	(*ConfirmExportResponse)(nil),       // 89: cleat.admin.v1.ConfirmExportResponse
-	(*RemovePlainKeyRequest)(nil),       // 90: cleat.admin.v1.RemovePlainKeyRequest
-	(*RemovePlainKeyResponse)(nil),      // 91: cleat.admin.v1.RemovePlainKeyResponse
-	(*ClusterKeyRequest)(nil),           // 92: cleat.admin.v1.ClusterKeyRequest
-	(*ClusterKeyResponse)(nil),          // 93: cleat.admin.v1.ClusterKeyResponse
-	(*Incarnation)(nil),                 // 94: cleat.admin.v1.Incarnation
-	(*IdentifyRequest)(nil),             // 95: cleat.admin.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),            // 96: cleat.admin.v1.IdentifyResponse
-	(*RefusedIncarnation)(nil),          // 97: cleat.admin.v1.RefusedIncarnation
-	(*Moment)(nil),                      // 98: cleat.admin.v1.Moment
-	(*ChangesRequest)(nil),              // 99: cleat.admin.v1.ChangesRequest
-	(*ChangesResponse)(nil),             // 100: cleat.admin.v1.ChangesResponse
-	(*Change)(nil),                      // 101: cleat.admin.v1.Change
-	(*LocateRequest)(nil),               // 102: cleat.admin.v1.LocateRequest
-	(*LocateResponse)(nil),              // 103: cleat.admin.v1.LocateResponse
-	(*timestamppb.Timestamp)(nil),       // 104: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),         // 105: google.protobuf.Duration
+	(*IssueCertificateRequest)(nil),   // 0: cleat.admin.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),  // 1: cleat.admin.v1.IssueCertificateResponse
+	(*InviteRequest)(nil),             // 2: cleat.admin.v1.InviteRequest
+	(*InviteResponse)(nil),            // 3: cleat.admin.v1.InviteResponse
+	(*CreateTokenRequest)(nil),        // 4: cleat.admin.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),       // 5: cleat.admin.v1.CreateTokenResponse
+	(*CreateStepTokenRequest)(nil),    // 6: cleat.admin.v1.CreateStepTokenRequest
+	(*CreateStepTokenResponse)(nil),   // 7: cleat.admin.v1.CreateStepTokenResponse
+	(*Token)(nil),                     // 8: cleat.admin.v1.Token
+	(*ListTokensRequest)(nil),         // 9: cleat.admin.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),        // 10: cleat.admin.v1.ListTokensResponse
+	(*RevokeTokenRequest)(nil),        // 11: cleat.admin.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),       // 12: cleat.admin.v1.RevokeTokenResponse
+	(*JoinRequest)(nil),               // 13: cleat.admin.v1.JoinRequest
+	(*JoinResponse)(nil),              // 14: cleat.admin.v1.JoinResponse
+	(*LogInAgentRequest)(nil),         // 15: cleat.admin.v1.LogInAgentRequest
+	(*LogInAgentResponse)(nil),        // 16: cleat.admin.v1.LogInAgentResponse
+	(*RemoveAgentAccessRequest)(nil),  // 17: cleat.admin.v1.RemoveAgentAccessRequest
+	(*RemoveAgentAccessResponse)(nil), // 18: cleat.admin.v1.RemoveAgentAccessResponse
+	(*LogOutAgentRequest)(nil),        // 19: cleat.admin.v1.LogOutAgentRequest
+	(*LogOutAgentResponse)(nil),       // 20: cleat.admin.v1.LogOutAgentResponse
+	(*RecoverRequest)(nil),            // 21: cleat.admin.v1.RecoverRequest
+	(*RecoverResponse)(nil),           // 22: cleat.admin.v1.RecoverResponse
+	(*ReloadRequest)(nil),             // 23: cleat.admin.v1.ReloadRequest
+	(*ReloadResponse)(nil),            // 24: cleat.admin.v1.ReloadResponse
+	(*Setting)(nil),                   // 25: cleat.admin.v1.Setting
+	(*CAStatusRequest)(nil),           // 26: cleat.admin.v1.CAStatusRequest
+	(*CAStatusResponse)(nil),          // 27: cleat.admin.v1.CAStatusResponse
+	(*CACertificate)(nil),             // 28: cleat.admin.v1.CACertificate
+	(*CARotation)(nil),                // 29: cleat.admin.v1.CARotation
+	(*CAMember)(nil),                  // 30: cleat.admin.v1.CAMember
+	(*CAHanging)(nil),                 // 31: cleat.admin.v1.CAHanging
+	(*RotateCARequest)(nil),           // 32: cleat.admin.v1.RotateCARequest
+	(*RequestCARequest)(nil),          // 33: cleat.admin.v1.RequestCARequest
+	(*RequestCAResponse)(nil),         // 34: cleat.admin.v1.RequestCAResponse
+	(*ImportCARequest)(nil),           // 35: cleat.admin.v1.ImportCARequest
+	(*DiscoverRequest)(nil),           // 36: cleat.admin.v1.DiscoverRequest
+	(*DiscoverResponse)(nil),          // 37: cleat.admin.v1.DiscoverResponse
+	(*AdmitRequest)(nil),              // 38: cleat.admin.v1.AdmitRequest
+	(*AdmitResponse)(nil),             // 39: cleat.admin.v1.AdmitResponse
+	(*ArriveRequest)(nil),             // 40: cleat.admin.v1.ArriveRequest
+	(*ArriveResponse)(nil),            // 41: cleat.admin.v1.ArriveResponse
+	(*DismissRequest)(nil),            // 42: cleat.admin.v1.DismissRequest
+	(*DismissResponse)(nil),           // 43: cleat.admin.v1.DismissResponse
+	(*Member)(nil),                    // 44: cleat.admin.v1.Member
+	(*StatusRequest)(nil),             // 45: cleat.admin.v1.StatusRequest
+	(*StatusResponse)(nil),            // 46: cleat.admin.v1.StatusResponse
+	(*Notice)(nil),                    // 47: cleat.admin.v1.Notice
+	(*BackupSchedule)(nil),            // 48: cleat.admin.v1.BackupSchedule
+	(*KeptData)(nil),                  // 49: cleat.admin.v1.KeptData
+	(*DeleteKeptRequest)(nil),         // 50: cleat.admin.v1.DeleteKeptRequest
+	(*DeleteKeptResponse)(nil),        // 51: cleat.admin.v1.DeleteKeptResponse
+	(*OtherCluster)(nil),              // 52: cleat.admin.v1.OtherCluster
+	(*Agent)(nil),                     // 53: cleat.admin.v1.Agent
+	(*AgentAccess)(nil),               // 54: cleat.admin.v1.AgentAccess
+	(*AgentUser)(nil),                 // 55: cleat.admin.v1.AgentUser
+	(*Process)(nil),                   // 56: cleat.admin.v1.Process
+	(*MemberStatus)(nil),              // 57: cleat.admin.v1.MemberStatus
+	(*Alarm)(nil),                     // 58: cleat.admin.v1.Alarm
+	(*Doors)(nil),                     // 59: cleat.admin.v1.Doors
+	(*Certificate)(nil),               // 60: cleat.admin.v1.Certificate
+	(*Raft)(nil),                      // 61: cleat.admin.v1.Raft
+	(*LagReport)(nil),                 // 62: cleat.admin.v1.LagReport
+	(*Lag)(nil),                       // 63: cleat.admin.v1.Lag
+	(*Database)(nil),                  // 64: cleat.admin.v1.Database
+	(*Space)(nil),                     // 65: cleat.admin.v1.Space
+	(*ListCertificatesRequest)(nil),   // 66: cleat.admin.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 67: cleat.admin.v1.ListCertificatesResponse
+	(*IssuedCertificate)(nil),         // 68: cleat.admin.v1.IssuedCertificate
+	(*Revocation)(nil),                // 69: cleat.admin.v1.Revocation
+	(*RevokeCertificateRequest)(nil),  // 70: cleat.admin.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil), // 71: cleat.admin.v1.RevokeCertificateResponse
+	(*RevocationListRequest)(nil),     // 72: cleat.admin.v1.RevocationListRequest
+	(*RevocationListResponse)(nil),    // 73: cleat.admin.v1.RevocationListResponse
+	(*AuditRequest)(nil),              // 74: cleat.admin.v1.AuditRequest
+	(*AuditResponse)(nil),             // 75: cleat.admin.v1.AuditResponse
+	(*AuditEvent)(nil),                // 76: cleat.admin.v1.AuditEvent
+	(*ClusterKey)(nil),                // 77: cleat.admin.v1.ClusterKey
+	(*LockCARequest)(nil),             // 78: cleat.admin.v1.LockCARequest
+	(*LockCAResponse)(nil),            // 79: cleat.admin.v1.LockCAResponse
+	(*UnlockCARequest)(nil),           // 80: cleat.admin.v1.UnlockCARequest
+	(*UnlockCAResponse)(nil),          // 81: cleat.admin.v1.UnlockCAResponse
+	(*RotateClusterKeyRequest)(nil),   // 82: cleat.admin.v1.RotateClusterKeyRequest
+	(*RotateClusterKeyResponse)(nil),  // 83: cleat.admin.v1.RotateClusterKeyResponse
+	(*ExportClusterKeyRequest)(nil),   // 84: cleat.admin.v1.ExportClusterKeyRequest
+	(*ExportClusterKeyResponse)(nil),  // 85: cleat.admin.v1.ExportClusterKeyResponse
+	(*ConfirmExportRequest)(nil),      // 86: cleat.admin.v1.ConfirmExportRequest
+	(*ConfirmExportResponse)(nil),     // 87: cleat.admin.v1.ConfirmExportResponse
+	(*RemovePlainKeyRequest)(nil),     // 88: cleat.admin.v1.RemovePlainKeyRequest
+	(*RemovePlainKeyResponse)(nil),    // 89: cleat.admin.v1.RemovePlainKeyResponse
+	(*ClusterKeyRequest)(nil),         // 90: cleat.admin.v1.ClusterKeyRequest
+	(*ClusterKeyResponse)(nil),        // 91: cleat.admin.v1.ClusterKeyResponse
+	(*Incarnation)(nil),               // 92: cleat.admin.v1.Incarnation
+	(*IdentifyRequest)(nil),           // 93: cleat.admin.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),          // 94: cleat.admin.v1.IdentifyResponse
+	(*RefusedIncarnation)(nil),        // 95: cleat.admin.v1.RefusedIncarnation
+	(*Moment)(nil),                    // 96: cleat.admin.v1.Moment
+	(*ChangesRequest)(nil),            // 97: cleat.admin.v1.ChangesRequest
+	(*ChangesResponse)(nil),           // 98: cleat.admin.v1.ChangesResponse
+	(*Change)(nil),                    // 99: cleat.admin.v1.Change
+	(*LocateRequest)(nil),             // 100: cleat.admin.v1.LocateRequest
+	(*LocateResponse)(nil),            // 101: cleat.admin.v1.LocateResponse
+	(*timestamppb.Timestamp)(nil),     // 102: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 103: google.protobuf.Duration
 }
 var file_admin_proto_depIdxs = []int32{
-	104, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
+	102, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
 	8,   // 1: cleat.admin.v1.InviteResponse.info:type_name -> cleat.admin.v1.Token
 	8,   // 2: cleat.admin.v1.CreateTokenResponse.info:type_name -> cleat.admin.v1.Token
-	104, // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
-	104, // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
-	104, // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	104, // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
+	102, // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
+	102, // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
+	102, // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	102, // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
 	8,   // 7: cleat.admin.v1.ListTokensResponse.tokens:type_name -> cleat.admin.v1.Token
 	8,   // 8: cleat.admin.v1.RevokeTokenResponse.token:type_name -> cleat.admin.v1.Token
-	104, // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
+	102, // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
 	44,  // 10: cleat.admin.v1.RecoverResponse.removed:type_name -> cleat.admin.v1.Member
 	25,  // 11: cleat.admin.v1.ReloadResponse.changed:type_name -> cleat.admin.v1.Setting
 	25,  // 12: cleat.admin.v1.ReloadResponse.waiting:type_name -> cleat.admin.v1.Setting
 	28,  // 13: cleat.admin.v1.CAStatusResponse.roots:type_name -> cleat.admin.v1.CACertificate
 	28,  // 14: cleat.admin.v1.CAStatusResponse.intermediates:type_name -> cleat.admin.v1.CACertificate
 	29,  // 15: cleat.admin.v1.CAStatusResponse.rotation:type_name -> cleat.admin.v1.CARotation
-	104, // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
-	104, // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
-	104, // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
+	102, // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
+	102, // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
+	102, // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
 	30,  // 19: cleat.admin.v1.CARotation.members:type_name -> cleat.admin.v1.CAMember
 	31,  // 20: cleat.admin.v1.CARotation.hanging:type_name -> cleat.admin.v1.CAHanging
-	104, // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
-	104, // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
+	102, // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
+	102, // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
 	44,  // 23: cleat.admin.v1.ArriveResponse.members:type_name -> cleat.admin.v1.Member
 	59,  // 24: cleat.admin.v1.StatusResponse.doors:type_name -> cleat.admin.v1.Doors
 	60,  // 25: cleat.admin.v1.StatusResponse.certificates:type_name -> cleat.admin.v1.Certificate
 	61,  // 26: cleat.admin.v1.StatusResponse.raft:type_name -> cleat.admin.v1.Raft
 	64,  // 27: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
 	65,  // 28: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
-	104, // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
-	104, // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
+	102, // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
+	102, // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
 	58,  // 31: cleat.admin.v1.StatusResponse.alarms:type_name -> cleat.admin.v1.Alarm
 	57,  // 32: cleat.admin.v1.StatusResponse.members:type_name -> cleat.admin.v1.MemberStatus
 	56,  // 33: cleat.admin.v1.StatusResponse.process:type_name -> cleat.admin.v1.Process
-	97,  // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
+	95,  // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
 	49,  // 35: cleat.admin.v1.StatusResponse.kept:type_name -> cleat.admin.v1.KeptData
 	52,  // 36: cleat.admin.v1.StatusResponse.other_clusters:type_name -> cleat.admin.v1.OtherCluster
 	48,  // 37: cleat.admin.v1.StatusResponse.backups:type_name -> cleat.admin.v1.BackupSchedule
-	79,  // 38: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
+	77,  // 38: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
 	47,  // 39: cleat.admin.v1.StatusResponse.notices:type_name -> cleat.admin.v1.Notice
 	53,  // 40: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
-	105, // 41: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
-	104, // 42: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
+	103, // 41: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
+	102, // 42: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
 	54,  // 43: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
 	55,  // 44: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
 	60,  // 45: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
 	46,  // 46: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
-	105, // 47: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
-	105, // 48: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
-	104, // 49: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
-	104, // 50: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
+	103, // 47: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
+	103, // 48: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
+	102, // 49: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
+	102, // 50: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
 	62,  // 51: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
 	63,  // 52: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
-	105, // 53: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
+	103, // 53: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
 	68,  // 54: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	104, // 55: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
-	104, // 56: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
+	102, // 55: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
+	102, // 56: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
 	69,  // 57: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
-	104, // 58: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
+	102, // 58: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
 	68,  // 59: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	104, // 60: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
-	78,  // 61: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
-	104, // 62: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
-	104, // 63: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
-	94,  // 64: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
-	94,  // 65: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
-	94,  // 66: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
-	94,  // 67: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
-	104, // 68: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
-	104, // 69: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	101, // 70: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
-	98,  // 71: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
-	98,  // 72: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
-	98,  // 73: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
-	104, // 74: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
-	98,  // 75: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
-	98,  // 76: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
-	98,  // 77: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
-	98,  // 78: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
+	102, // 60: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
+	76,  // 61: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
+	102, // 62: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
+	102, // 63: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
+	92,  // 64: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
+	92,  // 65: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
+	92,  // 66: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
+	92,  // 67: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
+	102, // 68: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
+	102, // 69: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	99,  // 70: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
+	96,  // 71: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
+	96,  // 72: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
+	96,  // 73: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
+	102, // 74: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
+	96,  // 75: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
+	96,  // 76: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
+	96,  // 77: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
+	96,  // 78: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
 	0,   // 79: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
 	45,  // 80: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
 	2,   // 81: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
@@ -7654,67 +7540,65 @@ var file_admin_proto_depIdxs = []int32{
 	35,  // 93: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
 	66,  // 94: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
 	70,  // 95: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
-	72,  // 96: cleat.admin.v1.Admin.IdentifyCertificate:input_type -> cleat.admin.v1.IdentifyCertificateRequest
-	74,  // 97: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
-	76,  // 98: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
-	80,  // 99: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
-	82,  // 100: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
-	84,  // 101: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
-	86,  // 102: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
-	88,  // 103: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
-	90,  // 104: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
-	15,  // 105: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
-	17,  // 106: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
-	19,  // 107: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
-	36,  // 108: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
-	38,  // 109: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
-	40,  // 110: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
-	42,  // 111: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
-	45,  // 112: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
-	92,  // 113: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
-	95,  // 114: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
-	99,  // 115: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
-	102, // 116: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
-	1,   // 117: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
-	46,  // 118: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
-	3,   // 119: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
-	5,   // 120: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
-	7,   // 121: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
-	10,  // 122: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
-	12,  // 123: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
-	14,  // 124: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
-	22,  // 125: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
-	51,  // 126: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
-	24,  // 127: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
-	27,  // 128: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
-	27,  // 129: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
-	34,  // 130: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
-	27,  // 131: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
-	67,  // 132: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
-	71,  // 133: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
-	73,  // 134: cleat.admin.v1.Admin.IdentifyCertificate:output_type -> cleat.admin.v1.IdentifyCertificateResponse
-	75,  // 135: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
-	77,  // 136: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
-	81,  // 137: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
-	83,  // 138: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
-	85,  // 139: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
-	87,  // 140: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
-	89,  // 141: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
-	91,  // 142: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
-	16,  // 143: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
-	18,  // 144: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
-	20,  // 145: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
-	37,  // 146: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
-	39,  // 147: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
-	41,  // 148: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
-	43,  // 149: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
-	46,  // 150: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
-	93,  // 151: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
-	96,  // 152: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
-	100, // 153: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
-	103, // 154: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
-	117, // [117:155] is the sub-list for method output_type
-	79,  // [79:117] is the sub-list for method input_type
+	72,  // 96: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
+	74,  // 97: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
+	78,  // 98: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
+	80,  // 99: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
+	82,  // 100: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
+	84,  // 101: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
+	86,  // 102: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
+	88,  // 103: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
+	15,  // 104: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
+	17,  // 105: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
+	19,  // 106: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
+	36,  // 107: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
+	38,  // 108: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
+	40,  // 109: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
+	42,  // 110: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
+	45,  // 111: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
+	90,  // 112: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
+	93,  // 113: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
+	97,  // 114: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
+	100, // 115: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
+	1,   // 116: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
+	46,  // 117: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
+	3,   // 118: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
+	5,   // 119: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
+	7,   // 120: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
+	10,  // 121: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
+	12,  // 122: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
+	14,  // 123: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
+	22,  // 124: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
+	51,  // 125: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
+	24,  // 126: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
+	27,  // 127: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
+	27,  // 128: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
+	34,  // 129: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
+	27,  // 130: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
+	67,  // 131: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
+	71,  // 132: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
+	73,  // 133: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
+	75,  // 134: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
+	79,  // 135: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
+	81,  // 136: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
+	83,  // 137: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
+	85,  // 138: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
+	87,  // 139: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
+	89,  // 140: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
+	16,  // 141: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
+	18,  // 142: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
+	20,  // 143: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
+	37,  // 144: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
+	39,  // 145: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
+	41,  // 146: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
+	43,  // 147: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
+	46,  // 148: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
+	91,  // 149: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
+	94,  // 150: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
+	98,  // 151: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
+	101, // 152: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
+	116, // [116:153] is the sub-list for method output_type
+	79,  // [79:116] is the sub-list for method input_type
 	79,  // [79:79] is the sub-list for extension type_name
 	79,  // [79:79] is the sub-list for extension extendee
 	0,   // [0:79] is the sub-list for field type_name
@@ -7731,7 +7615,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   104,
+			NumMessages:   102,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

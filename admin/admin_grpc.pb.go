@@ -21,35 +21,34 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Admin_IssueCertificate_FullMethodName    = "/cleat.admin.v1.Admin/IssueCertificate"
-	Admin_Status_FullMethodName              = "/cleat.admin.v1.Admin/Status"
-	Admin_Invite_FullMethodName              = "/cleat.admin.v1.Admin/Invite"
-	Admin_CreateToken_FullMethodName         = "/cleat.admin.v1.Admin/CreateToken"
-	Admin_CreateStepToken_FullMethodName     = "/cleat.admin.v1.Admin/CreateStepToken"
-	Admin_ListTokens_FullMethodName          = "/cleat.admin.v1.Admin/ListTokens"
-	Admin_RevokeToken_FullMethodName         = "/cleat.admin.v1.Admin/RevokeToken"
-	Admin_Join_FullMethodName                = "/cleat.admin.v1.Admin/Join"
-	Admin_Recover_FullMethodName             = "/cleat.admin.v1.Admin/Recover"
-	Admin_DeleteKept_FullMethodName          = "/cleat.admin.v1.Admin/DeleteKept"
-	Admin_Reload_FullMethodName              = "/cleat.admin.v1.Admin/Reload"
-	Admin_CAStatus_FullMethodName            = "/cleat.admin.v1.Admin/CAStatus"
-	Admin_RotateCA_FullMethodName            = "/cleat.admin.v1.Admin/RotateCA"
-	Admin_RequestCA_FullMethodName           = "/cleat.admin.v1.Admin/RequestCA"
-	Admin_ImportCA_FullMethodName            = "/cleat.admin.v1.Admin/ImportCA"
-	Admin_ListCertificates_FullMethodName    = "/cleat.admin.v1.Admin/ListCertificates"
-	Admin_RevokeCertificate_FullMethodName   = "/cleat.admin.v1.Admin/RevokeCertificate"
-	Admin_IdentifyCertificate_FullMethodName = "/cleat.admin.v1.Admin/IdentifyCertificate"
-	Admin_RevocationList_FullMethodName      = "/cleat.admin.v1.Admin/RevocationList"
-	Admin_Audit_FullMethodName               = "/cleat.admin.v1.Admin/Audit"
-	Admin_LockCA_FullMethodName              = "/cleat.admin.v1.Admin/LockCA"
-	Admin_UnlockCA_FullMethodName            = "/cleat.admin.v1.Admin/UnlockCA"
-	Admin_RotateClusterKey_FullMethodName    = "/cleat.admin.v1.Admin/RotateClusterKey"
-	Admin_ExportClusterKey_FullMethodName    = "/cleat.admin.v1.Admin/ExportClusterKey"
-	Admin_ConfirmExport_FullMethodName       = "/cleat.admin.v1.Admin/ConfirmExport"
-	Admin_RemovePlainKey_FullMethodName      = "/cleat.admin.v1.Admin/RemovePlainKey"
-	Admin_LogInAgent_FullMethodName          = "/cleat.admin.v1.Admin/LogInAgent"
-	Admin_RemoveAgentAccess_FullMethodName   = "/cleat.admin.v1.Admin/RemoveAgentAccess"
-	Admin_LogOutAgent_FullMethodName         = "/cleat.admin.v1.Admin/LogOutAgent"
+	Admin_IssueCertificate_FullMethodName  = "/cleat.admin.v1.Admin/IssueCertificate"
+	Admin_Status_FullMethodName            = "/cleat.admin.v1.Admin/Status"
+	Admin_Invite_FullMethodName            = "/cleat.admin.v1.Admin/Invite"
+	Admin_CreateToken_FullMethodName       = "/cleat.admin.v1.Admin/CreateToken"
+	Admin_CreateStepToken_FullMethodName   = "/cleat.admin.v1.Admin/CreateStepToken"
+	Admin_ListTokens_FullMethodName        = "/cleat.admin.v1.Admin/ListTokens"
+	Admin_RevokeToken_FullMethodName       = "/cleat.admin.v1.Admin/RevokeToken"
+	Admin_Join_FullMethodName              = "/cleat.admin.v1.Admin/Join"
+	Admin_Recover_FullMethodName           = "/cleat.admin.v1.Admin/Recover"
+	Admin_DeleteKept_FullMethodName        = "/cleat.admin.v1.Admin/DeleteKept"
+	Admin_Reload_FullMethodName            = "/cleat.admin.v1.Admin/Reload"
+	Admin_CAStatus_FullMethodName          = "/cleat.admin.v1.Admin/CAStatus"
+	Admin_RotateCA_FullMethodName          = "/cleat.admin.v1.Admin/RotateCA"
+	Admin_RequestCA_FullMethodName         = "/cleat.admin.v1.Admin/RequestCA"
+	Admin_ImportCA_FullMethodName          = "/cleat.admin.v1.Admin/ImportCA"
+	Admin_ListCertificates_FullMethodName  = "/cleat.admin.v1.Admin/ListCertificates"
+	Admin_RevokeCertificate_FullMethodName = "/cleat.admin.v1.Admin/RevokeCertificate"
+	Admin_RevocationList_FullMethodName    = "/cleat.admin.v1.Admin/RevocationList"
+	Admin_Audit_FullMethodName             = "/cleat.admin.v1.Admin/Audit"
+	Admin_LockCA_FullMethodName            = "/cleat.admin.v1.Admin/LockCA"
+	Admin_UnlockCA_FullMethodName          = "/cleat.admin.v1.Admin/UnlockCA"
+	Admin_RotateClusterKey_FullMethodName  = "/cleat.admin.v1.Admin/RotateClusterKey"
+	Admin_ExportClusterKey_FullMethodName  = "/cleat.admin.v1.Admin/ExportClusterKey"
+	Admin_ConfirmExport_FullMethodName     = "/cleat.admin.v1.Admin/ConfirmExport"
+	Admin_RemovePlainKey_FullMethodName    = "/cleat.admin.v1.Admin/RemovePlainKey"
+	Admin_LogInAgent_FullMethodName        = "/cleat.admin.v1.Admin/LogInAgent"
+	Admin_RemoveAgentAccess_FullMethodName = "/cleat.admin.v1.Admin/RemoveAgentAccess"
+	Admin_LogOutAgent_FullMethodName       = "/cleat.admin.v1.Admin/LogOutAgent"
 )
 
 // AdminClient is the client API for Admin service.
@@ -108,9 +107,6 @@ type AdminClient interface {
 	// RevokeCertificate revokes certificates. Every member refuses them and
 	// closes their connections as soon as it receives the revocation.
 	RevokeCertificate(ctx context.Context, in *RevokeCertificateRequest, opts ...grpc.CallOption) (*RevokeCertificateResponse, error)
-	// IdentifyCertificate returns the user that this member's client listener takes a
-	// certificate for, or why it refuses the certificate.
-	IdentifyCertificate(ctx context.Context, in *IdentifyCertificateRequest, opts ...grpc.CallOption) (*IdentifyCertificateResponse, error)
 	// RevocationList returns an issuer's signed revocation list (CRL), for
 	// programs that check certificates elsewhere.
 	RevocationList(ctx context.Context, in *RevocationListRequest, opts ...grpc.CallOption) (*RevocationListResponse, error)
@@ -322,16 +318,6 @@ func (c *adminClient) RevokeCertificate(ctx context.Context, in *RevokeCertifica
 	return out, nil
 }
 
-func (c *adminClient) IdentifyCertificate(ctx context.Context, in *IdentifyCertificateRequest, opts ...grpc.CallOption) (*IdentifyCertificateResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(IdentifyCertificateResponse)
-	err := c.cc.Invoke(ctx, Admin_IdentifyCertificate_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *adminClient) RevocationList(ctx context.Context, in *RevocationListRequest, opts ...grpc.CallOption) (*RevocationListResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RevocationListResponse)
@@ -507,9 +493,6 @@ type AdminServer interface {
 	// RevokeCertificate revokes certificates. Every member refuses them and
 	// closes their connections as soon as it receives the revocation.
 	RevokeCertificate(context.Context, *RevokeCertificateRequest) (*RevokeCertificateResponse, error)
-	// IdentifyCertificate returns the user that this member's client listener takes a
-	// certificate for, or why it refuses the certificate.
-	IdentifyCertificate(context.Context, *IdentifyCertificateRequest) (*IdentifyCertificateResponse, error)
 	// RevocationList returns an issuer's signed revocation list (CRL), for
 	// programs that check certificates elsewhere.
 	RevocationList(context.Context, *RevocationListRequest) (*RevocationListResponse, error)
@@ -601,9 +584,6 @@ func (UnimplementedAdminServer) ListCertificates(context.Context, *ListCertifica
 }
 func (UnimplementedAdminServer) RevokeCertificate(context.Context, *RevokeCertificateRequest) (*RevokeCertificateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevokeCertificate not implemented")
-}
-func (UnimplementedAdminServer) IdentifyCertificate(context.Context, *IdentifyCertificateRequest) (*IdentifyCertificateResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method IdentifyCertificate not implemented")
 }
 func (UnimplementedAdminServer) RevocationList(context.Context, *RevocationListRequest) (*RevocationListResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevocationList not implemented")
@@ -965,24 +945,6 @@ func _Admin_RevokeCertificate_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Admin_IdentifyCertificate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(IdentifyCertificateRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(AdminServer).IdentifyCertificate(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Admin_IdentifyCertificate_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(AdminServer).IdentifyCertificate(ctx, req.(*IdentifyCertificateRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _Admin_RevocationList_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RevocationListRequest)
 	if err := dec(in); err != nil {
@@ -1248,10 +1210,6 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RevokeCertificate",
 			Handler:    _Admin_RevokeCertificate_Handler,
-		},
-		{
-			MethodName: "IdentifyCertificate",
-			Handler:    _Admin_IdentifyCertificate_Handler,
 		},
 		{
 			MethodName: "RevocationList",

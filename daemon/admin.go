@@ -11,6 +11,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/daemon/internal/membership"
+	"github.com/cleatd/cleat/daemon/internal/outside"
 )
 
 // newAdminServer returns the server for the admin API, which also serves status
@@ -32,7 +33,6 @@ func (m *member) newAdminServer() *adminserver.Server {
 		Members:       m.members.Statuses,
 		CAMembers:     m.view.MemberIDs,
 		TrustsOutside: func() bool { return m.port.Digest() != "" },
-		Identify:      m.port.Identify,
 		Join:          m.handover().join,
 		LogInAgent:    m.handover().becomeAgent,
 		Recover:       m.handover().recoverRunning,
@@ -59,4 +59,5 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 	f := &adminserver.Follower{Machine: m.machine, Propose: m.node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve}
 	f.Register(r)
 	m.backups.Admin().Register(r)
+	admin.RegisterTrustServer(r, outside.Service{Port: m.port})
 }

@@ -35,6 +35,7 @@ func (s *agentAdmin) register(r grpc.ServiceRegistrar) {
 	s.registerService(r, admin.Admin_ServiceDesc, s)
 	s.registerService(r, admin.Backup_ServiceDesc, admin.UnimplementedBackupServer{})
 	s.registerService(r, admin.Follow_ServiceDesc, admin.UnimplementedFollowServer{})
+	s.registerService(r, admin.Trust_ServiceDesc, admin.UnimplementedTrustServer{})
 }
 
 // registerService adds a service with another error for the methods that only members have.

@@ -4,17 +4,14 @@ package server
 
 import (
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -80,22 +77,6 @@ func (s *Server) RevokeCertificate(ctx context.Context, r *admin.RevokeCertifica
 		return nil, statusError(s.log, "RevokeCertificate", err)
 	}
 	return &admin.RevokeCertificateResponse{Certificates: issuedCertificates(done)}, nil
-}
-
-// IdentifyCertificate decides about a certificate as the client listener does.
-func (s *Server) IdentifyCertificate(ctx context.Context, r *admin.IdentifyCertificateRequest) (*admin.IdentifyCertificateResponse, error) {
-	if s.config.Identify == nil {
-		return s.UnimplementedAdminServer.IdentifyCertificate(ctx, r)
-	}
-	chain, err := x509.ParseCertificates(r.Der)
-	var client *certificate.Client
-	if err == nil {
-		client, err = s.config.Identify(chain)
-	}
-	if err != nil {
-		return &admin.IdentifyCertificateResponse{Refusal: strings.ToValidUTF8(err.Error(), "?")}, nil
-	}
-	return &admin.IdentifyCertificateResponse{User: client.User, Issuer: client.Issuer}, nil
 }
 
 // RevocationList returns the CRL of an issuer.

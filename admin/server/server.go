@@ -17,7 +17,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/raft"
@@ -61,10 +60,8 @@ type Config struct {
 	LogEnd         func() (raft.LogEnd, error)
 	CompleteStatus func(*admin.StatusResponse) // adds all other parts
 
-	// TrustsOutside reports whether an outside CA is configured. Identify returns the client
-	// of a chain of certificates, or why the client listener refuses it.
+	// TrustsOutside reports whether an outside CA is configured.
 	TrustsOutside func() bool
-	Identify      func([]*x509.Certificate) (*certificate.Client, error)
 
 	// Members returns all members, and the status of the others with the given metrics.
 	Members func(ctx context.Context, metrics []string) []*admin.MemberStatus

@@ -94,7 +94,7 @@ func diagnose(c *cli.Context) (findings doctor.Findings, err error) {
 		request.Der = append(request.Der, cert.Raw...)
 	}
 	err = connect.WithSocket(c, output.AnyFormat, func(ctx context.Context, member *connect.Session) error {
-		reply, err := member.Admin().IdentifyCertificate(ctx, &request)
+		reply, err := admin.NewTrustClient(member.ActiveConnection()).IdentifyCertificate(ctx, &request)
 		findings = doctor.Findings{certificateFinding(reply, chain[0].IsCA)}
 		return err
 	})
