@@ -62,3 +62,16 @@ func TestRevocation_OfCertificatesSignedElsewhere(t *testing.T) {
 		}
 	}
 }
+
+// A CA that was trusted as an outside one may be imported later, with its key.
+func TestRevocation_OfAnOutsideCertificateSurvivesTheImportOfItsCA(t *testing.T) {
+	a := open(t, configWithReplica(t))
+	leaf := signOutside(t, a, &x509.Certificate{SerialNumber: big.NewInt(7), Subject: pkix.Name{CommonName: "eve"}})
+	if _, err := a.issued.RevokeOutside(t.Context(), leaf, RevokeRequest{}); err != nil { // as Revoke did before the import
+		t.Fatal(err)
+	}
+	readReplica(t, a)
+	if err := a.trust.verify(leaf); RefusalReason(err) != ReasonRevoked {
+		t.Errorf("got %v", err)
+	}
+}

@@ -173,7 +173,7 @@ func (t *trust) verify(leaf *x509.Certificate, usages ...x509.ExtKeyUsage) error
 	if now.After(leaf.NotAfter) {
 		return refuseCertificate(leaf, ReasonExpired, "expired at "+leaf.NotAfter.UTC().Format(time.RFC3339))
 	}
-	if t.revoked.Has(leaf.SerialNumber) {
+	if t.revoked.Has(leaf.SerialNumber) || t.revoked.HasOutside(leaf) { // an outside CA may have been imported since
 		return refuseCertificate(leaf, ReasonRevoked, "was revoked")
 	}
 	for _, usage := range usages {
