@@ -144,10 +144,8 @@ func (m *offline) restore(snapshot *file.Reader, found backup.Contents, r Restor
 	if revision, err = backup.Restore(snapshot, found, m.store, m.machine, r.BumpRevision); err != nil {
 		return 0, err
 	}
-	if r.ClusterKey != nil {
-		if err := m.restoreCA(snapshot, r.ClusterKey); err != nil {
-			return 0, err
-		}
+	if err := m.restoreLedger(snapshot, r.ClusterKey); err != nil {
+		return 0, err
 	}
 	_, err = raft.Recover(m.raftConfig(), replica.Machine{Machine: m.machine}, state.FormCommand(m.dir.ClusterID()))
 	return revision, err
@@ -167,9 +165,12 @@ func checkCA(snapshot *file.Reader, r RestoreOptions) (*pki.Backup, error) {
 	return found, err
 }
 
-// restoreCA restores the CA and installs its cluster key. The member gets its
-// certificate at the first start.
-func (m *offline) restoreCA(snapshot *file.Reader, key []byte) error {
+// restoreLedger restores the CA and installs its cluster key, or without a key, only what
+// does not depend on the CA. The member gets its certificate at the first start.
+func (m *offline) restoreLedger(snapshot *file.Reader, key []byte) error {
+	if key == nil {
+		return backup.RestoreLedger(snapshot, m.machine, func(i state.LedgerItem) bool { return pki.RestorableWithoutCA(i.Bucket) })
+	}
 	err := backup.RestoreLedger(snapshot, m.machine, func(i state.LedgerItem) bool { return pki.Restorable(i.Bucket) })
 	return errors.Join(err, pki.InstallClusterKey(m.pkiDir(), key))
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/revocation"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 	"github.com/cleatd/cleat/pki/internal/token"
 )
@@ -21,7 +22,8 @@ import (
 // keeps its CA: certificates of clients and services stay valid, and revoked ones
 // stay revoked. Its members are new, in a cluster with another id, and issue
 // themselves certificates when they start. A cluster that is restored without the
-// key creates another CA, which accepts none of the old certificates.
+// key creates another CA, which accepts none of the old certificates. Those of
+// outside CAs stay valid in both cases, and so do their revocations.
 
 // Backup reads from a backup's ledger what a restored cluster needs to know of the
 // CA. It is not safe for concurrent use.
@@ -46,6 +48,9 @@ func Restorable(bucket string) bool {
 	}
 	return strings.HasPrefix(bucket, ledger.Prefix)
 }
+
+// RestorableWithoutCA is Restorable for a cluster that creates another CA.
+func RestorableWithoutCA(bucket string) bool { return bucket == revocation.OutsideBucket }
 
 // Scan reads one item. It does not keep the slices.
 func (b *Backup) Scan(bucket string, key, value []byte, now time.Time) {

@@ -19,8 +19,8 @@ import (
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
-// outsideBucket has the revocations of outside CAs' certificates, by the certificate's digest.
-const outsideBucket = ledger.Prefix + "revoked-outside"
+// OutsideBucket has the revocations of outside CAs' certificates, by the certificate's digest.
+const OutsideBucket = ledger.Prefix + "revoked-outside"
 
 // outsideProfile is what lists show in place of a profile.
 const outsideProfile = "outside"
@@ -45,7 +45,8 @@ func outsideName(c *x509.Certificate) string { return "\x00" + certificate.Holde
 // HasOutside reports whether an outside CA's certificate is revoked, or has expired and
 // has a revoked successor (see HasExpiredOfName).
 func (s *Set) HasOutside(c *x509.Certificate) bool {
-	return s.Has(issuedID(c)) || time.Now().After(c.NotAfter) && s.set.Load().names[outsideName(c)] >= max(1, c.NotBefore.Unix())
+	serials := s.set.Load()
+	return s.Has(issuedID(c)) || serials != nil && time.Now().After(c.NotAfter) && serials.names[outsideName(c)] >= max(1, c.NotBefore.Unix())
 }
 
 // RevokeOutside revokes a certificate of an outside CA, even an expired one, whose
@@ -57,10 +58,10 @@ func (g *Registry) RevokeOutside(ctx context.Context, c *x509.Certificate, r Rev
 	now, key := time.Now().UTC(), sha256.Sum256(c.Raw)
 	until := min(max(c.NotAfter.Unix(), now.Unix()), now.AddDate(100, 0, 0).Unix()) // JSON has no year 10000
 	record := outsideRecord{c.Raw, now, r.Reason, time.Unix(until, 0).Add(stepdb.Grace)}
-	op := ledger.Op{Bucket: outsideBucket, Key: key[:], Value: ledger.Encode(record), Expires: record.Expires, If: ledger.Absent}
+	op := ledger.Op{Bucket: OutsideBucket, Key: key[:], Value: ledger.Encode(record), Expires: record.Expires, If: ledger.Absent}
 	done, err := g.ledger.Commit(ctx, []ledger.Op{op})
 	if err == nil && !done {
-		op.Value, err = g.ledger.Get(ctx, outsideBucket, key[:])
+		op.Value, err = g.ledger.Get(ctx, OutsideBucket, key[:])
 	}
 	if err != nil {
 		return nil, err
@@ -75,7 +76,7 @@ func (g *Registry) RevokeOutside(ctx context.Context, c *x509.Certificate, r Rev
 
 // ListOutside returns the revoked certificates of outside CAs.
 func (g *Registry) ListOutside(ctx context.Context) ([]IssuedCertificate, error) {
-	return decodeOutside(g.ledger.List(ctx, outsideBucket, nil))
+	return decodeOutside(g.ledger.List(ctx, OutsideBucket, nil))
 }
 
 func decodeOutside(items []ledger.Item, err error) ([]IssuedCertificate, error) {

@@ -28,7 +28,7 @@ type outsideReplica struct {
 }
 
 func (r outsideReplica) List(bucket string, _ []byte) ([]ledger.Item, error) {
-	if bucket != outsideBucket {
+	if bucket != OutsideBucket {
 		return nil, nil
 	}
 	return []ledger.Item{{Value: ledger.Encode(outsideRecord{DER: r.revoked.Raw, Expires: r.revoked.NotAfter})}}, nil

@@ -99,7 +99,7 @@ func (s *Set) readRevocations() error {
 			updated.all[string(issuedID(leaf).Bytes())] = revocationExpiry(item.Value)
 		}
 	}
-	outside, err := decodeOutside(s.replica.List(outsideBucket, nil))
+	outside, err := decodeOutside(s.replica.List(OutsideBucket, nil))
 	if err != nil {
 		return err
 	}
@@ -152,7 +152,7 @@ func (s *Set) Follow(ctx context.Context, updated func()) error {
 		return nil
 	}
 	for {
-		revoked, outside, crls := s.replica.Changed(stepdb.RevokedBucket), s.replica.Changed(outsideBucket), s.replica.Changed(crlBucket)
+		revoked, outside, crls := s.replica.Changed(stepdb.RevokedBucket), s.replica.Changed(OutsideBucket), s.replica.Changed(crlBucket)
 		if err := s.read(); err != nil {
 			return err
 		}
