@@ -241,7 +241,7 @@ func newSerialNumber() *big.Int {
 }
 
 func caTemplate(kind string, cluster uint64, number int, now time.Time, leavesOnly bool) *x509.Certificate {
-	name := fmt.Sprintf("cleat %s %s", kind, hexid.Padded(cluster))
+	name := caName(kind, cluster)
 	if number > 1 {
 		name += fmt.Sprintf(" no. %d", number)
 	}
@@ -258,4 +258,9 @@ func caTemplate(kind string, cluster uint64, number int, now time.Time, leavesOn
 		IsCA:                  true,
 		MaxPathLenZero:        leavesOnly, // false: no limit
 	}
+}
+
+// caName begins the common names of a cluster's roots or intermediates.
+func caName(kind string, cluster uint64) string {
+	return fmt.Sprintf("cleat %s %s", kind, hexid.Padded(cluster))
 }

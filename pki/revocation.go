@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/x509"
 	"fmt"
+	"strings"
 
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/revocation"
@@ -51,7 +52,14 @@ func (a *Authority) ListRevokedOutside(ctx context.Context) ([]IssuedCertificate
 }
 
 // RevokedOutside reports, from memory, whether a certificate of an outside CA is revoked.
-func (a *Authority) RevokedOutside(c *x509.Certificate) bool { return a.revoked.HasOutside(c) }
+// The cluster's own CAs count as revoked, or an outside trust in their root would admit a
+// generation that a rotation has dropped.
+func (a *Authority) RevokedOutside(c *x509.Certificate) bool {
+	named := func(kind string) bool {
+		return strings.HasPrefix(c.Subject.CommonName, caName(kind, a.config.ClusterID))
+	}
+	return a.revoked.HasOutside(c) || c.IsCA && (named("intermediate") || named("root"))
+}
 
 // RevokeMember revokes the certificates of a removed member, for applications that use
 // the revocation list. cleat's listeners refuse a removed member by its id.

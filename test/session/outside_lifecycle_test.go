@@ -5,8 +5,16 @@
 package session
 
 import (
+	"crypto/tls"
+	"errors"
+	"os"
+	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
+
+	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/test/testca"
 )
 
 // The restore has no cluster key, so it replaces the cluster CA, but not the outside one.
@@ -26,5 +34,41 @@ func TestOutside_RevocationSurvivesACrashAndARestore(t *testing.T) {
 			t.Errorf("the member in %s accepts the revoked certificate", dir)
 		}
 		mustHold(t, m.client, p.tls(p.Client(t, "bob")))
+	}
+}
+
+// The file has the cluster's root if that was imported, or if two sites share one bundle.
+func TestOutside_RotationCutsOffOnlyTheOldClusterCA(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"--intermediate", "--root"} {
+		p := newOutsidePKI(t)
+		m := startCleatd(t, p.settings()...)
+		files, next := m.issue(t), testca.Root(t, "next")
+		root, err := os.ReadFile(strings.TrimPrefix(files[0], "--cacert="))
+		if err != nil {
+			t.Fatal(err)
+		}
+		testca.Write(t, p.bundle, append(root, testca.PEM(p.Cert, next)...))
+		m.awaitOutput(t, "doctor "+p.file(t, next.Client(t, "bob")), "accepts it")
+		var handshakes atomic.Int64
+		config := p.tls(p.Client(t, "bob"))
+		config.VerifyConnection = func(tls.ConnectionState) error { handshakes.Add(1); return nil }
+		bob := connectTLS(t, config, m)
+		if _, err := bob.Put(t.Context(), "k", "v"); err != nil {
+			t.Fatal(err)
+		}
+		m.must(t, "ca rotate --until=issuing "+kind)
+		testprocess.Eventually(t, "the rotation finishes", func() error {
+			if _, stderr, ok := m.ctl(t, "ca rotate --finish --force"); !ok {
+				return errors.New(stderr)
+			}
+			return nil
+		})
+		if out, _, ok := m.ctl(t, "doctor "+strings.TrimPrefix(files[1], "--cert=")); ok || !strings.Contains(out, "dropped") {
+			t.Errorf("after ca rotate %s, doctor printed %s", kind, out)
+		}
+		if _, err := bob.Get(t.Context(), "k"); err != nil || handshakes.Load() != 1 {
+			t.Errorf("the outside client: %v, after %d handshakes", err, handshakes.Load())
+		}
 	}
 }

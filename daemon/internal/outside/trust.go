@@ -92,7 +92,7 @@ func (p *Port) judge(v *version, chain []*x509.Certificate) (string, *refusal) {
 	}
 	for _, c := range chain {
 		if p.cluster.RevokedOutside(c) {
-			return "", refuse(c, pki.ReasonRevoked, "it was revoked with cleatctl cert revoke")
+			return "", refuse(c, pki.ReasonRevoked, "it was revoked with cleatctl cert revoke, or dropped by cleatctl ca rotate")
 		}
 		if slices.ContainsFunc(lists, func(l crl) bool { return l.revokes(c) }) {
 			return "", refuse(c, pki.ReasonRevoked, "client-crl-file lists it as revoked")
