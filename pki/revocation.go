@@ -55,6 +55,9 @@ func (a *Authority) ListRevokedOutside(ctx context.Context) ([]IssuedCertificate
 // The cluster's own CAs count as revoked, or an outside trust in their root would admit a
 // generation that a rotation has dropped.
 func (a *Authority) RevokedOutside(c *x509.Certificate) bool {
+	if a.ca().trusts(c) && a.Revoked(c) { // its CA was imported after the handshake
+		return true
+	}
 	named := func(kind string) bool {
 		return strings.HasPrefix(c.Subject.CommonName, caName(kind, a.config.ClusterID))
 	}

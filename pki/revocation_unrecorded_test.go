@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
+	"github.com/cleatd/cleat/test/testca"
 )
 
 func TestRevocation_OfCertificatesSignedElsewhere(t *testing.T) {
@@ -73,5 +74,24 @@ func TestRevocation_OfAnOutsideCertificateSurvivesTheImportOfItsCA(t *testing.T)
 	readReplica(t, a)
 	if err := a.trust.verify(leaf); RefusalReason(err) != ReasonRevoked {
 		t.Errorf("got %v", err)
+	}
+}
+
+// A connection that was admitted before the import of its CA remains an outside one.
+func TestRevocation_AfterAnImportReachesOutsideConnections(t *testing.T) {
+	a := open(t, configWithReplica(t))
+	eve := signOutside(t, a, &x509.Certificate{SerialNumber: big.NewInt(7), Subject: pkix.Name{CommonName: "eve"}})
+	if _, err := a.Revoke(t.Context(), RevokeRequest{Which: "7", Unrecorded: true, Outside: true}); err != nil {
+		t.Fatal(err)
+	}
+	readReplica(t, a)
+	for name, c := range map[string]*x509.Certificate{
+		"eve":               eve,
+		"bob":               signOutside(t, a, &x509.Certificate{SerialNumber: big.NewInt(8), Subject: pkix.Name{CommonName: "bob"}}),
+		"another CA's twin": testca.Root(t, "corp").Client(t, "eve", testca.Serial(eve.SerialNumber)).Certificate,
+	} {
+		if got := a.RevokedOutside(c); got != (c == eve) {
+			t.Errorf("%s: revoked is %v", name, got)
+		}
 	}
 }
