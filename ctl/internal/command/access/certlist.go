@@ -362,6 +362,9 @@ func certRevoke(c *cli.Context) error {
 			}
 			return fmt.Errorf("revoke %s: %w", which, err)
 		}
+		if request.Unrecorded {
+			terminal.Note(c, "this applies only to the cluster's CA; revoke a certificate of an outside CA by its file")
+		}
 		if request.Unrecorded && strings.Trim(which, "0123456789") == "" {
 			terminal.Note(c, "%s was read as a decimal number; if openssl printed it, revoke 0x%[1]s", which)
 		}

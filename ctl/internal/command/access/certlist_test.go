@@ -195,7 +195,7 @@ func TestCertRevoke_TakesAFileOrAnUnrecordedSerial(t *testing.T) {
 	file := selfSignedFile(t)
 	r := &fakeCertAdmin{}
 	socket := r.serve(t, r)
-	if _, _, stderr := ctltest.Run(t, "cert", "revoke", "1000", "--unrecorded", "--socket", socket); !r.revoked.GetUnrecorded() || !strings.Contains(stderr, "0x1000") {
+	if _, _, stderr := ctltest.Run(t, "cert", "revoke", "1000", "--unrecorded", "--socket", socket); !r.revoked.GetUnrecorded() || !strings.Contains(stderr, "0x1000") || !strings.Contains(stderr, "outside CA") {
 		t.Errorf("asked for %v; %q", r.revoked, stderr)
 	}
 	r.fault = status.Error(codes.NotFound, "no record")
