@@ -63,6 +63,7 @@ func TestCRL_AcceptsTheFormsThatPeopleHave(t *testing.T) {
 	text := root.CRL(t, time.Hour, alice)
 	decoded, _ := pem.Decode(text)
 	algorithm := pkix.AlgorithmIdentifier{Algorithm: asn1.ObjectIdentifier{1, 2, 840, 10045, 4, 3, 2}}
+	//lint:ignore SA1019 its successor cannot write version 1
 	first, err := asn1.Marshal(pkix.CertificateList{SignatureAlgorithm: algorithm, TBSCertList: pkix.TBSCertificateList{
 		Signature: algorithm, Issuer: root.Subject.ToRDNSequence(), ThisUpdate: time.Now(),
 		RevokedCertificates: []pkix.RevokedCertificate{{SerialNumber: alice.SerialNumber, RevocationTime: time.Now()}},
