@@ -105,8 +105,12 @@ func outsideConfig(c *settings.Config) outside.Config {
 
 // followOutsideFiles polls only while the settings name a file.
 func (m *member) followOutsideFiles(ctx context.Context) error {
-	names := []string{"trusted-ca-file", "client-crl-file", "cert-file"}
-	return m.settings.Run(ctx, names, func(ctx context.Context, _ *settings.Config) error { return m.port.Run(ctx) })
+	return m.settings.Run(ctx, []string{"trusted-ca-file", "cert-file"}, func(ctx context.Context, c *settings.Config) error {
+		if len(c.TrustedCAFiles) == 0 && c.CertFile == "" {
+			return nil
+		}
+		return m.port.Run(ctx)
+	})
 }
 
 func (m *member) openCA() (err error) {

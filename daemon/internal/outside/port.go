@@ -98,10 +98,8 @@ func (p *Port) Configure(c Config) {
 // Run follows the changes of the files until ctx is done. It polls, since the kubelet
 // replaces a link above the files, and NFS has no inotify.
 func (p *Port) Run(ctx context.Context) error {
-	if len(p.current.Load().sources) > 0 {
-		for range backoff.Ticks(ctx, pollInterval) {
-			p.poll()
-		}
+	for range backoff.Ticks(ctx, pollInterval) {
+		p.poll()
 	}
 	return nil
 }
