@@ -92,7 +92,7 @@ func (g *Registry) findSigned(ctx context.Context, der []byte) ([]IssuedCertific
 		return nil, fmt.Errorf("%w: %w", ErrCertificateUnknown, err)
 	}
 	if !g.ca.Signed(leaf) {
-		return nil, fmt.Errorf("%w: the cluster's CA has not signed certificate %s of %s, and this member trusts no outside CA that has", ErrCertificateUnknown, leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName))
+		return nil, fmt.Errorf("%w: the cluster's CA has not signed certificate %s of %s; cleatctl ca rotate replaces the CA's own, and outside ones need trusted-ca-file", ErrCertificateUnknown, leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName))
 	}
 	recorded, _, err := g.Lookup(ctx, leaf.SerialNumber)
 	if err != nil {
