@@ -27,8 +27,8 @@ import (
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/internal/testca"
 	"github.com/cleatd/cleat/internal/testprocess"
-	"github.com/cleatd/cleat/test/testca"
 )
 
 // outsidePKI is a company's root, and the files with which members trust it.

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/test/testca"
+	"github.com/cleatd/cleat/internal/testca"
 )
 
 func block(kind string, der []byte) []byte {

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/test/testca"
+	"github.com/cleatd/cleat/internal/testca"
 )
 
 // settle polls as often as a change needs.

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatd/cleat/internal/testca"
 	"github.com/cleatd/cleat/pki"
-	"github.com/cleatd/cleat/test/testca"
 )
 
 // cluster has signed no certificate.
