@@ -128,9 +128,10 @@ async function locks(c) {
   await step('proclaim', () => campaign.proclaim('two'));
   await step('change', () => changed);
   const next = election.campaign('three');
+  const elected = next.wait(); // now: it misses an election that is already over
   await step('the second candidate has a key', async () => Boolean(await next.getCampaignKey()));
   await step('resign', () => campaign.resign());
-  await step('the second candidate is elected', () => next.wait().then(() => election.leader()));
+  await step('the second candidate is elected', () => elected.then(() => election.leader()));
   await next.resign();
   await observer.cancel();
 }
