@@ -30,6 +30,7 @@ import (
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 // awaitNoRequests waits until gRPC has nothing left of any unary call.
@@ -253,7 +254,7 @@ func TestStreams_SmallOnesDoNotWaitForLargeOnes(t *testing.T) {
 		s.put(t, fmt.Sprintf("small/%02d", i), strings.Repeat("v", 1<<10))
 	}
 	c := pb.NewKVClient(s.dialNarrow(t))
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)
 	defer cancel()
 	for range 5 {
 		if _, err := c.RangeStream(ctx, listAll()); err != nil {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -24,7 +25,7 @@ func open(t *testing.T, dialer *websocket.Dialer, url string, header http.Header
 	conn, response, err := dialer.DialContext(t.Context(), url, header)
 	if err == nil {
 		t.Cleanup(func() { _ = conn.Close() })
-		err = conn.SetReadDeadline(time.Now().Add(time.Minute))
+		err = conn.SetReadDeadline(time.Now().Add(testprocess.Timeout))
 	}
 	return conn, response, err
 }

@@ -28,6 +28,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/raft"
@@ -213,7 +214,7 @@ func (b *logBuffer) String() string {
 // eventually fails the test with the last error if try does not succeed soon.
 func eventually(t testing.TB, try func() error) {
 	t.Helper()
-	late, again := time.After(time.Minute), time.NewTicker(5*time.Millisecond)
+	late, again := time.After(testprocess.Timeout), time.NewTicker(5*time.Millisecond)
 	defer again.Stop()
 	for {
 		err := try()
@@ -331,7 +332,7 @@ func (c *staticKeeper) ByExpiry() (ids []int64, err error) {
 func TestServer_LimitsChangeUnderOpenConnections(t *testing.T) {
 	s := startServer(t, nil)
 	conn := s.dial(t)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)
 	defer cancel()
 	watch, err := pb.NewWatchClient(conn).Watch(ctx)
 	if err != nil {

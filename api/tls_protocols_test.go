@@ -22,6 +22,8 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 // A client that offers both protocols gets HTTP/2, as at etcd, and may send gRPC
@@ -57,7 +59,7 @@ func clientOver(t *testing.T, address string, config *tls.Config) *clientv3.Clie
 // useKV writes, reads, watches and is refused.
 func useKV(t *testing.T, c *clientv3.Client) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)
 	defer cancel()
 	value := strings.Repeat("v", 1<<20)
 	put, err := c.Put(ctx, "k", value)

@@ -21,6 +21,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 // authority is a test CA.
@@ -226,7 +228,7 @@ func watchOver(t *testing.T, address string, config *tls.Config) pb.Watch_WatchC
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)
 	t.Cleanup(cancel)
 	w, err := pb.NewWatchClient(conn).Watch(ctx)
 	if err != nil {

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -19,6 +18,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/watch"
@@ -66,7 +66,7 @@ func (r *eventSource) write(events int) {
 			txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
 			r.written++
 		}
-		ctx, cancel := context.WithTimeout(r.t.Context(), time.Minute)
+		ctx, cancel := context.WithTimeout(r.t.Context(), testprocess.Timeout)
 		reply, err := r.kv.Txn(ctx, txn)
 		cancel()
 		if err != nil || reply.Header.Revision != r.revision(r.written-1) {

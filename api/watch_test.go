@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -26,7 +27,7 @@ type testWatch struct {
 
 func (s *testServer) watchStream(t testing.TB) *testWatch {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)
 	t.Cleanup(cancel)
 	stream, err := pb.NewWatchClient(s.dial(t)).Watch(ctx)
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/watch"
@@ -50,6 +51,9 @@ func TestWatch_LargeRevisionArrivesWholeAndInOrder(t *testing.T) {
 		"large previous values":        {keys: 60, valueBytes: 100_000},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if c.store.LargeDeleteBytes > 0 { // which moves the previous values into tables
+				unraced.Skip(t, "Pebble would record a stack trace for each of 24,000 reads of a file")
+			}
 			s := startServerOn(t, c.store, nil)
 			r := &pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true, Fragment: c.fragment}
 			live, late := s.watchStream(t), s.watchStream(t)

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 // Pebble rewrites a blob file when much of it is garbage, and panics if it
@@ -67,7 +69,7 @@ func TestBlobRewrite_NamesADamagedFile(t *testing.T) {
 		if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), ".blob") {
 			t.Errorf("Fatal got %v", err)
 		}
-	case <-time.After(time.Minute):
+	case <-time.After(testprocess.Timeout):
 		t.Error("no damage was reported")
 	}
 }

@@ -15,6 +15,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 func open(t testing.TB, fs vfs.FS) *Store {
@@ -246,7 +248,7 @@ func TestFormat_NewerDirectoryIsRefused(t *testing.T) {
 // eventually waits until ok returns nil, or fails with its last error.
 func eventually(t *testing.T, ok func() error) {
 	t.Helper()
-	late := time.After(time.Minute)
+	late := time.After(testprocess.Timeout)
 	for err := ok(); err != nil; err = ok() {
 		select {
 		case <-time.After(time.Millisecond):

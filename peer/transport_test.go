@@ -25,6 +25,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 
+	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
 )
@@ -154,7 +155,7 @@ func echo(_ context.Context, from uint64, request []byte) ([]byte, error) {
 
 func timeout(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)
 	t.Cleanup(cancel)
 	return ctx
 }

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/raft/logstore"
 )
 
@@ -97,7 +98,7 @@ func (m *member) write(t testing.TB, command string) string {
 
 // timeout returns a context that is longer than anything that works.
 func timeout(t testing.TB) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), testprocess.Timeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -105,7 +106,7 @@ func timeout(t testing.TB) context.Context {
 // eventually polls until check returns nil.
 func eventually(t testing.TB, check func() error) {
 	t.Helper()
-	deadline := time.After(time.Minute)
+	deadline := time.After(testprocess.Timeout)
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -127,7 +128,7 @@ func receive[T any](t testing.TB, c <-chan T) (value T) {
 	t.Helper()
 	select {
 	case value = <-c:
-	case <-time.After(time.Minute):
+	case <-time.After(testprocess.Timeout):
 		t.Fatal("gave up waiting for a channel")
 	}
 	return value

@@ -7,10 +7,11 @@ import (
 	"context"
 	"io"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 // replayingConn opens streams as gRPC does on a connection that has just broken: the first
@@ -46,7 +47,7 @@ func TestWatch_SendsRequestsAfterATransparentRetry(t *testing.T) {
 
 func TestForward_ClosesItsSideAfterATransparentRetry(t *testing.T) {
 	conn := startProxy(t, replayingConn{startMember(t).conn}, Options{})
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)
 	defer cancel()
 	stream, err := pb.NewKVClient(conn).RangeStream(ctx, &pb.RangeRequest{Key: []byte("k")})
 	for err == nil {

@@ -15,6 +15,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	hraft "github.com/hashicorp/raft"
 	"github.com/hashicorp/raft-wal/metadb"
+
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 const segmentSize = 4 << 10
@@ -91,7 +93,7 @@ func segmentsOf(t *testing.T, path string) []string {
 // awaitSegments waits for raft-wal's rotation, which runs in the background.
 func awaitSegments(t *testing.T, path string, want int) {
 	t.Helper()
-	deadline := time.After(time.Minute)
+	deadline := time.After(testprocess.Timeout)
 	for len(segmentsOf(t, path)) < want {
 		select {
 		case <-deadline:
