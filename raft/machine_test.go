@@ -41,6 +41,10 @@ type testMachine struct {
 // largeCommand begins commands with a large result.
 const largeCommand = "large"
 
+// fillerCommand begins commands that only fill the log. The machine drops their rest, because
+// each snapshot writes all commands again, and a stop waits only so long for that.
+const fillerCommand = "filler"
+
 type machineState struct {
 	Index    uint64
 	Commands []string
@@ -87,6 +91,9 @@ func (b *testMachine) Apply(entries []Entry) [][]byte {
 		}
 		for _, c := range e.Commands {
 			line := string(c)
+			if strings.HasPrefix(line, fillerCommand) {
+				line = fillerCommand
+			}
 			if b.seen[line] {
 				b.appliedTwice = append(b.appliedTwice, line)
 			}

@@ -199,7 +199,7 @@ func TestSnapshot_KeepsTrailingBytesAfterARestart(t *testing.T) {
 	write := func(m *member, megabytes int) {
 		for range megabytes {
 			for range 64 {
-				m.write(t, strings.Repeat("x", 16<<10))
+				m.write(t, fillerCommand+strings.Repeat("x", 16<<10))
 			}
 			m.snapshots.takeSnapshot()
 		}
@@ -213,7 +213,7 @@ func TestSnapshot_KeepsTrailingBytesAfterARestart(t *testing.T) {
 	if s := m.Status(); s.First != 1 {
 		t.Errorf("the log begins at entry %d, although 6 MiB of 8 are written", s.First)
 	}
-	write(m, 6)
+	write(m, 4) // too much only with what was written before the restart
 	if s := m.Status(); s.First == 1 || s.Last-s.First < 7*64 {
 		t.Errorf("the log has entries %d to %d, want about the last 512", s.First, s.Last)
 	}
