@@ -34,7 +34,7 @@ import (
 
 // testTimeout bounds every wait. It is generous, because no test asserts a
 // duration.
-const testTimeout = 60 * time.Second
+const testTimeout = testprocess.Timeout
 
 // testMember runs a member in the process of the test. Such a test must not call
 // t.Parallel: package testing would keep its members on the heap until all tests are done.
