@@ -243,8 +243,8 @@ func TestAdmission_ClientThatDoesNotReadDoesNotBlockOthers(t *testing.T) {
 				t.Errorf("a small read: %v, %v", small, err)
 			}
 			page := listAll()
-			page.Limit = listKeys / 4
-			if got, err := other.Range(t.Context(), page); err != nil || len(got.Kvs) != listKeys/4 {
+			page.Limit = listKeys / 8 // twice its memory must fit: a read that has to wait asks for that much
+			if got, err := other.Range(t.Context(), page); err != nil || len(got.Kvs) != listKeys/8 {
 				t.Errorf("a large read beside it: %d keys, %v", len(got.GetKvs()), err)
 			}
 			if leave == nil {
