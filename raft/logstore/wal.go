@@ -26,6 +26,7 @@ type walStore struct {
 	*wal.WAL
 	meta     types.MetaStore
 	rotation *rotation
+	live     sync.Map // of segments, from ID to ondisk.File
 
 	closing sync.RWMutex // held by Close, and shared by all others: raft-wal may panic when it is used meanwhile
 }
@@ -35,7 +36,7 @@ func openWAL(o Options) (Store, error) {
 		return nil, fmt.Errorf("make raft log: %w", err)
 	}
 	w := &walStore{meta: o.Disk.NewMetaStore(), rotation: &rotation{}}
-	files := segmentFiles{segment.NewFiler(o.Path, tailDisk{o.Disk}), o.Disk, o.Path, w.rotation}
+	files := segmentFiles{segment.NewFiler(o.Path, tailDisk{o.Disk}), o.Disk, o.Path, w.rotation, &w.live}
 	err := CatchPanic(func() (err error) {
 		w.WAL, err = wal.Open(o.Path,
 			wal.WithLogger(o.Logger),
@@ -157,6 +158,7 @@ type segmentFiles struct {
 	disk     Disk
 	path     string
 	rotation *rotation
+	live     *sync.Map
 }
 
 // Create makes the next segment, which is a rotation's last step.
@@ -166,10 +168,11 @@ func (s segmentFiles) Create(info types.SegmentInfo) (types.SegmentWriter, error
 	if err != nil {
 		return nil, s.rotation.note(s.named(info, err))
 	}
-	return &tail{files: s, info: info, writer: w}, nil
+	return s.newTail(info, w), nil
 }
 
 func (s segmentFiles) Open(info types.SegmentInfo) (types.SegmentReader, error) {
+	s.addLive(info, func() uint64 { return info.MaxIndex })
 	if info.IndexStart == 0 {
 		return s.openTruncated(info)
 	}
@@ -198,7 +201,7 @@ func (s segmentFiles) RecoverTail(info types.SegmentInfo) (types.SegmentWriter, 
 	if err != nil {
 		return nil, s.named(info, err)
 	}
-	return &tail{files: s, info: info, writer: w}, nil
+	return s.newTail(info, w), nil
 }
 
 func (s segmentFiles) named(info types.SegmentInfo, err error) error {

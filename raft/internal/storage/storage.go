@@ -68,6 +68,8 @@ type Store struct {
 	config  Config
 	fail    func(error)
 	closers []io.Closer // oldest first
+
+	voteFiles, logFiles fileStore // nil if a test has replaced the store
 }
 
 // Open opens the stores, completes an interrupted installation, and checks that they
@@ -107,6 +109,8 @@ func (s *Store) open(applied uint64, h Hooks) error {
 		return Damaged(err)
 	}
 	s.closers = append(s.closers, log)
+	s.voteFiles, _ = stable.(fileStore)
+	s.logFiles, _ = log.(fileStore)
 	if s.Snapshots, err = openSnapshots(c.Disk, snapshotsPath(c), s.fail); err != nil {
 		return err
 	}

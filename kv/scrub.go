@@ -1,0 +1,14 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import "github.com/cleatd/cleat/internal/ondisk"
+
+// LiveFiles returns the files that the store depends on now, for the daemon's scrub.
+// It does not keep them from being deleted.
+func (s *Store) LiveFiles() ([]ondisk.File, error) {
+	if s.closed.Load() {
+		return nil, ErrClosed
+	}
+	return s.db.LiveFiles()
+}

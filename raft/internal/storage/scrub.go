@@ -1,0 +1,58 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package storage
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"math"
+	"path/filepath"
+
+	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/internal/ondisk"
+)
+
+// fileStore is a store of package logstore. verify checks the entries of a log
+// whose file has no checksums for them.
+type fileStore interface {
+	LiveFiles(verify func(index uint64, l *hraft.Log) error) []ondisk.File
+}
+
+// LiveFiles returns the files that a start or a read depends on now.
+func (s *Store) LiveFiles() (files []ondisk.File) {
+	if s.voteFiles != nil {
+		files = s.voteFiles.LiveFiles(nil)
+	}
+	if s.logFiles != nil {
+		files = append(files, s.logFiles.LiveFiles(func(index uint64, l *hraft.Log) error { return s.Log.verify(index, l, l.Extensions) })...)
+	}
+	if p := s.Snapshots.Newest(); p.Index > 0 { // it changes before the previous file is removed
+		path := filepath.Join(s.Snapshots.dir, NewSnapshotMeta(p.Index, p.Term, hraft.Configuration{}, 0).ID+snapshotSuffix)
+		files = append(files, ondisk.File{Path: path, Verify: func(t ondisk.Throttle) error { return s.verifySnapshot(path, t) }})
+	}
+	if path := s.Installation.donePath; exists(s.config.Disk, path) {
+		files = append(files, ondisk.File{Path: path, Verify: func(t ondisk.Throttle) error {
+			if err := s.verifySnapshot(path, t); !errors.Is(err, fs.ErrNotExist) { // each installation uses the name again
+				return err
+			}
+			return nil
+		}})
+	}
+	return files
+}
+
+func (s *Store) verifySnapshot(path string, throttle ondisk.Throttle) error {
+	f, err := s.config.Disk.OpenReader(filepath.Split(path))
+	if err != nil {
+		return err
+	}
+	return errors.Join(ondisk.Read(f, throttle, func(r io.ReaderAt) error {
+		data, err := io.ReadAll(io.NewSectionReader(r, 0, math.MaxInt64))
+		if err == nil {
+			_, err = decodeSnapshot(data)
+		}
+		return err
+	}), f.Close())
+}

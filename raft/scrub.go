@@ -1,0 +1,9 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package raft
+
+import "github.com/cleatd/cleat/internal/ondisk"
+
+// LiveFiles returns the files of the log, the vote and the snapshot, for the daemon's scrub.
+// It does not keep them from being deleted.
+func (n *Node) LiveFiles() []ondisk.File { return n.store.LiveFiles() }
