@@ -1,0 +1,116 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package scrub
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/cleatd/cleat/daemon/internal/live"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/ondisk"
+)
+
+// oneFile returns a scrubber of one file, which is live until deleted is set.
+func oneFile(interval time.Duration, verify func(ondisk.Throttle) error) (_ *Scrubber, deleted *atomic.Bool) {
+	deleted = new(atomic.Bool)
+	return newScrubber(func() ([]ondisk.File, error) {
+		if deleted.Load() {
+			return nil, nil
+		}
+		return []ondisk.File{{Path: "000007.sst", Verify: verify}}, nil
+	}, live.New(settings.Config{HashInterval: interval}), prometheus.NewRegistry(), slog.New(slog.DiscardHandler)), deleted
+}
+
+var errMismatch = errors.New("mismatch")
+
+func TestVerify_NeedsTheSameErrorTwiceInALiveFile(t *testing.T) {
+	for name, c := range map[string]struct {
+		reads                   [2]error
+		deleted, finding, fails bool
+	}{
+		"intact":         {},
+		"mismatch":       {reads: [2]error{errMismatch, errMismatch}, finding: true, fails: true},
+		"bad sector":     {reads: [2]error{syscall.EIO, syscall.EIO}, finding: true, fails: true},
+		"missing":        {reads: [2]error{syscall.ENOENT, syscall.ENOENT}, finding: true, fails: true},
+		"deleted":        {reads: [2]error{syscall.ENOENT, syscall.ENOENT}, deleted: true},
+		"transient":      {reads: [2]error{errMismatch, nil}},
+		"different":      {reads: [2]error{errMismatch, errors.New("another")}, fails: true},
+		"no descriptors": {reads: [2]error{syscall.EMFILE, syscall.EMFILE}, fails: true},
+	} {
+		var s *Scrubber
+		var deleted *atomic.Bool
+		reads := 0
+		s, deleted = oneFile(0, func(ondisk.Throttle) error {
+			deleted.Store(c.deleted)
+			reads++
+			return c.reads[reads-1]
+		})
+		err, finding := s.Verify(t.Context()), s.Finding()
+		if (err != nil) != c.fails || (finding != nil) != c.finding || c.finding && !strings.Contains(finding.Error(), "000007.sst") {
+			t.Errorf("%s: error %v, finding %v", name, err, finding)
+		}
+		if deleted.Store(true); s.Finding() != nil {
+			t.Errorf("%s: a deleted file has the finding %v", name, s.Finding())
+		}
+	}
+}
+
+func TestVerify_FindsNothingWhenCanceled(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	s, _ := oneFile(0, func(throttle ondisk.Throttle) error { cancel(); return throttle(1) })
+	if err := s.Verify(ctx); !errors.Is(err, context.Canceled) || s.Finding() != nil {
+		t.Errorf("error %v, finding %v", err, s.Finding())
+	}
+}
+
+func TestRun_FollowsHashInterval(t *testing.T) {
+	for _, c := range []struct {
+		interval, run time.Duration
+		passes        int
+	}{
+		{0, 49 * time.Hour, 0},
+		{time.Minute, 49 * time.Hour, 3},
+		{1000 * time.Hour, 2 * time.Minute, 1},
+		{time.Millisecond, 9500 * time.Millisecond, 3}, // a pass takes two seconds
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			passes := 0
+			s, _ := oneFile(c.interval, func(throttle ondisk.Throttle) error { passes++; return throttle(2 * bytesPerSecond) })
+			ctx, cancel := context.WithTimeout(t.Context(), c.run)
+			defer cancel()
+			if err := s.Run(ctx); err != nil || passes != c.passes {
+				t.Errorf("%+v: %d passes, %v", c, passes, err)
+			}
+		})
+	}
+}
+
+func TestRun_ClearsAFindingBeforeTheNextPass(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var recovered atomic.Bool
+		s, _ := oneFile(time.Minute, func(ondisk.Throttle) error {
+			if recovered.Load() {
+				return nil
+			}
+			return syscall.EIO
+		})
+		go func() { _ = s.Run(t.Context()) }()
+		if time.Sleep(time.Hour); s.Finding() == nil {
+			t.Error("no finding")
+		}
+		recovered.Store(true)
+		if time.Sleep(2 * time.Minute); s.Finding() != nil {
+			t.Error(s.Finding())
+		}
+	})
+}
