@@ -49,7 +49,11 @@ func TestSnapshot_OfOlderEtcds(t *testing.T) {
 	unraced.Skip(t, "computes at length in one goroutine")
 	for version, hash := range map[string]uint32{"3.4.23": 829323638, "3.5.35": 2034760043, "3.6.16": 3670773979} {
 		t.Run(version, func(t *testing.T) {
-			s := restored(t, unpacked(t, "etcd-"+version+".snap.gz"), 0)
+			path := unpacked(t, "etcd-"+version+".snap.gz")
+			if found, err := checkOnly(t, path, 0); err != nil || len(found.Members) != 1 || found.Members[0].ID == 0 || len(found.Members[0].PeerURLs) == 0 {
+				t.Errorf("members %+v, %v", found.Members, err)
+			}
+			s := restored(t, path, 0)
 			if got, want := s.hash(0), (kv.Hash{Hash: hash, Revision: 16, HashRevision: 16, CompactRevision: 7}); got != want {
 				t.Errorf("%+v, etcd has %+v", got, want)
 			}

@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
@@ -35,6 +36,7 @@ type Contents struct {
 	Changes   int   // number of key changes
 	Leases    []lease.Lease
 	Auth      auth.Content
+	Members   []state.Member // of the cluster that saved it, with only IDs and peer URLs
 }
 
 // Check reads a whole snapshot and changes nothing. bump is the number by which
@@ -66,6 +68,9 @@ func Check(s *file.Reader, bump int64) (Contents, error) {
 		return f, err
 	}
 	if err := checkOrigins(s); err != nil {
+		return f, err
+	}
+	if err := f.readMembers(s); err != nil {
 		return f, err
 	}
 	return f, s.Walk(file.Lease, func(key, value []byte) error {
@@ -100,6 +105,16 @@ func (f *Contents) readMeta(s *file.Reader) error {
 			if main > 0 {
 				f.Compacted, f.Revision = max(f.Compacted, main), max(f.Revision, main)
 			}
+		}
+		return nil
+	})
+}
+
+// readMembers skips a record that it cannot decode, because the data does not depend on it.
+func (f *Contents) readMembers(s *file.Reader) error {
+	return s.Walk(file.Members, func(_, value []byte) error {
+		if m := (member{}); json.Unmarshal(value, &m) == nil {
+			f.Members = append(f.Members, state.Member{ID: m.ID, PeerURLs: m.PeerURLs})
 		}
 		return nil
 	})
