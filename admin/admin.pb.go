@@ -3480,7 +3480,8 @@ type OtherCluster struct {
 	MemberId  uint64                 `protobuf:"fixed64,3,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
 	// relation is "join" if that setting has the address, "member" if a member of
 	// this cluster has it, "former" if the member was in this cluster before a
-	// recovery, "superseded" if it has learned of the recovery and stopped, and
+	// recovery, "superseded" if it has learned of the recovery and stopped,
+	// "snapshot" if a member in the restored snapshot had the address, and
 	// "copy" if its cluster runs on copies of this one's disks, with the same IDs.
 	Relation      string `protobuf:"bytes,4,opt,name=relation,proto3" json:"relation,omitempty"`
 	unknownFields protoimpl.UnknownFields

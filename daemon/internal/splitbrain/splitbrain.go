@@ -7,8 +7,9 @@
 // after a recovery. So a member reads the certificates at the addresses where it expects
 // its own cluster, and its status reports a fault if one names another.
 //
-// One case is resolved without an administrator: the members of a cluster that was
-// declared lost yield to the one recovered out of it (superseded.go).
+// Two cases are resolved without an administrator. The members of a cluster that was
+// declared lost yield to the one recovered out of it (superseded.go). If a backup is restored
+// on several machines, all but one yield before they serve (restored.go).
 // Package incarnation handles copies of a single member.
 package splitbrain
 
@@ -21,6 +22,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatd/cleat/admin"
@@ -45,6 +47,7 @@ const (
 	formerMember    = "former"
 	stoppedMember   = "superseded"
 	copiedMember    = "copy"
+	inSnapshot      = "snapshot"
 )
 
 const (
@@ -72,6 +75,7 @@ type Detector struct {
 	cluster.View
 	config Config
 	others otherClusters
+	defers atomic.Bool // this member is undecided, and waits for a sibling
 }
 
 // New returns a detector that has found nothing yet.
@@ -202,6 +206,9 @@ func (p *prober) addresses(ctx context.Context) (addresses map[string]string, si
 			p.seen[strings.TrimPrefix(record.PeerURLs[0], "https://")] = true
 		}
 	}
+	for _, address := range p.siblingAddresses(ctx) {
+		addresses[address] = inSnapshot
+	}
 	earlier := p.former
 	if silent { // it may have taken the address of another one
 		earlier = slices.AppendSeq(slices.Clone(earlier), maps.Keys(p.seen))
@@ -222,10 +229,15 @@ func (p *prober) addresses(ctx context.Context) (addresses map[string]string, si
 		}
 	}
 	maps.DeleteFunc(addresses, func(address, _ string) bool {
-		host, _, err := net.SplitHostPort(address)
-		return err != nil || address == p.config.Listeners.PeerAddress() || strings.HasSuffix(host, ".invalid") // that of a displaced member
+		return address == p.config.Listeners.PeerAddress() || isDisplaced(address)
 	})
 	return addresses, silent
+}
+
+// isDisplaced reports whether an address is that of a member which has none.
+func isDisplaced(address string) bool {
+	host, _, err := net.SplitHostPort(address)
+	return err != nil || strings.HasSuffix(host, ".invalid")
 }
 
 // probe finds out which cluster runs at an address.
@@ -241,6 +253,10 @@ func (p *prober) probe(ctx context.Context, address, relation string) {
 		relation = ""
 	case isMember, p.Machine.Removed(member):
 		relation = formerMember
+	case relation == inSnapshot, relation == formerMember && slices.Contains(p.siblingAddresses(attempt), address):
+		if relation = inSnapshot; !p.rivalsRestore(attempt, member, address) {
+			relation = ""
+		}
 	case relation == formerMember: // the address has a new use
 		relation = ""
 	}

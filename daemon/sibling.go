@@ -1,0 +1,120 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"context"
+	"errors"
+	"net"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	adminserver "github.com/cleatd/cleat/admin/server"
+	"github.com/cleatd/cleat/api"
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/splitbrain"
+	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/raft"
+)
+
+// A restored member yields if another machine already serves a restore of the same cluster;
+// see package splitbrain. It is the only voter, so it then runs like a superseded member that
+// salvages: it applies its log and holds no election. It serves only its Unix socket and its
+// metrics, until it joins the other cluster.
+
+// errYielded aborts the start of a member that has just yielded.
+var errYielded = errors.New("this member yields to another restored one")
+
+func (m *member) yielded() bool { return splitbrain.IsYield(m.facts.Superseded) }
+
+// checkSiblings is the last step of the start before the member saves backups or serves.
+func (m *member) checkSiblings(ctx, run context.Context) error {
+	if m.yielded() {
+		m.supervise(run, "join of the restored cluster", m.joinSibling)
+		m.serveListener = func(name string, l *listen.Listener) { m.refuseConnections(run, name, l) }
+		m.serveNamed(listen.Peer)
+	}
+	if !m.state.Replicates() {
+		return nil
+	}
+	return m.cancelOnFatal(ctx, func(ctx context.Context) error {
+		yielded, err := m.detector.Decide(ctx, m.startProgress.SetWaiting)
+		if yielded && err == nil {
+			return errYielded
+		}
+		return err
+	})
+}
+
+// restartIfYielded takes the result of a member's start.
+func (d *Daemon) restartIfYielded(ctx context.Context, err error) error {
+	if !errors.Is(err, errYielded) {
+		return err
+	}
+	if err := d.shutdownToRestart(ctx, "yielding to another restored member"); err != nil {
+		return err
+	}
+	return d.start(ctx, false)
+}
+
+// checkDiscovery lets no machine join a member that may still yield.
+func (m *member) checkDiscovery(ctx context.Context, r *admin.DiscoverRequest) error {
+	if m.detector.Undecided() {
+		return status.Error(codes.Unavailable, "it was restored, and is checking whether another machine was restored too")
+	}
+	return m.joins.CheckDiscovery(ctx, r)
+}
+
+// nodeForClients reports a member that has yielded as one without a leader, instead of one that
+// salvages. cleatctl then asks for its status, which has the reason.
+func (m *member) nodeForClients() api.Node {
+	if m.yielded() {
+		return leaderless{m.node}
+	}
+	return m.node
+}
+
+type leaderless struct{ api.Node }
+
+func (leaderless) Propose(context.Context, []byte) ([]byte, error) { return nil, raft.ErrNoLeader }
+func (leaderless) AwaitReadIndex(context.Context) error            { return raft.ErrNoLeader }
+
+// refuseConnections closes each connection at once, so that its client tries another machine.
+func (m *member) refuseConnections(run context.Context, name string, l *listen.Listener) {
+	m.serveUntilRetired(run, name, l, func(l net.Listener) error {
+		defer context.AfterFunc(run, func() { _ = l.Close() })() // which only interrupts Accept
+		for run.Err() == nil {
+			if conn, err := l.Accept(); err == nil {
+				_ = conn.Close() // nothing was sent
+			} else if errors.Is(err, net.ErrClosed) || backoff.Sleep(run, time.Second) != nil {
+				break
+			}
+		}
+		return nil
+	})
+}
+
+// joinSibling joins the cluster to which this member has yielded, if the settings have join
+// and a cluster token. The token authenticates that cluster. The restored data moves to kept/.
+func (m *member) joinSibling(ctx context.Context) error {
+	for retry := (backoff.Delay{Min: time.Second, Max: 10 * time.Second}); ; {
+		if to, err := credential.ReadJoin(m.config()); err == nil && to.Cluster != nil && len(to.Addresses) > 0 {
+			if address := m.detector.ServingSibling(ctx); address != "" {
+				token, err := adminserver.Discover(ctx, address, *to.Cluster, m.config().Name, m.newestFormat, to.Addresses[0])
+				if err == nil && token != nil {
+					if _, err = m.handover().join(ctx, &admin.JoinRequest{Token: token.Text(), Address: address, Discard: true}); err == nil {
+						return nil
+					}
+				}
+				m.log.Warn("cannot join the restored cluster; retrying", "address", address, "cause", err)
+			}
+		}
+		if retry.Wait(ctx) != nil {
+			return nil
+		}
+	}
+}
