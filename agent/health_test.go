@@ -3,7 +3,9 @@
 package agent
 
 import (
+	"fmt"
 	"net"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -41,5 +43,36 @@ func TestUpstream_LeavesAMemberWithoutQuorumBehindALoadBalancer(t *testing.T) {
 	testprocess.Eventually(t, "a request succeeds", func() error { return get(t, u) })
 	if two.ranges.Load() == 0 {
 		t.Error("the other member has received no request")
+	}
+}
+
+func TestUpstream_RefusesClustersThatEachWrite(t *testing.T) {
+	c := newFakeCluster(t)
+	old, l := c.startMember("0000000000000001"), testprocess.FreeAddress(t, 24_000)
+	u := c.connect(old.endpoint, "https://"+l, "https://"+testprocess.ClosedAddress(t))
+	serves := func() error { return get(t, u) }
+	testprocess.Eventually(t, "a request", serves)
+
+	c.id = "00000000000000c2"
+	listener, err := net.Listen("tcp", l)
+	if err != nil {
+		t.Fatal(err)
+	}
+	restored := c.startMemberOn(listener, "0000000000000002")
+	testprocess.Eventually(t, "the refusal", func() error {
+		_ = u.leaveIfSplit(t.Context()) // the request returns the same error
+		err := get(t, u)
+		for _, part := range []string{"00000000000000c1 at " + old.endpoint, "00000000000000c2 at " + restored.endpoint} {
+			if !strings.Contains(fmt.Sprint(err), part) {
+				return fmt.Errorf("%v, want %q", err, part)
+			}
+		}
+		return nil
+	})
+
+	old.alone.Store(true) // as a superseded member
+	testprocess.Eventually(t, "a request", serves)
+	if m, _ := u.current(); m.Cluster != c.id {
+		t.Errorf("it uses %+v", m)
 	}
 }

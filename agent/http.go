@@ -141,7 +141,7 @@ func (i *identity) newGateway() *httputil.ReverseProxy {
 			DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 				ctx, cancel := context.WithTimeout(ctx, reconnectTimeout)
 				defer cancel()
-				won, err := dialNearest(ctx, i.upstream.candidates(), protocol(i.bundle, "http/1.1"), nil)
+				won, err := dialNearest(ctx, i.upstream.candidates(), i.upstream.guarded(ctx, "http/1.1"), nil)
 				if err != nil {
 					return nil, err
 				}

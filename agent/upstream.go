@@ -24,6 +24,7 @@ import (
 
 	"github.com/cleatd/cleat/agent/proxy"
 	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/internal/onecluster"
 )
 
 const (
@@ -44,6 +45,7 @@ const (
 // provably not processed; all others fail.
 type upstream struct {
 	bundle *client.Bundle
+	guard  *onecluster.Guard
 	dials  prometheus.Counter
 
 	generation atomic.Uint64 // how often link was replaced
@@ -74,6 +76,7 @@ type Member struct {
 
 func newUpstream(b *client.Bundle, dials prometheus.Counter) (*upstream, error) {
 	u := &upstream{bundle: b, dials: dials, old: map[*link]*time.Timer{}, avoided: map[string]time.Time{}}
+	u.guard = onecluster.New(b, grpc.WithNoProxy())
 	var err error
 	u.link, err = u.newLink()
 	return u, err
@@ -97,7 +100,7 @@ func (u *upstream) newLink() (*link, error) {
 
 func (u *upstream) dial(ctx context.Context, l *link) (net.Conn, error) {
 	expires := u.bundle.Certificate().NotAfter // a renewal at this moment replaces the link
-	won, err := dialNearest(ctx, u.candidates(), protocol(u.bundle, "h2"), func(err error) {
+	won, err := dialNearest(ctx, u.candidates(), u.guarded(ctx, "h2"), func(err error) {
 		u.mu.Lock()
 		defer u.mu.Unlock()
 		l.failure = err
@@ -110,6 +113,20 @@ func (u *upstream) dial(ctx context.Context, l *link) (net.Conn, error) {
 	defer u.mu.Unlock()
 	l.endpoint, l.member, l.expires, l.failure = won.endpoint, memberOf(won.tls), expires, nil
 	return won.Conn, nil
+}
+
+// guarded returns the TLS settings of connections that carry requests. They refuse a member
+// while the endpoints belong to several clusters.
+func (u *upstream) guarded(ctx context.Context, name string) *tls.Config {
+	config := protocol(u.bundle, name)
+	verify := config.VerifyConnection
+	config.VerifyConnection = func(c tls.ConnectionState) error {
+		if err := verify(c); err != nil {
+			return err
+		}
+		return u.guard.Check(ctx, c.PeerCertificates[0])
+	}
+	return config
 }
 
 // memberOf reads who the member is from its certificate. It verifies nothing.
@@ -189,12 +206,16 @@ func (u *upstream) problem() string {
 
 const logInAgain = "run cleatctl login --agent again, with a new token and the same --for and --namespace"
 
-// refused returns an error if the user's certificate has expired or was refused. Waiting
-// for a member would not help then.
+// refused returns an error if the user's certificate has expired or was refused, or the
+// endpoints belong to several clusters. Waiting for a member would not help then.
 func (u *upstream) refused(l *link) error {
 	u.mu.Lock()
 	refused := refusedCertificate(l.failure)
+	split, isSplit := errors.AsType[onecluster.SplitError](l.failure)
 	u.mu.Unlock()
+	if isSplit {
+		return status.Errorf(codes.Unavailable, "cleat: the agent refuses requests: %v", split)
+	}
 	leaf := u.bundle.Certificate()
 	what := "was refused by the members, and may have been revoked"
 	if time.Now().After(leaf.NotAfter) {

@@ -44,10 +44,11 @@ type fakeCluster struct {
 	t    *testing.T
 	root *x509.Certificate
 	key  *ecdsa.PrivateKey
+	id   string // in the certificates of the members that it starts
 }
 
 func newFakeCluster(t *testing.T) *fakeCluster {
-	c := &fakeCluster{t: t}
+	c := &fakeCluster{t: t, id: "00000000000000c1"}
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "root"}, NotAfter: time.Now().Add(time.Hour),
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
@@ -115,7 +116,7 @@ func (c *fakeCluster) startMember(id string) *fakeMember {
 
 func (c *fakeCluster) startMemberOn(l net.Listener, id string) *fakeMember {
 	c.t.Helper()
-	text := c.issue("member-"+id, &url.URL{Scheme: "spiffe", Host: "00000000000000c1", Path: "/member/" + id})
+	text := c.issue("member-"+id, &url.URL{Scheme: "spiffe", Host: c.id, Path: "/member/" + id})
 	pair, err := tls.X509KeyPair(text, text)
 	if err != nil {
 		c.t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"errors"
+	"fmt"
 	"io/fs"
 	"math/big"
 	"net"
@@ -30,6 +31,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 // makeContext writes a context below the test's own configuration directory, as
@@ -281,4 +283,34 @@ func TestContext_VerifiesThatTheServerIsAMember(t *testing.T) {
 			t.Errorf("%s: %q, want %q", name, stderr, test.want)
 		}
 	}
+}
+
+func TestContext_RefusesClustersThatEachWrite(t *testing.T) {
+	ctltest.OwnContexts(t)
+	var listeners []net.Listener
+	var endpoints []string
+	for range 2 {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		listeners, endpoints = append(listeners, l), append(endpoints, "https://"+l.Addr().String())
+	}
+	dir := makeContext(t, "prod", "alice", time.Hour, endpoints...)
+	for i, l := range listeners {
+		serveAs(t, l, dir, &url.URL{Scheme: "spiffe", Host: fmt.Sprintf("%016x", i+1), Path: "/member/0000000000000001"})
+	}
+	says := func(want string, flags ...string) {
+		t.Helper()
+		testprocess.Eventually(t, "the message", func() error {
+			if _, _, stderr := ctltest.Run(t, append([]string{"put", "k", "v", "--context=prod"}, flags...)...); !strings.Contains(stderr, want) {
+				return fmt.Errorf("%q, want %q", stderr, want)
+			}
+			return nil
+		})
+	}
+	says("cluster 0000000000000001 at " + endpoints[0] + "; cluster 0000000000000002 at " + endpoints[1])
+	says("unknown service", "--endpoints="+endpoints[0])
+	_ = listeners[0].Close() // its server then returns
+	says("unknown service")
 }

@@ -27,6 +27,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/certificate"
+	"github.com/cleatd/cleat/internal/onecluster"
 	"github.com/cleatd/cleat/internal/servercheck"
 	"github.com/cleatd/cleat/internal/usertext"
 )
@@ -344,11 +345,22 @@ func (d Dialer) credentials() (credentials.TransportCredentials, error) {
 		certificates = d.Verify.Bundle.Credentials()
 	}
 	certificates = servercheck.Credentials(certificates, d.Verify.checkServer)
+	if guard := d.guard(); guard != nil {
+		certificates = servercheck.Credentials(certificates, func(leaf *x509.Certificate) error { return guard.Check(context.Background(), leaf) })
+	}
 	if d.Verify.serverName == "" {
 		return certificates, nil
 	}
 	//lint:ignore SA1019 gRPC's other way is a dialed authority, which all calls would show
 	return certificates, certificates.OverrideServerName(d.Verify.serverName)
+}
+
+// guard returns nil unless requests may go to any endpoint of a context.
+func (d Dialer) guard() *onecluster.Guard {
+	if !d.usesBundle() || d.Verify.Chosen || len(d.Endpoints) < 2 {
+		return nil
+	}
+	return onecluster.New(d.Verify.Bundle)
 }
 
 func (d Dialer) usesBundle() bool {

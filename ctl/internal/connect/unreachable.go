@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -30,6 +31,11 @@ func (d Dialer) explainUnreachable(c *cli.Context, err error) error {
 		}
 		return fmt.Errorf("the member accepts connections on %s but does not respond: see journalctl -u cleatd", d.Socket)
 	}
+	var split error
+	var survey sync.WaitGroup
+	if guard := d.guard(); guard != nil {
+		survey.Go(func() { split = guard.Survey(c.Context) })
+	}
 	var all []error
 	for _, endpoint := range d.Endpoints {
 		why := fmt.Errorf("connect to %s: %w", endpoint, d.probeEndpoint(c, endpoint, err))
@@ -39,6 +45,9 @@ func (d Dialer) explainUnreachable(c *cli.Context, err error) error {
 			}
 		}
 		all = append(all, why)
+	}
+	if survey.Wait(); split != nil {
+		return fmt.Errorf("context %s: %w; to use one of them meanwhile, add --context %[1]s --endpoints URL", d.Context, split)
 	}
 	return errors.Join(all...)
 }
