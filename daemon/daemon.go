@@ -170,5 +170,5 @@ func (d *Daemon) start(ctx context.Context, mayJoin bool) error {
 	}
 	m := &member{tasks: tasks, facts: facts, mayJoin: mayJoin}
 	d.role = m
-	return m.start(ctx, run)
+	return d.restartIfYielded(ctx, m.start(ctx, run))
 }

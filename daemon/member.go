@@ -98,6 +98,7 @@ func (m *member) start(ctx, run context.Context) error {
 		{"create the certificates", func() error { return m.cancelOnFatal(ctx, m.openCertificates) }},
 		{"check whether to join a cluster", func() error { return m.checkInUse(ctx) }}, // before anybody can connect to a member that is alone
 		{"accept other members", m.acceptPeers},
+		{"look for other restored members", func() error { return m.checkSiblings(ctx, run) }},
 		{"start background tasks", func() error { return m.startOutwardTasks(run) }},
 		{"start tracing", func() error { return m.openTracing(run) }},
 		{"serve requests", func() error { return m.serve(run) }}, // last: requests need all of the above
@@ -113,7 +114,7 @@ func (m *member) openState() error {
 	if err := m.storage.open(m.process, m.registry, m.failMachine); err != nil {
 		return err
 	}
-	m.facts.Salvage = m.store.Salvaging()
+	m.facts.Salvage = m.store.Salvaging() || m.yielded()
 	m.state = m.facts.State()
 	store := m.store // shutdown clears the field
 	m.quota = disk.NewQuota(m.config().QuotaBytes, func() int64 { total, _ := store.Size(); return total }, m.log)

@@ -31,7 +31,7 @@ func (m *member) openPeers() {
 		return
 	}
 	join := adminserver.NewJoinServer(m.pki, m.joins.Check, adminserver.Discovery{
-		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(m.config()) }, Check: m.joins.CheckDiscovery,
+		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(m.config()) }, Check: m.checkDiscovery,
 	}, m.log)
 	m.peers.Start(m.pki, peer.Services{
 		HandleCall:       m.node.HandleCall,
@@ -40,7 +40,7 @@ func (m *member) openPeers() {
 			admin.RegisterPeerServer(r, peerServer{member: m})
 			admin.RegisterPeerActivityServer(r, m.activity)
 		},
-		RegisterJoin:        join.Register,
+		RegisterJoin:        func(r grpc.ServiceRegistrar) { join.Register(r); m.detector.Register(r) },
 		OnRefusedConnection: auditRefused(m.pki, listen.Peer),
 		OnRemoved:           func() { m.onRemoved(nil) },
 		Supersedes:          m.detector.Supersedes,

@@ -74,7 +74,7 @@ func (m *member) checkSuperseded() error {
 	if why == "" {
 		return nil
 	}
-	if !m.view.HasOtherVoters() {
+	if !m.view.HasOtherVoters() && !m.yielded() {
 		return lifecycle.SupersededAlone.Errorf("%s. This member is the only voter and does not start: move %s away before it joins", why, m.dir.Path())
 	}
 	m.log.Error(why)

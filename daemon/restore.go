@@ -13,6 +13,7 @@ import (
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/backup/s3"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
@@ -145,6 +146,9 @@ func (m *offline) restore(snapshot *file.Reader, found backup.Contents, r Restor
 		return 0, err
 	}
 	if err := m.restoreLedger(snapshot, r.ClusterKey); err != nil {
+		return 0, err
+	}
+	if err := splitbrain.NoteRestore(m.machine, m.dir.ClusterID(), found.Members); err != nil {
 		return 0, err
 	}
 	_, err = raft.Recover(m.raftConfig(), replica.Machine{Machine: m.machine}, state.FormCommand(m.dir.ClusterID()))

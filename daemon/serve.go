@@ -31,7 +31,7 @@ func (m *member) serve(run context.Context) error {
 	}
 	m.passwords = auth.NewPasswords(int(m.config().BcryptCost))
 	m.server, err = api.New(api.Config{
-		Node: m.node, Machine: m.machine, Hub: m.hub, LeaseKeeper: m.keeper,
+		Node: m.nodeForClients(), Machine: m.machine, Hub: m.hub, LeaseKeeper: m.keeper,
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(), Version: m.version,
 		Members: m.members, ForwardToLeader: m.keeper.forwardToLeader, OtherActivity: m.activity.ofOthers, EstimateRemaining: m.keeper.estimateRemaining,
 		Passwords: m.passwords, JWT: tokens, Limits: m.limits(), EventBytes: m.steps.EventBytes, NetworkOptions: keepaliveOptions(m.config()),
@@ -97,6 +97,10 @@ func parseAuthToken(c *settings.Config) (*auth.JWT, error) {
 }
 
 func (m *member) serveOn(run context.Context, name string, l *listen.Listener) {
+	if m.yielded() && name != listen.Metrics {
+		m.refuseConnections(run, name, l)
+		return
+	}
 	switch name {
 	case listen.Client:
 		m.serveUntilRetired(run, name, l, func(l net.Listener) error { return m.server.ServeTLS(l, m.port.TLS()) })

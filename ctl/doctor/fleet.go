@@ -34,6 +34,8 @@ func (f *Findings) otherClusters(s *admin.StatusResponse) {
 			case "former":
 				f.add(Fault, "cluster", advice, "a second cluster, %x, runs at %s: member %x was in one cluster with this one before a recovery",
 					o.GetClusterId(), o.GetAddress(), o.GetMemberId())
+			case "snapshot":
+				f.add(Fault, "cluster", advice, "a second cluster, %x, runs at %s, the address of a member in the backup that this one was restored from", o.GetClusterId(), o.GetAddress())
 			case "copy":
 				f.add(Fault, "cluster", "stop one of the two, and move its data directories away: their data may differ",
 					"a second cluster runs at %s on copies of this one's disks", o.GetAddress())
