@@ -4,7 +4,9 @@ package damage
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
+	"hash/crc32"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2/objstorage"
@@ -57,6 +59,8 @@ func VerifyBlobFile(f objstorage.Readable) error {
 	return verifyBlocks(f, blocks)
 }
 
+// verifyBlocks avoids block.ValidateChecksum, which looks for a flipped bit after a mismatch.
+// That takes 327,680 checksums of the block, and cannot be canceled.
 func verifyBlocks(f objstorage.Readable, blocks []block.Handle) error {
 	var data []byte
 	for _, b := range blocks {
@@ -68,8 +72,9 @@ func verifyBlocks(f objstorage.Readable, blocks []block.Handle) error {
 		if err := f.ReadAt(context.Background(), data, int64(b.Offset)); err != nil {
 			return err
 		}
-		if err := block.ValidateChecksum(block.ChecksumTypeCRC32c, data, b); err != nil {
-			return err
+		sum := crc32.Checksum(data[:size-4], crc32.MakeTable(crc32.Castagnoli))
+		if binary.LittleEndian.Uint32(data[size-4:]) != (sum>>15|sum<<17)+0xa282ead8 { // LevelDB's checksum mask
+			return fmt.Errorf("the block at byte %d does not match its checksum", b.Offset)
 		}
 	}
 	return nil
