@@ -6,7 +6,8 @@
 //	Scrubber → kv.Store.LiveFiles, raft.Node.LiveFiles → package ondisk
 //
 // The invariant: a finding is the same mismatch or disk error in two reads of a file that
-// is still live after both. The scrub writes nothing and stops nothing; its caller decides.
+// is still live after both; after EIO they are a minute apart. The scrub writes nothing and
+// stops nothing; its caller decides.
 //
 // It stores no position. The first pass begins soon after the start, and each pass has a
 // random order, so a member that restarts often still has all its files verified.
@@ -31,6 +32,7 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/ondisk"
+	"github.com/cleatd/cleat/raft"
 )
 
 const (
@@ -41,6 +43,8 @@ const (
 	minReadBytes = 32 << 10
 	// A hash-interval below eagerInterval is also the time between two passes.
 	eagerInterval = 10 * time.Second
+	// outage is how long EIO must last. Shared storage returns it to all members during a failover.
+	outage = time.Minute
 )
 
 // Scrubber verifies the files of one member. It is safe for concurrent use.
@@ -50,6 +54,7 @@ type Scrubber struct {
 	log      *slog.Logger
 	bytes    prometheus.Counter
 	lastPass prometheus.Gauge
+	corrupt  prometheus.Gauge
 
 	mu       sync.Mutex
 	findings map[string]error // by path; guarded by mu
@@ -72,10 +77,11 @@ func newScrubber(list func() ([]ondisk.File, error), config *live.Settings, r pr
 		lastPass: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "cleat_scrub_last_pass_timestamp_seconds", Help: "When the scrub last completed a pass over all files; 0 before the first since this member started.",
 		}),
+		corrupt: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "cleat_scrub_corrupt_files", Help: "Live files that the scrub has found corrupt or unreadable.",
+		}),
 	}
-	r.MustRegister(s.bytes, s.lastPass, prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "cleat_scrub_corrupt_files", Help: "Live files that the scrub has found corrupt or unreadable.",
-	}, func() float64 { return float64(len(s.liveFindings())) }))
+	r.MustRegister(s.bytes, s.lastPass, s.corrupt)
 	return s
 }
 
@@ -130,14 +136,23 @@ func (s *Scrubber) liveFindings() map[string]error {
 	if len(findings) == 0 {
 		return nil
 	}
-	files, err := s.list()
+	files, err := s.liveFiles()
 	for path := range findings {
-		if err == nil && !contains(files, path) {
+		if _, live := files[path]; err == nil && !live {
 			delete(findings, path)
 			s.record(path, nil)
 		}
 	}
 	return findings
+}
+
+func (s *Scrubber) liveFiles() (map[string]ondisk.File, error) {
+	list, err := s.list()
+	files := map[string]ondisk.File{}
+	for _, f := range list {
+		files[f.Path] = f
+	}
+	return files, err
 }
 
 // pass verifies all files, or only those with a finding, and sleeps perKiB for what it reads.
@@ -147,7 +162,7 @@ func (s *Scrubber) pass(ctx context.Context, whole bool, perKiB time.Duration) (
 	if !whole && len(findings) == 0 {
 		return nil
 	}
-	files, err := s.list()
+	files, err := s.liveFiles()
 	if err != nil {
 		return err
 	}
@@ -158,11 +173,25 @@ func (s *Scrubber) pass(ctx context.Context, whole bool, perKiB time.Duration) (
 		}
 		return backoff.Sleep(ctx, perKiB*time.Duration(max(bytes, minReadBytes)>>10))
 	}
-	for _, i := range rand.Perm(len(files)) {
-		if f := files[i]; whole || findings[f.Path] != nil {
-			if err := s.verify(ctx, f, throttle); err != nil {
-				failure = fmt.Errorf("verify %s: %w", f.Path, err)
+	paths := slices.Collect(maps.Keys(files))
+	for _, i := range rand.Perm(len(paths)) {
+		f, live := files[paths[i]]
+		if !live || !whole && findings[f.Path] == nil {
+			continue
+		}
+		corrupt, cause := verify(ctx, f, throttle)
+		if cause != nil {
+			if files, err = s.liveFiles(); err != nil { // this also skips the other deleted files
+				return err
 			}
+		}
+		switch _, live := files[f.Path]; {
+		case cause == nil || !live:
+			s.record(f.Path, nil)
+		case corrupt && ctx.Err() == nil:
+			s.record(f.Path, fmt.Errorf("%s is corrupt: %w", f.Path, cause))
+		default:
+			failure = fmt.Errorf("verify %s: %w", f.Path, cause)
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -174,27 +203,14 @@ func (s *Scrubber) pass(ctx context.Context, whole bool, perKiB time.Duration) (
 	return failure
 }
 
-// verify records the result for a file, or returns why there is none.
-func (s *Scrubber) verify(ctx context.Context, f ondisk.File, throttle ondisk.Throttle) error {
+// verify reads a file, and again after an error. Its result means nothing for a deleted file.
+func verify(ctx context.Context, f ondisk.File, throttle ondisk.Throttle) (corrupt bool, _ error) {
 	first := f.Verify(throttle)
-	second := first
-	if first != nil {
-		second = f.Verify(throttle)
+	if first == nil || errors.Is(first, syscall.EIO) && backoff.Sleep(ctx, outage) != nil {
+		return false, first
 	}
-	if second == nil {
-		s.record(f.Path, nil)
-		return nil
-	}
-	switch files, err := s.list(); {
-	case err != nil || ctx.Err() != nil:
-		return errors.Join(err, ctx.Err())
-	case !contains(files, f.Path):
-		return nil
-	case !isCorruption(second) || first.Error() != second.Error():
-		return second
-	}
-	s.record(f.Path, fmt.Errorf("%s is corrupt: %w", f.Path, second))
-	return nil
+	second := f.Verify(throttle)
+	return second != nil && isCorruption(second) && first.Error() == second.Error(), second
 }
 
 func (s *Scrubber) record(path string, finding error) {
@@ -203,6 +219,7 @@ func (s *Scrubber) record(path string, finding error) {
 	if delete(s.findings, path); finding != nil {
 		s.findings[path] = finding
 	}
+	s.corrupt.Set(float64(len(s.findings)))
 	s.mu.Unlock()
 	switch {
 	case finding != nil && !known:
@@ -213,12 +230,12 @@ func (s *Scrubber) record(path string, finding error) {
 }
 
 // isCorruption is false for an error that says nothing about the file, such as a lack of
-// descriptors. File systems report their own wrong checksums as EBADMSG or EUCLEAN.
+// descriptors, and for what a newer version wrote before a downgrade. File systems report
+// their own wrong checksums as EBADMSG or EUCLEAN.
 func isCorruption(err error) bool {
 	var errno syscall.Errno
-	return !errors.As(err, &errno) || slices.Contains([]syscall.Errno{syscall.EIO, syscall.ENOENT, syscall.EBADMSG, syscall.EUCLEAN}, errno)
-}
-
-func contains(files []ondisk.File, path string) bool {
-	return slices.ContainsFunc(files, func(f ondisk.File) bool { return f.Path == path })
+	if !errors.As(err, &errno) {
+		return !errors.Is(err, raft.ErrFormat)
+	}
+	return slices.Contains([]syscall.Errno{syscall.EIO, syscall.ENOENT, syscall.EBADMSG, syscall.EUCLEAN}, errno)
 }

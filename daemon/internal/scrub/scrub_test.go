@@ -5,6 +5,7 @@ package scrub
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 	"sync/atomic"
@@ -18,6 +19,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/live"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/ondisk"
+	"github.com/cleatd/cleat/raft"
 )
 
 // oneFile returns a scrubber of one file, which is live until deleted is set.
@@ -46,6 +48,7 @@ func TestVerify_NeedsTheSameErrorTwiceInALiveFile(t *testing.T) {
 		"transient":      {reads: [2]error{errMismatch, nil}},
 		"different":      {reads: [2]error{errMismatch, errors.New("another")}, fails: true},
 		"no descriptors": {reads: [2]error{syscall.EMFILE, syscall.EMFILE}, fails: true},
+		"newer format":   {reads: [2]error{raft.ErrFormat, raft.ErrFormat}, fails: true},
 	} {
 		var s *Scrubber
 		var deleted *atomic.Bool
@@ -55,7 +58,9 @@ func TestVerify_NeedsTheSameErrorTwiceInALiveFile(t *testing.T) {
 			reads++
 			return c.reads[reads-1]
 		})
-		err, finding := s.Verify(t.Context()), s.Finding()
+		var err error
+		synctest.Test(t, func(t *testing.T) { err = s.Verify(t.Context()) })
+		finding := s.Finding()
 		if (err != nil) != c.fails || (finding != nil) != c.finding || c.finding && !strings.Contains(finding.Error(), "000007.sst") {
 			t.Errorf("%s: error %v, finding %v", name, err, finding)
 		}
@@ -70,6 +75,56 @@ func TestVerify_FindsNothingWhenCanceled(t *testing.T) {
 	s, _ := oneFile(0, func(throttle ondisk.Throttle) error { cancel(); return throttle(1) })
 	if err := s.Verify(ctx); !errors.Is(err, context.Canceled) || s.Finding() != nil {
 		t.Errorf("error %v, finding %v", err, s.Finding())
+	}
+}
+
+// Shared storage fails for all members at once.
+func TestVerify_FindsNothingInAShortOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		end := time.Now().Add(30 * time.Second)
+		s, _ := oneFile(0, func(ondisk.Throttle) error {
+			if time.Now().Before(end) {
+				return syscall.EIO
+			}
+			return nil
+		})
+		if err := s.Verify(t.Context()); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestVerify_ListsOnceForAllFilesThatACompactionHasDeleted(t *testing.T) {
+	s, _ := oneFile(0, nil)
+	lists := 0
+	s.list = func() (files []ondisk.File, _ error) {
+		if lists++; lists == 1 {
+			for i := range 1000 {
+				files = append(files, ondisk.File{Path: fmt.Sprint(i), Verify: func(ondisk.Throttle) error { return syscall.ENOENT }})
+			}
+		}
+		return files, nil
+	}
+	if err := s.Verify(t.Context()); err != nil || lists != 2 {
+		t.Errorf("%d lists, %v", lists, err)
+	}
+}
+
+// A listing waits for the disk, which may hang once it has corrupted a file.
+func TestMetrics_DoNotListFiles(t *testing.T) {
+	registry, lists := prometheus.NewRegistry(), 0
+	s := newScrubber(func() ([]ondisk.File, error) {
+		lists++
+		return []ondisk.File{{Verify: func(ondisk.Throttle) error { return errMismatch }}}, nil
+	}, nil, registry, slog.New(slog.DiscardHandler))
+	_ = s.Verify(t.Context()) // the finding
+	lists = 0
+	metrics, err := registry.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if corrupt := metrics[1]; lists != 0 || corrupt.Metric[0].Gauge.GetValue() != 1 {
+		t.Errorf("%d lists, %v", lists, corrupt)
 	}
 }
 
@@ -109,7 +164,7 @@ func TestRun_ClearsAFindingBeforeTheNextPass(t *testing.T) {
 			t.Error("no finding")
 		}
 		recovered.Store(true)
-		if time.Sleep(2 * time.Minute); s.Finding() != nil {
+		if time.Sleep(3 * time.Minute); s.Finding() != nil {
 			t.Error(s.Finding())
 		}
 	})
