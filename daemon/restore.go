@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -13,6 +14,7 @@ import (
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/backup/s3"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/packaged"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/pki"
@@ -24,17 +26,23 @@ import (
 type RestoreOptions struct {
 	// File is a snapshot of etcd or cleat, or a directory of backups. Of a directory, the
 	// backup with the highest revision is restored. Both may be in a bucket, as
-	// s3://BUCKET/PREFIX.
+	// s3://BUCKET/PREFIX. "-" is standard input.
 	File          string
 	SkipHashCheck bool             // accept a file without a checksum, such as a copy of etcd's database
 	Progress      *RestoreProgress // may be nil
 	BumpRevision  int64            // added to the snapshot's revision; all earlier revisions are compacted
 
 	// ClusterKey is the content of the cluster.key that decrypts the CA in the
-	// snapshot. If it is nil, the new cluster creates a new CA.
+	// snapshot. If it is nil, the keys of this machine's old members are tried. If none
+	// fits, the new cluster creates a new CA.
 	ClusterKey []byte
 
-	datedLater string // for RestoreResult
+	// Confirm is asked before the data of an old member moves to kept/. If it is nil, a
+	// directory with data is refused.
+	Confirm func(question string) bool
+
+	datedLater string   // for RestoreResult
+	unused     []string // likewise
 }
 
 // RestoreProgress counts the bytes read. Total is 0 until the size of the file is known,
@@ -52,9 +60,11 @@ func (r *RestoreOptions) passes() int64 {
 
 // RestoreResult describes the restored cluster.
 type RestoreResult struct {
-	File            string // the snapshot
-	DatedLater      string // a backup that was passed over although its name has a later time
-	Cluster, Member uint64 // IDs of the new cluster and of its only member
+	File            string   // the snapshot
+	DatedLater      string   // a backup that was passed over although its name has a later time
+	Unused          []string // backups that were passed over because their clusters had stored nothing
+	Voters          int      // of the old cluster
+	Cluster, Member uint64   // IDs of the new cluster and of its only member
 	Revision        int64
 	Changes, Leases int
 	Users, Roles    int
@@ -63,17 +73,30 @@ type RestoreResult struct {
 	CertificateHolders []string // names with a valid certificate of the snapshot's CA
 }
 
-// Restore creates a new cluster of one member in an empty data directory, with
-// the keys, leases, users and roles of a snapshot. It checks the whole file
-// before it writes anything. After an interruption the directory is only good
-// for repeating the restore. Errors that the administrator can fix wrap
-// ErrConfig.
+// Restore creates a new cluster of one member, with the keys, leases, users and
+// roles of a snapshot. It checks the whole file before it writes anything. A
+// failure or a crash leaves the old member or the new one; a directory that had
+// none does not start until the restore is repeated. Errors that the
+// administrator can fix wrap ErrConfig.
 func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 	if r.Progress == nil {
 		r.Progress = new(RestoreProgress)
 	}
-	snapshot, err := openSnapshot(&o.Config, &r)
-	if err != nil {
+	m := &offline{process: newProcess(o)}
+	var target *replacement
+	defer func() {
+		if target != nil {
+			err = errors.Join(err, target.Close())
+		}
+	}()
+	// Reading the source may take an hour, so the lock comes first. A bad file creates no directory.
+	if _, missing := os.Stat(o.Config.DataDir); missing == nil || r.isSpooled() {
+		if target, err = m.openReplacement(r.Confirm); err != nil {
+			return done, err
+		}
+	}
+	var snapshot *file.Snapshot
+	if err := packaged.AsCaller(func() (err error) { snapshot, err = openSnapshot(&o.Config, &r); return err }); err != nil {
 		return done, adviseOnSnapshot(err)
 	}
 	defer func() { err = errors.Join(err, snapshot.Close()) }()
@@ -85,31 +108,70 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 	if err != nil {
 		return done, adviseOnSnapshot(fmt.Errorf("%s: %w", r.File, err))
 	}
-	m := &offline{process: newProcess(o)}
-	if m.dir, err = datadir.OpenEmpty(o.Config.DataDir, o.Config.RaftLog); err != nil {
-		return done, m.advisor().ToRepeat(err)
-	}
-	defer func() { err = errors.Join(err, m.dir.Close()) }()
-	revision := int64(0)
-	err = m.unlessFatal(func() error {
-		err := m.withStorage(func() (err error) {
-			revision, err = m.restore(snapshot.Reader, found, r)
-			return err
-		})
-		if err != nil {
-			return err
+	if target == nil {
+		if target, err = m.openReplacement(r.Confirm); err != nil {
+			return done, err
 		}
-		return m.dir.FinishRestore()
-	})
+	}
+	if err := target.ask(r.findClusterKey(target.Dir, trust)); err != nil {
+		return done, err
+	}
+	revision, err := m.restoreInto(target.Dir, snapshot.Reader, found, r)
 	if err != nil {
 		return done, m.advisor().ToRepeat(err)
 	}
 	return RestoreResult{
-		File: r.File, DatedLater: r.datedLater,
+		File: r.File, DatedLater: r.datedLater, Unused: r.unused, Voters: countVoters(snapshot.Reader),
 		Cluster: m.dir.ClusterID(), Member: m.dir.MemberID(), Revision: revision,
 		Changes: found.Changes, Leases: len(found.Leases), Users: len(found.Auth.Users), Roles: len(found.Auth.Roles),
 		CAKept: r.ClusterKey != nil, CertificateHolders: trust.Holders(),
 	}, nil
+}
+
+// findClusterKey sets r.ClusterKey to a key of this machine that decrypts the CA, unless it
+// is set. It returns a warning if there is none.
+func (r *RestoreOptions) findClusterKey(dir *datadir.Dir, trust *pki.Backup) (warning string) {
+	if r.ClusterKey != nil {
+		return ""
+	}
+	for _, key := range append(dir.ClusterKeys(), packaged.ClusterKeys()...) {
+		if trust.CheckClusterKey(key) == nil {
+			r.ClusterKey = key
+			return ""
+		}
+	}
+	return " No cluster key on this machine fits the snapshot: without --cluster-key, every client of the cluster CA needs a new certificate."
+}
+
+// restoreInto builds the new member beside the old one, and then replaces that.
+func (m *offline) restoreInto(target *datadir.Dir, snapshot *file.Reader, found backup.Contents, r RestoreOptions) (int64, error) {
+	var err error
+	if m.dir, err = target.BeginRestore(m.config().RaftLog); err != nil {
+		return 0, err
+	}
+	var revision int64
+	err = m.unlessFatal(func() error {
+		return m.withStorage(func() (err error) {
+			revision, err = m.restore(snapshot, found, r)
+			return err
+		})
+	})
+	if err != nil {
+		_ = target.AbortRestore() // the next start or restore deletes the rest
+		return 0, err
+	}
+	return revision, target.FinishRestore(m.dir)
+}
+
+func countVoters(snapshot *file.Reader) (n int) {
+	_ = snapshot.Walk(file.Members, func(_, value []byte) error { // the count is only advice
+		var m struct{ IsLearner bool }
+		if json.Unmarshal(value, &m) == nil && !m.IsLearner {
+			n++
+		}
+		return nil
+	})
+	return n
 }
 
 func adviseOnSnapshot(err error) error {

@@ -6,28 +6,36 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/backup/s3"
 	"github.com/cleatd/cleat/daemon/internal/backups"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
 // errWhichBackup: it is not clear what to restore.
 var errWhichBackup = errors.New("which backup to restore")
 
-// openSnapshot opens the snapshot of a restore, and sets r.File to its name. It fetches a
-// file from a bucket into the data directory, whose disk will need more space soon.
+// isSpooled reports whether the snapshot is first copied to an unlinked file in the data
+// directory, whose disk will need more space soon.
+func (r *RestoreOptions) isSpooled() bool { return r.File == "-" || s3.IsURL(r.File) }
+
+// openSnapshot opens the snapshot of a restore, and sets r.File to its name.
 func openSnapshot(c *settings.Config, r *RestoreOptions) (*file.Snapshot, error) {
+	if r.File == "-" {
+		return spoolSnapshot(c.DataDir, r)
+	}
 	if s3.IsURL(r.File) {
 		return fetchSnapshot(context.Background(), c, r) // a signal terminates the process
 	}
@@ -36,7 +44,7 @@ func openSnapshot(c *settings.Config, r *RestoreOptions) (*file.Snapshot, error)
 		return nil, err
 	}
 	if info.IsDir() {
-		newest, err := r.chooseBackup(context.Background(), archive.Folder{Path: r.File})
+		newest, err := r.chooseBackup(context.Background(), archive.Folder{Path: r.File}, c.DataDir)
 		if err != nil {
 			return nil, err
 		}
@@ -49,13 +57,26 @@ func openSnapshot(c *settings.Config, r *RestoreOptions) (*file.Snapshot, error)
 	return file.OpenWithProgress(r.File, r.SkipHashCheck, &r.Progress.Done)
 }
 
+func spoolSnapshot(dir string, r *RestoreOptions) (*file.Snapshot, error) {
+	f, err := os.CreateTemp(dir, "backup-*.tmp")
+	if err != nil {
+		return nil, err
+	}
+	size := int64(0)
+	if err = os.Remove(f.Name()); err == nil {
+		size, err = io.Copy(f, os.Stdin)
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("copy standard input to %s: %w", dir, err), f.Close())
+	}
+	r.Progress.Total.Store(r.passes() * size)
+	return file.FromFile(f, "standard input", r.SkipHashCheck, &r.Progress.Done)
+}
+
 func fetchSnapshot(ctx context.Context, c *settings.Config, r *RestoreOptions) (*file.Snapshot, error) {
 	at, err := s3.ParseURL(r.File)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %v", ErrConfig, err)
-	}
-	if err := datadir.EnsureEmpty(c.DataDir); err != nil {
-		return nil, err // before it takes an hour
 	}
 	folder, name := at.SplitFile()
 	bucket, err := backups.OpenBucket(c, folder, 0)
@@ -63,7 +84,7 @@ func fetchSnapshot(ctx context.Context, c *settings.Config, r *RestoreOptions) (
 		return nil, err
 	}
 	if name == "" {
-		newest, err := r.chooseBackup(ctx, bucket)
+		newest, err := r.chooseBackup(ctx, bucket, c.DataDir)
 		if err != nil {
 			return nil, err
 		}
@@ -86,9 +107,9 @@ func fetchSnapshot(ctx context.Context, c *settings.Config, r *RestoreOptions) (
 }
 
 // chooseBackup returns the backup with the highest revision, and sets r.datedLater. It
-// refuses to choose between clusters, because a machine that was just installed may have
-// saved its empty one, and between the histories of a cluster that has lost changes.
-func (r *RestoreOptions) chooseBackup(ctx context.Context, from archive.Store) (newest archive.Backup, err error) {
+// refuses to choose between clusters that have stored something, and between the histories
+// of a cluster that has lost changes. dir is for temporary files.
+func (r *RestoreOptions) chooseBackup(ctx context.Context, from archive.Store, dir string) (newest archive.Backup, err error) {
 	all, err := from.List(ctx)
 	if err != nil {
 		return newest, err
@@ -97,6 +118,7 @@ func (r *RestoreOptions) chooseBackup(ctx context.Context, from archive.Store) (
 		return newest, fmt.Errorf("%w: %s has none; name the folder or the file of a backup", errWhichBackup, r.File)
 	}
 	archive.SortAt(all, time.Now())
+	all = r.withoutUnused(ctx, from, dir, all)
 	type history struct {
 		cluster  uint64
 		diverged bool
@@ -128,4 +150,44 @@ func (r *RestoreOptions) chooseBackup(ctx context.Context, from archive.Store) (
 		r.datedLater = latest.Name()
 	}
 	return newest, nil
+}
+
+// withoutUnused drops the clusters whose newest backup has nothing, unless no other remains,
+// and sets r.unused. Older versions saved one on each machine before it joined.
+func (r *RestoreOptions) withoutUnused(ctx context.Context, from archive.Store, dir string, sorted []archive.Backup) []archive.Backup {
+	newest := map[uint64]archive.Backup{}
+	for _, b := range sorted {
+		if b.Revision >= newest[b.Cluster].Revision {
+			newest[b.Cluster] = b
+		}
+	}
+	used, unused := slices.Clone(sorted), []string(nil)
+	for _, b := range sorted {
+		if len(newest) > 1 && b == newest[b.Cluster] && b.Revision == 1 && hasNothing(ctx, from, dir, b) {
+			used = slices.DeleteFunc(used, func(other archive.Backup) bool { return other.Cluster == b.Cluster })
+			unused = append(unused, b.Name())
+		}
+	}
+	if len(used) == 0 {
+		return sorted
+	}
+	r.unused = unused
+	return used
+}
+
+// hasNothing reads a backup, because leases, users, roles and certificates do not raise the
+// revision. One that cannot be read may have something.
+func hasNothing(ctx context.Context, from archive.Store, dir string, b archive.Backup) bool {
+	f, err := from.Open(ctx, b, dir, func() error { return nil })
+	if err != nil {
+		return false
+	}
+	snapshot, err := file.FromFile(f, b.Name(), false, new(atomic.Int64))
+	if err != nil {
+		return false
+	}
+	defer snapshot.Close()
+	found, err := backup.Check(snapshot.Reader, 0)
+	trust, noCA := checkCA(snapshot.Reader, RestoreOptions{})
+	return err == nil && noCA == nil && found.Changes+len(found.Leases)+len(found.Auth.Users)+len(found.Auth.Roles)+len(trust.Holders()) == 0
 }

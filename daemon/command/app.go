@@ -64,7 +64,7 @@ func (b Build) App() *cli.App {
 		Name: "cleatd", Usage: "run a member of a cleat cluster",
 		Version:         fmt.Sprintf("%s (commit %s, %s)", b.Version, b.Commit, runtime.Version()),
 		HideHelpCommand: true, ArgsUsage: " ", Flags: flags(), Before: disableCoreDumps, Action: b.run,
-		Commands:     []*cli.Command{checkCommand(), reloadCommand(), b.recoverCommand(), b.restoreCommand()},
+		Commands:     []*cli.Command{checkCommand(), reloadCommand(), b.recoverCommand(), b.restoreCommand(), b.joinCommand()},
 		OnUsageError: usageError,
 	}
 }
@@ -94,7 +94,7 @@ func commandFirst(app *cli.App, args []string) []string {
 }
 
 // switches are the flags without a value.
-var switches = []string{compactFlag, skipHashFlag, jsonFlag, forceFlag, "help", "h", "version", "v"}
+var switches = []string{compactFlag, skipHashFlag, jsonFlag, forceFlag, discardFlag, noWaitFlag, "help", "h", "version", "v"}
 
 // overriddenFlags returns the flags that are repeated with another value. The last one
 // counts, as in etcd and also for lists: units and charts append overrides.

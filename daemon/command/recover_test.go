@@ -21,7 +21,7 @@ invite them again (cleatctl invite), and add --discard to the printed command:
   0000000000000002  two
 `
 	output := new(strings.Builder)
-	printRecovered(output, daemon.RecoverResult{
+	printRecovered(output, offline{}, daemon.RecoverResult{
 		Cluster: 0xdef, Member: 0xabc, Revision: 7, Unconfirmed: 2, Log: raft.LogEnd{Term: 3, Index: 9},
 		Removed: []state.Member{{ID: 1, Name: "one"}, {ID: 2, Name: "two"}},
 	})
@@ -29,7 +29,7 @@ invite them again (cleatctl invite), and add --discard to the printed command:
 		t.Errorf("%s\nwant\n%s", output, want)
 	}
 	output.Reset()
-	printRecovered(output, daemon.RecoverResult{Cluster: 0xdef, Member: 0xabc, Revision: 7})
+	printRecovered(output, offline{}, daemon.RecoverResult{Cluster: 0xdef, Member: 0xabc, Revision: 7})
 	if strings.Count(output.String(), "\n") != 1 {
 		t.Errorf("for a single member: %s", output)
 	}

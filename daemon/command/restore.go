@@ -19,6 +19,8 @@ import (
 	"golang.org/x/term"
 
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/internal/packaged"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/pki/export"
 )
 
@@ -36,31 +38,35 @@ func (b Build) restoreCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "restore",
 		Usage:     "restore a snapshot into a new cluster",
-		ArgsUsage: "FILE|DIRECTORY|s3://BUCKET/PREFIX",
+		ArgsUsage: "FILE|DIRECTORY|s3://BUCKET/PREFIX|-",
 		Description: `Restores a snapshot that cleatctl or etcdctl has saved, from cleat or etcd 3.4 to
-3.7, into an empty data directory. The new cluster has a new ID and one member;
-others join it as usual. The whole file is checked before anything is written.
+3.7. With -, it reads standard input. The new cluster has a new ID and one member;
+others join it with cleatd join. The whole file is checked before anything is written.
 Clients that remember revisions, such as Kubernetes, must not see one twice: bump
 the revision by more than was written since the snapshot, and mark the earlier
 revisions as compacted.
 
-Stop cleatd.service and its socket units first. Run the command with the member's
-settings and as the user of cleatd, who must be able to read the files.
+Stop all old members first. The command asks before it replaces this machine's member,
+whose data moves to kept/ once the new member is complete; the disk needs space for
+both. Without --cluster-key, it keeps the CA if the old member's key fits.
+
+` + offlineHelp + `
 
 Of a directory or a bucket with backups that members have made (backup-to), the one
 with the highest revision is restored. To choose another, append its name. The keys
-for a bucket come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+for a bucket come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or under sudo
+from /etc/credstore/cleatd.s3-keys.
 
 Examples:
-  runuser -u cleat -- cleatd restore backup.db --config /etc/cleat/cleatd.toml \
-    --bump-revision 1000000000 --mark-compacted
-  runuser -u cleat -- cleatd restore s3://backups/cleat --config /etc/cleat/cleatd.toml \
-    --cluster-key cluster-key.age`,
+  sudo systemctl stop cleatd.service 'cleatd*.socket'
+  sudo cleatd restore backup.db --bump-revision 1000000000 --mark-compacted
+  sudo cleatd restore s3://backups/cleat --cluster-key cluster-key.age`,
 		Flags: append(flags(),
 			&cli.Int64Flag{Name: bumpFlag, Usage: "raise the revision of the snapshot by `N`"},
 			&cli.StringFlag{Name: clusterKeyFlag, Usage: "keep the CA of the snapshot, which the cluster key in `FILE` decrypts", Action: refuseEmpty(clusterKeyFlag)},
 			&cli.StringFlag{Name: passphraseFlag, Usage: "read the passphrase of the cluster key from the first line of `FILE`", Action: refuseEmpty(passphraseFlag)},
 			&cli.BoolFlag{Name: compactFlag, DisableDefaultText: true, Usage: "mark earlier revisions as compacted (requires --" + bumpFlag + ")"},
+			&cli.BoolFlag{Name: discardFlag, DisableDefaultText: true, Usage: "move the old member's data to kept/ without asking"},
 			&cli.BoolFlag{Name: jsonFlag, DisableDefaultText: true, Usage: "print the result as JSON"},
 			&cli.IntFlag{Name: progressFlag, Hidden: true}, // for cleatctl, which shows the progress
 			&cli.BoolFlag{Name: skipHashFlag, DisableDefaultText: true, Usage: "accept a file without a checksum, such as a copy of member/snap/db of a stopped etcd"},
@@ -79,7 +85,10 @@ func (b Build) restore(c *cli.Context) error {
 		return fmt.Errorf("%w: use --%s N, with N above zero, and --%s together: clients must not read or watch the skipped revisions",
 			daemon.ErrConfig, bumpFlag, compactFlag)
 	}
-	config, err := load(c)
+	if c.Args().First() == "-" && term.IsTerminal(int(os.Stdin.Fd())) {
+		return fmt.Errorf("%w: standard input is a terminal; pipe a snapshot into the command, or name a file", daemon.ErrConfig)
+	}
+	m, err := loadOffline(c)
 	if err != nil {
 		return err
 	}
@@ -89,11 +98,42 @@ func (b Build) restore(c *cli.Context) error {
 	}
 	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted restore can be repeated
 	options := daemon.RestoreOptions{File: c.Args().First(), SkipHashCheck: c.Bool(skipHashFlag), BumpRevision: bump, Progress: new(daemon.RestoreProgress), ClusterKey: key}
-	end := reportProgress(c.Int(progressFlag), options.Progress)
-	r, err := daemon.Restore(b.options(config, max(config.LogLevel, slog.LevelError)), options)
-	end()
+	if m.sudo && os.Getenv("AWS_ACCESS_KEY_ID") == "" && os.Getenv("CREDENTIALS_DIRECTORY") == "" { // sudo drops the variables
+		_ = os.Setenv("CREDENTIALS_DIRECTORY", packaged.Credentials()) // the name is valid
+	}
+	var r daemon.RestoreResult
+	err = m.change(func() (err error) {
+		if r, err = b.restoreWithProgress(c, m.config, options); err != nil {
+			return err
+		}
+		return printRestored(c, m, r)
+	})
 	if err != nil {
 		return err
+	}
+	if c.Bool(jsonFlag) {
+		return m.invite(os.Stderr, r.Cluster, r.Voters-1)
+	}
+	return m.invite(c.App.Writer, r.Cluster, r.Voters-1)
+}
+
+func (b Build) restoreWithProgress(c *cli.Context, config settings.Config, options daemon.RestoreOptions) (daemon.RestoreResult, error) {
+	end := reportProgress(c.Int(progressFlag), options.Progress)
+	defer func() { end() }()
+	confirm := confirmation(c)
+	if options.Confirm = confirm; confirm != nil && !c.IsSet(progressFlag) {
+		options.Confirm = func(question string) bool {
+			end() // the progress line would overwrite the question
+			defer func() { end = reportProgress(0, options.Progress) }()
+			return confirm(question)
+		}
+	}
+	return daemon.Restore(b.options(config, max(config.LogLevel, slog.LevelError)), options)
+}
+
+func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
+	if len(r.Unused) > 0 {
+		fmt.Fprintf(os.Stderr, "cleatd: ignored the backups of clusters that had stored nothing: %s\n", strings.Join(r.Unused, ", "))
 	}
 	if r.DatedLater != "" {
 		fmt.Fprintf(os.Stderr, "cleatd: %s is dated later than the restored backup, but has no higher revision: "+
@@ -101,13 +141,13 @@ func (b Build) restore(c *cli.Context) error {
 	}
 	if c.Bool(jsonFlag) {
 		return json.NewEncoder(c.App.Writer).Encode(map[string]any{
-			"file": r.File, "data_dir": config.DataDir, "member_id": fmt.Sprintf("%x", r.Member), "cluster_id": fmt.Sprintf("%x", r.Cluster),
+			"file": r.File, "data_dir": m.config.DataDir, "member_id": fmt.Sprintf("%x", r.Member), "cluster_id": fmt.Sprintf("%x", r.Cluster),
 			"revision": r.Revision, "changes": r.Changes, "leases": r.Leases, "users": r.Users, "roles": r.Roles,
 			"ca_kept": r.CAKept, "certificate_holders": append([]string{}, r.CertificateHolders...),
 		})
 	}
-	fmt.Fprintf(c.App.Writer, "Restored %d changes, %d leases, %d users and %d roles in %s: member %016x of the new cluster %016x, at revision %d. Start it.\n",
-		r.Changes, r.Leases, r.Users, r.Roles, config.DataDir, r.Member, r.Cluster, r.Revision)
+	fmt.Fprintf(c.App.Writer, "Restored %d changes, %d leases, %d users and %d roles in %s: member %016x of the new cluster %016x, at revision %d. %s\n",
+		r.Changes, r.Leases, r.Users, r.Roles, m.config.DataDir, r.Member, r.Cluster, r.Revision, m.nextStep())
 	if r.File != c.Args().First() {
 		fmt.Fprintf(c.App.Writer, "The newest backup was %s.\n", r.File)
 	}
@@ -163,7 +203,7 @@ func progressLine(p *daemon.RestoreProgress) string {
 // argumentsLast moves flags before the arguments, because the library ignores
 // flags after them, and etcdutl accepts restore FILE --flag.
 func argumentsLast(args []string) []string {
-	if len(args) < 2 || args[1] != "restore" {
+	if len(args) < 2 || args[1] != "restore" && args[1] != "join" {
 		return args
 	}
 	var flags, words []string

@@ -64,7 +64,7 @@ func TestBucket_RestoresALostCluster(t *testing.T) {
 	restored.must(t, "backup now") // now the bucket has backups of two clusters
 	empty := filepath.Join(testprocess.TempDir(t), "data")
 	for _, c := range []struct{ url, dir, want string }{
-		{bucket + "/" + newest, data, "is not empty"},
+		{bucket + "/" + newest, data, "is in use"},
 		{bucket, empty, bucket + " has those of 2 clusters; append the name of one"},
 		{bucket + "/none", empty, bucket + "/none has none"},
 		{bucket + "/none.db", empty, "(NoSuchKey)"},

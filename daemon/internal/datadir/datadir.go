@@ -12,7 +12,7 @@
 //	kept/        the directories of former members, see keptDir
 //	removed, ... facts about the member, see notes
 //	agent/       an agent's certificates; there is no member then, see package agent
-//	restoring    exists while cleatd restore runs, see restoringFile
+//	restoring/   the new member while cleatd restore runs, see restoringFile
 //
 // Every change can be interrupted at any point: the next [Open] finishes it, or finds the
 // directory as it was before. The order of the renames and syncs ensures that.
@@ -144,14 +144,25 @@ func openLocked(path, raftLog string, prepare func(d *Dir, raftLog string) error
 	return d, nil
 }
 
-// Reopen finishes an interrupted join or login, and reads member.json unless the machine
-// is an agent.
-func (d *Dir) Reopen(raftLog string) error {
+// finishChanges finishes an interrupted restore or join.
+func (d *Dir) finishChanges() error {
+	if err := d.finishRestore(); err != nil {
+		return fmt.Errorf("finish the restore: %w", err)
+	}
 	if err := d.finishMoveAside(); err != nil {
 		return fmt.Errorf("move the former member's data aside: %w", err)
 	}
 	if err := d.finishJoin(); err != nil {
 		return fmt.Errorf("finish the join: %w", err)
+	}
+	return nil
+}
+
+// Reopen finishes an interrupted restore, join or login, and reads member.json unless the
+// machine is an agent.
+func (d *Dir) Reopen(raftLog string) error {
+	if err := d.finishChanges(); err != nil {
+		return err
 	}
 	d.member = memberFile{}
 	var err error
@@ -190,7 +201,7 @@ func (d *Dir) RemoveAgent() error {
 // have ended between a rename and its sync, and a power loss would then undo the rename.
 // Pebble syncs state/ itself.
 func (d *Dir) syncNames() error {
-	folders := []string{".", "pki", keptDir, movingDir}
+	folders := []string{".", "pki", keptDir, movingDir, restoredDir}
 	for _, root := range []string{"raft", joiningDir, agentDir} {
 		_ = fs.WalkDir(os.DirFS(d.path), root, func(name string, entry fs.DirEntry, err error) error {
 			if err == nil && entry.IsDir() {
@@ -235,8 +246,8 @@ func (d *Dir) load(raftLog string) error {
 	if err := d.readMember(); err != nil {
 		return err
 	}
-	if path := filepath.Join(d.path, restoringFile); exists(path) { // with it, a later restore could delete the data
-		if err := durable.Remove(path); err != nil {
+	if exists(filepath.Join(d.path, restoringFile)) { // an interrupted restore; with it, a later one could delete the data
+		if err := removeAll(d.path, restoringFile); err != nil {
 			return err
 		}
 	}

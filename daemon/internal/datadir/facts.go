@@ -51,7 +51,7 @@ func Inspect(path, raftLog string) (f lifecycle.Facts, err error) {
 		err = cmp.Or(d.readMember(), d.CheckRaftLog(raftLog))
 	}
 	f = d.layout()
-	f.Joining = d.JoinPending() || !d.hasMember() && exists(filepath.Join(path, movingDir)) // never so after Open
+	f.Joining = d.JoinPending() || exists(filepath.Join(path, restoredDir)) || !d.hasMember() && exists(filepath.Join(path, movingDir)) // never so after Open
 	return f, cmp.Or(err, d.checkNoData(f))
 }
 

@@ -211,15 +211,7 @@ func stateOf(t *testing.T, path string) lifecycle.State {
 // cause makes the change of a transition, with the methods that cleatd uses for it.
 func cause(t *testing.T, path string, from, to lifecycle.State) error {
 	if from == lifecycle.Restoring || to == lifecycle.Restoring {
-		d, err := OpenEmpty(path, "wal")
-		if err != nil {
-			return err
-		}
-		defer d.Close()
-		if (files{"state/": "", "raft/stable.db": ""}).writeTo(t, path); to == lifecycle.Restoring {
-			return nil
-		}
-		return d.FinishRestore()
+		return restore(t, path, to != lifecycle.Restoring)
 	}
 	d := mustOpenDir(t, path)
 	defer d.Close()

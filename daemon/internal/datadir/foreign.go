@@ -44,7 +44,7 @@ func CheckForeignFiles(c *settings.Config) error {
 // the home of the user cleat, and files that the settings name.
 func isForeign(c *settings.Config, e fs.DirEntry) bool {
 	name := e.Name()
-	if slices.Contains([]string{"LOCK", "state", "raft", "pki", joiningDir, restoringFile, agentDir, keptDir, "lost+found"}, name) || slices.Contains(notes, name) ||
+	if slices.Contains([]string{"LOCK", "state", "raft", "pki", joiningDir, restoringFile, restoredDir, agentDir, keptDir, "lost+found"}, name) || slices.Contains(notes, name) ||
 		slices.Contains([]string{".tmp", ".new", ".toml"}, filepath.Ext(name)) ||
 		strings.HasPrefix(name, ".") || e.Type() == fs.ModeSocket {
 		return false

@@ -4,66 +4,153 @@ package datadir
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"syscall"
 
-	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/internal/durable"
 )
 
-// restoringFile exists from the first write of a restore until member.json does.
-// A member does not start while it exists alone.
-const restoringFile = "restoring"
+// A restore builds the new member beside the old one:
+//
+//	restoring/       the incomplete member; older versions wrote an empty file
+//	restoring.done/  the complete member, after a rename
+//
+// Until that rename the old member starts as before, and a directory without one does not
+// start. From then on the directory belongs to the new member, which finishRestore moves
+// into place, at once or at the next start.
+const (
+	restoringFile = "restoring"
+	restoredDir   = "restoring.done"
+)
 
-// OpenEmpty locks a directory that is empty or has an interrupted restore, and begins a
-// restore with new IDs. FinishRestore completes it.
-func OpenEmpty(path, raftLog string) (*Dir, error) {
+// OpenToReplace locks a directory for a restore or a join, whatever state its member is in.
+// It finishes an interrupted change of owner, and creates no member. occupied reports
+// whether the directory has data or an agent that somebody may miss.
+func OpenToReplace(path string) (d *Dir, occupied bool, err error) {
 	if err := durable.MkdirAll(path); err != nil {
-		return nil, dataDirError(err)
+		return nil, false, dataDirError(err)
 	}
-	return openLocked(path, raftLog, (*Dir).beginRestore)
-}
-
-// EnsureEmpty creates the directory of a restore, and refuses it if OpenEmpty would.
-func EnsureEmpty(path string) error {
-	return errors.Join(durable.MkdirAll(path), (&Dir{path: path}).checkEmpty())
-}
-
-func (d *Dir) beginRestore(raftLog string) error {
-	d.newMember(raftLog)
-	if d.unfinishedRestore() {
-		for _, part := range dataFolders {
-			if err := os.RemoveAll(filepath.Join(d.path, part)); err != nil {
+	d, err = openLocked(path, "", func(d *Dir, _ string) (err error) {
+		neverRan := exists(filepath.Join(path, restoredDir))
+		if err := d.finishChanges(); err != nil {
+			return err
+		}
+		if marker, err := os.Lstat(filepath.Join(path, restoringFile)); err == nil && !marker.IsDir() && !d.hasMember() {
+			if err := removeAll(path, dataFolders...); err != nil { // an older version built the member in place
 				return err
 			}
 		}
-		return nil
-	}
-	if err := d.checkEmpty(); err != nil {
+		if d.readMember() != nil {
+			d.member = memberFile{}
+		}
+		d.isAgent, err = agent.Exists(d.AgentPath())
+		occupied = !neverRan && d.isOccupied()
 		return err
-	}
-	return durable.WriteFile(filepath.Join(d.path, restoringFile), nil)
+	})
+	return d, occupied, err
 }
 
-// checkEmpty refuses a directory that has anything but an interrupted restore.
-func (d *Dir) checkEmpty() error {
-	if d.unfinishedRestore() {
-		return nil
+func (d *Dir) isOccupied() bool {
+	return d.isAgent || slices.ContainsFunc(dataFolders, func(name string) bool { return exists(filepath.Join(d.path, name)) })
+}
+
+// BeginRestore returns an empty directory with new IDs, which must not be closed.
+// FinishRestore or AbortRestore follows.
+func (d *Dir) BeginRestore(raftLog string) (*Dir, error) {
+	staged := &Dir{path: filepath.Join(d.path, restoringFile)}
+	staged.newMember(raftLog)
+	staged.member.Advertise = d.member.Advertise // the settings may have none
+	_ = syscall.Unlink(staged.path)              // the marker of an older version
+	if err := durable.MkdirAll(staged.path); err != nil {
+		return nil, err
 	}
-	entries, err := os.ReadDir(d.path)
-	if err != nil {
+	return staged, removeAll(staged.path, dataFolders...)
+}
+
+// AbortRestore frees the space of a failed restore. A directory without a member stays
+// marked, or its next start would found an empty cluster.
+func (d *Dir) AbortRestore() error {
+	if d.isOccupied() {
+		return removeAll(d.path, restoringFile)
+	}
+	return removeAll(filepath.Join(d.path, restoringFile), dataFolders...)
+}
+
+// FinishRestore replaces the old member by the staged one.
+func (d *Dir) FinishRestore(staged *Dir) error {
+	if err := staged.writeMember(); err != nil {
 		return err
 	}
-	for _, e := range entries {
-		switch name := e.Name(); name {
-		case "LOCK", "lost+found", restoringFile + ".new", restoringFile + ".tmp": // temporary files of an interrupted restore
-		default:
-			return fmt.Errorf("%w: data-dir: %s is not empty, it has %s: a restore creates a new cluster and needs an empty directory",
-				settings.ErrConfig, d.path, name)
+	if err := durable.Rename(staged.path, filepath.Join(d.path, restoredDir)); err != nil {
+		return err
+	}
+	return d.finishRestore()
+}
+
+// finishRestore can be interrupted anywhere. state/ moves first, so as long as it has not,
+// all files in the data directory are the old member's.
+func (d *Dir) finishRestore() error {
+	from := filepath.Join(d.path, restoredDir)
+	if !exists(from) {
+		return nil
+	}
+	if exists(filepath.Join(from, "state")) {
+		if err := d.KeepOrphanedKeys(); err != nil {
+			return err
+		}
+		if err := d.moveAside(); err != nil {
+			return err
+		}
+		if err := removeAll(d.path, agentDir, joiningDir); err != nil {
+			return err
 		}
 	}
-	return nil
+	for _, name := range slices.Concat(dataFolders, notes, []string{"member.json"}) {
+		if !exists(filepath.Join(from, name)) {
+			continue
+		}
+		if err := d.move(filepath.Join(restoredDir, name), name); err != nil {
+			return err
+		}
+		if err := durable.SyncDir(from); err != nil {
+			return err
+		}
+	}
+	return removeAll(d.path, restoredDir)
+}
+
+// KeepOrphanedKeys makes the pending change of owner keep a pki/ that has lost the rest of
+// its member. moveAside needs a member.json to move it, and a state/ to keep it.
+func (d *Dir) KeepOrphanedKeys() error {
+	if !exists(filepath.Join(d.path, "pki")) || exists(filepath.Join(d.path, movingDir)) {
+		return nil
+	}
+	if state := filepath.Join(d.path, "state"); !exists(state) {
+		if err := durable.Mkdir(state); err != nil {
+			return err
+		}
+	}
+	if d.hasMember() {
+		return nil
+	}
+	return durable.WriteFile(filepath.Join(d.path, "member.json"), nil)
+}
+
+// ClusterKeys returns the readable cluster.key files of the member and of former ones.
+func (d *Dir) ClusterKeys() (keys [][]byte) {
+	dirs := []string{d.path}
+	for _, name := range slices.Backward(d.KeptNames()) {
+		dirs = append(dirs, d.KeptPath(name))
+	}
+	for _, dir := range dirs {
+		if key, err := os.ReadFile(filepath.Join(dir, "pki", "cluster.key")); err == nil {
+			keys = append(keys, key)
+		}
+	}
+	return keys
 }
 
 func (d *Dir) unfinishedRestore() bool {
@@ -72,10 +159,12 @@ func (d *Dir) unfinishedRestore() bool {
 	return begun == nil && errors.Is(ended, os.ErrNotExist)
 }
 
-// FinishRestore makes the directory startable.
-func (d *Dir) FinishRestore() error {
-	if err := d.writeMember(); err != nil {
-		return err
+// removeAll deletes entries of a folder durably.
+func removeAll(folder string, names ...string) error {
+	for _, name := range names {
+		if err := os.RemoveAll(filepath.Join(folder, name)); err != nil {
+			return err
+		}
 	}
-	return durable.Remove(filepath.Join(d.path, restoringFile))
+	return durable.SyncDir(folder)
 }

@@ -212,9 +212,10 @@ func snapshotRestoreCommand() *cli.Command {
 		Description: `Runs "cleatd restore" on this machine. The restored data starts a new cluster with
 one member. Snapshots of etcd can be restored, too.
 
-Stop cleatd.service and its socket units first; the data directory must be empty. The
-command does not switch users: run it as cleatd's user, who must be able to read the
-files. It reads cleatd's settings only if CLEATD_CONFIG names their file.
+Stop cleatd.service and its socket units first; without --discard, the data directory
+must be empty. The command does not switch users: run it as cleatd's user, who must be
+able to read the files. It reads cleatd's settings only if CLEATD_CONFIG names their file.
+On a machine with the package, "sudo cleatd restore" needs neither.
 
 To keep the cluster's CA, give the file that "cleatctl ca key export" wrote as
 --cluster-key.
@@ -229,6 +230,7 @@ Examples:
 			&cli.BoolFlag{Name: "mark-compacted", Usage: "Mark the revisions before the new one as compacted; requires --bump-revision"},
 			&cli.StringFlag{Name: "cluster-key", Usage: "Keep the CA, whose cluster key was exported to `FILE`"},
 			&cli.StringFlag{Name: "passphrase-file", Usage: "Read the passphrase of --cluster-key from the first line of `FILE`"},
+			&cli.BoolFlag{Name: "discard", Usage: "Replace the member in the data directory; its data is moved aside, see \"cleatctl kept\""},
 			&cli.BoolFlag{Name: "skip-hash-check", Usage: "Accept a file without a checksum, such as member/snap/db of a stopped etcd"},
 		),
 		Action: snapshotRestore,
@@ -265,8 +267,10 @@ func snapshotRestore(c *cli.Context) error {
 	if bump > 0 {
 		args = append(args, "--bump-revision", strconv.FormatInt(bump, 10), "--mark-compacted")
 	}
-	if c.Bool("skip-hash-check") {
-		args = append(args, "--skip-hash-check")
+	for _, name := range []string{"skip-hash-check", "discard"} {
+		if c.Bool(name) {
+			args = append(args, "--"+name)
+		}
 	}
 	for _, name := range []string{"cluster-key", "passphrase-file"} {
 		if path := c.String(name); path != "" {
@@ -301,7 +305,7 @@ func runWithProgress(c *cli.Context, daemon string, args []string) error {
 	defer reading.Close()
 	var stderr bytes.Buffer // printed at the end, so that it does not mix with the progress line
 	run := exec.CommandContext(c.Context, daemon, args...)
-	run.Stdout, run.Stderr, run.ExtraFiles = c.App.Writer, &stderr, []*os.File{writing}
+	run.Stdin, run.Stdout, run.Stderr, run.ExtraFiles = os.Stdin, c.App.Writer, &stderr, []*os.File{writing}
 	err = run.Start()
 	_ = writing.Close() // this program's copy, so that the pipe ends with cleatd
 	if err != nil {

@@ -1,0 +1,133 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package command
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	"golang.org/x/sys/unix"
+	"golang.org/x/term"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/internal/packaged"
+	"github.com/cleatd/cleat/daemon/settings"
+)
+
+const discardFlag = "discard"
+
+// offlineHelp describes what loadOffline and offline.change do.
+const offlineHelp = `Without --config and --data-dir, the command reads /etc/cleat/cleatd.toml if it
+exists. Under sudo it then writes as the owner of the data directory, and starts
+cleatd.service afterwards. Otherwise run it as the user of cleatd, with the member's
+settings, and start the member yourself.`
+
+// offline is the stopped member that a command changes.
+type offline struct {
+	config settings.Config
+	sudo   bool // root runs the command for the packaged member
+	starts bool // and systemd runs that member
+}
+
+// loadOffline reads the packaged settings, unless the caller has chosen a member or is
+// cleatctl, which promises to read none.
+func loadOffline(c *cli.Context) (m offline, err error) {
+	path := packaged.ConfigFile()
+	if path == "" || c.String("config") != "" || c.IsSet("data-dir") || os.Getenv("CLEATD_DATA_DIR") != "" || c.IsSet(progressFlag) {
+		m.config, err = load(c)
+		return m, err
+	}
+	m.sudo = os.Geteuid() == 0
+	m.starts = m.sudo && packaged.HasSystemd()
+	m.config, err = settings.Load(path, os.Environ(), givenFlags(c))
+	if err == nil && errors.Is(unix.Access(m.config.DataDir, unix.W_OK), unix.EACCES) {
+		err = fmt.Errorf("%w: this user may not write to %s; run the command with sudo", daemon.ErrConfig, m.config.DataDir)
+	}
+	return m, err
+}
+
+func (m offline) asOwner(act func() error) error {
+	if !m.sudo {
+		return act()
+	}
+	return packaged.AsOwner(m.config.DataDir, act)
+}
+
+// change runs act, which changes the data directory, and starts the member if m.starts.
+func (m offline) change(act func() error) error {
+	if !m.starts {
+		return m.asOwner(act)
+	}
+	return packaged.WhileStopped(func() error { return m.asOwner(act) })
+}
+
+// nextStep ends the sentence about the new member.
+func (m offline) nextStep() string {
+	if m.starts {
+		return "Starting cleatd.service."
+	}
+	return "Start it."
+}
+
+// invite prints the commands with which the other machines join the cluster that change
+// has started.
+func (m offline) invite(w io.Writer, cluster uint64, machines int) error {
+	if !m.starts {
+		return nil
+	}
+	conn, err := grpc.NewClient("unix://"+m.config.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	member := admin.NewAdminClient(conn)
+	if s, err := member.Status(ctx, new(admin.StatusRequest)); err == nil && s.ClusterId != cluster {
+		return fmt.Errorf("cleatd.service runs cluster %016x instead of the one in %s; systemctl cat cleatd shows its settings", s.ClusterId, m.config.DataDir)
+	}
+	if machines < 1 {
+		fmt.Fprintln(w, "The member runs. To add machines, run cleatctl invite.")
+		return nil
+	}
+	made, err := member.Invite(ctx, &admin.InviteRequest{Uses: int32(machines), TtlSeconds: int64(time.Hour / time.Second)})
+	if err != nil { // the new cluster works, so a script must not repeat the command
+		fmt.Fprintf(w, "The member runs, but cannot invite the other machines: %s. Then run cleatctl invite.\n", status.Convert(err).Message())
+		return nil
+	}
+	fmt.Fprintf(w, "The member runs. Within an hour, run this on each other machine (%d); the token is secret:\n  %s\n  sudo cleatd join --token %s '%s'\n",
+		machines, packaged.StopCommand, made.Token, made.Address)
+	return nil
+}
+
+// confirmation returns what asks before old data is moved aside, or nil if nobody can be
+// asked. It reads the terminal, because standard input may be a snapshot or a token.
+func confirmation(c *cli.Context) func(question string) bool {
+	if c.Bool(discardFlag) {
+		return func(string) bool { return true }
+	}
+	if !term.IsTerminal(int(os.Stderr.Fd())) {
+		return nil
+	}
+	terminal, err := os.Open("/dev/tty") // until the process exits
+	if err != nil {
+		return nil
+	}
+	return func(question string) bool {
+		fmt.Fprintf(os.Stderr, "%s Continue? [y/N] ", question)
+		line, _ := bufio.NewReader(terminal).ReadString('\n') // an error is a no
+		line = strings.ToLower(strings.TrimSpace(line))
+		return line == "y" || line == "yes"
+	}
+}

@@ -1,0 +1,106 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/join"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+)
+
+// replacement is a locked data directory whose member a restore or a join replaces.
+type replacement struct {
+	*datadir.Dir
+	occupied bool
+	confirm  func(question string) bool
+}
+
+// openReplacement refuses an occupied directory at once if confirm is nil.
+func (p *process) openReplacement(confirm func(string) bool) (*replacement, error) {
+	if err := datadir.CheckForeignFiles(p.config()); err != nil {
+		return nil, err
+	}
+	dir, occupied, err := datadir.OpenToReplace(p.config().DataDir)
+	if err != nil {
+		return nil, p.advisor().ToRepeat(err)
+	}
+	if occupied && confirm == nil {
+		return nil, errors.Join(fmt.Errorf("%w: data-dir: %s is not empty; add --discard, which moves its data to %s",
+			ErrConfig, dir.Path(), dir.KeptPath("")), dir.Close())
+	}
+	return &replacement{dir, occupied, confirm}, nil
+}
+
+// ask returns nil if the old member may be replaced. The warning follows the question.
+func (r *replacement) ask(warning string) error {
+	question := fmt.Sprintf("This replaces the member in %s, and moves its data to %s.", r.Path(), r.KeptPath(""))
+	if r.IsAgent() {
+		question = fmt.Sprintf("This replaces the agent in %s, and deletes its certificates.", r.Path())
+	}
+	if r.occupied && !r.confirm(question+warning) {
+		return fmt.Errorf("%w: not confirmed; nothing has changed", ErrConfig)
+	}
+	return nil
+}
+
+// joinTimeout allows for an election, and for other machines that join first.
+const joinTimeout = 2 * time.Minute
+
+// nameTaken matches the refusal of a cluster that lists a member with this machine's name.
+var nameTaken = regexp.MustCompile(`member ([0-9a-f]{16}) already has the name "[^"]*"`)
+
+// Join replaces a stopped member, which need not be able to start, by a new member of the
+// cluster that has created the token. The old data moves to kept/ after the admission, and
+// only if confirm returns true; nil refuses. Errors that the administrator can fix wrap
+// ErrConfig.
+func Join(o Options, r *admin.JoinRequest, confirm func(question string) bool) (_ *admin.JoinResponse, err error) {
+	p := newProcess(o)
+	target, err := p.openReplacement(confirm)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, target.Close()) }()
+	if err := errors.Join(checkMember(p.config())...); err != nil { // before the join uses up its token
+		return nil, err
+	}
+	if err := target.ask(""); err != nil {
+		return nil, err
+	}
+	p.dir, p.listeners = target.Dir, new(listen.Set)
+	p.joiner = join.New(p.dir, nil, p.settings, p.listeners, &p.startProgress, p.newestFormat, p.log)
+	ctx, cancel := context.WithTimeout(context.Background(), joinTimeout)
+	defer cancel()
+	joined, err := p.switchCluster(ctx, r, func() (func() error, error) { return nil, nil })
+	if err == nil {
+		err = p.dir.KeepOrphanedKeys()
+	}
+	if err == nil {
+		err = p.dir.Reopen(o.Config.RaftLog)
+	}
+	refusal, isStatus := status.FromError(err)
+	switch taken := nameTaken.FindStringSubmatch(refusal.Message()); {
+	case err == nil:
+		return joined, nil
+	case !isStatus:
+		return nil, p.advisor().ToRepeat(err)
+	case taken != nil:
+		return nil, fmt.Errorf("%w: %s; if this machine replaces it, run cleatctl member remove %s on a running member, and then this command again",
+			ErrConfig, taken[0], taken[1])
+	case refusal.Code() == codes.Unavailable, refusal.Code() == codes.DeadlineExceeded:
+		return nil, fmt.Errorf("join %s: %s", r.Address, refusal.Message())
+	case strings.Contains(refusal.Message(), "token"): // gRPC does not preserve sentinel errors
+		return nil, fmt.Errorf("%w: join %s: %s; cleatctl invite on a member creates a new token", ErrConfig, r.Address, refusal.Message())
+	}
+	return nil, fmt.Errorf("%w: join %s: %s", ErrConfig, r.Address, refusal.Message())
+}
