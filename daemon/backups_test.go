@@ -63,6 +63,7 @@ func TestBackups_AreSnapshotsOfTheCluster(t *testing.T) {
 func TestBackups_FollowReloads(t *testing.T) {
 	dir := shortDir(t)
 	r := beginReloading(t, testOptions(t, dir))
+	r.mustPut("k", "v")
 	for _, name := range []string{"one", "two"} {
 		if err := r.reloadWith(func(c *settings.Config) { c.BackupTo = filepath.Join(dir, name) }).err; err != nil {
 			t.Fatal(err)
@@ -83,6 +84,7 @@ func TestBackups_ToABucket(t *testing.T) {
 	t.Setenv("AWS_SECRET_ACCESS_KEY", s3server.Secret)
 	t.Setenv("AWS_SESSION_TOKEN", "")
 	r := beginReloading(t, testOptions(t, shortDir(t)))
+	r.mustPut("k", "v")
 	for range 2 {
 		s := s3server.StartMemory(t)
 		for ca, want := range map[string]string{"/missing/ca.pem": "/missing/ca.pem: no such file", s.CAFile: ""} {
@@ -112,9 +114,18 @@ func TestBackups_ToABucket(t *testing.T) {
 	})
 }
 
+// usedOptions returns the options of a stopped member that has a key, and so saves backups.
+func usedOptions(t *testing.T) Options {
+	o := testOptions(t, shortDir(t))
+	m := startMember(t, o)
+	m.mustPut("k", "v")
+	must(t, m.shutdown())
+	return o
+}
+
 // Members ask each other for the status every second.
 func TestBackups_StatusGathersNoMetrics(t *testing.T) {
-	o := testOptions(t, shortDir(t))
+	o := usedOptions(t)
 	o.Config.BackupTo = t.TempDir()
 	m := startMember(t, o)
 	var gathered atomic.Bool
@@ -135,7 +146,7 @@ func TestBackups_StatusGathersNoMetrics(t *testing.T) {
 
 // The reason says what to do.
 func TestBackups_WithoutTheirDisk(t *testing.T) {
-	o := testOptions(t, shortDir(t))
+	o := usedOptions(t)
 	o.Config.BackupTo = filepath.Join(t.TempDir(), "not", "mounted")
 	m := startMember(t, o)
 	testprocess.Eventually(t, "the status has the reason", func() error {
@@ -276,5 +287,41 @@ func TestBackups_LeaveTheReserveOfTheirDisk(t *testing.T) {
 		if left, _ := os.ReadDir(to); err == nil || !strings.Contains(err.Error(), "another disk") || len(left) > 0 {
 			t.Errorf("with 5 MiB from %s a backup of 10 MB: %v, and %v is left", when, err, left)
 		}
+	}
+}
+
+// A certificate does not raise the revision, but is worth a backup.
+func TestRestore_IgnoresClustersThatStoredNothing(t *testing.T) {
+	folder := t.TempDir()
+	save := func(m *testMember) string {
+		c := *m.d.config()
+		c.BackupTo = folder
+		saved, err := m.member().backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64))
+		must(t, err)
+		return saved.Name()
+	}
+	restore := func() (RestoreResult, error) {
+		return Restore(testOptions(t, shortDir(t)), RestoreOptions{File: folder})
+	}
+	one, two := startMember(t, testOptions(t, shortDir(t))), startMember(t, testOptions(t, shortDir(t)))
+	if !one.member().backups.Unused(testContext(t)) {
+		t.Error("a new cluster would save scheduled backups")
+	}
+	empty := save(one)
+	if _, err := restore(); err != nil {
+		t.Errorf("the only backup: %v", err)
+	}
+	two.issue()
+	if two.member().backups.Unused(testContext(t)) {
+		t.Error("a CA would save no scheduled backups")
+	}
+	want := filepath.Join(folder, save(two))
+	if r, err := restore(); err != nil || r.File != want || len(r.Unused) != 1 || r.Unused[0] != empty {
+		t.Errorf("%+v, %v", r, err)
+	}
+	one.mustPut("k", "v")
+	save(one)
+	if _, err := restore(); !errors.Is(err, errWhichBackup) {
+		t.Errorf("with two clusters in use: %v", err)
 	}
 }

@@ -192,6 +192,7 @@ func (m *member) checkInUse(ctx context.Context) error {
 // another one instead of serving must not run them.
 func (m *member) startOutwardTasks(run context.Context) error {
 	if m.state.Replicates() {
+		m.backups.Unused = m.handover().isUnused
 		m.supervise(run, "backups", func(ctx context.Context) error { return m.backups.Run(ctx, m.registry) })
 		m.supervise(run, "search for other clusters", func(ctx context.Context) error { return m.detector.Run(ctx, m.pki) })
 	}

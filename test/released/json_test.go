@@ -10,6 +10,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 // answers are command lines in an order in which each succeeds. DIR is a new
@@ -87,6 +89,14 @@ func (m member) testJSON(t *testing.T) {
 	dir := t.TempDir()
 	for _, each := range answers {
 		line := strings.NewReplacer("DIR", dir, "LEASE", lease).Replace(each.line)
+		if line == "--json status" {
+			testprocess.Eventually(t, "the schedule has seen a backup", func() error {
+				if out, _, _ := m.ctl("", "--json", "status"); !strings.Contains(out, `"newest"`) {
+					return fmt.Errorf("the status is %s", out)
+				}
+				return nil
+			})
+		}
 		out, complaint, code := m.ctl(each.stdin, strings.Fields(line)...)
 		// A doctor may find faults of the machine that runs this.
 		if code != 0 && !strings.Contains(line, "doctor") {

@@ -14,18 +14,18 @@ import (
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
-// The story of a member with backup-to: it saves at once, again when asked, notices a
+// The story of a member with backup-to: it saves once it has data, again when asked, notices a
 // damaged file, and a new member starts from the good one.
 func TestBackup_MadeByTheMemberItself(t *testing.T) {
 	t.Parallel()
 	folder := filepath.Join(testprocess.TempDir(t), "backups")
 	m := startCleatd(t, "--backup-to="+folder)
-	m.process.Await(t, `msg="backup saved"`, 1)
 	ctl := func(args ...string) (string, error) {
 		out, err := exec.Command(program(t, cleatctl), append([]string{"--socket=" + m.socket, "backup"}, args...)...).CombinedOutput()
 		return string(out), err
 	}
 	mustRun(t, cleatctl, "--socket="+m.socket, "put", "foo", "bar")
+	m.process.Await(t, `msg="backup saved"`, 1)
 	if out, err := ctl("now"); err != nil || !strings.HasPrefix(out, "Saved: cleat-") || !strings.Contains(out, "-r2.db, revision 2, ") {
 		t.Errorf("backup now: %v, %s", err, out)
 	}

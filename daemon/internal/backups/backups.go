@@ -42,6 +42,11 @@ import (
 // Service makes the snapshots and backups of one member. It is safe for concurrent use.
 type Service struct {
 	cluster.View
+
+	// Unused reports whether the cluster has never stored anything, and so needs no
+	// scheduled backup. It may be nil, and must be set before Run.
+	Unused func(context.Context) bool
+
 	dir      string // for temporary files
 	reserve  *disk.Reserve
 	settings *live.Settings
@@ -85,6 +90,9 @@ func (s *Service) Run(ctx context.Context, r prometheus.Registerer) error {
 			save: func(ctx context.Context) error {
 				if s.Node.Status().Replaying {
 					return cmp.Or(s.Node.AwaitReadIndex(ctx), errReplayed)
+				}
+				if s.Store.Revision() == 1 && s.Unused != nil && (s.Unused(ctx) || ctx.Err() != nil) {
+					return errUnused
 				}
 				_, err := s.Save(ctx, c, new(atomic.Int64), new(atomic.Int64))
 				return err

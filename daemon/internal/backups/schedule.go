@@ -43,6 +43,10 @@ type schedule struct {
 // be due any more.
 var errReplayed = errors.New("the log was replayed")
 
+// errUnused: there is nothing to save yet. A machine that has not joined its cluster would
+// otherwise add the backups of a second one to a shared folder.
+var errUnused = errors.New("the cluster has stored nothing")
+
 const (
 	folderPoll  = 5 * time.Second
 	bucketPoll  = time.Minute     // each request costs money
@@ -107,6 +111,8 @@ func (b *schedule) saveIfDue(ctx context.Context) (time.Duration, error) {
 	switch err := b.save(ctx); {
 	case errors.Is(err, errReplayed):
 		return 0, nil
+	case errors.Is(err, errUnused):
+		return b.poll, nil
 	case err != nil:
 		return 0, err
 	}
