@@ -12,9 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/api"
-	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/internal/backoff"
@@ -24,7 +22,7 @@ import (
 // A restored member yields if another machine already serves a restore of the same cluster;
 // see package splitbrain. It is the only voter, so it then runs like a superseded member that
 // salvages: it applies its log and holds no election. It serves only its Unix socket and its
-// metrics, until it joins the other cluster.
+// metrics. It never joins the other cluster by itself, because it may have the better backup.
 
 // errYielded aborts the start of a member that has just yielded.
 var errYielded = errors.New("this member yields to another restored one")
@@ -34,7 +32,6 @@ func (m *member) yielded() bool { return splitbrain.IsYield(m.facts.Superseded) 
 // checkSiblings is the last step of the start before the member saves backups or serves.
 func (m *member) checkSiblings(ctx, run context.Context) error {
 	if m.yielded() {
-		m.supervise(run, "join of the restored cluster", m.joinSibling)
 		m.serveListener = func(name string, l *listen.Listener) { m.refuseConnections(run, name, l) }
 		m.serveNamed(listen.Peer)
 	}
@@ -96,25 +93,4 @@ func (m *member) refuseConnections(run context.Context, name string, l *listen.L
 		}
 		return nil
 	})
-}
-
-// joinSibling joins the cluster to which this member has yielded, if the settings have join
-// and a cluster token. The token authenticates that cluster. The restored data moves to kept/.
-func (m *member) joinSibling(ctx context.Context) error {
-	for retry := (backoff.Delay{Min: time.Second, Max: 10 * time.Second}); ; {
-		if to, err := credential.ReadJoin(m.config()); err == nil && to.Cluster != nil && len(to.Addresses) > 0 {
-			if address := m.detector.ServingSibling(ctx); address != "" {
-				token, err := adminserver.Discover(ctx, address, *to.Cluster, m.config().Name, m.newestFormat, to.Addresses[0])
-				if err == nil && token != nil {
-					if _, err = m.handover().join(ctx, &admin.JoinRequest{Token: token.Text(), Address: address, Discard: true}); err == nil {
-						return nil
-					}
-				}
-				m.log.Warn("cannot join the restored cluster; retrying", "address", address, "cause", err)
-			}
-		}
-		if retry.Wait(ctx) != nil {
-			return nil
-		}
-	}
 }

@@ -83,7 +83,7 @@ func TestSiblings_AtMostOneServes(t *testing.T) {
 	old, backup := lostCluster(t, "one", "two", "three")
 	withoutKey := RestoreOptions{File: backup.File}
 
-	t.Run("one of those that start together serves", func(t *testing.T) {
+	t.Run("one of those that start together serves, and a second restore replaces it", func(t *testing.T) {
 		var options []Options
 		for _, o := range old {
 			options = append(options, restoredAt(t, o, withoutKey))
@@ -101,11 +101,21 @@ func TestSiblings_AtMostOneServes(t *testing.T) {
 		by := serving[0].invite(&admin.InviteRequest{})
 		yielded[0].joinWith(&admin.JoinRequest{Token: by.Token, Address: by.Address, Discard: true})
 		yielded[0].has("new")
+
+		serving[0].awaitRegistered(2)
+		replaced := slices.IndexFunc(old, func(o Options) bool { return o.Config.Name == serving[0].d.config().Name })
+		_ = serving[0].shutdown() // the transfer of leadership may fail
+		again := startMember(t, restoredAt(t, old[replaced], withoutKey))
+		again.mustPut("new", "v")
+		again.awaitFinding(doctor.Fault, "the address of a member in the backup")
 	})
 
 	t.Run("a yield lasts until the next restore", func(t *testing.T) {
 		first, o := startMember(t, restoredAt(t, old[0], backup)), restoredAt(t, old[1], backup)
-		must(t, startMember(t, o).shutdown(), first.shutdown())
+		o.Config.Join, o.Config.ClusterTokenFile = old[1].Config.Join, old[1].Config.ClusterTokenFile // with which it could join
+		second := startMember(t, o)
+		second.hasYielded(first)
+		must(t, second.shutdown(), first.shutdown())
 		alone := startMember(t, o)
 		alone.hasYielded(first)
 		must(t, alone.shutdown())
@@ -121,22 +131,6 @@ func TestSiblings_AtMostOneServes(t *testing.T) {
 			m.mustPut("new", "v")
 		}
 		startMember(t, restoredAt(t, advertisedOptions(t, "drill"), backup)).mustPut("new", "v")
-	})
-
-	t.Run("a cluster token forms one cluster, which a second restore replaces", func(t *testing.T) {
-		var members []*testMember
-		for i, settings := range old { // the third finds a cluster that has grown
-			o := restoredAt(t, settings, backup)
-			o.Config.Join, o.Config.ClusterTokenFile = settings.Config.Join, settings.Config.ClusterTokenFile
-			members = append(members, startMember(t, o))
-			members[0].awaitRegistered(i + 1)
-		}
-		members[2].awaitKept(1)
-		members[2].has("k")
-		_ = members[0].shutdown() // the transfer of leadership may fail
-		again := startMember(t, restoredAt(t, old[0], backup))
-		again.mustPut("new", "v")
-		again.awaitFinding(doctor.Fault, "the address of a member in the backup")
 	})
 
 	t.Run("old members do not block a restore", func(t *testing.T) {

@@ -172,20 +172,11 @@ const yieldPrefix = "a backup of the same cluster was also restored at "
 func yieldNote(to sibling) string {
 	return fmt.Sprintf(yieldPrefix+"%s, which serves as cluster %s, so this member accepts no writes and no clients from the network. "+
 		"To join that cluster, run cleatctl invite there, and its command here with --discard. "+
-		"To use this machine instead, stop cleatd there and here, and repeat the restore here", to.address, hexid.Padded(to.cluster))
+		"If this machine has the better backup, stop cleatd there and here, and restore it again here", to.address, hexid.Padded(to.cluster))
 }
 
 // IsYield reports whether the text of datadir.SupersededNote comes from Decide.
 func IsYield(note string) bool { return strings.HasPrefix(note, yieldPrefix) }
-
-// ServingSibling returns the address of a sibling that this member may join, or "".
-func (d *Detector) ServingSibling(ctx context.Context) string {
-	found := d.siblings(ctx)
-	if at := slices.IndexFunc(found, sibling.serves); at >= 0 {
-		return found[at].address
-	}
-	return ""
-}
 
 // rivalsRestore reports whether another cluster at one of siblingAddresses is a fault. Once
 // this cluster has grown, an unrelated one is taken for a new use of the address.
