@@ -14,6 +14,7 @@ import (
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/onecluster"
 )
 
 const (
@@ -23,7 +24,7 @@ const (
 	headStart = 300 * time.Millisecond
 
 	minRedial, maxRedial = 100 * time.Millisecond, time.Second
-	refusedRedial        = 10 * time.Second // members log each refusal
+	refusedRedial        = 10 * time.Second // members log each refusal, and a split costs a survey
 )
 
 // dialed is a connection to a member. Reading from it also returns what was read to see
@@ -95,7 +96,7 @@ func redial(ctx context.Context, c candidate, config *tls.Config, t turns, repor
 			report(err)
 		}
 		pause := delay.Next()
-		if refusedCertificate(err) {
+		if refusedCertificate(err) || errors.As(err, new(onecluster.SplitError)) {
 			pause, delay.Min = refusedRedial, maxRedial
 		}
 		if backoff.Sleep(ctx, pause) != nil {

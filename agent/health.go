@@ -13,8 +13,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/onecluster"
 	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
@@ -28,9 +26,6 @@ const (
 	// For avoidTime, a member without a quorum is dialed only if no other has responded
 	// within avoidDelay. It may have recovered, and be the only one in reach.
 	avoidTime, avoidDelay = time.Minute, 2 * time.Second
-	// surveyInterval is how often an agent looks for a second cluster, which costs a
-	// handshake with each endpoint.
-	surveyInterval = time.Minute
 )
 
 // followCluster keeps the members' addresses current, and leaves a member that has lost
@@ -55,27 +50,6 @@ func (i *identity) followCluster(ctx context.Context) {
 			timeout = stallTimeout
 		}
 	}
-}
-
-// watchEndpoints finds a second cluster at the endpoints that the agent is not connected to.
-func (i *identity) watchEndpoints(ctx context.Context) {
-	for backoff.Sleep(ctx, surveyInterval) == nil {
-		if err := i.upstream.leaveIfSplit(ctx); err != nil {
-			i.agent.log.Error("the agent refuses requests", "user", i.user, "cause", err)
-		}
-	}
-}
-
-// leaveIfSplit closes the connection and says why, if the endpoints belong to several clusters.
-func (u *upstream) leaveIfSplit(ctx context.Context) error {
-	split, found := errors.AsType[onecluster.SplitError](u.guard.Survey(ctx))
-	if !found {
-		return nil
-	}
-	if here := u.currentLink(); u.replace() == nil {
-		u.drop(here)
-	}
-	return split
 }
 
 // stall has followCluster check the member now.

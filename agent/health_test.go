@@ -3,8 +3,11 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
 	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -48,30 +51,21 @@ func TestUpstream_LeavesAMemberWithoutQuorumBehindALoadBalancer(t *testing.T) {
 
 func TestUpstream_RefusesClustersThatEachWrite(t *testing.T) {
 	c := newFakeCluster(t)
-	old, l := c.startMember("0000000000000001"), testprocess.FreeAddress(t, 24_000)
-	u := c.connect(old.endpoint, "https://"+l, "https://"+testprocess.ClosedAddress(t))
-	serves := func() error { return get(t, u) }
-	testprocess.Eventually(t, "a request", serves)
-
+	old := c.startMember("0000000000000001")
 	c.id = "00000000000000c2"
-	listener, err := net.Listen("tcp", l)
-	if err != nil {
-		t.Fatal(err)
-	}
-	restored := c.startMemberOn(listener, "0000000000000002")
+	restored := c.startMember("0000000000000002")
+	u := c.connect(old.endpoint, restored.endpoint, "https://"+testprocess.ClosedAddress(t))
+	want := "00000000000000c1 at " + old.endpoint + "; cluster 00000000000000c2 at " + restored.endpoint
 	testprocess.Eventually(t, "the refusal", func() error {
-		_ = u.leaveIfSplit(t.Context()) // the request returns the same error
-		err := get(t, u)
-		for _, part := range []string{"00000000000000c1 at " + old.endpoint, "00000000000000c2 at " + restored.endpoint} {
-			if !strings.Contains(fmt.Sprint(err), part) {
-				return fmt.Errorf("%v, want %q", err, part)
-			}
+		if err := get(t, u); !strings.Contains(fmt.Sprint(err), want) {
+			_ = os.Remove(filepath.Join(u.bundle.Dir(), "cluster")) // the survey has missed a slow member, so start over
+			return errors.Join(fmt.Errorf("%v, want %q", err, want), u.replace())
 		}
 		return nil
 	})
 
 	old.alone.Store(true) // as a superseded member
-	testprocess.Eventually(t, "a request", serves)
+	testprocess.Eventually(t, "a request", func() error { return get(t, u) })
 	if m, _ := u.current(); m.Cluster != c.id {
 		t.Errorf("it uses %+v", m)
 	}

@@ -64,7 +64,6 @@ func (a *Agent) addIdentity(b *client.Bundle) (*identity, error) {
 	i.stop = stop
 	i.writers.Go(func() { _ = b.Keep(ctx, i.reportRenewal) }) // it returns nil
 	i.writers.Go(func() { i.followCluster(ctx) })
-	i.writers.Go(func() { i.watchEndpoints(ctx) })
 	a.metrics.expires(b)
 	a.identities[i.user] = i
 	return i, nil

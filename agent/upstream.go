@@ -100,10 +100,13 @@ func (u *upstream) newLink() (*link, error) {
 
 func (u *upstream) dial(ctx context.Context, l *link) (net.Conn, error) {
 	expires := u.bundle.Certificate().NotAfter // a renewal at this moment replaces the link
+	split := false
 	won, err := dialNearest(ctx, u.candidates(), u.guarded(ctx, "h2"), func(err error) {
 		u.mu.Lock()
 		defer u.mu.Unlock()
-		l.failure = err
+		if !split { // an endpoint that is down must not hide it
+			l.failure, split = err, errors.As(err, new(onecluster.SplitError))
+		}
 	})
 	if err != nil {
 		return nil, err
