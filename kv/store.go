@@ -62,6 +62,8 @@ type Options struct {
 
 	// OpenFiles limits the files that the store keeps open. The default and maximum is 1000.
 	OpenFiles int
+
+	overlay bool // see Salvage
 }
 
 const defaultRecordCacheBytes = 64 << 20
@@ -91,6 +93,7 @@ type Store struct {
 	rangeCounts *countcache.Cache
 
 	largeDeleteBytes int
+	metaError        error // see Salvage
 
 	// Written only by Commit, in this order: data, recordCache, compacted,
 	// revision.
@@ -135,7 +138,9 @@ func Open(o Options) (*Store, error) {
 	s.events = eventcache.New(cmp.Or(o.EventCacheBytes, 16<<20), s.revision.Load()+1)
 	s.rangeCounts = countcache.New(s.events)
 	s.metrics = newMetrics(o.Registerer, s)
-	s.tuning.Go(func() { s.db.Tune(s.closing) })
+	if !o.overlay { // no Pebble compaction would end the throttle
+		s.tuning.Go(func() { s.db.Tune(s.closing) })
+	}
 	var left []*compaction
 	if s.db.Corruption.Salvaging {
 		o.Logger.Warn("salvaging a corrupt store: reads of corrupt blocks fail; save the data, then replace the data directory",
@@ -154,13 +159,17 @@ func (s *Store) open(o Options) error {
 		Dir: o.Dir, FS: o.FS, Logger: o.Logger, Fatal: o.Fatal,
 		CacheBytes: o.CacheBytes, MemtableBytes: o.MemtableBytes, TableBytes: o.TableBytes,
 		ValueSeparationBytes: o.ValueSeparationBytes, OpenFiles: o.OpenFiles, Margin: o.Space.Margin, Short: o.Space.Short,
-		KeySpace: spaceKeys, Attributes: shortAttribute, Steps: &s.batchSteps,
+		KeySpace: spaceKeys, Attributes: shortAttribute, Steps: &s.batchSteps, Overlay: o.overlay,
 	})
 	if err != nil {
 		return err
 	}
 	s.db, s.changes = db, changeLog{source{db: db}, &s.compacted}
-	if err = s.loadMeta(); err == nil {
+	if err = s.loadMeta(); o.overlay && errors.Is(err, ErrUnreadable) {
+		s.metaError, err = err, nil
+		s.revision.Store(1)
+	}
+	if err == nil {
 		err = errors.Join(db.FS.RemoveAll(db.Path(restoreDir)), db.FS.RemoveAll(db.Path(ingestDir)), db.Corruption.RemoveObsolete())
 	}
 	if err = cmp.Or(err, db.Halted()); err != nil { // a Pebble compaction may have halted it already

@@ -22,6 +22,9 @@ type View struct {
 	compacted int64
 	applied   uint64
 	saved     int64 // see metaSaved
+
+	salvaged bool        // see SalvageView
+	lost     func(Range) // set if a salvaged view is not whole
 }
 
 // View returns a view of the store after the newest commit.
@@ -98,6 +101,9 @@ func (v *View) MaxSize() (int64, error) {
 // MaxPackedSize is [View.MaxSize] for values that stay compressed.
 func (v *View) MaxPackedSize() (int64, error) {
 	levels, err := v.store.db.SSTables(pebble.WithProperties())
+	if err != nil && v.salvaged {
+		return 0, nil // unknown
+	}
 	if err != nil {
 		return 0, v.store.db.ReadFailed(err)
 	}
@@ -154,6 +160,9 @@ func (p PackedRecord) AppendTo(dst []byte) ([]byte, error) {
 
 // PackedChanges is [View.Changes] with a packed record instead of the change's own.
 func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
+	if v.lost != nil {
+		return v.newestChanges(fn)
+	}
 	s := v.store
 	it, err := v.source().spaceIter(spaceKeys)
 	if err != nil {
@@ -179,22 +188,29 @@ func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
 				continue
 			}
 		}
-		value, err := it.ValueAndErr()
+		sub, record, err := it.intactRecord()
 		if err != nil {
-			return s.db.ReadFailed(err)
+			return err
 		}
-		sub, stored, err := decodeVersionedValue(value)
-		if err != nil {
-			return s.db.ReadFailed(err)
-		}
-		if _, value := stored.Split(); value != nil && !value.Intact() {
-			if _, err := expand(s.db, stored); err != nil { // otherwise only that checksum is wrong
-				return err
-			}
-		}
-		if err := fn(Change{Main: main, Sub: sub, Deleted: deleted, Key: key}, PackedRecord(stored)); err != nil {
+		if err := fn(Change{Main: main, Sub: sub, Deleted: deleted, Key: key}, record); err != nil {
 			return err
 		}
 	}
 	return it.err()
+}
+
+// intactRecord is record with the sub-revision. It verifies a compressed value.
+func (it diskIter) intactRecord() (sub uint32, _ PackedRecord, err error) {
+	value, err := it.ValueAndErr()
+	if err != nil {
+		return 0, nil, it.db.ReadFailed(err)
+	}
+	sub, stored, err := decodeVersionedValue(value)
+	if err != nil {
+		return 0, nil, it.db.ReadFailed(err)
+	}
+	if _, value := stored.Split(); value != nil && !value.Intact() {
+		_, err = expand(it.db, stored) // it succeeds if only that checksum is wrong
+	}
+	return sub, PackedRecord(stored), err
 }

@@ -45,6 +45,8 @@ type Options struct {
 	Margin int64 // see pebblefs.SpaceGuard.Set
 	Short  bool
 
+	Overlay bool // FS is a pebblefs.Overlay: tables may be missing, and are read only on demand
+
 	KeySpace   byte                           // the first byte of the keys that are looked up one by one
 	Attributes pebble.ShortAttributeExtractor // for the values in blob files
 	Steps      *atomic.Uint64                 // raised with each write and sync that a commit may wait for

@@ -57,6 +57,8 @@ func (d *DB) pebbleOptions(o Options) *pebble.Options {
 		L0StopWritesThreshold:       1000,                                                            // Throttle limits writers instead
 		CompactionConcurrencyRange:  func() (int, int) { return 1, max(1, runtime.GOMAXPROCS(0)/2) }, // more than one if compactions are behind
 		DisableAutomaticCompactions: d.Corruption.Salvaging,
+		DisableConsistencyCheck:     o.Overlay,
+		DisableTableStats:           o.Overlay,
 		MaxManifestFileSize:         table / 16, // deletes do not shrink it, and Pebble keeps two
 		MaxOpenFiles:                min(cmp.Or(o.OpenFiles, 1000), 1000),
 		Logger:                      pebbleLogger{d},

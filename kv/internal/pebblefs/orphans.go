@@ -46,8 +46,8 @@ func RemoveOrphans(dir string, p *pebble.Options) (err error) {
 	listed := listedFiles(db)
 	for _, name := range names {
 		ext := path.Ext(name)
-		number, err := strconv.ParseUint(strings.TrimSuffix(name, ext), 10, 64)
-		if err != nil || ext != ".sst" && ext != ".blob" || listed[number] {
+		_, err := strconv.ParseUint(strings.TrimSuffix(name, ext), 10, 64)
+		if err != nil || ext != ".sst" && ext != ".blob" || listed[name] {
 			continue
 		}
 		if err := disk.Remove(disk.PathJoin(dir, name)); err != nil {
@@ -57,17 +57,17 @@ func RemoveOrphans(dir string, p *pebble.Options) (err error) {
 	return nil
 }
 
-// listedFiles returns the numbers of the tables and blob files in the manifest.
-func listedFiles(db *pebble.DB) map[uint64]bool {
-	listed := map[uint64]bool{}
+// listedFiles returns the names of the tables and blob files in the manifest.
+func listedFiles(db *pebble.DB) map[string]bool {
+	listed := map[string]bool{}
 	version := db.DebugCurrentVersion() // no other call names the blob files
 	for _, level := range version.Levels {
 		for table := range level.All() {
-			listed[uint64(table.TableBacking.DiskFileNum)] = true
+			listed[table.TableBacking.DiskFileNum.String()+".sst"] = true
 		}
 	}
 	for blob := range version.BlobFiles.All() {
-		listed[uint64(blob.Physical.FileNum)] = true
+		listed[blob.Physical.FileNum.String()+".blob"] = true
 	}
 	return listed
 }

@@ -7,7 +7,8 @@
 //	stepFS     counts the writes and syncs of flushes, so that a slow disk does not look hung
 //	guardedFS  cancels a Pebble compaction before it fills the disk (SpaceGuard)
 //
-// [RemoveOrphans] frees the space that Pebble needs to open a store on a full disk.
+// [RemoveOrphans] frees the space that Pebble needs to open a store on a full disk. An
+// [Overlay] takes the place of the disk for a store that is salvaged.
 //
 // The invariant: the wrappers add syncs and refuse writes, but never change the bytes of a
 // file. Package engine installs them, and passes Pebble's events on.
