@@ -16,12 +16,15 @@ import (
 
 // View is a read-only view of the whole state at one moment. It does not block
 // Apply. One goroutine uses it at a time, and closes it.
-type View struct{ *kv.View }
+type View struct {
+	*kv.View
+	lost string // the letters of the tables that SalvageView could not read
+}
 
 // View returns a view of the state after the newest commit.
 func (m *Machine) View() (View, error) {
 	v, err := m.store.View()
-	return View{v}, err
+	return View{View: v}, err
 }
 
 // LeaseReader returns a reader of the leases as they are in the view.
@@ -37,7 +40,13 @@ func (v View) Leases() ([]lease.Lease, error) {
 }
 
 // Rules returns users and roles.
-func (v View) Rules() (*auth.Rules, error) { return auth.Load(authReader{v}) }
+func (v View) Rules() (*auth.Rules, error) {
+	rules, err := auth.Load(authReader{v})
+	if v.lacks(tableAuth) { // otherwise every certificate could write
+		rules.Enabled = true
+	}
+	return rules, err
+}
 
 // Membership contains the members, the IDs of removed ones, and the alarms.
 type Membership struct {
