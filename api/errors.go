@@ -110,7 +110,7 @@ func statusOf(err error) (translated error, known bool) {
 		first, _, _ := strings.Cut(err.Error(), "\n") // Pebble repeats itself
 		return status.Error(codes.DataLoss, "cleat: "+first), true
 	case errors.Is(err, raft.ErrSalvaging):
-		return status.Errorf(codes.FailedPrecondition, "cleat: %v; it serves only snapshots and serializable reads (--consistency s)", err), true
+		return status.Errorf(codes.FailedPrecondition, "cleat: %v; it serves only snapshots and serializable reads (cleatctl get --consistency s); to save all that is readable, stop it and run cleatd salvage", err), true
 	}
 	for _, f := range clientErrors {
 		if errors.Is(err, f.cause) {

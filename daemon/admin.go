@@ -43,6 +43,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Schedule()
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
 			s.Trust, s.Notices = m.port.Digest(), append(m.port.Notices(time.Now()), m.addressNotices.list()...)
+			s.Notices = append(s.Notices, m.salvageNotices()...)
 			if lag, known := m.machine.FollowLag(time.Now()); known {
 				s.Database.SourceLag = durationpb.New(lag)
 			}

@@ -25,7 +25,8 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 	if why := s.GetSuperseded(); why != "" {
 		return Finding{Check: "cluster", Grade: Fault, What: why}, ""
 	}
-	if s.GetRaft() == nil || s.GetRaft().GetLeader() != 0 {
+	salvaging := slices.ContainsFunc(s.GetNotices(), func(n *admin.Notice) bool { return n.GetCheck() == "salvage" }) // the notice has the advice
+	if s.GetRaft() == nil || s.GetRaft().GetLeader() != 0 || salvaging {
 		return Finding{}, ""
 	}
 	self := cluster.Name(s, s.GetMemberId())

@@ -64,7 +64,7 @@ func (b Build) App() *cli.App {
 		Name: "cleatd", Usage: "run a member of a cleat cluster",
 		Version:         fmt.Sprintf("%s (commit %s, %s)", b.Version, b.Commit, runtime.Version()),
 		HideHelpCommand: true, ArgsUsage: " ", Flags: flags(), Before: disableCoreDumps, Action: b.run,
-		Commands:     []*cli.Command{checkCommand(), reloadCommand(), b.recoverCommand(), b.restoreCommand(), b.joinCommand()},
+		Commands:     []*cli.Command{checkCommand(), reloadCommand(), b.recoverCommand(), b.restoreCommand(), b.joinCommand(), salvageCommand()},
 		OnUsageError: usageError,
 	}
 }

@@ -48,8 +48,10 @@ var expectedFiles = map[string]string{
 	"/usr/share/man/man1/cleatctl-member-add.1.gz":       "-rw-r--r--",
 	"/usr/share/man/man5/cleatd.toml.5.gz":               "-rw-r--r--",
 	"/usr/share/man/man8/cleatd.8.gz":                    "-rw-r--r--",
+	"/usr/share/man/man8/cleatd-join.8.gz":               "-rw-r--r--",
 	"/usr/share/man/man8/cleatd-recover.8.gz":            "-rw-r--r--",
 	"/usr/share/man/man8/cleatd-restore.8.gz":            "-rw-r--r--",
+	"/usr/share/man/man8/cleatd-salvage.8.gz":            "-rw-r--r--",
 }
 
 // expectedOnlyIn is the files in one kind of package, by its distribution's paths.

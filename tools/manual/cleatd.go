@@ -112,7 +112,7 @@ func daemonCommandPage(above string, c *cli.Command) page {
 }
 
 func daemonCompletion() string {
-	words := []string{"join", "recover", "restore", "--config", "--help", "--version"}
+	words := []string{"join", "recover", "restore", "salvage", "--config", "--help", "--version"}
 	for _, s := range settings.All() {
 		words = append(words, "--"+s.Name)
 	}
