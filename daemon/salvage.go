@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
@@ -36,6 +37,17 @@ func (m *member) openRaftForSalvage(c raft.Config) (*raft.Node, error) {
 		m.store = nil // the replay is blocked in it, so it stays open
 		return nil, err
 	}
+}
+
+// salvageNotices tells cleatctl status why the member has no leader.
+func (m *member) salvageNotices() []*admin.Notice {
+	if !m.state.Salvages() {
+		return nil
+	}
+	return []*admin.Notice{{
+		Check: "salvage", Fault: true, What: "it is being salvaged, so it is read-only and takes part in no election",
+		Advice: "stop cleatd, and save what is readable with cleatd salvage DIRECTORY FILE",
+	}}
 }
 
 // failMachine stops the member, unless a salvage has applied all that it can.

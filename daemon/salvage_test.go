@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
@@ -70,6 +71,9 @@ func (m *testMember) checkSalvaged(says string, keys ...string) {
 		if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), says) || strings.Contains(err.Error(), "stopped") {
 			m.t.Errorf("%v does not say %q", err, says)
 		}
+	}
+	if s, err := m.adminClient().Status(ctx, &admin.StatusRequest{}); err != nil || !strings.Contains(fmt.Sprint(s.Notices), "cleatd salvage") {
+		m.t.Errorf("the status does not name the next step: %v, %v", s.GetNotices(), err)
 	}
 	if progress := m.member().applyProgress(); progress.Stuck(progress) {
 		m.t.Errorf("the watchdog would end the member: %+v", progress)
