@@ -6,6 +6,8 @@ import (
 	"cmp"
 	"context"
 
+	hraft "github.com/hashicorp/raft"
+
 	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
@@ -24,6 +26,25 @@ func (e LogEnd) Compare(other LogEnd) int {
 func (n *Node) LogEnd() (LogEnd, error) {
 	end, err := n.store.LogEnd(n.machine.AppliedIndex)
 	return LogEnd{Term: end.Term, Index: end.Index}, err
+}
+
+// LastApplied returns the term and index of the last applied entry. It never waits, and also
+// works after a failure.
+func (n *Node) LastApplied() LogEnd {
+	last := n.applier.lastApplied.Load()
+	if last == nil { // a salvage
+		return LogEnd{}
+	}
+	return LogEnd{Term: last.Term, Index: last.Index}
+}
+
+// TermAt returns the term of an entry in this member's log, or 0 if it cannot be read.
+func (n *Node) TermAt(index uint64) uint64 {
+	var entry hraft.Log
+	if n.store.Log.GetLog(index, &entry) != nil {
+		return 0
+	}
+	return entry.Term
 }
 
 // LastIndexOf asks another member for the last index of its log. It needs no
