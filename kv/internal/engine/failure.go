@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/cleatd/cleat/internal/compressed"
+	"github.com/cleatd/cleat/kv/internal/codec"
 	"github.com/cleatd/cleat/kv/internal/damage"
 )
 
@@ -23,8 +24,12 @@ var (
 )
 
 // Fail reports the first failure to Fatal and makes all later writes fail. It
-// records a corrupt file first.
+// records a corrupt file first. A value that cannot be decoded counts as one, or the next
+// start would succeed, and the next read would stop the member again.
 func (d *DB) Fail(cause error) error {
+	if errors.Is(cause, codec.ErrCorrupt) || errors.Is(cause, compressed.ErrCorrupt) {
+		cause = damage.MarkFile(cause)
+	}
 	if errors.Is(cause, damage.ErrCorruptFile) {
 		if err := d.Corruption.Record(cause); err != nil {
 			d.log.Error("cannot record the corruption; the next start will not know of it", "cause", err)
