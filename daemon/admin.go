@@ -44,6 +44,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
 			s.Trust, s.Notices = m.port.Digest(), append(m.port.Notices(time.Now()), m.addressNotices.list()...)
 			s.Notices = append(s.Notices, m.salvageNotices()...)
+			m.repairs.CompleteStatus(s)
 			if lag, known := m.machine.FollowLag(time.Now()); known {
 				s.Database.SourceLag = durationpb.New(lag)
 			}

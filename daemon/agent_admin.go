@@ -32,23 +32,24 @@ type agentAdmin struct {
 }
 
 func (s *agentAdmin) register(r grpc.ServiceRegistrar) {
-	s.registerService(r, admin.Admin_ServiceDesc, s)
-	s.registerService(r, admin.Backup_ServiceDesc, admin.UnimplementedBackupServer{})
-	s.registerService(r, admin.Follow_ServiceDesc, admin.UnimplementedFollowServer{})
-	s.registerService(r, admin.Trust_ServiceDesc, admin.UnimplementedTrustServer{})
+	registerExplained(r, admin.Admin_ServiceDesc, s, s.explainMissing)
+	registerExplained(r, admin.Backup_ServiceDesc, admin.UnimplementedBackupServer{}, s.explainMissing)
+	registerExplained(r, admin.Follow_ServiceDesc, admin.UnimplementedFollowServer{}, s.explainMissing)
+	registerExplained(r, admin.Trust_ServiceDesc, admin.UnimplementedTrustServer{}, s.explainMissing)
 }
 
-// registerService adds a service with another error for the methods that only members have.
-func (s *agentAdmin) registerService(r grpc.ServiceRegistrar, service grpc.ServiceDesc, server any) {
+// registerExplained adds a service whose errors pass through explain, which replaces those of
+// the methods that only members have.
+func registerExplained(r grpc.ServiceRegistrar, service grpc.ServiceDesc, server any, explain func(error) error) {
 	service.Methods, service.Streams = slices.Clone(service.Methods), slices.Clone(service.Streams)
 	for i, m := range service.Methods {
 		service.Methods[i].Handler = func(srv any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
 			reply, err := m.Handler(srv, ctx, decode, intercept)
-			return reply, s.explainMissing(err)
+			return reply, explain(err)
 		}
 	}
 	for i, m := range service.Streams {
-		service.Streams[i].Handler = func(srv any, stream grpc.ServerStream) error { return s.explainMissing(m.Handler(srv, stream)) }
+		service.Streams[i].Handler = func(srv any, stream grpc.ServerStream) error { return explain(m.Handler(srv, stream)) }
 	}
 	r.RegisterService(&service, server)
 }

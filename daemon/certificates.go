@@ -60,31 +60,27 @@ func (m *member) openCertificates(ctx context.Context) error {
 	return m.openPKI(ctx, false)
 }
 
-func (m *member) openPKI(ctx context.Context, offline bool) error {
+// pkiConfig returns what is needed to open the certificates without the store.
+func (t *tasks) pkiConfig() (pki.Config, error) {
 	key, err := credential.Path(credential.ClusterKey)
+	c := t.config()
+	return pki.Config{
+		Dir: t.pkiDir(), ClusterID: t.dir.ClusterID(), MemberID: t.dir.MemberID(), Name: c.Name, MemberTTL: c.CertTTL,
+		Hosts:      c.CertificateHosts(t.listeners.CertificateHost(c, t.advertisedWith(c))),
+		Credential: key, Logger: t.log, Registerer: t.registry,
+	}, err
+}
+
+func (m *member) openPKI(ctx context.Context, offline bool) error {
+	c, err := m.pkiConfig()
 	if err != nil {
 		return err
 	}
-	m.pki, err = pki.Open(ctx, pki.Config{
-		Dir:       m.pkiDir(),
-		ClusterID: m.dir.ClusterID(),
-		MemberID:  m.dir.MemberID(),
-		Name:      m.config().Name,
-		Hosts:     m.config().CertificateHosts(m.listeners.CertificateHost(m.config(), m.advertisedWith(m.config()))),
-		MemberTTL: m.config().CertTTL,
-		Offline:   offline,
-
-		Removed:         m.machine.Removed,
-		RemovedChanged:  m.machine.MembersChanged,
-		Credential:      key,
-		Members:         func() []uint64 { return m.view.MemberIDs() }, // m.view is set later
-		FetchClusterKey: func(ctx context.Context, r pki.ClusterKeyRequest) ([]byte, error) { return fetchKey(ctx, m.view, r) },
-		ConfirmedTime:   m.machine.ConfirmedTime,
-
-		Ledger:  ledger{m},
-		Replica: localLedger{m.machine},
-		Logger:  m.log, Registerer: m.registry,
-	})
+	c.Offline, c.Ledger, c.Replica = offline, ledger{m}, localLedger{m.machine}
+	c.Removed, c.RemovedChanged, c.ConfirmedTime = m.machine.Removed, m.machine.MembersChanged, m.machine.ConfirmedTime
+	c.Members = func() []uint64 { return m.view.MemberIDs() } // m.view is set later
+	c.FetchClusterKey = func(ctx context.Context, r pki.ClusterKeyRequest) ([]byte, error) { return fetchKey(ctx, m.view, r) }
+	m.pki, err = pki.Open(ctx, c)
 	if diagnosis.IsAny(err, pki.ErrClusterKey, pki.ErrLocked, pki.ErrName, pki.ErrTTL, pki.ErrFormat) {
 		return fmt.Errorf("%w: %w", ErrConfig, err)
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/join"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/logqueue"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -79,7 +80,7 @@ type Daemon struct {
 	restoreCredentials func() // set if embedded
 }
 
-// role is a member or an agent. The data directory says which of the two runs. A login or
+// role is a member, an agent or a repair. The data directory says which one runs. A login or
 // a join changes that, and the process restarts within Run.
 type role interface {
 	statusText() string // the line that systemctl status shows
@@ -155,12 +156,15 @@ func (d *Daemon) startOrJoin(ctx context.Context) error {
 	return d.start(ctx, false)
 }
 
-// start reads the state of the data directory, which is open, and runs the member or the agent.
+// start reads the state of the data directory, which is open, and runs its role.
 // With mayJoin, it may return errJoinInstead.
 func (d *Daemon) start(ctx context.Context, mayJoin bool) error {
 	facts, err := d.dir.ReadFacts()
 	if err != nil {
 		return fmt.Errorf("check the data directory: %w", err)
+	}
+	if facts.State() == lifecycle.Repairing {
+		return d.startRepair(ctx, nil)
 	}
 	tasks, run := startTasks(ctx, d.process)
 	if facts.State().IsAgent() {
@@ -170,5 +174,8 @@ func (d *Daemon) start(ctx context.Context, mayJoin bool) error {
 	}
 	m := &member{tasks: tasks, facts: facts, mayJoin: mayJoin}
 	d.role = m
-	return d.restartIfYielded(ctx, m.start(ctx, run))
+	if err = m.start(ctx, run); d.mayRepair(err) {
+		return d.repairInstead(ctx, err)
+	}
+	return d.restartIfYielded(ctx, err)
 }

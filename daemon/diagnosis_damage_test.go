@@ -147,7 +147,7 @@ func TestDamage_ErrorNamesTheFile(t *testing.T) {
 					t.Errorf("%v does not say %q", err, want)
 				}
 			}
-			if strings.Contains(err.Error(), "to recover") != strings.Contains(err.Error(), "Salvage a last copy") {
+			if strings.Contains(err.Error(), "cleatd restore") != strings.Contains(err.Error(), "cleatd salvage") {
 				t.Errorf("%v does not point to the steps for a last copy", err)
 			}
 			if strings.Contains(err.Error(), "\n") || strings.Contains(err.Error(), "goroutine") {
@@ -254,10 +254,10 @@ func TestDamage_RecordStopsTheMemberThatReadsIt(t *testing.T) {
 }
 
 func TestDamage_MemberOfAClusterIsToldToJoinAgain(t *testing.T) {
-	m := startThree(t)[0]
+	m := startThreeWith(t, func(o *Options) { o.Config.RepairsPerDay = 0 })[0]
 	remove := "cleatctl member remove " + hexid.Padded(m.d.dir.MemberID())
 	m.d.fail(kv.ErrDamaged)
-	if err := m.awaitExit(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), remove) || strings.Contains(err.Error(), "restore") {
+	if err := m.awaitExit(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), remove) || !strings.Contains(err.Error(), "cleatd join") {
 		t.Errorf("the member exited with %v", err)
 	}
 }

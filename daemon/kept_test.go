@@ -241,6 +241,7 @@ func TestOpen_RefusesAMemberWithoutItsLog(t *testing.T) {
 	for i, m := range members {
 		o := m.restartOptions()
 		_ = m.shutdown() // the last members cannot transfer leadership
+		o.Config.RepairsPerDay = 0
 		lost := []string{"raft", "state"}
 		if i == 0 {
 			lost = append(lost, datadir.StartedNote) // a founder of an older version

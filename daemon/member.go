@@ -5,6 +5,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"sync"
 
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/api"
@@ -21,6 +22,8 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/outside"
+	"github.com/cleatd/cleat/daemon/internal/repair"
+	"github.com/cleatd/cleat/daemon/internal/scrub"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/internal/tracing"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -59,6 +62,9 @@ type member struct {
 	activity     *activity
 	divergence   *divergence.Checker
 	backups      *backups.Service
+	scrub        *scrub.Scrubber
+	corruption   string    // what an earlier run has found, if this one starts nevertheless
+	departed     sync.Once // see stopAfterRemoval
 
 	// openExistingCertificates or openCertificates
 	pki  *pki.Authority
@@ -71,6 +77,7 @@ type member struct {
 
 	// openExistingPeers or acceptPeers
 	joins       *membership.Admission
+	repairs     *repair.Service
 	adminServer *adminserver.Server
 
 	// openTracing and serve
@@ -141,6 +148,7 @@ func (m *member) assemble() {
 	m.members = membership.New(v, membership.Config{
 		Dir: m.dir, Settings: m.settings, Listeners: m.listeners, NewestFormat: m.newestFormat, Departure: m.departure, Logger: m.log,
 		Revoke: func(ctx context.Context, id uint64) error { return m.pki.RevokeMember(ctx, id) }, // a new cluster creates its CA later
+		Retire: func(ctx context.Context, id uint64) (bool, error) { return m.repairs.Retire(ctx, id) },
 	})
 	m.exchange = incarnation.NewExchange(v, m.incarnations, m.dir, m.fail, m.log)
 	m.detector = splitbrain.New(v, splitbrain.Config{
@@ -154,6 +162,7 @@ func (m *member) assemble() {
 	m.clock, m.activity = clock{v, m.log}, &activity{View: v}
 	m.divergence = divergence.New(v, m.settings, m.steps.SliceCost, m.registry, m.log)
 	m.backups = backups.New(v, m.dir.Path(), m.reserve, m.settings, m.log)
+	m.scrub = scrub.New(v, m.settings, m.registry, m.log)
 }
 
 func (m *member) startClusterTasks(run context.Context) error {
@@ -168,6 +177,7 @@ func (m *member) startClusterTasks(run context.Context) error {
 	m.supervise(run, "incarnations", m.exchange.Run) // early: until then this member does not vote
 	m.supervise(run, "check for unknown members", func(ctx context.Context) error { return m.exchange.CheckStrangers(ctx, m.detector.NoteCopy) })
 	m.supervise(run, "disk space check", m.guard.WatchDisks)
+	m.supervise(run, "scrub", m.scrub.Run)
 	m.supervise(run, "quota check", m.guard.WatchQuota)
 	m.supervise(run, "compaction", func(ctx context.Context) error { return compaction.Run(ctx, m.view, m.settings, m.log) })
 	m.supervise(run, "join", m.members.RequestMembership)
@@ -195,6 +205,9 @@ func (m *member) startOutwardTasks(run context.Context) error {
 		m.backups.Unused = m.handover().isUnused
 		m.supervise(run, "backups", func(ctx context.Context) error { return m.backups.Run(ctx, m.registry) })
 		m.supervise(run, "search for other clusters", func(ctx context.Context) error { return m.detector.Run(ctx, m.pki) })
+		m.supervise(run, "repair", m.repairs.Run)
+		m.supervise(run, "addresses for a repair", m.repairs.KeepPeersNoted)
+		m.supervise(run, "data kept by a repair", m.repairs.DeleteKept)
 	}
 	return nil
 }

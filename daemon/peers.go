@@ -18,6 +18,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/membership"
+	"github.com/cleatd/cleat/daemon/internal/repair"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/pki"
@@ -27,6 +28,11 @@ import (
 func (m *member) openPeers() {
 	m.adminServer = m.newAdminServer()
 	m.joins = membership.NewAdmission(m.members, m.pki, m.incarnations)
+	m.repairs = repair.New(m.view, repair.Config{
+		Dir: m.dir, Settings: m.settings, Members: m.members, Incarnations: m.incarnations, Authority: m.pki, Ledger: ledger{m},
+		Scrubber: m.scrub, Recorded: m.corruption, Compared: m.divergence.Included, Registerer: m.registry, Logger: m.log,
+		LacksSpace: func() bool { return m.view.Node.LacksSpace() || !m.reserve.Enough() },
+	})
 	if m.peers == nil {
 		return
 	}
@@ -39,6 +45,7 @@ func (m *member) openPeers() {
 		RegisterMember: func(r grpc.ServiceRegistrar) {
 			admin.RegisterPeerServer(r, peerServer{member: m})
 			admin.RegisterPeerActivityServer(r, m.activity)
+			repair.Register(r, m.repairs)
 		},
 		RegisterJoin:        func(r grpc.ServiceRegistrar) { join.Register(r); m.detector.Register(r) },
 		OnRefusedConnection: auditRefused(m.pki, listen.Peer),

@@ -31,7 +31,7 @@ func (m *member) openRaft() error {
 	c.Removed = func() { m.onRemoved(nil) }
 	c.Fatal = func(err error) { m.fail(noteDivergence(m.dir, err, m.log)) }
 	m.incarnations = incarnation.NewTable(m.listeners.PeerAddress())
-	m.departure = membership.NewDeparture(m.dir, m.machine, m.settings, m.fail, m.log)
+	m.departure = membership.NewDeparture(m.dir, m.machine, m.settings, m.stopAfterRemoval, m.log)
 	c.MayVote = m.incarnations.MayVote()
 	if address := m.listeners.PeerAddress(); address != "" && m.state.Replicates() {
 		m.peers = peer.New(m.log, m.registry)
@@ -50,7 +50,7 @@ func (m *member) openRaft() error {
 		m.node, err = raft.Open(c, machine)
 	}
 	if errors.Is(err, raft.ErrRecovering) {
-		return m.advisor().ToFinishRecovery(lifecycle.Recovering, err, "remove this member there, move the directory away and join again")
+		return m.advisor().ToFinishRecovery(lifecycle.Recovering, err, "remove this member there, and run cleatd join with the arguments that cleatctl invite prints")
 	}
 	if err != nil {
 		return m.advisor().OnDataDir(err)
@@ -65,7 +65,21 @@ func (m *member) openRaft() error {
 	if err := m.dir.NoteStart(); err != nil && !datadir.IsDiskFull(err) {
 		return err
 	}
+	if m.corruption, err = m.dir.ResumeDespiteRepair(); err != nil { // before this member connects to others
+		return err
+	}
 	return m.checkSuperseded()
+}
+
+// stopAfterRemoval stops the removed member, or continues the repair that it has asked for.
+func (m *member) stopAfterRemoval(err error) {
+	m.departed.Do(func() {
+		if facts, _ := m.dir.ReadFacts(); facts.State() != lifecycle.Repairing { // if they are unreadable, the next start decides
+			m.fail(err)
+			return
+		}
+		m.requestRestart(restart{repairing, func() error { return nil }})
+	})
 }
 
 // checkSuperseded refuses to start a superseded member that needs no other one to write.
@@ -89,8 +103,8 @@ func noteDivergence(dir *datadir.Dir, err error, log *slog.Logger) error {
 		return err
 	}
 	// The note names no path, because it is copied with the directory.
-	err = fmt.Errorf("%w; keep a copy of its data directory, run `cleatctl member remove %x` on another member, and join again with an empty one; "+
-		"if this member has the right data, stop those that do not, and delete the file %q in its data directory, or run `cleatd recover` if no majority is left", err, dir.MemberID(), datadir.OutdatedNote)
+	err = fmt.Errorf("%w; if this member has the right data, stop those that do not, and run `cleatd recover --force-new-cluster`; "+
+		"otherwise run `cleatctl member remove %x` and `cleatctl invite` on another member, and `cleatd join` with the printed arguments here, which keeps the data in kept/", err, dir.MemberID())
 	if failed := dir.WriteNote(datadir.OutdatedNote, err.Error()); failed != nil {
 		log.Warn("cannot record that the member has diverged; copy its data directory before it starts again", "cause", failed)
 	}
@@ -109,6 +123,8 @@ func (m *member) handleRequest(ctx context.Context, _ uint64, request []byte) ([
 		return m.members.HandleRemoval(ctx, request[1:])
 	case cluster.RequestHash:
 		return m.divergence.Handle(ctx, request[1:])
+	case cluster.RequestRepair:
+		return m.repairs.Handle(ctx, request[1:])
 	}
 	return nil, fmt.Errorf("daemon: unknown request type %d from a member; it may run a newer cleatd", request[0])
 }

@@ -114,7 +114,7 @@ func TestRecover_RunningMemberExitsWithAdviceOnCorruption(t *testing.T) {
 	d.fail(errors.New("an error of the stopped member"))
 	err := d.recoverBeforeRestart()
 	must(t, d.dir.Close())
-	if !errors.Is(err, kv.ErrCorruptFile) || !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "Salvage") {
+	if !errors.Is(err, kv.ErrCorruptFile) || !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd salvage") {
 		t.Errorf("it exited with %v", err)
 	}
 }

@@ -143,6 +143,9 @@ var effects = map[string]struct {
 	}},
 	"cert-names":    {"lb.example,10.0.0.9", func(r *reloadableMember) error { return r.checkCertifiedAs("lb.example", "10.0.0.9") }},
 	"listen-client": {"127.0.0.1:0 ", func(r *reloadableMember) error { return nil }}, // TestListeners_MoveToAnOverlappingAddress
+	"repairs-per-day": {"5", func(r *reloadableMember) error {
+		return want(r.d.role.(*member).repairs.Settings.Config().RepairsPerDay, 5)
+	}},
 	"metrics-users": {"5", func(r *reloadableMember) error {
 		return want(r.d.role.(*member).limits().MetricsUsers, 5) // and api: TestActivity_CountsForTheUserOfAToken
 	}},

@@ -99,7 +99,7 @@ func (d *Daemon) awaitEnd(ctx context.Context) (next restart, err error) {
 			d.log.Info("stopping", "reason", context.Cause(ctx))
 			return restart{}, nil
 		case err := <-d.fatal:
-			return restart{}, d.role.advisor().OnDisk(d.role.advisor().OnContent(err))
+			return restart{}, d.explainFatal(err)
 		case next := <-d.restarts:
 			return next, nil
 		case <-d.sighup:

@@ -46,7 +46,7 @@ func stoppedByAWrite(t *testing.T) (o Options, file string) {
 	if _, err := pb.NewKVClient(m.grpcConn()).DeleteRange(testContext(t), request); err == nil {
 		t.Fatal("the write did not need the corrupt block")
 	}
-	if err := m.awaitExit(); !errors.Is(err, kv.ErrCorruptFile) || !strings.Contains(err.Error(), kv.SalvageFile) {
+	if err := m.awaitExit(); !errors.Is(err, kv.ErrCorruptFile) || !strings.Contains(err.Error(), "cleatd salvage") {
 		t.Fatalf("the member exited with %v", err)
 	}
 	state := filepath.Dir(file)

@@ -62,6 +62,7 @@ type Config struct {
 	WatchProgressInterval time.Duration
 	ElectionTimeout       time.Duration
 	HashInterval          time.Duration // 0: no corruption check
+	RepairsPerDay         int64         // 0: a corrupt member is not repaired
 	CertTTL               time.Duration
 	RaftLog               string
 	AuthToken             string // in the syntax of auth.ParseTokenSetting
@@ -125,6 +126,7 @@ func Default() Config {
 		WatchProgressInterval: 10 * time.Minute,
 		ElectionTimeout:       500 * time.Millisecond,
 		HashInterval:          time.Minute,
+		RepairsPerDay:         2,
 		KeepaliveMinTime:      5 * time.Second,
 		KeepaliveInterval:     2 * time.Hour,
 		KeepaliveTimeout:      20 * time.Second,
@@ -183,6 +185,7 @@ func (c *Config) problems() (found Problems) {
 	check(c.WatchProgressInterval < 100*time.Millisecond, "watch-progress-interval", "%v is less than 100ms", c.WatchProgressInterval)
 	check(c.ElectionTimeout < 50*time.Millisecond || c.ElectionTimeout > time.Minute, "election-timeout", "%v is not between 50ms and 1m", c.ElectionTimeout)
 	check(c.HashInterval < 0, "hash-interval", "%v is negative", c.HashInterval)
+	check(c.RepairsPerDay < 0 || c.RepairsPerDay > 1000, "repairs-per-day", "%d is not between 0 and 1000", c.RepairsPerDay)
 	check(c.KeepaliveMinTime < 0, "grpc-keepalive-min-time", "%v is negative", c.KeepaliveMinTime)
 	check(c.KeepaliveInterval != 0 && c.KeepaliveInterval < time.Second, "grpc-keepalive-interval", "%v is neither 0 nor at least 1s", c.KeepaliveInterval)
 	check(c.KeepaliveTimeout < 0, "grpc-keepalive-timeout", "%v is negative", c.KeepaliveTimeout)

@@ -42,7 +42,7 @@ func TestLoad_EverySettingFromEverySource(t *testing.T) {
 		"advertise-client": "host:1", "cert-names": "lb,10.0.0.9",
 		"listen-peer": "[::1]:0", "listen-ca": "[::1]:0", "listen-metrics": "[::1]:0", "listen-agent": "web@[::1]:0", "join": "[::1]:2380", "token-file": "/t", "cluster-token-file": "/c", "on-removal": "rejoin",
 		"log-level": "error", "max-request-bytes": "2048", "max-txn-ops": "9", "watch-progress-interval": "1s",
-		"election-timeout": "1s", "hash-interval": "0", "cert-ttl": "3s", "raft-log": "boltdb", "reserve-bytes": "0", "memory-bytes": "268435456",
+		"election-timeout": "1s", "hash-interval": "0", "repairs-per-day": "0", "cert-ttl": "3s", "raft-log": "boltdb", "reserve-bytes": "0", "memory-bytes": "268435456",
 		"auth-token": "jwt,sign-method=HS256,priv-key=/k", "auth-token-ttl": "60", "bcrypt-cost": "4",
 		"distributed-tracing-address": "localhost:4317", "distributed-tracing-sampling-rate": "7",
 		"quota-backend-bytes": "1", "auto-compaction-mode": "revision", "auto-compaction-retention": "7",

@@ -112,6 +112,7 @@ func All() []Setting {
 		{"grpc-keepalive-idle-pings", OnRestart, "refuse or allow: whether a gRPC client may ping while it has no request or stream in flight (default: refuse)", func(c *Config) any { return &c.KeepaliveIdlePings }},
 		{"election-timeout", OnRestart, "time without a message from the leader after which a follower starts an election (default: 500ms)", func(c *Config) any { return &c.ElectionTimeout }},
 		{"hash-interval", OnReload, "interval at which the leader compares the data of all members to find corruption, with at most 5 % of a core; 0 disables it (default: 1m)", func(c *Config) any { return &c.HashInterval }},
+		{"repairs-per-day", OnReload, "how often in 24 hours this member, if it is corrupt, replaces itself by a new one that gets its data from the others; 0 disables that (default: 2)", func(c *Config) any { return &c.RepairsPerDay }},
 		{"cert-ttl", OnReload, "lifetime of this member's certificate, which is renewed after 50 to 80 % of it (default: 720h)", func(c *Config) any { return &c.CertTTL }},
 		{"trusted-ca-file", OnReload, "files with outside CAs, in PEM, whose certificates clients may use besides those of the cluster CA; changes of the files take effect at once (default: none)", func(c *Config) any { return &c.TrustedCAFiles }},
 		{"trusted-ca-users", OnReload, "users whom the outside CAs may name, as PATTERN or FILE=PATTERN: a common name such as app-*, or a URI name such as spiffe://example.org/sa/{*}, with the user in braces; root must be listed (default: *)", func(c *Config) any { return &c.TrustedCAUsers }},

@@ -37,7 +37,7 @@ func TestCopiedMember_EndsWhileWritesGoOn(t *testing.T) {
 		lines := strings.Split(strings.TrimSpace(p.output()), "\n")
 		last := lines[len(lines)-1]
 		if code := p.cmd.ProcessState.ExitCode(); code != 2 || !strings.HasPrefix(last, "cleatd: ") ||
-			!strings.Contains(last, filepath.Join(twin.dir, "data")) || !strings.Contains(last, "empty it and join with a new token") {
+			!strings.Contains(last, filepath.Join(twin.dir, "data")) || !strings.Contains(last, "is a copy: run cleatd join") {
 			t.Errorf("the copy exited with code %d and the line %q", code, last)
 		}
 	}

@@ -162,6 +162,9 @@ cluster when all others have responded that they are new. A machine that lost it
 read whenever a machine asks, and must be readable by the user cleat and by nobody else.`,
 	"on-removal": `With rejoin, a machine is a member for as long as cleatd runs on it, as containers expect: one that "cleatctl member
 leave" or "member remove" has removed joins again at its next start.`,
+	"repairs-per-day": `A repair needs three voters, and a healthy majority among the others. The member keeps its name and address, and gets
+a new ID. Its old data is moved to kept/, and deleted only if the cluster is known to have all of it. A member that exceeds the limit
+exits, because its disk is probably failing. One that keeps twice as many directories waits for "cleatctl kept delete".`,
 	"token-file": `The file contains the token that cleatctl invite printed after --token, and is read only at the first start. It must be
 readable by the user cleat and by nobody else.`,
 	"log-level": `The level debug logs every request, without keys and values. A reload applies a new level.`,

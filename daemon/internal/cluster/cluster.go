@@ -33,6 +33,7 @@ const (
 	RequestLease byte = iota + 1
 	RequestRemoval
 	RequestHash
+	RequestRepair
 )
 
 // StartTimeout bounds the steps of a start that wait for a quorum.

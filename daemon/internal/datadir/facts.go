@@ -25,6 +25,8 @@ func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
 	if removal != nil {
 		f.Removed, f.Peers = true, removal.Addresses
 		f.RemovalSuspended = removal.Recovering || raft.IsRecovering(log) // older versions do not set Recovering
+		repair, _ := d.ReadRepair()                                       // without its token, the member is only removed
+		f.RepairToken = repair.Token != ""
 		return f, nil
 	}
 	if f.WhyOutdated, f.Outdated, err = d.ReadNote(OutdatedNote); err != nil || f.State() == lifecycle.Outdated {

@@ -174,6 +174,7 @@ func samples() map[lifecycle.State]files {
 		lifecycle.Restoring:           {restoringFile: "", "state/": ""},
 		lifecycle.Removed:             member(files{RemovedNote: ownNote}),
 		lifecycle.RemovedRecovering:   member(files{RemovedNote: ownNote + `{"recovering":true}`, "raft/recovering": ""}),
+		lifecycle.Repairing:           member(files{RemovedNote: ownNote, RepairNote: ownNote + `{"token":"t"}`}),
 		lifecycle.Outdated:            member(files{OutdatedNote: why}),
 		lifecycle.Corrupt:             member(files{"state/CORRUPT": ""}),
 		lifecycle.Recovering:          member(files{"raft/recovering": "", SupersededNote: why}),
@@ -199,7 +200,7 @@ func stateOf(t *testing.T, path string) lifecycle.State {
 	}
 	facts.Salvage = exists(filepath.Join(path, "state/SALVAGE"))
 	switch s := facts.State(); {
-	case s.Refuses(), s.Salvages():
+	case s.Refuses(), s.Salvages(), s == lifecycle.Repairing:
 	case exists(filepath.Join(path, "state/CORRUPT")):
 		return lifecycle.Corrupt
 	case exists(filepath.Join(path, "raft/recovering")):
@@ -231,6 +232,8 @@ func cause(t *testing.T, path string, from, to lifecycle.State) error {
 		return errors.Join(d.RemoveAgent(), d.Reopen("wal"))
 	case lifecycle.Removed:
 		return d.NoteRemoval(Removal{})
+	case lifecycle.Repairing:
+		return errors.Join(d.NoteRepair(Repair{Token: "t"}), d.NoteRemoval(Removal{}))
 	case lifecycle.Outdated:
 		return d.WriteNote(OutdatedNote, "why")
 	case lifecycle.Superseded:

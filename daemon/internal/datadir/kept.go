@@ -175,12 +175,20 @@ func (d *Dir) FinishDeletions() error {
 // KeptReceipt returns the member of a kept directory and the receipt of its removal, if
 // it was removed from the cluster that this directory belongs to.
 func (d *Dir) KeptReceipt(name string) (member uint64, receipt []byte) {
-	kept := &Dir{path: d.KeptPath(name)}
-	if d.isAgent || kept.readMember() != nil || kept.member.Cluster != d.member.Cluster {
-		return 0, nil
-	}
-	if r, _ := kept.ReadRemoval(); r != nil && !r.Recovering { // otherwise the directory stays
-		return kept.MemberID(), r.Receipt
+	if kept, removal := d.keptRemoval(name); removal != nil {
+		return kept.MemberID(), removal.Receipt
 	}
 	return 0, nil
+}
+
+// keptRemoval returns no removal for a kept directory that must stay.
+func (d *Dir) keptRemoval(name string) (*Dir, *Removal) {
+	kept := &Dir{path: d.KeptPath(name)}
+	if d.isAgent || kept.readMember() != nil || kept.member.Cluster != d.member.Cluster {
+		return nil, nil
+	}
+	if r, _ := kept.ReadRemoval(); r != nil && !r.Recovering {
+		return kept, r
+	}
+	return nil, nil
 }

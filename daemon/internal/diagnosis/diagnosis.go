@@ -8,10 +8,10 @@
 package diagnosis
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -49,7 +49,7 @@ const (
 func (a Advisor) Refusal(f lifecycle.Facts) error {
 	switch s := f.State(); s {
 	case lifecycle.RemovedRecovering:
-		return a.ToFinishRecovery(s, fmt.Errorf("%w of a member that was removed", raft.ErrRecovering), "move the directory away and join again")
+		return a.ToFinishRecovery(s, fmt.Errorf("%w of a member that was removed", raft.ErrRecovering), "run cleatd join with the arguments that cleatctl invite prints there")
 	case lifecycle.Removed:
 		return a.Dir.RemovedError()
 	case lifecycle.Outdated:
@@ -97,39 +97,70 @@ func (a Advisor) OnDataDir(err error) error {
 	return a.OnFormat(err)
 }
 
-// toReplace adds the steps that replace a corrupt data directory.
+// corruptError is the refusal of a corrupt member.
+type corruptError struct {
+	error
+	cause error // without advice
+}
+
+func (e corruptError) Unwrap() error { return e.error }
+
+// CauseOf returns the corruption that a refusal reports, without the advice.
+func CauseOf(err error) error {
+	if corrupt, is := errors.AsType[corruptError](err); is {
+		return corrupt.cause
+	}
+	return err
+}
+
+// toReplace adds the next step for a corrupt data directory.
 func (a Advisor) toReplace(s lifecycle.State, cause error) error {
-	return s.Errorf("data directory %s: %w; if this is the last copy of the newest data, first %s; to recover otherwise, move the directory away and keep it, then %s",
-		a.Path, cause, a.salvageSteps(cause), a.replacementSteps())
+	return corruptError{s.Errorf("data directory %s: %w; %s", a.Path, cause, a.nextStep()), cause}
+}
+
+// Unrepaired returns the error of a corrupt member that gives up its repair. advice may be empty.
+func (a Advisor) Unrepaired(cause, reason, advice string) error {
+	return lifecycle.Corrupt.Errorf("data directory %s: %s; it is not repaired: %s; %s", a.Path, cause, reason, cmp.Or(advice, a.nextStep()))
+}
+
+// nextStep tells a corrupt member how to get its data back. Its files stay where they are.
+func (a Advisor) nextStep() string {
+	salvage := "save what is readable with " + a.SalvageCommand() + ", then restore that file or a backup with cleatd restore"
+	if a.standing() == Alone {
+		return salvage
+	}
+	return "if the other members have a leader, " + a.rejoinSteps() + "; otherwise " + salvage
+}
+
+// SalvageCommand returns the command that saves the readable data as a snapshot.
+func (a Advisor) SalvageCommand() string {
+	return "cleatd salvage '" + strings.ReplaceAll(a.Path, "'", `'\''`) + "' salvaged.db"
+}
+
+func (a Advisor) rejoinSteps() string {
+	return fmt.Sprintf("run cleatctl member remove %s and cleatctl invite on another member, and cleatd join with the printed arguments here",
+		hexid.Padded(a.Dir.MemberID()))
+}
+
+func (a Advisor) standing() Standing {
+	if a.Standing == nil {
+		return Unknown
+	}
+	return a.Standing()
 }
 
 // replacementSteps tells how a member gets new data. It gives the steps for both cases
 // if the member cannot know whether there are others.
 func (a Advisor) replacementSteps() string {
-	rejoin := fmt.Sprintf("run cleatctl member remove %s and cleatctl invite on another member, and join again with the printed command",
-		hexid.Padded(a.Dir.MemberID()))
+	rejoin := a.rejoinSteps()
 	restore := "restore the newest snapshot or backup with cleatd restore (man cleatd-restore)"
-	standing := Unknown
-	if a.Standing != nil {
-		standing = a.Standing()
-	}
-	switch standing {
+	switch a.standing() {
 	case InCluster:
 		return rejoin
 	case Alone:
 		return restore
 	}
 	return "in a cluster, " + rejoin + "; for a single member, " + restore
-}
-
-func (a Advisor) salvageSteps(cause error) string {
-	const guide = `see "Salvage a last copy" in /usr/share/doc/cleat/docs/operate/corruption.md`
-	note := filepath.Join(a.Path, "state", kv.CorruptFile)
-	if _, err := os.Stat(note); err != nil || !errors.Is(cause, kv.ErrCorruptFile) {
-		return guide
-	}
-	return fmt.Sprintf("rename %s to %s and start cleatd to save what is readable (%s)",
-		note, filepath.Join(filepath.Dir(note), kv.SalvageFile), guide)
 }
 
 // OnContent adds advice to an error that reports corrupt data or a newer format. Unlike

@@ -61,6 +61,7 @@ type Checker struct {
 	diverged prometheus.Gauge
 
 	compared atomic.Pointer[time.Time] // see age
+	included atomic.Bool               // see Included
 }
 
 // New returns a checker that hashes slices of sliceCost; zero means DefaultSliceCost.
@@ -88,6 +89,10 @@ func (c *Checker) age() time.Duration { return time.Since(*c.compared.Load()) }
 
 // SetCompared sets the time of the last complete comparison.
 func (c *Checker) SetCompared(at time.Time) { c.compared.Store(&at) }
+
+// Included reports whether a complete comparison has included this member since its start.
+// A difference has raised its alarm by then.
+func (c *Checker) Included() bool { return c.included.Load() }
 
 // Age is the age to export: zero while no comparison is due.
 func (c *Checker) Age() time.Duration {
@@ -164,6 +169,7 @@ func (c *Comparison) Finish(ctx context.Context) (equal bool) {
 	}
 	c.diverged.Set(float64(len(c.Divergent)))
 	c.SetCompared(time.Now())
+	c.included.Store(true)
 	c.checks.Inc()
 	c.announceCompletion(ctx)
 	return len(c.Divergent) == 0

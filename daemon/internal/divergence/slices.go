@@ -131,6 +131,7 @@ func (c *Checker) Handle(ctx context.Context, request []byte) ([]byte, error) {
 	defer cancel()
 	if string(request) == completionNotice {
 		c.SetCompared(time.Now())
+		c.included.Store(true)
 		return []byte{1}, nil
 	}
 	if encoded, found := bytes.CutPrefix(request, []byte(slicePrefix)); found {

@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"sync"
 	"time"
 
@@ -162,6 +161,8 @@ func (e *Exchange) CheckStrangers(ctx context.Context, report func(member uint64
 	}
 }
 
+const joinAgain = "run cleatd join with the arguments that cleatctl invite prints on a member"
+
 // stop stops this member, and makes its next starts fail. Older is the
 // incarnation that is the reason, if one is known.
 func (e *Exchange) stop(reason string, older *admin.Incarnation) {
@@ -170,13 +171,13 @@ func (e *Exchange) stop(reason string, older *admin.Incarnation) {
 		reason = Duplicate
 	}
 	why := fmt.Sprintf("data directory %[1]s lacks entries that member %[2]s has confirmed, because it was restored from a backup or a snapshot, or is an old copy: "+
-		"remove the member unless it runs elsewhere (cleatctl member remove %[2]s), then move the directory away and join with a new token", e.dir.Path(), id)
+		"remove the member unless it runs elsewhere (cleatctl member remove %[2]s), then "+joinAgain, e.dir.Path(), id)
 	if older == nil {
-		why += fmt.Sprintf("; if it has the right data after all, stop the member that the log names, and delete %s", filepath.Join(e.dir.Path(), datadir.OutdatedNote))
+		why += "; if it has the right data after all, stop the member that the log names, and run cleatd recover --force-new-cluster"
 	}
 	if reason == Duplicate {
-		why = fmt.Sprintf("member %s already runs, at %s since %s, so data directory %s is a copy: empty it and join with a new token",
-			id, older.Address, time.Unix(0, older.Started).Format(time.RFC3339), e.dir.PathExceptKept())
+		why = fmt.Sprintf("member %s already runs, at %s since %s, so data directory %s is a copy: "+joinAgain,
+			id, older.Address, time.Unix(0, older.Started).Format(time.RFC3339), e.dir.Path())
 	}
 	if err := e.dir.WriteNote(datadir.OutdatedNote, why); err != nil {
 		e.log.Warn("cannot record that the data directory is outdated; the others refuse it again at the next start", "cause", err)

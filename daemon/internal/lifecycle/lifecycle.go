@@ -33,6 +33,7 @@ const (
 	Orphaned
 	TooNew
 	RemovedRecovering
+	Repairing
 	Removed
 	Outdated
 	LogMissing
@@ -57,6 +58,7 @@ type Facts struct {
 
 	Removed          bool
 	RemovalSuspended bool     // the recovery of the removed member has begun
+	RepairToken      bool     // the removed member has a token for its successor
 	Peers            []string // the addresses of the other members at the removal
 	Outdated         bool
 	WhyOutdated      string

@@ -23,6 +23,7 @@ const (
 	finish                // it completes the change of the directory, and looks again
 	forward               // it runs an agent
 	replicate             // it runs a member
+	repair                // it replaces the member by a new one
 	isolate               // it runs a member without connections to the others
 	salvage               // likewise, and the member applies its whole log, committed or not
 )
@@ -70,7 +71,12 @@ var Table = [...]Row{
 	RemovedRecovering: {
 		Name: "removed, recovering", mode: refuse, holds: func(f Facts) bool { return f.Removed && f.RemovalSuspended },
 		When:   "The recovery of a removed member was interrupted. It may have the last copy, so it does not rejoin.",
-		WayOut: "Repeat `cleatd recover --force-new-cluster`, or move the directory away and join again.",
+		WayOut: "Repeat `cleatd recover --force-new-cluster`, or run `cleatd join`.",
+	},
+	Repairing: {
+		Name: "repairing", mode: repair, status: "corrupt, repairing itself", holds: func(f Facts) bool { return f.Removed && f.RepairToken },
+		When:   "`removed` exists, and `repair` has a join token: the cluster has removed a corrupt member at its request. Before that, a member whose log is missing or that is corrupt runs in the same way while it asks, unless it has no other member, `repairs-per-day` is 0, or it is superseded, salvaging or recovering.",
+		Serves: "metrics and `/livez`; `cleatctl status` says what it waits for",
 	},
 	Removed: {
 		Name: "removed", mode: refuse, holds: func(f Facts) bool { return f.Removed },
@@ -85,12 +91,12 @@ var Table = [...]Row{
 	LogMissing: {
 		Name: "log missing", mode: refuse, holds: func(f Facts) bool { return f.LogMissing },
 		When:   "`raft/` has no log, but `started` or a founder's certificates show that it had one.",
-		WayOut: "[Replace the member](../operate/replace-member.md), or restore a backup.",
+		WayOut: "A member of a cluster repairs itself. Otherwise run `cleatd salvage`, then `cleatd restore`.",
 	},
 	Corrupt: {
 		Name: "corrupt", mode: refuse,
 		When:   "`state/CORRUPT` exists without `state/SALVAGE`, or a file fails its check when it is opened.",
-		WayOut: "[Replace the member, or salvage a last copy](../operate/corruption.md).",
+		WayOut: "A member of a cluster [repairs itself](../operate/corruption.md). Otherwise run `cleatd salvage`, then `cleatd restore`.",
 	},
 	Recovering: {
 		Name: "recovering", mode: refuse,
@@ -142,12 +148,13 @@ type Transition struct {
 // Transitions has the changes that cleatd makes, and those that the manual asks an administrator to make.
 var Transitions = []Transition{
 	{"the first start founds a cluster", []State{New}, Active},
-	{"a cluster admits the machine", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Removed, Agent, LoggedOut}, Joining},
+	{"a cluster admits the machine", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Removed, Repairing, Agent, LoggedOut}, Joining},
 	{"cleatd moves the new identity into place", []State{Joining}, Active},
 	{"`cleatctl login --agent`", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, LoggedOut}, Agent},
 	{"`cleatctl logout --agent`", []State{Agent}, LoggedOut},
 	{"`cleatctl logout --agent --new-cluster`", []State{Agent, LoggedOut}, New},
 	{"the cluster removes the member", []State{Active}, Removed},
+	{"the cluster removes a corrupt member at its request", []State{Active, Corrupt}, Repairing},
 	{"the member finds that it is a copy, or has diverged", []State{Active}, Outdated},
 	{"the member finds one that was recovered without it", []State{Active}, Superseded},
 	{"an administrator deletes `superseded`, to keep the old cluster", []State{Superseded}, Active},

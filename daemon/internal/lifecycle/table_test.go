@@ -84,7 +84,7 @@ func TestTable_DescribesEveryState(t *testing.T) {
 		if !s.Refuses() && r.holds == nil {
 			t.Errorf("%v runs, but no facts lead to it", s)
 		}
-		if named := s.IsAgent() || s.Salvages() || r.mode == isolate; named != (s.Status() != "") {
+		if named := s.IsAgent() || s.Salvages() || r.mode == isolate || r.mode == repair; named != (s.Status() != "") {
 			t.Errorf("%v has the status %q", s, s.Status())
 		}
 	}

@@ -184,9 +184,9 @@ func (a *Admission) CheckDiscovery(ctx context.Context, r *admin.DiscoverRequest
 	return a.Check(ctx, &admin.AdmitRequest{Name: r.Name, Format: r.Format}, pki.TokenInfo{Role: pki.RoleMember})
 }
 
-// lostAfter is how many election timeouts a member must have been silent before a machine
+// LostAfter is how many election timeouts a member must have been silent before a machine
 // at another address replaces it. A restart is shorter.
-const lostAfter = 30
+const LostAfter = 30
 
 // removeLost removes a member that no longer runs. A namesake is a machine that has seen
 // the member run, and so is another one.
@@ -202,7 +202,7 @@ func (a *Admission) removeLost(ctx context.Context, m state.Member, namesake boo
 		return status.Errorf(codes.AlreadyExists, "member %[1]s has the name %[2]q, and ran when this machine asked before: "+
 			rename+", or run cleatctl member remove %[1]s if this machine replaces it", hexid.Padded(m.ID), m.Name)
 	}
-	if wait := lostAfter*a.Settings.Config().ElectionTimeout - a.incarnations.Silence(m.ID); wait > 0 && (address == "" || !newcomerAt(ctx, address)) {
+	if wait := LostAfter*a.Settings.Config().ElectionTimeout - a.incarnations.Silence(m.ID); wait > 0 && (address == "" || !newcomerAt(ctx, address)) {
 		return status.Errorf(codes.Unavailable, "member %s has the name %q and may be restarting; this machine replaces it if it stays away for another %v",
 			hexid.Padded(m.ID), m.Name, wait.Round(time.Second))
 	}

@@ -45,7 +45,7 @@ func (d *Departure) Begin(receipt []byte) {
 		if receipt == nil {
 			receipt = receiptOf(d.machine, d.dir.MemberID())
 		}
-		if err := d.dir.NoteRemoval(datadir.Removal{Addresses: d.otherAddresses(), Receipt: receipt}); err != nil {
+		if err := d.dir.NoteRemoval(datadir.Removal{Addresses: d.OtherAddresses(), Receipt: receipt}); err != nil {
 			d.log.Warn("cannot record that this member was removed; it asks the others again at the next start", "cause", err)
 		}
 	}
@@ -59,7 +59,8 @@ func (d *Departure) stopAfterRemoval() {
 	d.fail(d.dir.RemovedError())
 }
 
-func (d *Departure) otherAddresses() []string {
+// OtherAddresses returns the registered peer addresses of the other members.
+func (d *Departure) OtherAddresses() []string {
 	var addresses []string
 	for _, m := range d.machine.Members() {
 		if address, err := cluster.PeerHost(m.PeerURLs); err == nil && m.ID != d.dir.MemberID() {

@@ -20,6 +20,7 @@ import (
 //
 //	it never stored anything                       deleted at once
 //	it followed this cluster until its removal     deleted when this member has caught up
+//	it was corrupt, and this member repairs it     see package repair
 //	otherwise                                      kept until an administrator deletes it
 
 // DeleteReplaced deletes the kept directories whose data this member has received from
@@ -29,6 +30,9 @@ func (s *Service) DeleteReplaced(ctx context.Context) error {
 		s.Logger.Warn("cannot finish deleting kept data", "cause", err)
 	}
 	for _, name := range s.Dir.KeptNames() {
+		if _, token := s.Dir.KeptRepair(name); token != "" {
+			continue
+		}
 		path := s.Dir.KeptPath(name)
 		member, receipt := s.Dir.KeptReceipt(name)
 		if receipt == nil || !s.awaitCaughtUp(ctx) || !hasReceipt(s.Machine, member, receipt) {
@@ -108,13 +112,24 @@ func hasReceipt(machine *state.Machine, member uint64, receipt []byte) bool {
 	return !cluster.IsCorrupt(machine) && machine.Removed(member) && bytes.Equal(receiptOf(machine, member), receipt)
 }
 
+// VouchesFor reports whether a member was removed, and no CORRUPT alarm was raised since.
+func (s *Service) VouchesFor(member uint64) bool {
+	receipt := receiptOf(s.Machine, member)
+	return receipt != nil && hasReceipt(s.Machine, member, receipt)
+}
+
+// HasRole reports whether a member is a voter or a permanent learner.
+func (s *Service) HasRole(id uint64) bool {
+	m, listed := cluster.FindMember(s.Node.Members(), id)
+	record, _ := s.Machine.Member(id)
+	return listed && (!m.Learner || record.Learner)
+}
+
 // awaitCaughtUp waits until this member has its role and everything that is committed.
 // It returns false if ctx is done first.
 func (s *Service) awaitCaughtUp(ctx context.Context) bool {
 	for {
-		m, listed := cluster.FindMember(s.Node.Members(), s.Self)
-		record, _ := s.Machine.Member(m.ID)
-		if listed && (!m.Learner || record.Learner) && s.Node.AwaitReadIndex(ctx) == nil {
+		if s.HasRole(s.Self) && s.Node.AwaitReadIndex(ctx) == nil {
 			return true
 		}
 		if backoff.Sleep(ctx, s.Settings.Config().ElectionTimeout) != nil {

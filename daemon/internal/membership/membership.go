@@ -42,7 +42,8 @@ type Config struct {
 	Listeners    *listen.Set
 	NewestFormat uint32 // that this member reads
 	Departure    *Departure
-	Revoke       func(ctx context.Context, member uint64) error // revokes a member's certificates
+	Revoke       func(ctx context.Context, member uint64) error         // revokes a member's certificates
+	Retire       func(ctx context.Context, member uint64) (bool, error) // cancels a member's repair, if it has one
 	Logger       *slog.Logger
 }
 

@@ -48,10 +48,16 @@ func (s *Service) requestRemoval(ctx context.Context, id uint64) error {
 	if err := s.Node.AwaitReadIndex(ctx); err != nil {
 		return err
 	}
+	retired, err := s.Retire(ctx, id)
+	if err != nil {
+		return err
+	}
 	_, known := s.Machine.Member(id)
 	servers := s.Node.Members()
 	at, listed := cluster.FindMember(servers, id)
 	switch {
+	case !known && !listed && retired:
+		return nil
 	case !known && !listed:
 		return rpctypes.ErrGRPCMemberNotFound
 	case !listed: // it has not joined yet
@@ -107,7 +113,17 @@ func (s *Service) HandleRemoval(ctx context.Context, request []byte) ([]byte, er
 	if len(request) < 8 {
 		return nil, fmt.Errorf("daemon: malformed removal request of %d bytes", len(request))
 	}
-	id, address := binary.BigEndian.Uint64(request), string(request[8:])
+	return s.removeHere(ctx, binary.BigEndian.Uint64(request), string(request[8:]))
+}
+
+// RemoveAsLeader removes a member for its repair. It returns false if the other voters would
+// have no quorum, and raft.ErrNoLeader if another member has to do it.
+func (s *Service) RemoveAsLeader(ctx context.Context, m raft.Member) (removed bool, err error) {
+	response, err := s.removeHere(ctx, m.ID, m.Address)
+	return err == nil && response[0] == removalDone, err
+}
+
+func (s *Service) removeHere(ctx context.Context, id uint64, address string) ([]byte, error) {
 	defer s.LockRemovals()()
 	if s.Node.Status().Leader != s.Self {
 		return nil, raft.ErrNoLeader // the caller asks the next leader

@@ -60,7 +60,7 @@ func newCluster(p *plan, log io.Writer) *cluster {
 		plan: p, journal: newJournal(log), certificates: map[string]*issuance{}, probes: map[*machine]*grpc.ClientConn{}, ended: make(chan struct{}),
 		report: result.Report{Seed: p.seed, Focus: p.focus.name, Plan: p.String(), Reached: map[string]int{}},
 		settings: map[string]string{
-			"election-timeout": p.timeout.String(), "raft-log": p.logStore, "bcrypt-cost": "4", "reserve-bytes": "262144",
+			"election-timeout": p.timeout.String(), "raft-log": p.logStore, "bcrypt-cost": "4", "repairs-per-day": "0", "reserve-bytes": "262144",
 			"watch-progress-interval": "2s",
 		},
 	}

@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package repair
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/pki"
+)
+
+const (
+	bucket   = "members/repairs" // of the ledger, by the ID of the corrupt member
+	day      = 24 * time.Hour
+	tokenTTL = 30 * day // the longest that a token may have: after the removal it is the only credential
+)
+
+// record is one repair. It has begun once its member is removed.
+type record struct {
+	Member    uint64        `json:"member"`
+	Successor uint64        `json:"successor"` // the ID that the token reserves
+	Token     string        `json:"token"`     // its ID
+	Name      string        `json:"name"`
+	Cause     string        `json:"cause"`
+	Time      time.Time     `json:"time"`
+	Uptime    time.Duration `json:"uptime"`           // of the cluster, by which the record ages
+	Proven    bool          `json:"proven,omitempty"` // the leader had the member's whole history
+	Closed    bool          `json:"closed,omitempty"` // an administrator has retired the machine
+
+	raw []byte // as it was read
+}
+
+// records reads this member's copy of the ledger.
+func (s *Service) records() (all []record) {
+	items, _ := s.Machine.LedgerList(time.Time{}, bucket, nil) // a failed read stops the member
+	for _, item := range items {
+		if e := (record{raw: item.Value}); json.Unmarshal(item.Value, &e) == nil {
+			all = append(all, e)
+		}
+	}
+	return all
+}
+
+func (s *Service) recordOf(member uint64) record {
+	for _, e := range s.records() {
+		if e.Member == member {
+			return e
+		}
+	}
+	return record{}
+}
+
+func (s *Service) store(ctx context.Context, e record) error {
+	op := pki.Op{Bucket: bucket, Key: []byte(hexid.Padded(e.Member)), Value: encode(e), Expires: e.Time.Add(tokenTTL + day), If: pki.Equals, Old: e.raw}
+	if e.raw == nil {
+		op.If = pki.Absent
+	}
+	done, err := s.Ledger.Commit(ctx, []pki.Op{op})
+	if err == nil && !done {
+		return errors.New("the record of a repair has changed meanwhile: try again")
+	}
+	return err
+}
+
+func (s *Service) isRecent(e record) bool {
+	return s.Machine.Removed(e.Member) && s.Machine.Uptime()-e.Uptime < day
+}
+
+// isUnfinished reports whether the cluster lacks the member that the repair has removed.
+func (s *Service) isUnfinished(e record) bool {
+	return s.Machine.Removed(e.Member) && !e.Closed && !s.Machine.Removed(e.Successor) && !s.Members.HasRole(e.Successor)
+}
+
+// hasHistory reports whether the cluster has all data of a repaired member. The token is
+// random, so a cluster that was put back to an earlier time has another one.
+func (s *Service) hasHistory(member uint64, token string) bool {
+	e := s.recordOf(member)
+	return e.Proven && e.Token == token && s.Members.VouchesFor(member)
+}
+
+// Retire cancels the repair of a member that an administrator removes, so that its machine
+// does not come back. It reports whether there was one. The caller has awaited a read index.
+func (s *Service) Retire(ctx context.Context, member uint64) (bool, error) {
+	e := s.recordOf(member)
+	if e.Token == "" || e.Closed || s.Machine.Removed(member) && !s.isUnfinished(e) {
+		return false, nil
+	}
+	if _, err := s.Authority.RevokeToken(ctx, e.Token); err != nil && !errors.Is(err, pki.ErrTokenUnknown) {
+		return false, err
+	}
+	e.Closed = true
+	return true, s.store(ctx, e)
+}
+
+const nothingToDo = "nothing is to be done: the repair continues by itself"
+
+// CompleteStatus adds this member's corruption and kept data. The leader also reports the
+// repairs of the cluster.
+func (s *Service) CompleteStatus(own *admin.StatusResponse) {
+	notify := func(fault bool, advice, format string, args ...any) {
+		own.Notices = append(own.Notices, &admin.Notice{Check: "repair", Fault: fault, Advice: advice, What: fmt.Sprintf(format, args...)})
+	}
+	if cause, waiting := s.cause(), s.waiting.Load(); cause != "" && waiting != nil {
+		notify(true, waiting.Advice, "it has a corrupt file (%s), and is not repaired yet: %s", cause, waiting.Reason)
+	} else if cause != "" {
+		notify(true, nothingToDo, "it has a corrupt file (%s)", cause)
+	}
+	for _, kept := range own.Kept {
+		if member, token := s.Dir.KeptRepair(kept.Name); token != "" {
+			kept.Temporary = !s.Machine.Removed(member) || s.hasHistory(member, tokenID(token))
+		}
+	}
+	if own.GetRaft().GetLeader() != s.Self {
+		return
+	}
+	for _, e := range s.records() {
+		switch at := e.Time.Format(time.RFC3339); {
+		case s.isUnfinished(e) && s.KnowsMember(e.Successor):
+			notify(true, nothingToDo, "the repair of %s began at %s (%s), and the new member is catching up", e.Name, at, e.Cause)
+		case s.isUnfinished(e):
+			notify(true, "run cleatctl status on its machine; if that is lost for good, run cleatctl member remove "+hexid.Padded(e.Member),
+				"%s was removed for its repair at %s (%s), and has not joined again", e.Name, at, e.Cause)
+		case s.isRecent(e) && !e.Closed:
+			notify(false, "nothing is to be done; if it happens again, replace that disk", "%s was repaired at %s (%s)", e.Name, at, e.Cause)
+		}
+	}
+}
+
+// RegisterCorrupt adds the metric that a member also has while it cannot run.
+func RegisterCorrupt(r prometheus.Registerer, corrupt func() bool) {
+	promauto.With(r).NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "cleat_member_corrupt", Help: "1 if this member has a corrupt file and is not repaired yet; cleatctl status says what it waits for.",
+	}, func() float64 {
+		if corrupt() {
+			return 1
+		}
+		return 0
+	})
+}
+
+func (s *Service) registerMetrics(r prometheus.Registerer) {
+	count := func(name, help string, counts func(record) bool) {
+		promauto.With(r).NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() (n float64) {
+			for _, e := range s.records() {
+				if counts(e) {
+					n++
+				}
+			}
+			return n
+		})
+	}
+	count("cleat_repairs_recent", "Repairs of corrupt members that began in the last 24 hours of the cluster's uptime.", s.isRecent)
+	count("cleat_repairs_unfinished", "Corrupt members that were removed for their repair, and whose successors have not caught up.", s.isUnfinished)
+	RegisterCorrupt(r, func() bool { return s.cause() != "" })
+}

@@ -1,0 +1,192 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package repair replaces a corrupt member by a new one on the same machine.
+//
+//	corrupt member                          leader
+//	│  Request                                │ checks; records the repair
+//	│◄─────────────────────────────── a token ┤
+//	│  stores the token                       │
+//	│  Request, with the token's ID           │ repeats all checks; removes the member
+//	│◄─────────────────────────────── removed ┤
+//	│  joins with the token, which moves its data to kept/
+//	│  catches up, is promoted, and is compared with the others
+//	│  deletes the kept data if the leader had its whole history
+//
+// Each step is idempotent. The leader alone decides, because the corrupt member's view of the
+// cluster may be stale. A member that can still run does so until its removal; package daemon
+// has the role of one that cannot.
+//
+// The invariant: a repair removes a member only while a majority of the other voters is
+// healthy, and deletes data only with proof that the cluster has it.
+//
+// Package membership removes and admits, and package datadir has the note of a repair.
+package repair
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/peer"
+	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/raft"
+)
+
+// Request asks the leader for the next step of a repair.
+type Request struct {
+	Member uint64 `json:"member"`          // the corrupt one; whoever forwards the request sets it
+	Token  string `json:"token,omitempty"` // the ID of the token that it has stored
+	Cause  string `json:"cause,omitempty"`
+	Nonce  uint64 `json:"nonce,omitempty"` // of the process that asks; see Health
+	Limit  int64  `json:"limit,omitempty"` // its setting repairs-per-day
+
+	// Position is where the member's history ends; zero if that is unknown. Unless it is
+	// Committed, it is the end of a log, which a later leader may have overwritten.
+	Position  raft.LogEnd `json:"position,omitzero"`
+	Committed bool        `json:"committed,omitempty"`
+
+	// Release comes from the successor, which has no room for both copies. It asks whether
+	// it may delete the data of Member now.
+	Release bool `json:"release,omitempty"`
+}
+
+// Verdict is the leader's decision. The values are part of the protocol.
+type Verdict string
+
+// The verdicts.
+const (
+	Wait      Verdict = ""          // ask again later
+	Invited   Verdict = "invited"   // store the token, and ask again
+	Done      Verdict = "done"      // the member is removed, or its data is released
+	Exhausted Verdict = "exhausted" // the machine was repaired too often
+	Outdated  Verdict = "outdated"  // the member is a clone, or has a history that the cluster lacks
+)
+
+// Response is the response to a Request.
+type Response struct {
+	Verdict Verdict `json:"verdict,omitempty"`
+	Token   string  `json:"token,omitempty"`
+	Reason  string  `json:"reason,omitempty"` // why the repair does not proceed
+	Advice  string  `json:"advice,omitempty"` // the next step
+}
+
+// AskOthers is the advice for a repair that depends on other members.
+const AskOthers = "run cleatctl status on another member, and fix what it reports: the repair then continues"
+
+func waitf(format string, args ...any) Response {
+	return Response{Reason: fmt.Sprintf(format, args...), Advice: AskOthers}
+}
+
+// Health is what a process says of itself when the leader probes it.
+type Health struct {
+	Nonce   uint64 `json:"nonce"` // random; it tells a member from its clone
+	Corrupt bool   `json:"corrupt,omitempty"`
+}
+
+// Probe asks a member for its Health.
+type Probe struct {
+	Verify bool `json:"verify,omitempty"` // scrub all files first
+}
+
+// Server is a process that takes part in repairs.
+type Server interface {
+	Forward(context.Context, Request) (Response, error) // to the leader
+	Probe(context.Context, Probe) (Health, error)
+}
+
+// Only members call the service, so it is no part of package admin. Its messages are JSON.
+const service = "cleat.repair.v1.Repair"
+
+// Register adds the service to the peer listener.
+func Register(r grpc.ServiceRegistrar, s Server) {
+	r.RegisterService(&grpc.ServiceDesc{
+		ServiceName: service, HandlerType: (*Server)(nil),
+		Methods: []grpc.MethodDesc{method("Request", s.Forward), method("Probe", s.Probe)},
+	}, s)
+}
+
+func method[Q, A any](name string, serve func(context.Context, Q) (A, error)) grpc.MethodDesc {
+	return grpc.MethodDesc{MethodName: name, Handler: func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
+		request := new(wrapperspb.BytesValue)
+		if err := decode(request); err != nil {
+			return nil, err
+		}
+		response, err := serveJSON(ctx, request.Value, serve)
+		return wrapperspb.Bytes(response), err
+	}}
+}
+
+func serveJSON[Q, A any](ctx context.Context, raw []byte, serve func(context.Context, Q) (A, error)) ([]byte, error) {
+	var request Q
+	if err := json.Unmarshal(raw, &request); err != nil {
+		return nil, err
+	}
+	response, err := serve(ctx, request)
+	return encode(response), err
+}
+
+func encode(v any) []byte {
+	raw, _ := json.Marshal(v) // cannot fail: it has only text and numbers
+	return raw
+}
+
+func invoke[A any](ctx context.Context, peers *peer.Transport, at raft.Member, name string, request any) (response A, err error) {
+	raw := new(wrapperspb.BytesValue)
+	if err := peers.Invoke(ctx, at.ID, at.Address, "/"+service+"/"+name, wrapperspb.Bytes(encode(request)), raw); err != nil {
+		return response, err
+	}
+	err = json.Unmarshal(raw.Value, &response)
+	return response, err
+}
+
+// Send sends a request to whichever member is at address.
+func Send(ctx context.Context, peers *peer.Transport, address string, r Request) (Response, error) {
+	return invoke[Response](ctx, peers, raft.Member{Address: address}, "Request", r)
+}
+
+// Ask requests the removal of the directory's member, and stores the successor's token
+// first. The error is one of the disk.
+func Ask(dir *datadir.Dir, r Request, send func(Request) Response) (Response, error) {
+	if kept := keptRepairs(dir); int64(len(kept)) >= 2*r.Limit {
+		return Response{
+			Reason: fmt.Sprintf("this machine keeps the data of %d earlier repairs, which is twice repairs-per-day", len(kept)),
+			Advice: "if nothing in the oldest is needed, run cleatctl kept delete " + kept[0],
+		}, nil
+	}
+	note, err := dir.ReadRepair()
+	if err != nil {
+		return Response{}, err
+	}
+	r.Token = tokenID(note.Token)
+	response := send(r)
+	if response.Verdict != Invited {
+		return response, nil
+	}
+	note.Cause, note.Token = r.Cause, response.Token
+	if err := dir.NoteRepair(note); err != nil {
+		return Response{}, err
+	}
+	r.Token = tokenID(note.Token)
+	return send(r), nil
+}
+
+func keptRepairs(dir *datadir.Dir) (names []string) {
+	for _, name := range dir.KeptNames() {
+		if _, token := dir.KeptRepair(name); token != "" {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+func tokenID(text string) string {
+	token, err := pki.ParseToken(text)
+	if err != nil {
+		return ""
+	}
+	return token.ID()
+}

@@ -1,0 +1,297 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/diagnosis"
+	"github.com/cleatd/cleat/daemon/internal/join"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/repair"
+	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/peer"
+	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/raft"
+)
+
+const repairing = "repairing this member"
+
+// repairRole is one run of a corrupt member that cannot start, or that was removed for its
+// repair. It opens neither the store nor raft. Package repair has the protocol.
+type repairRole struct {
+	*tasks
+	request repair.Request
+	waiting atomic.Pointer[repair.Response] // never nil after start
+	peers   *peer.Transport                 // nil if the member was removed before this run
+	removed context.Context                 // is canceled once the member is removed
+	remove  context.CancelFunc
+	expires time.Time    // of the certificate; zero if a restart would not renew it
+	socket  *grpc.Server // nil unless it runs
+}
+
+// mayRepair reports whether err is corruption that other members may be able to repair.
+func (p *process) mayRepair(err error) bool {
+	return diagnosis.IsAny(err, kv.ErrDamaged, raft.ErrDamaged) && p.config().RepairsPerDay > 0 &&
+		p.listeners.PeerAddress() != "" && p.dir.MayRepair() && len(p.repairAddresses()) > 0
+}
+
+// repairAddresses returns where other members may be.
+func (p *process) repairAddresses() []string {
+	addresses, known := p.dir.ReadPeers()
+	if known && len(addresses) == 0 {
+		return nil
+	}
+	more, _ := credential.JoinAddresses(p.config()) // the setting is optional
+	if j := p.dir.Joined(); j != nil {
+		more = append(more, j.Address)
+	}
+	for _, a := range more {
+		if !slices.Contains(addresses, a) {
+			addresses = append(addresses, a)
+		}
+	}
+	return slices.DeleteFunc(addresses, func(a string) bool { return a == p.listeners.PeerAddress() })
+}
+
+// explainFatal adds advice to the error that stops the running role. A corrupt member exits
+// with code 1, because Pebble does not return from a fatal error, and its next start repairs it.
+func (d *Daemon) explainFatal(err error) error {
+	if !errors.Is(err, ErrConfig) && d.mayRepair(err) {
+		note, unreadable := d.dir.ReadRepair()
+		note.Cause = diagnosis.OneLine(err)
+		if m, isMember := d.role.(*member); isMember && !m.node.Status().Replaying {
+			note.Applied = m.node.LastApplied()
+		}
+		if unreadable == nil && d.dir.NoteRepair(note) == nil {
+			return fmt.Errorf("data directory %s: %w; the next start of cleatd repairs this member", d.dir.Path(), err)
+		}
+	}
+	return d.role.advisor().OnDisk(d.role.advisor().OnContent(err))
+}
+
+// repairInstead runs the repair in place of a member whose start has found corruption.
+func (d *Daemon) repairInstead(ctx context.Context, refusal error) error {
+	d.fail(refusal) // a failed store may block the shutdown
+	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.stopTimeout)
+	defer cancel()
+	if err := d.shutdownToRestart(closing, repairing); err != nil && (d.role == nil || !errors.Is(err, kv.ErrFailed)) {
+		return err
+	}
+	_ = d.takeFatal() // an error of the stopped member
+	return d.startRepair(ctx, diagnosis.CauseOf(refusal))
+}
+
+// startRepair starts the role. cause is nil if the member was removed.
+func (d *Daemon) startRepair(ctx context.Context, cause error) error {
+	tasks, run := startTasks(ctx, d.process)
+	r := &repairRole{tasks: tasks}
+	r.removed, r.remove = context.WithCancel(run)
+	r.waiting.Store(&repair.Response{Reason: "it is asking the other members", Advice: "nothing is to be done"})
+	d.role = r
+	return r.runSteps(r.advisor, []step{
+		{"open the network listeners", func() error {
+			return r.listeners.Apply(ctx, listen.MemberAddresses(r.config(), r.advertisedWith(r.config())), r.startProgress.SetWaiting)
+		}},
+		{"prepare the repair", func() error { return r.prepare(cause) }},
+		{"connect to the other members", func() error { return r.openPeers(ctx) }},
+		{"serve requests", func() error { r.serve(run); r.supervise(run, "repair", r.run); return nil }},
+	})
+}
+
+func (r *repairRole) prepare(cause error) error {
+	note, err := r.dir.ReadRepair()
+	if err != nil {
+		return err
+	}
+	r.request = repair.Request{Cause: note.Cause, Nonce: cluster.NewID(), Position: note.Applied, Committed: note.Applied.Term != 0}
+	if cause == nil {
+		r.remove()
+		return nil
+	}
+	if r.request.Cause == "" {
+		r.request.Cause = diagnosis.OneLine(cause)
+	}
+	if !r.request.Committed && !errors.Is(cause, raft.ErrDamaged) { // a corrupt log may end too early
+		if end, err := raft.ReadLogEnd(r.raftConfig()); err == nil {
+			r.request.Position = end
+		}
+	}
+	r.log.Error("this member is corrupt: it serves nothing, and asks its cluster for a repair", "member", hexid.Padded(r.dir.MemberID()), "cause", r.request.Cause)
+	return nil
+}
+
+// run gets the member removed, and then joins as its successor.
+func (r *repairRole) run(ctx context.Context) error {
+	pause := backoff.Delay{Min: 100 * time.Millisecond, Max: 2 * time.Second}
+	for ; r.removed.Err() == nil; _ = pause.Wait(r.removed) {
+		if !r.expires.IsZero() && time.Now().After(r.expires) {
+			r.requestRestart(restart{"renewing the certificate", func() error { return nil }})
+			return nil
+		}
+		if err := r.requestRemoval(); err != nil {
+			return err
+		}
+	}
+	if r.peers != nil { // the others would take a removed member that listens for a second cluster
+		_ = r.peers.Close() // nothing was received that could be lost
+	}
+	note, err := r.dir.ReadRepair()
+	if err != nil || ctx.Err() != nil {
+		return err
+	}
+	if err := r.noteRemoval(); err != nil {
+		return err
+	}
+	token, err := join.ParseToken(note.Token)
+	if err != nil { // an administrator has removed the member
+		return r.dir.RemovedError()
+	}
+	for pause = (backoff.Delay{Min: pause.Min, Max: pause.Max}); ctx.Err() == nil; _ = pause.Wait(ctx) {
+		if done, err := r.requestAdmission(ctx, token); done || err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *repairRole) requestRemoval() error {
+	request := r.request
+	if request.Limit = r.config().RepairsPerDay; request.Limit == 0 {
+		return r.advisor().Unrepaired(request.Cause, "repairs-per-day is 0", "")
+	}
+	response, err := repair.Ask(r.dir, request, r.send)
+	switch {
+	case err != nil:
+		return err
+	case response.Verdict == repair.Done:
+		r.remove()
+	case response.Verdict == repair.Outdated:
+		why := fmt.Sprintf("this member is corrupt (%s), and is not repaired: %s; %s", request.Cause, response.Reason, response.Advice)
+		return errors.Join(lifecycle.Outdated.Errorf("data directory %s: %s", r.dir.Path(), why), r.dir.WriteNote(datadir.OutdatedNote, why))
+	case response.Verdict == repair.Exhausted:
+		return r.advisor().Unrepaired(request.Cause, response.Reason, response.Advice)
+	case response.Reason != "" && r.removed.Err() == nil:
+		r.wait(response)
+	}
+	return nil
+}
+
+// send asks one member after the other, until the leader has decided.
+func (r *repairRole) send(request repair.Request) repair.Response {
+	last := repair.Response{Reason: "no other member responds", Advice: "start the other members; if they are corrupt or lost too, stop cleatd and run " + r.advisor().SalvageCommand()}
+	for _, address := range r.repairAddresses() {
+		ctx, cancel := context.WithTimeout(r.removed, repair.AskTimeout)
+		response, err := repair.Send(ctx, r.peers, address, request)
+		cancel()
+		switch {
+		case err == nil && response.Verdict != repair.Wait:
+			return response
+		case err == nil:
+			last = response
+		case status.Code(err) == codes.Unimplemented:
+			last = repair.Response{Reason: "the member at " + address + " runs a version without repairs", Advice: "upgrade it"}
+		}
+	}
+	return last
+}
+
+func (r *repairRole) noteRemoval() error {
+	if removal, err := r.dir.ReadRemoval(); removal != nil || err != nil {
+		return err
+	}
+	return r.dir.NoteRemoval(datadir.Removal{Addresses: r.repairAddresses()})
+}
+
+// requestAdmission asks each member once. Only a void token is final: the machine has no other
+// credential, and a wrong clock or a locked CA can be fixed.
+func (r *repairRole) requestAdmission(ctx context.Context, token pki.Token) (done bool, _ error) {
+	if r.lockOwner() != nil {
+		return false, nil // an administrator makes the machine join
+	}
+	defer r.joinLock.Unlock()
+	reason := "no other member is known"
+	for _, address := range r.repairAddresses() {
+		attempt, cancel := context.WithTimeout(ctx, repair.AskTimeout)
+		m, err := r.joiner.RequestAdmission(attempt, token, address, r.dir.Advertise())
+		cancel()
+		switch {
+		case err == nil:
+			r.log.Warn("this member was corrupt, and is replaced by a new one that gets its data from the cluster",
+				"old", hexid.Padded(r.dir.MemberID()), "member", hexid.Padded(m.MemberID), "cause", r.request.Cause)
+			return r.requestRestart(restart{repairing, r.reopen}), nil
+		case datadir.IsDiskFailure(err), r.dir.ChangesOwner(): // the next start finishes or repeats the attempt
+			return false, err
+		case status.Code(err) == codes.PermissionDenied:
+			if err := r.dir.NoteRepair(datadir.Repair{Cause: r.request.Cause}); err != nil {
+				return false, err
+			}
+			return false, fmt.Errorf("%s: %w", status.Convert(err).Message(), r.dir.RemovedError())
+		}
+		reason = status.Convert(err).Message()
+	}
+	r.wait(repair.Response{Reason: "it was removed, and is not admitted again yet: " + reason, Advice: repair.AskOthers})
+	return false, nil
+}
+
+func (r *repairRole) reopen() error { return r.dir.Reopen(r.config().RaftLog) }
+
+func (r *repairRole) wait(why repair.Response) {
+	if r.waiting.Swap(&why).Reason != why.Reason {
+		r.log.Warn("the repair waits", "reason", why.Reason, "advice", why.Advice)
+	}
+}
+
+func (r *repairRole) statusText() string {
+	why := r.waiting.Load()
+	return r.statusLine([]string{fmt.Sprintf("%s (%s): %s", lifecycle.Repairing.Status(), r.request.Cause, why.Reason), why.Advice})
+}
+
+// applyProgress never shows a hang, because no log is open.
+func (r *repairRole) applyProgress() replica.Progress { return replica.Progress{} }
+
+// reload applies the settings that a repair uses. The others wait for the successor's start,
+// and need another reload then.
+func (r *repairRole) reload(next settings.Config) reloadResult {
+	result := separatePending(r.config(), &next, func(s settings.Setting) settings.TakesEffect {
+		if slices.Contains([]string{"log-level", "join", "repairs-per-day"}, s.Name) {
+			return settings.OnReload
+		}
+		return settings.OnRestart
+	})
+	if err := next.Validate(); err != nil {
+		return reloadResult{err: err}
+	}
+	r.settings.Replace(next)()
+	r.level.Set(next.LogLevel)
+	return result
+}
+
+func (r *repairRole) shutdown(ctx context.Context) error {
+	if socket := r.socket; socket != nil {
+		defer context.AfterFunc(ctx, socket.Stop)()
+		socket.GracefulStop()
+	}
+	if r.peers != nil {
+		_ = r.peers.Close() // nothing was received that could be lost
+	}
+	r.stopTasks()
+	return nil
+}
