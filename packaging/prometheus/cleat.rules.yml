@@ -74,6 +74,29 @@ groups:
           summary: "The data of the cleat members has not been compared for {{ $value | humanizeDuration }}: corruption would go unnoticed."
           description: "A comparison needs all members and one leader from start to end. See cleatctl status and the log of the leader."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorruptioncheckstale"
+      - alert: CleatMemberRepaired
+        expr: max by (job) (cleat_repairs_recent{job="cleat"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A corrupt cleat member was replaced in the last 24 hours."
+          description: "The repair needs no help. cleatctl status names the member and the cause; check its disk."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberrepaired"
+      - alert: CleatMemberCorrupt
+        expr: cleat_member_corrupt{job="cleat"} > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "cleat on {{ $labels.instance }} has a corrupt file, and is not being repaired."
+          description: "cleatctl status on that machine says what the repair waits for, and what to do."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmembercorrupt"
+      - alert: CleatRepairUnfinished
+        expr: max by (job) (cleat_repairs_unfinished{job="cleat"}) > 0
+        for: 30m
+        labels: {severity: critical}
+        annotations:
+          summary: "A cleat member was removed for its repair, and is not back: the cluster tolerates fewer failures."
+          description: "cleatctl status names the member and says what to do."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatrepairunfinished"
       - alert: CleatRefusedStart
         expr: max by (job, server_id, reason) (cleat_refused_starts{job="cleat"}) > 0
         labels: {severity: warning}

@@ -125,6 +125,41 @@ tests:
       - {series: 'cleat_hash_interval_seconds{job="cleat", instance="follower of an older version"}', values: '60x60'}
     alert_rule_test:
       - {eval_time: 50m, alertname: CleatCorruptionCheckStale, exp_alerts: []}
+  - name: one repair does not finish, and another does not begin
+    interval: 1m
+    input_series:
+      - {series: 'cleat_member_corrupt{job="cleat", instance="a"}', values: '1x60'}
+      - {series: 'cleat_member_corrupt{job="cleat", instance="b"}', values: '0x60'}
+      - {series: 'cleat_repairs_recent{job="cleat", instance="b"}', values: '0x2 1x57'}
+      - {series: 'cleat_repairs_unfinished{job="cleat", instance="b"}', values: '0x2 1x57'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: CleatMemberRepaired, exp_alerts: []}
+      - eval_time: 40m
+        alertname: CleatMemberRepaired
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: warning}
+            exp_annotations:
+              summary: "A corrupt cleat member was replaced in the last 24 hours."
+              description: "The repair needs no help. cleatctl status names the member and the cause; check its disk."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberrepaired"
+      - {eval_time: 9m, alertname: CleatMemberCorrupt, exp_alerts: []}
+      - eval_time: 40m
+        alertname: CleatMemberCorrupt
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: a, severity: critical}
+            exp_annotations:
+              summary: "cleat on a has a corrupt file, and is not being repaired."
+              description: "cleatctl status on that machine says what the repair waits for, and what to do."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmembercorrupt"
+      - {eval_time: 9m, alertname: CleatRepairUnfinished, exp_alerts: []}
+      - eval_time: 40m
+        alertname: CleatRepairUnfinished
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: critical}
+            exp_annotations:
+              summary: "A cleat member was removed for its repair, and is not back: the cluster tolerates fewer failures."
+              description: "cleatctl status names the member and says what to do."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatrepairunfinished"
   - name: five members, one down, then two
     interval: 1m
     input_series:
