@@ -176,6 +176,12 @@ func (p *process) standing() diagnosis.Standing {
 	if p.listeners != nil && p.listeners.PeerAddress() == "" && p.dir.Joined() == nil {
 		return diagnosis.Alone
 	}
+	if p.dir == nil {
+		return diagnosis.Unknown
+	}
+	if others, known := p.dir.ReadPeers(); known && len(others) == 0 {
+		return diagnosis.Alone
+	}
 	return diagnosis.Unknown
 }
 
