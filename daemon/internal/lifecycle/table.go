@@ -74,7 +74,7 @@ var Table = [...]Row{
 		WayOut: "Repeat `cleatd recover --force-new-cluster`, or run `cleatd join`.",
 	},
 	Repairing: {
-		Name: "repairing", mode: repair, status: "corrupt, repairing itself", holds: func(f Facts) bool { return f.Removed && f.RepairToken },
+		Name: "repairing", mode: repair, status: "corrupt, waiting for its repair", holds: func(f Facts) bool { return f.Removed && f.RepairToken },
 		When:   "`removed` exists, and `repair` has a join token: the cluster has removed a corrupt member at its request. Before that, a member whose log is missing or that is corrupt runs in the same way while it asks, unless it has no other member, `repairs-per-day` is 0, or it is superseded, salvaging or recovering.",
 		Serves: "metrics and `/livez`; `cleatctl status` says what it waits for",
 	},
