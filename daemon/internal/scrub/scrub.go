@@ -103,7 +103,7 @@ func (s *Scrubber) Run(ctx context.Context) error {
 			if whole {
 				due = start.Add(period)
 			}
-			if err := s.pass(ctx, whole, time.Second/(bytesPerSecond>>10)); err != nil && whole && ctx.Err() == nil {
+			if err := s.pass(ctx, whole, time.Second/(bytesPerSecond>>10), map[string]bool{}); err != nil && whole && ctx.Err() == nil {
 				s.log.Warn("the scrub could not verify all files, and will try again", "cause", err)
 				due = time.Now().Add(min(period, time.Hour))
 			}
@@ -114,8 +114,12 @@ func (s *Scrubber) Run(ctx context.Context) error {
 
 // Verify makes one unthrottled pass. It returns nil only if it has verified every file that
 // was live from its beginning to its end, and there is no finding.
-func (s *Scrubber) Verify(ctx context.Context) error {
-	err := s.pass(ctx, true, 0)
+func (s *Scrubber) Verify(ctx context.Context) error { return s.Resume(ctx, map[string]bool{}) }
+
+// Resume is Verify for a pass that may take several calls. It skips the paths in verified,
+// and adds those that it verifies.
+func (s *Scrubber) Resume(ctx context.Context, verified map[string]bool) error {
+	err := s.pass(ctx, true, 0, verified)
 	return errors.Join(s.Finding(), err)
 }
 
@@ -157,7 +161,7 @@ func (s *Scrubber) liveFiles() (map[string]ondisk.File, error) {
 
 // pass verifies all files, or only those with a finding, and sleeps perKiB for what it reads.
 // Its error is for a file that is neither verified nor a finding.
-func (s *Scrubber) pass(ctx context.Context, whole bool, perKiB time.Duration) (failure error) {
+func (s *Scrubber) pass(ctx context.Context, whole bool, perKiB time.Duration, verified map[string]bool) (failure error) {
 	findings := s.liveFindings()
 	if !whole && len(findings) == 0 {
 		return nil
@@ -176,7 +180,7 @@ func (s *Scrubber) pass(ctx context.Context, whole bool, perKiB time.Duration) (
 	paths := slices.Collect(maps.Keys(files))
 	for _, i := range rand.Perm(len(paths)) {
 		f, live := files[paths[i]]
-		if !live || !whole && findings[f.Path] == nil {
+		if !live || verified[f.Path] || !whole && findings[f.Path] == nil {
 			continue
 		}
 		corrupt, cause := verify(ctx, f, throttle)
@@ -188,6 +192,7 @@ func (s *Scrubber) pass(ctx context.Context, whole bool, perKiB time.Duration) (
 		switch _, live := files[f.Path]; {
 		case cause == nil || !live:
 			s.record(f.Path, nil)
+			verified[f.Path] = true
 		case corrupt && ctx.Err() == nil:
 			s.record(f.Path, fmt.Errorf("%s is corrupt: %w", f.Path, cause))
 		default:

@@ -78,6 +78,27 @@ func TestVerify_FindsNothingWhenCanceled(t *testing.T) {
 	}
 }
 
+// A pass over much data outlasts the request that asks for it.
+func TestResume_FinishesInSeveralCalls(t *testing.T) {
+	var cancel context.CancelFunc
+	s, _ := oneFile(0, nil)
+	s.list = func() (files []ondisk.File, _ error) {
+		for i := range 3 {
+			files = append(files, ondisk.File{Path: fmt.Sprint(i), Verify: func(ondisk.Throttle) error { cancel(); return nil }})
+		}
+		return files, nil
+	}
+	verified := map[string]bool{}
+	for call := range 4 {
+		var ctx context.Context
+		ctx, cancel = context.WithCancel(t.Context())
+		err := s.Resume(ctx, verified)
+		if cancel(); (err == nil) != (call == 3) {
+			t.Errorf("call %d: %v", call, err)
+		}
+	}
+}
+
 // Shared storage fails for all members at once.
 func TestVerify_FindsNothingInAShortOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
