@@ -52,6 +52,7 @@ func (r *repairRole) openPeers(ctx context.Context) error {
 	if err != nil {
 		return r.advisor().Unrepaired(r.request.Cause, "its certificates cannot be loaded: "+err.Error(), "")
 	}
+	r.request.Locked = authority.Locked() != nil
 	for _, own := range authority.Certificates() {
 		if own.Kind == "member" && time.Now().Before(own.NotAfter) {
 			r.expires = own.NotAfter

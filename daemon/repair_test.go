@@ -177,8 +177,21 @@ func TestRepair_ReplacesAMemberWhateverIsCorrupt(t *testing.T) {
 
 	old = c.stop(2)
 	c.corrupt(2)
+	c.options[2].Config.RepairsPerDay = 1 // the last three repairs had no proof, so their data stays
+	c.start(2).awaitWaiting("cleatctl kept delete")
+	must(t, c.members[2].shutdown())
+	c.options[2].Config.RepairsPerDay = 5
 	c.start(2).wantRefusal("bit rot", "repairs-per-day = 5", "disk", "member remove "+hexid.Padded(old))
 	c.wantMember(old)
+
+	o := advertisedOptions(t, "restored")
+	key, err := os.ReadFile(c.file(0, "pki/cluster.key"))
+	must(t, err)
+	restored := startMember(t, restoredAt(t, o, RestoreOptions{File: c.members[0].backup(), ClusterKey: key}))
+	restored.awaitKeys()
+	if unfinished := restored.metric("cleat_repairs_unfinished"); unfinished != 0 {
+		t.Errorf("a restored cluster has %v unfinished repairs", unfinished)
+	}
 }
 
 func TestRepair_DeletesOnlyWhatTheClusterHas(t *testing.T) {
@@ -232,6 +245,76 @@ func TestRepair_WaitsForAHealthyMajority(t *testing.T) {
 	must(t, c.members[1].shutdown())
 	c.start(1) // it was a false alarm
 	c.awaitRepaired(2, old)
+}
+
+// The checkpoint for the successor would stop the second voter, and with it the quorum.
+func TestRepair_VerifiesTheOtherVotersFirst(t *testing.T) {
+	c := startRepairCluster(t, func(*Options) {})
+	old := c.stop(2)
+	c.stop(1)
+	c.corrupt(2)
+	flip(t, c.file(1, "state/*.blob"), byteAt(50))
+	c.start(1)
+	c.start(2).awaitWaiting("no healthy majority: two is corrupt")
+	c.wantMember(old)
+}
+
+func TestRepair_WaitsForAnAlarmAndAWrongClock(t *testing.T) {
+	c := startRepairCluster(t, func(*Options) {})
+	m := c.members[2].member()
+	testprocess.Eventually(t, "a refusal of the clock", func() error {
+		leader, _ := awaitLeaderOf(c.members)
+		request := fmt.Appendf(nil, `{"member":%d,"nonce":%d,"limit":2,"time":"2001-01-01T00:00:00Z"}`, m.dir.MemberID(), m.incarnations.ID())
+		response, err := leader.member().repairs.Handle(testContext(t), request)
+		if strings.Contains(string(response), `"invited"`) {
+			t.Fatal("a machine that no member would admit is invited")
+		}
+		return errors.Join(err, want(strings.Contains(string(response), "set the clocks"), true))
+	})
+
+	old := c.stop(2)
+	c.corrupt(2)
+	blameLast(t, c.members)
+	c.start(2).awaitWaiting("a CORRUPT alarm is raised")
+	c.members[0].disarmAll()
+	c.awaitRepaired(2, old)
+}
+
+func TestRepair_GivesALockedMemberNoClusterKey(t *testing.T) {
+	c := startRepairCluster(t, func(*Options) {})
+	testprocess.Eventually(t, "the lock", func() error { return c.members[2].member().pki.Lock(testContext(t), true) })
+	old := c.stop(2)
+	c.corrupt(2)
+	c.start(2).awaitWaiting("its CA is locked")
+	c.wantMember(old)
+}
+
+func TestRepair_KeepsALearnerALearner(t *testing.T) {
+	o := advertisedOptions(t, "two")
+	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, o)
+	old := two.join(one.invite(&admin.InviteRequest{Learner: true}))
+	one.mustPut("k", "v")
+	two.has("k")
+	must(t, two.shutdown())
+	write(t, filepath.Join(o.Config.DataDir, "state", kv.CorruptFile), "")
+	two = startMember(t, o)
+	two.awaitStatus(func(s *admin.StatusResponse) error {
+		record, _ := one.member().machine.Member(s.MemberId)
+		return want(s.MemberId != old && record.Learner, true)
+	})
+	two.has("k")
+}
+
+func TestRepair_IsFinishedByAnotherMachineWithTheName(t *testing.T) {
+	c := startRepairCluster(t, func(*Options) {})
+	c.interrupt()
+	m := startMember(t, advertisedOptions(t, "three"))
+	m.join(c.members[0].invite(&admin.InviteRequest{}))
+	m.awaitVoter()
+	m.awaitKeys()
+	if unfinished := m.metric("cleat_repairs_unfinished"); unfinished != 0 {
+		t.Errorf("%v repairs are unfinished", unfinished)
+	}
 }
 
 // interrupt corrupts the last member, and stops its repair after the removal: the file keeps
@@ -348,8 +431,9 @@ func TestRepair_FollowsAFindingOfTheScrub(t *testing.T) {
 
 func TestRepair_DeletesEarlyWithoutRoomForBothCopies(t *testing.T) {
 	c := startRepairCluster(t, func(o *Options) { o.Config.HashInterval = time.Hour })
-	old := c.stop(2)
-	c.corrupt(2)
+	old := c.interrupt()
+	verified := func(i int) float64 { return c.members[i].metric("cleat_scrub_bytes_total") }
+	before := []float64{verified(0), verified(1)}
 	o := &c.options[2]
 	o.Config.ReserveBytes = fakeReserve
 	o.faults.diskSpace = func(dir string) (free, total int64, err error) {
@@ -361,9 +445,7 @@ func TestRepair_DeletesEarlyWithoutRoomForBothCopies(t *testing.T) {
 	c.start(2)
 	c.awaitRepaired(2, old)
 	c.members[2].awaitKept(0) // without a comparison
-	for _, voter := range c.members[:2] {
-		if voter.metric("cleat_scrub_bytes_total") == 0 {
-			t.Errorf("%s has not verified its files", voter.d.config().Name)
-		}
+	if verified(0) == before[0] || verified(1) == before[1] {
+		t.Error("a voter has not verified its files since the removal")
 	}
 }

@@ -3,6 +3,7 @@
 package repair
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -71,10 +72,10 @@ func (s *Service) decide(ctx context.Context, r Request) (Response, error) {
 	}
 	found, refusal := s.checkHistory(r)
 	if refusal == nil {
-		refusal = s.checkLimit(r)
+		refusal = cmp.Or(s.checkLimit(r), checkSuccessor(r))
 	}
 	if refusal == nil && !member.Learner {
-		refusal = s.checkMajority(ctx, r.Member)
+		refusal = s.checkMajority(ctx, r)
 	}
 	if refusal != nil {
 		return *refusal, nil
@@ -134,16 +135,35 @@ func (s *Service) checkLimit(r Request) *Response {
 		Advice: fmt.Sprintf("run cleatctl member remove %s on another member, and replace the hardware before the machine joins again", hexid.Padded(r.Member))}
 }
 
-// checkMajority requires that the voters that remain have a majority without known corruption:
-// one that reads a corrupt block for the checkpoint stops. The removal itself then checks that
-// they can commit.
-func (s *Service) checkMajority(ctx context.Context, without uint64) *Response {
-	voters := s.votersWithout(without)
+// maxSkew is below the five minutes that an admission tolerates.
+const maxSkew = 4 * time.Minute
+
+// checkSuccessor refuses a member whose successor could not join, or would get the cluster key
+// that an administrator has taken from the machine.
+func checkSuccessor(r Request) *Response {
+	switch {
+	case time.Since(r.Time).Abs() > maxSkew:
+		return &Response{Reason: fmt.Sprintf("its clock and the leader's differ by more than %v, so it could not join again", maxSkew), Advice: "set the clocks"}
+	case r.Locked:
+		return &Response{Reason: "its CA is locked, and a repair would store the cluster key on this machine",
+			Advice: fmt.Sprintf("run cleatctl ca unlock if it still serves; otherwise run cleatctl member remove %s and cleatctl invite on another member, and join again", hexid.Padded(r.Member))}
+	}
+	return nil
+}
+
+// checkMajority requires that a majority of the voters that remain has verified its files: one
+// that reads a corrupt block for the checkpoint stops, which may take the quorum. The removal
+// itself then checks that they can commit.
+func (s *Service) checkMajority(ctx context.Context, r Request) *Response {
+	voters := s.votersWithout(r.Member)
 	if len(voters) < 2 {
 		return &tooFewVoters
 	}
-	if unfit := s.survey(ctx, voters, Probe{}); len(voters)-len(unfit) <= len(voters)/2 {
-		return new(waitf("the other voters are no healthy majority: %s", strings.Join(unfit, ", ")))
+	for _, p := range []Probe{{}, {Pass: r.Nonce}} { // the cheap round first
+		if unfit := s.survey(ctx, voters, p, true); len(voters)-len(unfit) <= len(voters)/2 {
+			return &Response{Reason: "the other voters are no healthy majority: " + strings.Join(unfit, ", "),
+				Advice: "the repair continues once they run and have verified their files; if one is corrupt too, add a member with cleatctl invite"}
+		}
 	}
 	return nil
 }
@@ -154,9 +174,8 @@ func (s *Service) votersWithout(id uint64) []raft.Member {
 	return slices.DeleteFunc(s.Node.Members(), func(m raft.Member) bool { return m.Learner || m.ID == id })
 }
 
-// survey describes the members that are not healthy. One of an older version is, unless it
-// has to verify its files.
-func (s *Service) survey(ctx context.Context, members []raft.Member, p Probe) (unfit []string) {
+// survey describes the members that are not healthy. One of an older version cannot tell.
+func (s *Service) survey(ctx context.Context, members []raft.Member, p Probe, trustOlder bool) (unfit []string) {
 	unfit = make([]string, len(members))
 	var probes sync.WaitGroup
 	for i, m := range members {
@@ -164,7 +183,10 @@ func (s *Service) survey(ctx context.Context, members []raft.Member, p Probe) (u
 			switch health, err := s.probe(ctx, m, p); {
 			case health.Corrupt:
 				unfit[i] = s.MemberName(m.ID) + " is corrupt"
-			case err != nil && (p.Verify || status.Code(err) != codes.Unimplemented):
+			case err == nil, trustOlder && status.Code(err) == codes.Unimplemented:
+			case p.Pass != 0:
+				unfit[i] = s.MemberName(m.ID) + " has not verified its files yet"
+			default:
 				unfit[i] = s.MemberName(m.ID) + " does not respond"
 			}
 		})
@@ -174,13 +196,14 @@ func (s *Service) survey(ctx context.Context, members []raft.Member, p Probe) (u
 }
 
 func (s *Service) probe(ctx context.Context, m raft.Member, p Probe) (Health, error) {
+	timeout := 2 * cluster.StatusTimeout // longer than a dial
+	if p.Pass != 0 {
+		timeout = AskTimeout / 2 // the next request continues the pass
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	if m.ID == s.Self {
 		return s.Probe(ctx, p)
-	}
-	if !p.Verify {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, 2*cluster.StatusTimeout) // longer than a dial
-		defer cancel()
 	}
 	return invoke[Health](ctx, s.Peers, m, "Probe", p)
 }
@@ -207,8 +230,12 @@ func (s *Service) grant(ctx context.Context, r Request, m raft.Member, proven bo
 	}
 	e.Member, e.Name, e.Cause, e.Proven = m.ID, s.MemberName(m.ID), r.Cause, proven
 	e.Time, e.Uptime = time.Now().UTC(), s.Machine.Uptime()
-	if err := s.store(ctx, e); err != nil || invitation.Verdict == Invited {
-		return invitation, err
+	if err := s.store(ctx, e); err != nil {
+		return Response{}, err
+	}
+	if invitation.Verdict == Invited { // not after the removal, which the next leader may finish
+		s.Authority.Audit(ctx, audit.Event{Kind: audit.Invite, Message: "repair of a corrupt member granted", By: "repair", Name: e.Name, Subject: e.Member, Detail: e.Cause})
+		return invitation, nil
 	}
 	removed, err := s.Members.RemoveAsLeader(ctx, m)
 	if err != nil {
@@ -217,15 +244,14 @@ func (s *Service) grant(ctx context.Context, r Request, m raft.Member, proven bo
 	if !removed {
 		return waitf("the other voters cannot commit without this member"), nil
 	}
-	s.Authority.Audit(ctx, audit.Event{Kind: audit.Revoke, Message: "corrupt member removed for its repair", By: "repair", Name: e.Name, Subject: e.Member, Detail: e.Cause})
 	return Response{Verdict: Done}, nil
 }
 
 // release lets a successor delete the kept data before it has a copy. Every voter must have
 // verified all of its files since the removal.
 func (s *Service) release(ctx context.Context, r Request) (Response, error) {
-	for _, p := range []Probe{{}, {Verify: true}} { // the cheap round first
-		if unfit := s.survey(ctx, s.votersWithout(0), p); len(unfit) > 0 {
+	for _, p := range []Probe{{}, {Pass: r.Member}} { // the cheap round first
+		if unfit := s.survey(ctx, s.votersWithout(0), p, false); len(unfit) > 0 {
 			return waitf("%s", strings.Join(unfit, ", ")), nil
 		}
 		if err := s.Node.AwaitReadIndex(ctx); err != nil {

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -75,8 +76,12 @@ func (s *Service) isRecent(e record) bool {
 }
 
 // isUnfinished reports whether the cluster lacks the member that the repair has removed.
+// Another machine may have taken its name, or the same one may have joined with another token.
 func (s *Service) isUnfinished(e record) bool {
-	return s.Machine.Removed(e.Member) && !e.Closed && !s.Machine.Removed(e.Successor) && !s.Members.HasRole(e.Successor)
+	replaces := func(id uint64) bool {
+		return (id == e.Successor || s.MemberName(id) == e.Name) && s.Members.HasRole(id)
+	}
+	return s.Machine.Removed(e.Member) && !e.Closed && !s.Machine.Removed(e.Successor) && !slices.ContainsFunc(s.MemberIDs(), replaces)
 }
 
 // hasHistory reports whether the cluster has all data of a repaired member. The token is

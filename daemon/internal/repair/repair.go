@@ -17,7 +17,7 @@
 // has the role of one that cannot.
 //
 // The invariant: a repair removes a member only while a majority of the other voters is
-// healthy, and deletes data only with proof that the cluster has it.
+// healthy and has verified its files, and deletes data only with proof that the cluster has it.
 //
 // Package membership removes and admits, and package datadir has the note of a repair.
 package repair
@@ -26,6 +26,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -43,6 +44,10 @@ type Request struct {
 	Cause  string `json:"cause,omitempty"`
 	Nonce  uint64 `json:"nonce,omitempty"` // of the process that asks; see Health
 	Limit  int64  `json:"limit,omitempty"` // its setting repairs-per-day
+
+	// The member's removal is refused if its successor would not be admitted, or would undo a lock.
+	Time   time.Time `json:"time,omitzero"`
+	Locked bool      `json:"locked,omitempty"` // its CA is locked, or it lacks the cluster key
 
 	// Position is where the member's history ends; zero if that is unknown. Unless it is
 	// Committed, it is the end of a log, which a later leader may have overwritten.
@@ -89,7 +94,9 @@ type Health struct {
 
 // Probe asks a member for its Health.
 type Probe struct {
-	Verify bool `json:"verify,omitempty"` // scrub all files first
+	// Pass, unless it is zero, asks to scrub all files first. That may take several probes:
+	// those with the same value continue one pass.
+	Pass uint64 `json:"pass,omitempty"`
 }
 
 // Server is a process that takes part in repairs.
@@ -161,7 +168,7 @@ func Ask(dir *datadir.Dir, r Request, send func(Request) Response) (Response, er
 	if err != nil {
 		return Response{}, err
 	}
-	r.Token = tokenID(note.Token)
+	r.Token, r.Time = tokenID(note.Token), time.Now()
 	response := send(r)
 	if response.Verdict != Invited {
 		return response, nil

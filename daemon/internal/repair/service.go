@@ -47,11 +47,14 @@ type Service struct {
 
 	deciding sync.Mutex               // the leader grants one repair at a time
 	waiting  atomic.Pointer[Response] // why this member is not repaired; nil: it has not asked
+
+	verifying sync.Mutex
+	verified  map[uint64]map[string]bool // paths, by Probe.Pass; guarded by verifying
 }
 
 // New returns the service of a member whose log and certificates are open.
 func New(v cluster.View, c Config) *Service {
-	s := &Service{View: v, Config: c}
+	s := &Service{View: v, Config: c, verified: map[uint64]map[string]bool{}}
 	s.registerMetrics(c.Registerer)
 	return s
 }
@@ -67,10 +70,21 @@ func (s *Service) cause() string {
 	return s.Recorded
 }
 
+// maxPasses bounds the passes whose progress a member remembers.
+const maxPasses = 16
+
 // Probe describes this member to the leader.
 func (s *Service) Probe(ctx context.Context, p Probe) (Health, error) {
-	if p.Verify {
-		if err := s.Scrubber.Verify(ctx); err != nil && s.cause() == "" {
+	if p.Pass != 0 {
+		s.verifying.Lock()
+		defer s.verifying.Unlock()
+		if s.verified[p.Pass] == nil {
+			if len(s.verified) >= maxPasses {
+				clear(s.verified)
+			}
+			s.verified[p.Pass] = map[string]bool{}
+		}
+		if err := s.Scrubber.Resume(ctx, s.verified[p.Pass]); err != nil && s.cause() == "" {
 			return Health{}, err
 		}
 	}
@@ -100,7 +114,7 @@ func (s *Service) Run(ctx context.Context) error {
 }
 
 func (s *Service) ask(ctx context.Context) (Response, error) {
-	r := Request{Member: s.Self, Cause: s.cause(), Nonce: s.Incarnations.ID(), Limit: s.Settings.Config().RepairsPerDay}
+	r := Request{Member: s.Self, Cause: s.cause(), Nonce: s.Incarnations.ID(), Limit: s.Settings.Config().RepairsPerDay, Locked: s.Authority.Locked() != nil}
 	switch {
 	case len(s.Node.Members()) == 1:
 		return Response{Reason: "it has no other member to get its data from", Advice: "save the data now with cleatctl snapshot save, and restore that file or a backup with cleatd restore"}, nil
