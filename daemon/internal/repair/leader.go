@@ -162,7 +162,7 @@ func (s *Service) checkMajority(ctx context.Context, r Request) *Response {
 	for _, p := range []Probe{{}, {Pass: r.Nonce}} { // the cheap round first
 		if unfit := s.survey(ctx, voters, p, true); len(voters)-len(unfit) <= len(voters)/2 {
 			return &Response{Reason: "the other voters are no healthy majority: " + strings.Join(unfit, ", "),
-				Advice: "the repair continues once they run and have verified their files; if one is corrupt too, add a member with cleatctl invite"}
+				Advice: "the repair continues once they run and have verified their files; if one is corrupt too, make a healthy one the leader with cleatctl move-leader, then add a member with cleatctl invite"}
 		}
 	}
 	return nil
