@@ -291,37 +291,13 @@ func TestBackups_LeaveTheReserveOfTheirDisk(t *testing.T) {
 }
 
 // A certificate does not raise the revision, but is worth a backup.
-func TestRestore_IgnoresClustersThatStoredNothing(t *testing.T) {
-	folder := t.TempDir()
-	save := func(m *testMember) string {
-		c := *m.d.config()
-		c.BackupTo = folder
-		saved, err := m.member().backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64))
-		must(t, err)
-		return saved.Name()
-	}
-	restore := func() (RestoreResult, error) {
-		return Restore(testOptions(t, shortDir(t)), RestoreOptions{File: folder})
-	}
-	one, two := startMember(t, testOptions(t, shortDir(t))), startMember(t, testOptions(t, shortDir(t)))
-	if !one.member().backups.Unused(testContext(t)) {
+func TestBackups_BeginWhenTheClusterStoresSomething(t *testing.T) {
+	m := startMember(t, testOptions(t, shortDir(t)))
+	if !m.member().backups.Unused(testContext(t)) {
 		t.Error("a new cluster would save scheduled backups")
 	}
-	empty := save(one)
-	if _, err := restore(); err != nil {
-		t.Errorf("the only backup: %v", err)
-	}
-	two.issue()
-	if two.member().backups.Unused(testContext(t)) {
+	m.issue()
+	if m.member().backups.Unused(testContext(t)) {
 		t.Error("a CA would save no scheduled backups")
-	}
-	want := filepath.Join(folder, save(two))
-	if r, err := restore(); err != nil || r.File != want || len(r.Unused) != 1 || r.Unused[0] != empty {
-		t.Errorf("%+v, %v", r, err)
-	}
-	one.mustPut("k", "v")
-	save(one)
-	if _, err := restore(); !errors.Is(err, errWhichBackup) {
-		t.Errorf("with two clusters in use: %v", err)
 	}
 }

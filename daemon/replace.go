@@ -71,9 +71,6 @@ func Join(o Options, r *admin.JoinRequest, confirm func(question string) bool) (
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, target.Close()) }()
-	if err := errors.Join(checkMember(p.config())...); err != nil { // before the join uses up its token
-		return nil, err
-	}
 	if err := target.ask(""); err != nil {
 		return nil, err
 	}
@@ -98,7 +95,7 @@ func Join(o Options, r *admin.JoinRequest, confirm func(question string) bool) (
 		return nil, fmt.Errorf("%w: %s; if this machine replaces it, run cleatctl member remove %s on a running member, and then this command again",
 			ErrConfig, taken[0], taken[1])
 	case refusal.Code() == codes.Unavailable, refusal.Code() == codes.DeadlineExceeded:
-		return nil, fmt.Errorf("join %s: %s", r.Address, refusal.Message())
+		return nil, fmt.Errorf("join %s: %s; repeat the command when cleatctl status shows a leader there", r.Address, refusal.Message())
 	case strings.Contains(refusal.Message(), "token"): // gRPC does not preserve sentinel errors
 		return nil, fmt.Errorf("%w: join %s: %s; cleatctl invite on a member creates a new token", ErrConfig, r.Address, refusal.Message())
 	}

@@ -7,16 +7,20 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/backup/s3"
+	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/packaged"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -41,8 +45,8 @@ type RestoreOptions struct {
 	// directory with data is refused.
 	Confirm func(question string) bool
 
-	datedLater string   // for RestoreResult
-	unused     []string // likewise
+	datedLater string                    // for RestoreResult
+	installKey func(pkiDir string) error // nil if the CA is not kept
 }
 
 // RestoreProgress counts the bytes read. Total is 0 until the size of the file is known,
@@ -60,11 +64,10 @@ func (r *RestoreOptions) passes() int64 {
 
 // RestoreResult describes the restored cluster.
 type RestoreResult struct {
-	File            string   // the snapshot
-	DatedLater      string   // a backup that was passed over although its name has a later time
-	Unused          []string // backups that were passed over because their clusters had stored nothing
-	Voters          int      // of the old cluster
-	Cluster, Member uint64   // IDs of the new cluster and of its only member
+	File            string // the snapshot
+	DatedLater      string // a backup that was passed over although its name has a later time
+	Voters          int    // of the old cluster
+	Cluster, Member uint64 // IDs of the new cluster and of its only member
 	Revision        int64
 	Changes, Leases int
 	Users, Roles    int
@@ -121,24 +124,33 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 		return done, m.advisor().ToRepeat(err)
 	}
 	return RestoreResult{
-		File: r.File, DatedLater: r.datedLater, Unused: r.unused, Voters: countVoters(snapshot.Reader),
+		File: r.File, DatedLater: r.datedLater, Voters: countVoters(snapshot.Reader),
 		Cluster: m.dir.ClusterID(), Member: m.dir.MemberID(), Revision: revision,
 		Changes: found.Changes, Leases: len(found.Leases), Users: len(found.Auth.Users), Roles: len(found.Auth.Roles),
-		CAKept: r.ClusterKey != nil, CertificateHolders: trust.Holders(),
+		CAKept: r.installKey != nil, CertificateHolders: trust.Holders(),
 	}, nil
 }
 
-// findClusterKey sets r.ClusterKey to a key of this machine that decrypts the CA, unless it
-// is set. It returns a warning if there is none.
+// findClusterKey sets r.installKey, or returns a warning. It prefers this machine's keys to
+// r.ClusterKey, so that a key that systemd provides never reaches the disk in plain text.
 func (r *RestoreOptions) findClusterKey(dir *datadir.Dir, trust *pki.Backup) (warning string) {
-	if r.ClusterKey != nil {
+	path, _ := credential.Path(credential.ClusterKey)
+	provided, _ := os.ReadFile(path) // usually there is none
+	if trust.CheckClusterKey(provided) == nil {
+		r.installKey = func(string) error { return nil }
 		return ""
 	}
-	for _, key := range append(dir.ClusterKeys(), packaged.ClusterKeys()...) {
-		if trust.CheckClusterKey(key) == nil {
-			r.ClusterKey = key
+	for _, text := range dir.ClusterKeys() { // after a rotation, the credential seals the key in the file
+		if trust.CheckClusterKey(slices.Concat(provided, []byte("\n"), text)) == nil {
+			r.installKey = func(to string) error {
+				return errors.Join(durable.MkdirAll(to), durable.WriteFile(filepath.Join(to, "cluster.key"), text))
+			}
 			return ""
 		}
+	}
+	if r.ClusterKey != nil {
+		r.installKey = func(to string) error { return pki.InstallClusterKey(to, r.ClusterKey) }
+		return ""
 	}
 	return " No cluster key on this machine fits the snapshot: without --cluster-key, every client of the cluster CA needs a new certificate."
 }
@@ -207,7 +219,7 @@ func (m *offline) restore(snapshot *file.Reader, found backup.Contents, r Restor
 	if revision, err = backup.Restore(snapshot, found, m.store, m.machine, r.BumpRevision); err != nil {
 		return 0, err
 	}
-	if err := m.restoreLedger(snapshot, r.ClusterKey); err != nil {
+	if err := m.restoreLedger(snapshot, r.installKey); err != nil {
 		return 0, err
 	}
 	if err := splitbrain.NoteRestore(m.machine, m.dir.ClusterID(), found.Members); err != nil {
@@ -233,10 +245,10 @@ func checkCA(snapshot *file.Reader, r RestoreOptions) (*pki.Backup, error) {
 
 // restoreLedger restores the CA and installs its cluster key, or without a key, only what
 // does not depend on the CA. The member gets its certificate at the first start.
-func (m *offline) restoreLedger(snapshot *file.Reader, key []byte) error {
-	if key == nil {
+func (m *offline) restoreLedger(snapshot *file.Reader, installKey func(string) error) error {
+	if installKey == nil {
 		return backup.RestoreLedger(snapshot, m.machine, func(i state.LedgerItem) bool { return pki.RestorableWithoutCA(i.Bucket) })
 	}
 	err := backup.RestoreLedger(snapshot, m.machine, func(i state.LedgerItem) bool { return pki.Restorable(i.Bucket) })
-	return errors.Join(err, pki.InstallClusterKey(m.pkiDir(), key))
+	return errors.Join(err, installKey(m.pkiDir()))
 }

@@ -11,12 +11,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/dustin/go-humanize"
 
-	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/backup/s3"
@@ -44,7 +42,7 @@ func openSnapshot(c *settings.Config, r *RestoreOptions) (*file.Snapshot, error)
 		return nil, err
 	}
 	if info.IsDir() {
-		newest, err := r.chooseBackup(context.Background(), archive.Folder{Path: r.File}, c.DataDir)
+		newest, err := r.chooseBackup(context.Background(), archive.Folder{Path: r.File})
 		if err != nil {
 			return nil, err
 		}
@@ -84,7 +82,7 @@ func fetchSnapshot(ctx context.Context, c *settings.Config, r *RestoreOptions) (
 		return nil, err
 	}
 	if name == "" {
-		newest, err := r.chooseBackup(ctx, bucket, c.DataDir)
+		newest, err := r.chooseBackup(ctx, bucket)
 		if err != nil {
 			return nil, err
 		}
@@ -107,9 +105,9 @@ func fetchSnapshot(ctx context.Context, c *settings.Config, r *RestoreOptions) (
 }
 
 // chooseBackup returns the backup with the highest revision, and sets r.datedLater. It
-// refuses to choose between clusters that have stored something, and between the histories
-// of a cluster that has lost changes. dir is for temporary files.
-func (r *RestoreOptions) chooseBackup(ctx context.Context, from archive.Store, dir string) (newest archive.Backup, err error) {
+// refuses to choose between clusters, and between the histories of a cluster that has lost
+// changes.
+func (r *RestoreOptions) chooseBackup(ctx context.Context, from archive.Store) (newest archive.Backup, err error) {
 	all, err := from.List(ctx)
 	if err != nil {
 		return newest, err
@@ -118,7 +116,6 @@ func (r *RestoreOptions) chooseBackup(ctx context.Context, from archive.Store, d
 		return newest, fmt.Errorf("%w: %s has none; name the folder or the file of a backup", errWhichBackup, r.File)
 	}
 	archive.SortAt(all, time.Now())
-	all = r.withoutUnused(ctx, from, dir, all)
 	type history struct {
 		cluster  uint64
 		diverged bool
@@ -150,44 +147,4 @@ func (r *RestoreOptions) chooseBackup(ctx context.Context, from archive.Store, d
 		r.datedLater = latest.Name()
 	}
 	return newest, nil
-}
-
-// withoutUnused drops the clusters whose newest backup has nothing, unless no other remains,
-// and sets r.unused. Older versions saved one on each machine before it joined.
-func (r *RestoreOptions) withoutUnused(ctx context.Context, from archive.Store, dir string, sorted []archive.Backup) []archive.Backup {
-	newest := map[uint64]archive.Backup{}
-	for _, b := range sorted {
-		if b.Revision >= newest[b.Cluster].Revision {
-			newest[b.Cluster] = b
-		}
-	}
-	used, unused := slices.Clone(sorted), []string(nil)
-	for _, b := range sorted {
-		if len(newest) > 1 && b == newest[b.Cluster] && b.Revision == 1 && hasNothing(ctx, from, dir, b) {
-			used = slices.DeleteFunc(used, func(other archive.Backup) bool { return other.Cluster == b.Cluster })
-			unused = append(unused, b.Name())
-		}
-	}
-	if len(used) == 0 {
-		return sorted
-	}
-	r.unused = unused
-	return used
-}
-
-// hasNothing reads a backup, because leases, users, roles and certificates do not raise the
-// revision. One that cannot be read may have something.
-func hasNothing(ctx context.Context, from archive.Store, dir string, b archive.Backup) bool {
-	f, err := from.Open(ctx, b, dir, func() error { return nil })
-	if err != nil {
-		return false
-	}
-	snapshot, err := file.FromFile(f, b.Name(), false, new(atomic.Int64))
-	if err != nil {
-		return false
-	}
-	defer snapshot.Close()
-	found, err := backup.Check(snapshot.Reader, 0)
-	trust, noCA := checkCA(snapshot.Reader, RestoreOptions{})
-	return err == nil && noCA == nil && found.Changes+len(found.Leases)+len(found.Auth.Users)+len(found.Auth.Roles)+len(trust.Holders()) == 0
 }

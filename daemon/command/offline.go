@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -41,11 +42,12 @@ type offline struct {
 }
 
 // loadOffline reads the packaged settings, unless the caller has chosen a member or is
-// cleatctl, which promises to read none.
+// cleatctl, which promises to read none. Even then root leaves no files of its own to the service.
 func loadOffline(c *cli.Context) (m offline, err error) {
 	path := packaged.ConfigFile()
 	if path == "" || c.String("config") != "" || c.IsSet("data-dir") || os.Getenv("CLEATD_DATA_DIR") != "" || c.IsSet(progressFlag) {
 		m.config, err = load(c)
+		m.sudo = os.Geteuid() == 0 && path != "" && filepath.Clean(m.config.DataDir) == packaged.StateDir
 		return m, err
 	}
 	m.sudo = os.Geteuid() == 0
@@ -68,6 +70,9 @@ func (m offline) asOwner(act func() error) error {
 func (m offline) change(act func() error) error {
 	if !m.starts {
 		return m.asOwner(act)
+	}
+	if err := packaged.LoadCredentials(); err != nil {
+		return err
 	}
 	return packaged.WhileStopped(func() error { return m.asOwner(act) })
 }

@@ -19,7 +19,6 @@ import (
 	"golang.org/x/term"
 
 	"github.com/cleatd/cleat/daemon"
-	"github.com/cleatd/cleat/daemon/internal/packaged"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/pki/export"
 )
@@ -98,9 +97,6 @@ func (b Build) restore(c *cli.Context) error {
 	}
 	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted restore can be repeated
 	options := daemon.RestoreOptions{File: c.Args().First(), SkipHashCheck: c.Bool(skipHashFlag), BumpRevision: bump, Progress: new(daemon.RestoreProgress), ClusterKey: key}
-	if m.sudo && os.Getenv("AWS_ACCESS_KEY_ID") == "" && os.Getenv("CREDENTIALS_DIRECTORY") == "" { // sudo drops the variables
-		_ = os.Setenv("CREDENTIALS_DIRECTORY", packaged.Credentials()) // the name is valid
-	}
 	var r daemon.RestoreResult
 	err = m.change(func() (err error) {
 		if r, err = b.restoreWithProgress(c, m.config, options); err != nil {
@@ -132,9 +128,6 @@ func (b Build) restoreWithProgress(c *cli.Context, config settings.Config, optio
 }
 
 func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
-	if len(r.Unused) > 0 {
-		fmt.Fprintf(os.Stderr, "cleatd: ignored the backups of clusters that had stored nothing: %s\n", strings.Join(r.Unused, ", "))
-	}
 	if r.DatedLater != "" {
 		fmt.Fprintf(os.Stderr, "cleatd: %s is dated later than the restored backup, but has no higher revision: "+
 			"a clock was wrong, or the cluster went back to an earlier revision. To restore it instead, append its name.\n", r.DatedLater)

@@ -17,6 +17,8 @@ import (
 	"sync/atomic"
 	"unicode"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cleatd/cleat/backup/s3"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -32,7 +34,7 @@ const (
 	tokenCredential        = "join-token"    // the token for the join
 	clusterTokenCredential = "cluster-token" // the token that all members share
 	AgentToken             = "agent-token"   // the token with which the machine becomes an agent
-	s3Credential           = "s3-keys"       // the keys for the backups in a bucket
+	S3                     = "s3-keys"       // the keys for the backups in a bucket
 	ClusterKey             = "cluster.key"   // replaces pki/cluster.key
 	Prefix                 = "cleatd."
 )
@@ -54,8 +56,24 @@ func directory() string {
 	return os.Getenv("CREDENTIALS_DIRECTORY")
 }
 
+// provided has the paths of the credentials that Provide has set, by name.
+var provided sync.Map
+
+// Provide sets a credential of a process that systemd has not started. It stays in memory.
+func Provide(name string, text []byte) error {
+	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC) // open until the process exits
+	if err == nil {
+		provided.Store(name, fmt.Sprintf("/proc/self/fd/%d", fd))
+		_, err = unix.Write(fd, text)
+	}
+	return err
+}
+
 // Path returns the path of a credential, "" if there is none.
 func Path(name string) (string, error) {
+	if path, found := provided.Load(name); found {
+		return path.(string), nil
+	}
 	dir := directory()
 	if dir == "" {
 		return "", nil
@@ -129,7 +147,7 @@ func ClusterToken(c *settings.Config) (pki.ClusterToken, error) {
 // S3Keys reads the keys from the credential, else from the environment. There is no other
 // source: an SDK would also ask the metadata address of a cloud.
 func S3Keys() (s3.Keys, error) {
-	path, err := Path(s3Credential)
+	path, err := Path(S3)
 	if err != nil {
 		return s3.Keys{}, err
 	}
@@ -138,11 +156,11 @@ func S3Keys() (s3.Keys, error) {
 	}
 	raw, err := os.ReadFile(path)
 	if err != nil {
-		return s3.Keys{}, datadir.SettingError("credential "+s3Credential, err)
+		return s3.Keys{}, datadir.SettingError("credential "+S3, err)
 	}
 	keys, err := s3.ParseKeys(raw)
 	if err != nil {
-		return keys, fmt.Errorf("credential %s: %w", s3Credential, err)
+		return keys, fmt.Errorf("credential %s: %w", S3, err)
 	}
 	return keys, nil
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package packaged lets a command that root runs act for the packaged cleatd.service: it
-// stops and starts the units, and writes files as the service's user.
+// stops and starts the units, loads the credentials, and writes files as the service's user.
 //
 // The command changes only its effective user, because it reads the administrator's files
 // and starts the units as root. Whenever it is interrupted, the service can use or delete
@@ -23,51 +23,56 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
-// Root is the root of the file system. Tests replace it.
-var Root = "/"
+const (
+	configFile = "/etc/cleat/cleatd.toml"
+	account    = "cleat"
+
+	// StateDir is the data directory that systemd gives to the service's user.
+	StateDir = "/var/lib/cleat"
+)
 
 // ConfigFile returns the path of the packaged settings, "" if they do not exist.
 func ConfigFile() string {
-	path := filepath.Join(Root, "etc/cleat/cleatd.toml")
-	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(configFile); errors.Is(err, fs.ErrNotExist) {
 		return ""
 	}
-	return path
+	return configFile
 }
 
-// Credentials returns the directory from which systemd loads the service's credentials.
-func Credentials() string { return filepath.Join(Root, "etc/credstore") }
-
-// ClusterKeys returns the cluster keys that systemd would pass to the service, if
-// AsOwner runs.
-func ClusterKeys() (keys [][]byte) {
-	if owner != 0 {
-		_ = AsCaller(func() error { keys = readClusterKeys(); return nil }) // without root it finds none
+// LoadCredentials gives this process the service's cluster key and its keys for the bucket,
+// unless the environment has others. It needs root.
+func LoadCredentials() error {
+	names := []string{credential.ClusterKey}
+	if os.Getenv("AWS_ACCESS_KEY_ID") == "" {
+		names = append(names, credential.S3)
 	}
-	return keys
-}
-
-func readClusterKeys() (keys [][]byte) {
-	if key, err := os.ReadFile(filepath.Join(Credentials(), "cleatd.cluster.key")); err == nil {
-		keys = append(keys, key)
-	}
-	sealed := filepath.Join(Credentials()+".encrypted", "cleatd.cluster.key")
-	if _, err := os.Stat(sealed); err == nil {
-		if key, err := exec.Command("systemd-creds", "decrypt", "--name=cluster.key", sealed, "-").Output(); err == nil {
-			keys = append(keys, key)
+	for _, name := range names {
+		path := "/etc/credstore/" + credential.Prefix + name
+		text, err := os.ReadFile(path)
+		sealed := "/etc/credstore.encrypted/" + credential.Prefix + name
+		if _, missing := os.Stat(sealed); missing == nil {
+			path = sealed
+			text, err = run("systemd-creds", "decrypt", "--name="+name, sealed, "-")
+		}
+		if err == nil {
+			err = credential.Provide(name, text)
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("%w: %v; replace or remove the credential %s", settings.ErrConfig, err, path)
 		}
 	}
-	return keys
+	return nil
 }
 
 // owner is the effective user while AsOwner runs, and otherwise 0.
 var owner int
 
-// AsOwner runs act as the owner of the data directory. It gives a new directory to the user
-// cleat. The effective user belongs to the process, so nothing else may run meanwhile.
+// AsOwner runs act as the owner of the data directory. The effective user belongs to the
+// process, so nothing else may run meanwhile.
 func AsOwner(dir string, act func() error) error {
 	uid, gid, err := ownerOf(dir)
 	if err != nil {
@@ -98,28 +103,25 @@ func setUser(uid int) error {
 	return errors.Join(syscall.Seteuid(uid), unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0))
 }
 
+// ownerOf changes the owner only of StateDir, as systemd does. Another path may be a typo, or
+// a symbolic link that the service's user has made.
 func ownerOf(dir string) (uid, gid int, err error) {
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return 0, 0, err
-	}
 	var stat unix.Stat_t
-	if err := unix.Stat(dir, &stat); err != nil {
-		return 0, 0, fmt.Errorf("%s: %w", dir, err)
-	}
-	if _, unused := os.Lstat(filepath.Join(dir, "LOCK")); stat.Uid != 0 || unused == nil { // a member may run as root
+	_, unused := os.Lstat(filepath.Join(dir, "LOCK"))
+	if unix.Stat(dir, &stat) == nil && (stat.Uid != 0 || unused == nil) { // a member may run as root
 		return int(stat.Uid), int(stat.Gid), nil
 	}
-	account, err := user.Lookup(User)
+	u, err := user.Lookup(account)
 	if err != nil {
-		return 0, 0, fmt.Errorf("%v; give %s to the user of cleatd", err, dir)
+		return 0, 0, nil // there is no service, as in a container
 	}
-	uid, _ = strconv.Atoi(account.Uid) // always a number on Linux
-	gid, _ = strconv.Atoi(account.Gid)
-	return uid, gid, os.Chown(dir, uid, gid)
+	if filepath.Clean(dir) != StateDir {
+		return 0, 0, fmt.Errorf("%s is no directory of the user %s: correct the setting, or create it for that user", dir, account)
+	}
+	uid, _ = strconv.Atoi(u.Uid) // always a number on Linux
+	gid, _ = strconv.Atoi(u.Gid)
+	return uid, gid, errors.Join(os.MkdirAll(dir, 0o700), os.Chown(dir, uid, gid))
 }
-
-// User is the user of the service. Tests replace it.
-var User = "cleat"
 
 const (
 	service     = "cleatd.service"
@@ -132,7 +134,7 @@ const StopCommand = "sudo systemctl stop " + service + " 'cleatd*.socket'"
 
 // HasSystemd reports whether systemd manages this machine.
 func HasSystemd() bool {
-	_, err := os.Stat(filepath.Join(Root, "run/systemd/system"))
+	_, err := os.Stat("/run/systemd/system")
 	return err == nil
 }
 
@@ -173,13 +175,18 @@ func WhileStopped(act func() error) error {
 	return nil
 }
 
-func systemctl(verb string, units ...string) (output string, err error) {
+func systemctl(verb string, units ...string) (string, error) {
+	stdout, err := run("systemctl", append([]string{verb}, units...)...)
+	return strings.TrimSpace(string(stdout)), err
+}
+
+func run(program string, args ...string) ([]byte, error) {
 	var stderr strings.Builder
-	command := exec.Command("systemctl", append([]string{verb}, units...)...)
+	command := exec.Command(program, args...)
 	command.Stderr = &stderr
 	stdout, err := command.Output()
 	if err != nil {
-		err = fmt.Errorf("systemctl %s %s: %w: %s", verb, strings.Join(units, " "), err, strings.TrimSpace(stderr.String()))
+		err = fmt.Errorf("%s %s: %v: %s", program, strings.Join(args, " "), err, strings.TrimSpace(stderr.String()))
 	}
-	return strings.TrimSpace(string(stdout)), err
+	return stdout, err
 }
