@@ -20,9 +20,9 @@ import (
 )
 
 // TestThreeMachines_FormAClusterAndSurviveFailures forms the cluster of the
-// README. Then members are upgraded, lose power and are cut off while clients
-// write, and no acknowledged write may be lost. It runs on one release because
-// systemd does not matter here.
+// README. Then members are upgraded, lose power, are cut off and corrupted while clients
+// write, the cluster is restored and recovered, and no acknowledged write may be lost. It
+// runs on one release because the version of systemd does not matter here.
 func TestThreeMachines_FormAClusterAndSurviveFailures(t *testing.T) {
 	n := newNetwork(t)
 	members := make([]*machine, 3)
@@ -79,6 +79,26 @@ func TestThreeMachines_FormAClusterAndSurviveFailures(t *testing.T) {
 		w.awaitPuts()
 		w.checkAcked(client.networkClient(bundle, endpoints...))
 	})
+	t.Run("a corrupt member repairs itself", func(t *testing.T) {
+		w := start(t)
+		corruptMember(t, members)
+		w.awaitPuts()
+		w.checkAcked(client.networkClient(bundle, endpoints[2]))
+	})
+	for _, c := range []struct {
+		name string
+		run  func(*testing.T, []*machine)
+	}{
+		{"the documented commands restore a backup", restoreCluster},
+		{"the documented commands recover a member", recoverCluster},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			w := start(t)
+			w.stop()
+			c.run(t, members)
+			w.checkAcked(client.networkClient(bundle, endpoints...)) // with the old certificate
+		})
+	}
 }
 
 // formCluster forms a cluster of machines that have only the package file.

@@ -67,12 +67,18 @@ func TestClusterKey_MissingKeyLeavesTheMemberServing(t *testing.T) {
 		}
 
 		// The new key is on the disk, sealed with the old one, until it is sealed too.
-		m.sh("cleatctl ca key rotate; cleatctl ca key export new.age --passphrase-file pass")
+		// A restore needs both for the CA.
+		m.sh("cleatctl ca key rotate; cleatctl snapshot save backup.db; " + stopMember)
+		wantContains(t, m.run("cleatd", "restore", "backup.db", "--discard"), "The CA is kept")
+		m.sh("cleatctl ca key export new.age --passphrase-file pass")
 		wantContains(t, m.run("cleatctl", "status"), "contains an old cluster key")
 		m.run("cleatctl", "ca", "key", "seal")
 		if output := m.run("cleatctl", "status"); strings.Contains(output, "old cluster key") || strings.Contains(output, "LOCKED") {
 			t.Errorf("after the renewal of the credential: %s", output)
 		}
 		m.run("cleatctl", "cert", "issue", "carol")
+
+		m.sh(stopMember + "; cleatctl snapshot restore backup.db --discard")
+		m.wantServiceOwnsData()
 	})
 }
