@@ -237,7 +237,7 @@ func (r *Log) handleUnreadable(index uint64, err error) error {
 		r.logger.Error("raft: an old entry is unreadable; nothing is lost, but check the disk", "err", err)
 		return hraft.ErrLogNotFound
 	}
-	err = Damaged(err)
+	err = Damaged(r.locate(index, err))
 	r.fail(err)
 	return err
 }

@@ -4,6 +4,7 @@ package storage
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"math"
@@ -12,6 +13,7 @@ import (
 	hraft "github.com/hashicorp/raft"
 
 	"github.com/cleatd/cleat/internal/ondisk"
+	"github.com/cleatd/cleat/raft/logstore"
 )
 
 // fileStore is a store of package logstore. verify checks the entries of a log
@@ -41,6 +43,24 @@ func (s *Store) LiveFiles() (files []ondisk.File) {
 		}})
 	}
 	return files
+}
+
+// locate adds the offset of the corrupt write to the error of an entry in a segment.
+func (r *Log) locate(index uint64, err error) error {
+	path := logstore.FileOf(r.path, index)
+	store, ok := r.store.(fileStore)
+	if !ok || path == r.path {
+		return err
+	}
+	for _, f := range store.LiveFiles(nil) {
+		if f.Path != path {
+			continue
+		}
+		if where := f.Verify(func(int) error { return nil }); where != nil {
+			return fmt.Errorf("%w; %v", err, where)
+		}
+	}
+	return err
 }
 
 func (s *Store) verifySnapshot(path string, throttle ondisk.Throttle) error {
