@@ -23,6 +23,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/salvage"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
@@ -337,6 +338,20 @@ func TestSalvageCommand_EnablesAuthenticationIfItsTableIsLost(t *testing.T) {
 	}
 }
 
+func TestSalvageCommand_WarnsOfAnOutdatedMemberAndANewerFormat(t *testing.T) {
+	o := testOptions(t, shortDir(t))
+	m := startMember(t, o)
+	must(t, m.member().dir.WriteNote(datadir.OutdatedNote, "it has diverged"), m.shutdown())
+	replaceIn(t, filepath.Join(o.Config.DataDir, "member.json"), `"format": 1`, `"format": 3`)
+	r, err := salvageDir(t, o.Config.DataDir)
+	must(t, err)
+	for _, says := range []string{"it has diverged", "install a newer cleatd", "--bump-revision"} {
+		if !strings.Contains(r.String(), says) {
+			t.Errorf("the report does not say %q:\n%s", says, r)
+		}
+	}
+}
+
 func TestSalvageCommand_Refuses(t *testing.T) {
 	o, out := testOptions(t, shortDir(t)), shortDir(t)
 	m, dir, file := startMember(t, o), o.Config.DataDir, filepath.Join(out, "new.db")
@@ -349,6 +364,10 @@ func TestSalvageCommand_Refuses(t *testing.T) {
 	refused(dir, file, "is in use")
 	must(t, m.shutdown(), os.Symlink(filepath.Join(dir, "pki"), filepath.Join(out, "link")))
 	refused(dir, filepath.Join(out, "link", "new.db"), "inside the data directory")
+	refused(dir, out+"/link/../new.db", "inside the data directory")
+	segments, elsewhere := filepath.Join(dir, "raft", "wal"), filepath.Join(shortDir(t), "wal")
+	must(t, os.Rename(segments, elsewhere), os.Symlink(elsewhere, segments))
+	refused(dir, filepath.Join(elsewhere, "new.db"), "inside the data directory")
 	refused(dir, filepath.Join(out, "link"), "exists")
 	refused(dir, filepath.Join(out, "missing", "new.db"), "cannot write beside")
 	refused(shortDir(t), file, "neither state/ nor raft/")

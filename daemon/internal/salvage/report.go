@@ -31,6 +31,7 @@ type Report struct {
 	Compacted bool     // the history was dropped
 	Lost      Keys     // left out, because their newest version may be unreadable
 	Missing   []string // side tables, as sentences
+	Doubts    []string // why even intact data may be stale or wrong
 
 	Unapplied   Writes // readable entries after Index
 	Unconfirmed Writes // applied entries that may not have been committed
@@ -38,7 +39,7 @@ type Report struct {
 
 // Whole reports whether the snapshot has all that the member had.
 func (r *Report) Whole() bool {
-	return !r.Unplaced && !r.LogCut && !r.Compacted && len(r.Missing) == 0 && r.Unapplied.Entries == 0
+	return !r.Unplaced && !r.LogCut && !r.Compacted && len(r.Missing) == 0 && len(r.Doubts) == 0 && r.Unapplied.Entries == 0
 }
 
 // String returns the report for a person.
@@ -61,6 +62,9 @@ func (r *Report) String() string {
 	for _, table := range r.Missing {
 		say(true, "- %s", table)
 	}
+	for _, reason := range r.Doubts {
+		say(true, "- Any key may be stale or wrong, because %s", usertext.Line(reason))
+	}
 	say(r.Unconfirmed.Entries > 0, "\nIncluded, but possibly never acknowledged: %s", r.Unconfirmed)
 	say(!r.Alone, "\nOther members, if there are any, may have newer writes. Do not restore while their cluster runs.")
 	say(!r.Whole(), "\nCompare with your newest backup, which may be more complete.")
@@ -72,7 +76,7 @@ func (r *Report) String() string {
 		command += " --bump-revision 1000000000 --mark-compacted"
 	}
 	say(true, "\nNext, create a new cluster from the snapshot:\n  %s", command)
-	say(r.ClusterKey == "", "That creates a new CA. If the snapshot has the old one and you have exported its key, add --cluster-key FILE.")
+	say(r.ClusterKey == "", "The directory has no cluster key for the snapshot's CA. If you have exported the key, add --cluster-key FILE to keep the CA.")
 	return b.String()
 }
 

@@ -28,6 +28,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cleatd/cleat/backup"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/diskspace"
@@ -43,7 +44,12 @@ import (
 // files are beside that. If their disk fails, it leaves goroutines behind, because Pebble may
 // be blocked.
 func Run(ctx context.Context, dir, file string) (_ *Report, err error) {
-	if err := checkPaths(dir, file); err != nil {
+	folder, name := filepath.Split(file)
+	folder, err = filepath.EvalSymlinks(folder + ".") // filepath.Dir would misplace link/../file
+	if err != nil {
+		return nil, cannotWrite(file, err)
+	}
+	if err := checkPaths(dir, folder, file); err != nil {
 		return nil, fmt.Errorf("%w: %w", settings.ErrConfig, err)
 	}
 	if lock, err := os.Open(filepath.Join(dir, "LOCK")); err == nil { // a kept directory has none
@@ -52,9 +58,9 @@ func Run(ctx context.Context, dir, file string) (_ *Report, err error) {
 			return nil, fmt.Errorf("%w: %q is in use: stop cleatd first, or save a running member's data with cleatctl snapshot save", settings.ErrConfig, dir)
 		}
 	}
-	scratch, err := os.MkdirTemp(filepath.Dir(file), ".cleatd-salvage-")
+	scratch, err := os.MkdirTemp(folder, ".cleatd-salvage-")
 	if err != nil {
-		return nil, fmt.Errorf("%w: cannot write beside %q: %w; choose another place for the file", settings.ErrConfig, file, err)
+		return nil, cannotWrite(file, err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(scratch)) }()
 	var r *Report
@@ -78,22 +84,26 @@ func Run(ctx context.Context, dir, file string) (_ *Report, err error) {
 	case err != nil:
 		return nil, fmt.Errorf("%q was not written: %w", file, err)
 	}
-	r.File = file
-	return r, publish(written, file)
+	r.File, r.Doubts = file, datadir.Doubts(dir)
+	return r, publish(written, filepath.Join(folder, name))
 }
 
-func checkPaths(dir, file string) error {
+func cannotWrite(file string, err error) error {
+	return fmt.Errorf("%w: cannot write beside %q: %w; choose another place for the file", settings.ErrConfig, file, err)
+}
+
+func checkPaths(dir, fileFolder, file string) error {
 	if _, err := os.Lstat(file); err == nil {
 		return fmt.Errorf("%q exists: choose another name for the snapshot", file)
 	}
 	found := 0
-	for _, folder := range []string{".", "state", "raft"} { // each may be a symbolic link
+	for _, folder := range []string{".", "state", "raft", "raft/wal"} { // each may be a symbolic link
 		path := filepath.Join(dir, folder)
 		switch err := fs.WalkDir(os.DirFS(path), ".", checkAccess(path, folder != ".")); {
 		case errors.Is(err, fs.ErrPermission):
 			return fmt.Errorf("%w: run the command as root or as the user of cleatd", err)
 		case err != nil:
-		case contains(path, filepath.Dir(file)):
+		case contains(path, fileFolder):
 			return fmt.Errorf("%q is inside the data directory, which must not change: choose a place outside of it", file)
 		default:
 			found++
