@@ -4,12 +4,14 @@ package files
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 
 	"github.com/urfave/cli/v2"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
@@ -48,6 +50,7 @@ Examples:
 			&cli.BoolFlag{Name: "leased", Usage: "Include keys on leases; the file does not record the leases"},
 			&cli.BoolFlag{Name: "force", Usage: "Replace an existing file"},
 			cmdline.RawPrefixFlag(),
+			cmdline.ConsistencyFlag(),
 		},
 		Action: runExport,
 	}
@@ -65,7 +68,14 @@ func runExport(c *cli.Context) error {
 	if info, err := os.Stat(path); err == nil && !output.IsStdout(path) && info.Mode().IsRegular() && info.Size() > 0 && !c.Bool("force") {
 		return fmt.Errorf("%s exists and may have edits: use another name, or --force to replace it", path)
 	}
+	serializable, err := cmdline.Serializable(c)
+	if err != nil {
+		return err
+	}
 	return timeline.WithMoment(c, "at", func(s *connect.Session, at timeline.Moment) error {
+		if serializable {
+			s.KV = serializableKV{s.KV}
+		}
 		snapshot, err := readPrefix(s, c.Args().First(), at.Revision, plan.Limit{})
 		if err != nil {
 			return err
@@ -85,6 +95,17 @@ func runExport(c *cli.Context) error {
 		return s.Out.PrintOutcome(map[string]any{"path": path, "keys": len(f.Entries), "revision": f.Revision},
 			"Exported %s at revision %d to %s", terminal.FormatKeys(int64(len(f.Entries))), f.Revision, path)
 	})
+}
+
+// serializableKV reads without a quorum.
+type serializableKV struct{ clientv3.KV }
+
+func (kv serializableKV) Get(ctx context.Context, key string, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	return kv.KV.Get(ctx, key, append(options, clientv3.WithSerializable())...)
+}
+
+func (kv serializableKV) GetStream(ctx context.Context, key string, options ...clientv3.OpOption) (clientv3.GetStreamChan, error) {
+	return kv.KV.GetStream(ctx, key, append(options, clientv3.WithSerializable())...)
 }
 
 func exportFormat(c *cli.Context, path string) (string, error) {

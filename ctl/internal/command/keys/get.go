@@ -44,7 +44,7 @@ Examples:
 			&cli.Int64Flag{Name: "limit", DefaultText: "no limit", Usage: "Return at most `N` keys"},
 			&cli.Int64Flag{Name: "rev", DefaultText: "the latest", Usage: "Read the state at revision `REV`"},
 			&cli.StringFlag{Name: "at", Usage: "Read the state at `TIME` or a revision, such as '10 minutes ago', 14:00 or 2026-05-01T08:00"},
-			&cli.StringFlag{Name: "consistency", Value: "l", Usage: "Consistency `MODE`: l (linearizable), or s (serializable: faster, may be stale)"},
+			cmdline.ConsistencyFlag(),
 			&cli.StringFlag{Name: "order", Usage: "Sort `ORDER`: ASCEND or DESCEND"},
 			&cli.StringFlag{Name: "sort-by", Usage: "Sort by `FIELD`: KEY, VERSION, CREATE, MODIFY or VALUE"},
 			&cli.BoolFlag{Name: "keys-only", Usage: "Print keys without their values"},
@@ -137,7 +137,7 @@ func getOp(c *cli.Context) (clientv3.Op, error) {
 	if c.Bool("keys-only") && c.Bool("count-only") {
 		return clientv3.Op{}, cmdline.Errorf("--keys-only and --count-only cannot be combined")
 	}
-	consistency, err := consistencyOption(c)
+	serializable, err := cmdline.Serializable(c)
 	if err != nil {
 		return clientv3.Op{}, err
 	}
@@ -150,7 +150,10 @@ func getOp(c *cli.Context) (clientv3.Op, error) {
 		return clientv3.Op{}, err
 	}
 	options := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(c.Int64("limit")), clientv3.WithRev(max(c.Int64("rev"), 0)), sorting}
-	return clientv3.OpGet(key, slices.Concat(options, consistency, bounds, switchOptions(c))...), nil
+	if serializable {
+		options = append(options, clientv3.WithSerializable())
+	}
+	return clientv3.OpGet(key, slices.Concat(options, bounds, switchOptions(c))...), nil
 }
 
 // optionOfSwitch has the switches of put, get, del and watch that only turn on an option.
@@ -177,16 +180,6 @@ func keyRange(c *cli.Context) (key, end string, err error) {
 		return "", "", cmdline.Errorf("%s needs KEY, or KEY and RANGE_END", c.Command.Name)
 	}
 	return cmdline.ParseRange(c, c.Args().Slice())
-}
-
-func consistencyOption(c *cli.Context) ([]clientv3.OpOption, error) {
-	switch strings.ToLower(c.String("consistency")) {
-	case "l", "linearizable":
-		return nil, nil
-	case "s", "serializable":
-		return []clientv3.OpOption{clientv3.WithSerializable()}, nil
-	}
-	return nil, cmdline.Errorf("invalid --consistency %q: use l or s", c.String("consistency"))
 }
 
 func sortOption(c *cli.Context) (clientv3.OpOption, error) {
