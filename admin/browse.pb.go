@@ -31,6 +31,7 @@ type ListRequest struct {
 	// An agent sets this to the length of the namespace that it has put before the prefix.
 	// The key that equals the namespace is left out, and patterns do not see the namespace.
 	NamespaceLength uint32 `protobuf:"varint,4,opt,name=namespace_length,json=namespaceLength,proto3" json:"namespace_length,omitempty"`
+	Serializable    bool   `protobuf:"varint,5,opt,name=serializable,proto3" json:"serializable,omitempty"` // as in RangeRequest; older members ignore it
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -91,6 +92,13 @@ func (x *ListRequest) GetNamespaceLength() uint32 {
 		return x.NamespaceLength
 	}
 	return 0
+}
+
+func (x *ListRequest) GetSerializable() bool {
+	if x != nil {
+		return x.Serializable
+	}
+	return false
 }
 
 // ListResponse has children, or only shows that the member is making progress.
@@ -662,12 +670,13 @@ var File_browse_proto protoreflect.FileDescriptor
 
 const file_browse_proto_rawDesc = "" +
 	"\n" +
-	"\fbrowse.proto\x12\x0ecleat.admin.v1\"|\n" +
+	"\fbrowse.proto\x12\x0ecleat.admin.v1\"\xa0\x01\n" +
 	"\vListRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\x03R\x05limit\x12)\n" +
-	"\x10namespace_length\x18\x04 \x01(\rR\x0fnamespaceLength\"q\n" +
+	"\x10namespace_length\x18\x04 \x01(\rR\x0fnamespaceLength\x12\"\n" +
+	"\fserializable\x18\x05 \x01(\bR\fserializable\"q\n" +
 	"\fListResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x121\n" +
 	"\bchildren\x18\x02 \x03(\v2\x15.cleat.admin.v1.ChildR\bchildren\x12\x12\n" +

@@ -49,7 +49,8 @@ func serveScan[R browse.Request](s *browseServer, stream *rpcStream, r R, run fu
 		return err
 	}
 	stream.first = &pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End} // the access log records a read of this range
-	out, err := s.newScanStream(stream, keys)
+	list, _ := any(r).(*admin.ListRequest)
+	out, err := s.newScanStream(stream, keys, list.GetSerializable())
 	if err != nil {
 		return err
 	}
@@ -82,8 +83,8 @@ type scanStream struct {
 	checked  *auth.Rules // the newest rules that are known to allow all of readable
 }
 
-func (s *browseServer) newScanStream(stream *rpcStream, keys kv.Range) (*scanStream, error) {
-	id, err := s.reader(stream.ctx, stream.restarted(), false)
+func (s *browseServer) newScanStream(stream *rpcStream, keys kv.Range, serializable bool) (*scanStream, error) {
+	id, err := s.reader(stream.ctx, stream.restarted(), serializable)
 	if err != nil {
 		return nil, err
 	}

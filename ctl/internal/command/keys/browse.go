@@ -86,13 +86,18 @@ Examples:
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "long", Aliases: []string{"l"}, Usage: "Print the size of the value, the revision and the lease before each key"},
 			&cli.Int64Flag{Name: "limit", DefaultText: "no limit", Usage: "Print at most `N` keys and folders"},
+			cmdline.ConsistencyFlag(),
 		},
 		Action: func(c *cli.Context) error { return withPrefix(c, c.Args().Slice(), listChildren) },
 	}
 }
 
 func listChildren(s *connect.Session, prefix []byte) error {
-	r := &admin.ListRequest{Prefix: prefix, Limit: s.CLI.Int64("limit")}
+	serializable, err := cmdline.Serializable(s.CLI)
+	if err != nil {
+		return err
+	}
+	r := &admin.ListRequest{Prefix: prefix, Limit: s.CLI.Int64("limit"), Serializable: serializable}
 	found, long, shown := 0, s.CLI.Bool("long"), terminal.StartProgress(s.CLI, "listing", terminal.FormatEntries)
 	last, err := receiveScan(s, browseClient(s).List, r, func(reply *admin.ListResponse) error {
 		children := output.Map(reply.Children, func(c *admin.Child) listedChild {
