@@ -177,7 +177,9 @@ messages.`,
 sooner. Use the same value on all members. The minimum TTL of leases is 1.5 times this value, and at least 2 s.`,
 	"hash-interval": `If the data of the members differs, the CORRUPT alarm is raised, as in etcd. A comparison of a large
 store takes longer than the interval, and continues across compactions. Data that has not changed is compared at most every
-4 hours. The metric cleat_hash_comparison_age_seconds is the time since the last complete comparison.`,
+4 hours. The metric cleat_hash_comparison_age_seconds is the time since the last complete comparison.
+
+0 also turns off the scrub, which verifies this member's files once a day. Below 10s, the scrub runs continuously.`,
 	"trusted-ca-file": `Each file may contain several CAs and have up to 2 MiB. They count on the client port only. Give all members the same ones;
 cleatctl status reports a difference. A member starts although a file is missing, and refuses that file's clients until it appears.`,
 	"trusted-ca-users": `A * matches any text. A pattern with :// or urn: matches URI names, which are tried first, and any other the common name.
