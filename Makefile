@@ -123,6 +123,7 @@ faults: setup build faulty ## break members, disks, clocks and networks for long
 	CHECK=1 sh packaging/dev/run-cluster.sh
 	@$(GO_TEST) ./test/crash -run Kill_ -kills 500
 	@$(GO_TEST) -v ./test/crash -run 'Failover|RollingRestart' -failovers 50
+	@$(GO_TEST) -v -timeout 0 ./test/crash -run Repair_NeedsNoOperator -corruptions 100
 	@$(GO_TEST) -v ./test/faults -for 10m
 
 .PHONY: fleet

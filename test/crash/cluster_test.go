@@ -27,6 +27,7 @@ type cluster struct {
 	processes [3]*process
 	clients   [3]*clientv3.Client // one for each member
 	ids       [3]uint64
+	metrics   [3]string  // addresses
 	remote    dialConfig // over TLS
 }
 
@@ -47,15 +48,25 @@ func startCluster(t *testing.T) *cluster {
 // startVersions starts a cluster in which each member runs a program of its own.
 func startVersions(t *testing.T, programs [3]string) *cluster {
 	t.Helper()
+	return startWith(t, programs, nil, func(*cluster) {})
+}
+
+// startWith gives all members flags, and calls prepare before the first one has others.
+func startWith(t *testing.T, programs [3]string, flags []string, prepare func(*cluster)) *cluster {
+	t.Helper()
 	c := &cluster{t: t}
 	for i := range c.members {
 		peer, client := testprocess.FreeAddress(t, firstPort), testprocess.FreeAddress(t, firstPort)
 		c.members[i] = newMember(t, fmt.Sprint("--name=m", i+1), "--advertise=127.0.0.1", "--listen-peer="+peer, "--listen-client="+client, "--listen-ca=127.0.0.1:0")
+		c.metrics[i] = testprocess.FreeAddress(t, firstPort)
+		c.members[i].flags = slices.Concat(c.members[i].flags, flags, []string{"--listen-metrics=" + c.metrics[i]})
 		c.members[i].program = programs[i]
 		c.processes[i] = c.members[i].start(t)
 		c.clients[i] = c.processes[i].newClient(t)
 		t.Cleanup(func() { _ = c.clients[i].Close() })
-		if i > 0 {
+		if i == 0 {
+			prepare(c)
+		} else {
 			c.members[i].ctl(t, strings.Fields(c.members[0].ctl(t, "invite"))[1:]...)
 		}
 		c.remote.endpoints = append(c.remote.endpoints, client)

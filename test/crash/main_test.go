@@ -18,7 +18,8 @@
 //     earlier revision.
 //
 // The tests of a cluster kill the leader, a joining member, or all members at
-// once, during failover, rolling restarts, recovery and rotations.
+// once, during failover, rolling restarts, recovery and rotations. The test of
+// repairs corrupts their files, and only restarts processes as systemd does.
 //
 // Run one test with
 //

@@ -30,19 +30,29 @@ type workload struct {
 	failures    []error
 }
 
+func newWorkload() *workload {
+	return &workload{acked: map[string]string{}, lastAnswers: map[uint64][writers]time.Time{}}
+}
+
 // writers is the number of clients that write concurrently.
 const writers = 8
 
 // startWriters starts a workload and returns the function that stops it.
 func (c *cluster) startWriters() (w *workload, stop func()) {
 	c.t.Helper()
-	w = &workload{acked: map[string]string{}, lastAnswers: map[uint64][writers]time.Time{}}
+	return c.startClients((*workload).write)
+}
+
+// startClients is startWriters for clients that each run write.
+func (c *cluster) startClients(write func(*workload, context.Context, *clientv3.Client, int)) (w *workload, stop func()) {
+	c.t.Helper()
+	w = newWorkload()
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var all sync.WaitGroup
 	for id := range writers {
 		client := c.dial(id)
 		w.clients = append(w.clients, client)
-		all.Go(func() { w.write(ctx, client, id) })
+		all.Go(func() { write(w, ctx, client, id) })
 	}
 	return w, sync.OnceFunc(func() {
 		cancel()
@@ -55,24 +65,29 @@ func (c *cluster) startWriters() (w *workload, stop func()) {
 
 func (w *workload) write(ctx context.Context, client *clientv3.Client, id int) {
 	for n := 0; ctx.Err() == nil; n++ {
-		key, text := fmt.Sprintf("w%d/%08d", id, n), fmt.Sprint(n)
-		short, cancel := context.WithTimeout(ctx, 10*time.Second)
-		began := time.Now()
-		r, err := client.Put(short, key, text)
-		cancel()
-		w.mu.Lock()
-		w.slowest[id] = max(w.slowest[id], time.Since(began))
-		switch {
-		case err == nil:
-			w.acked[key] = text
-			w.ackTimes = append(w.ackTimes, time.Now())
-			answers := w.lastAnswers[r.Header.MemberId]
-			answers[id] = time.Now()
-			w.lastAnswers[r.Header.MemberId] = answers
-		case ctx.Err() == nil:
-			w.failures = append(w.failures, fmt.Errorf("%s: %w", key, err))
-		}
-		w.mu.Unlock()
+		w.put(ctx, client, id, writerKey(id, n), fmt.Sprint(n))
+	}
+}
+
+func writerKey(id, n int) string { return fmt.Sprintf("w%d/%08d", id, n) }
+
+func (w *workload) put(ctx context.Context, client *clientv3.Client, id int, key, text string) {
+	short, cancel := context.WithTimeout(ctx, 10*time.Second)
+	began := time.Now()
+	r, err := client.Put(short, key, text)
+	cancel()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.slowest[id] = max(w.slowest[id], time.Since(began))
+	switch {
+	case err == nil:
+		w.acked[key] = text
+		w.ackTimes = append(w.ackTimes, time.Now())
+		answers := w.lastAnswers[r.Header.MemberId]
+		answers[id] = time.Now()
+		w.lastAnswers[r.Header.MemberId] = answers
+	case ctx.Err() == nil:
+		w.failures = append(w.failures, fmt.Errorf("%s: %w", key, err))
 	}
 }
 
