@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -91,7 +92,10 @@ func TestRepair_NeedsNoOperator(t *testing.T) {
 	}
 }
 
-// TestRepair_Times measures a repair that only the scrub can cause, because no client reads.
+// finding matches the log line of the scrub, or the error of a read such as a compaction's.
+var finding = regexp.MustCompile(`(?m)^(cleatd:|.*level=ERROR).*corrupt.*`)
+
+// TestRepair_Times measures a repair without clients, whose reads would find the corruption first.
 func TestRepair_Times(t *testing.T) {
 	if *repairMB == 0 {
 		t.Skip("needs -repair-mb")
@@ -110,9 +114,10 @@ func TestRepair_Times(t *testing.T) {
 	c.members[v.index].flags = append(c.members[v.index].flags, repairFlags[0])
 	c.processes[v.index] = c.members[v.index].start(t)
 	began := time.Now()
-	v.await("the corruption is detected", func() bool { return strings.Contains(v.output(), "corrupt") })
+	v.await("the corruption is detected", func() bool { return finding.MatchString(v.output()) })
 	detected := time.Now()
 	v.awaitRepaired()
+	t.Log(finding.FindString(v.output()))
 	t.Logf("%d MB, %s: detected %v after the start of the member, a voter again %v later", *repairMB, what,
 		detected.Sub(began).Round(time.Millisecond), time.Since(detected).Round(time.Millisecond))
 	compareHashes(t, c.clients[(v.index+1)%3], c.clients[v.index])
