@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -74,14 +76,18 @@ func (p *process) repairAddresses() []string {
 // explainFatal adds advice to the error that stops the running role. A corrupt member exits
 // with code 1, because Pebble does not return from a fatal error, and its next start repairs it.
 func (d *Daemon) explainFatal(err error) error {
-	if !errors.Is(err, ErrConfig) && d.mayRepair(err) {
+	cause := err
+	if errors.Is(err, fs.ErrNotExist) && !raft.HasFiles(filepath.Join(d.dir.Path(), "raft")) {
+		cause = fmt.Errorf("%w: the log is missing: %w", raft.ErrDamaged, err)
+	}
+	if !errors.Is(err, ErrConfig) && d.mayRepair(cause) {
 		note, unreadable := d.dir.ReadRepair()
-		note.Cause = diagnosis.OneLine(err)
+		note.Cause = diagnosis.OneLine(cause)
 		if m, isMember := d.role.(*member); isMember && !m.node.Status().Replaying {
 			note.Applied = m.node.LastApplied()
 		}
 		if unreadable == nil && d.dir.NoteRepair(note) == nil {
-			return fmt.Errorf("data directory %s: %w; the next start of cleatd repairs this member", d.dir.Path(), err)
+			return fmt.Errorf("data directory %s: %w; the next start of cleatd repairs this member", d.dir.Path(), cause)
 		}
 	}
 	return d.role.advisor().OnDisk(d.role.advisor().OnContent(err))
@@ -196,7 +202,9 @@ func (r *repairRole) requestRemoval() error {
 
 // send asks one member after the other, until the leader has decided.
 func (r *repairRole) send(request repair.Request) repair.Response {
-	last := repair.Response{Reason: "no other member responds", Advice: "start the other members; if they are corrupt or lost too, stop cleatd and run " + r.advisor().SalvageCommand()}
+	last := repair.Response{Reason: "no other member responds", Advice: "start the other members; " +
+		"if one was recovered or restored, run cleatctl invite there, and its command here with --discard; " +
+		"if they are corrupt or lost too, stop cleatd and run " + r.advisor().SalvageCommand()}
 	for _, address := range r.repairAddresses() {
 		ctx, cancel := context.WithTimeout(r.removed, repair.AskTimeout)
 		response, err := repair.Send(ctx, r.peers, address, request)

@@ -194,6 +194,22 @@ func TestRepair_ReplacesAMemberWhateverIsCorrupt(t *testing.T) {
 	}
 }
 
+func TestRepair_FollowsTheLossOfARunningLog(t *testing.T) {
+	c := startRepairCluster(t, func(*Options) {})
+	old := c.stop(2)
+	m := c.start(2)
+	m.awaitKeys()
+	testprocess.Eventually(t, "the log is deleted", func() error { return os.RemoveAll(filepath.Join(c.options[2].Config.DataDir, "raft")) })
+	for _, size := range []int{600 << 10, 600 << 10, 600 << 10, repairSize} { // they need a new segment
+		testprocess.Eventually(t, "a put", func() error { return c.members[0].put("0", size) })
+	}
+	if err := m.awaitExit(); err == nil || errors.Is(err, ErrConfig) {
+		t.Fatalf("systemd would not restart it after %v", err)
+	}
+	c.start(2)
+	c.awaitRepaired(2, old)
+}
+
 func TestRepair_DeletesOnlyWhatTheClusterHas(t *testing.T) {
 	c := startRepairCluster(t, func(o *Options) { o.Config.HashInterval, o.Config.RepairsPerDay = time.Hour, 3 })
 	old := c.stop(2)
