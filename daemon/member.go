@@ -121,7 +121,7 @@ func (m *member) openState() error {
 	if err := m.storage.open(m.process, m.registry, m.failMachine); err != nil {
 		return err
 	}
-	m.facts.Salvage = m.store.Salvaging() || m.yielded()
+	m.facts.Salvage, m.facts.Yielded = m.store.Salvaging(), m.yielded()
 	m.state = m.facts.State()
 	store := m.store // shutdown clears the field
 	m.quota = disk.NewQuota(m.config().QuotaBytes, func() int64 { total, _ := store.Size(); return total }, m.log)

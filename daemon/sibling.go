@@ -20,9 +20,9 @@ import (
 )
 
 // A restored member yields if another machine already serves a restore of the same cluster;
-// see package splitbrain. It is the only voter, so it then runs like a superseded member that
-// salvages: it applies its log and holds no election. It serves only its Unix socket and its
-// metrics. It never joins the other cluster by itself, because it may have the better backup.
+// see package splitbrain. It is the only voter, so in the state lifecycle.Yielded it applies
+// its log and holds no election. It serves only its Unix socket and its metrics. It never joins
+// the other cluster by itself, because it may have the better backup.
 
 // errYielded aborts the start of a member that has just yielded.
 var errYielded = errors.New("this member yields to another restored one")

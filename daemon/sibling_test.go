@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -64,6 +65,9 @@ func restoredAt(t *testing.T, o Options, r RestoreOptions) Options {
 func (m *testMember) hasYielded(to *testMember) {
 	m.t.Helper()
 	m.awaitFinding(doctor.Fault, "also restored at "+to.d.config().ListenPeer)
+	if line, notices := m.member().statusText(), m.member().salvageNotices(); !strings.HasPrefix(line, "yielded to another restored member") || notices != nil {
+		m.t.Errorf("its status is %q, with the notices %v", line, notices)
+	}
 	if _, err := m.client.Put(clientv3.WithRequireLeader(testContext(m.t)), "lost", "x"); err == nil {
 		m.t.Error("it accepts a write")
 	}

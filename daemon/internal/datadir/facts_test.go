@@ -179,6 +179,8 @@ func samples() map[lifecycle.State]files {
 		lifecycle.Corrupt:             member(files{"state/CORRUPT": ""}),
 		lifecycle.Recovering:          member(files{"raft/recovering": "", SupersededNote: why}),
 		lifecycle.Salvaging:           member(files{"state/SALVAGE": ""}),
+		lifecycle.LogMissing:          {"member.json": founderJSON, "state/": "", StartedNote: ownNote},
+		lifecycle.Yielded:             member(files{SupersededNote: ownNote + "yield"}),
 		lifecycle.Superseded:          member(files{SupersededNote: why}),
 		lifecycle.SupersededAlone:     member(files{SupersededNote: why}),
 		lifecycle.SupersededSalvaging: member(files{SupersededNote: why, "state/SALVAGE": ""}),
@@ -199,6 +201,7 @@ func stateOf(t *testing.T, path string) lifecycle.State {
 		t.Fatal(err)
 	}
 	facts.Salvage = exists(filepath.Join(path, "state/SALVAGE"))
+	facts.Yielded = facts.Superseded == "yield"
 	switch s := facts.State(); {
 	case s.Refuses(), s.Salvages(), s == lifecycle.Repairing:
 	case exists(filepath.Join(path, "state/CORRUPT")):
@@ -238,6 +241,8 @@ func cause(t *testing.T, path string, from, to lifecycle.State) error {
 		return d.WriteNote(OutdatedNote, "why")
 	case lifecycle.Superseded:
 		return d.WriteNote(SupersededNote, "why")
+	case lifecycle.Yielded:
+		return d.WriteNote(SupersededNote, "yield")
 	case lifecycle.Corrupt:
 		files{"state/CORRUPT": ""}.writeTo(t, path)
 	case lifecycle.Salvaging:

@@ -40,6 +40,7 @@ const (
 	Corrupt
 	Recovering
 	SupersededAlone
+	Yielded
 	SupersededSalvaging
 	Salvaging
 	Superseded
@@ -68,6 +69,7 @@ type Facts struct {
 	// Salvage is known once the store is open. Package kv alone decides whether its
 	// marker file still applies.
 	Salvage bool
+	Yielded bool // Superseded names another restore of the same cluster; package splitbrain knows that text
 }
 
 // State returns the first state in [Table] whose condition holds. It never returns one

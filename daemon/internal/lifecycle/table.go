@@ -56,12 +56,12 @@ var Table = [...]Row{
 	Restoring: {
 		Name: "restoring", mode: refuse, holds: func(f Facts) bool { return f.Restoring },
 		When:   "`restoring` exists without `member.json`: a restore was interrupted.",
-		WayOut: "Repeat [the restore](../operate/restore.md), or empty the directory.",
+		WayOut: "Repeat [the restore](../operate/restore.md), or run `cleatd join`.",
 	},
 	Orphaned: {
 		Name: "orphaned", mode: refuse, holds: func(f Facts) bool { return f.Orphan != "" },
 		When:   "`state/`, `raft/` or `pki/` exists without `member.json`.",
-		WayOut: "Put that file back, or choose an empty `data-dir`.",
+		WayOut: "Run `cleatd join` or `cleatd restore`, which move the data to `kept/`. `cleatd salvage` saves it as a snapshot.",
 	},
 	TooNew: {
 		Name: "too new", mode: refuse,
@@ -81,12 +81,12 @@ var Table = [...]Row{
 	Removed: {
 		Name: "removed", mode: refuse, holds: func(f Facts) bool { return f.Removed },
 		When:   "`removed` exists: the cluster has removed the member.",
-		WayOut: "Empty the directory, except for `kept/`, and join again. A running member exits at its removal. With `on-removal = \"rejoin\"`, `join` and a cluster token, its next start joins by itself.",
+		WayOut: "Run `cleatd join` with the arguments that `cleatctl invite` prints on a member. A running member exits at its removal. With `on-removal = \"rejoin\"`, `join` and a cluster token, its next start joins by itself.",
 	},
 	Outdated: {
 		Name: "outdated", mode: refuse, holds: func(f Facts) bool { return f.Outdated && !f.Blank },
 		When:   "`outdated` exists: the directory is a clone or an old copy, or the member has applied another history than its cluster.",
-		WayOut: "Follow the message, which tells [these cases](../operate/cloned-machines.md) apart.",
+		WayOut: "Follow the message, which tells [these cases](../operate/recover.md) apart.",
 	},
 	LogMissing: {
 		Name: "log missing", mode: refuse, holds: func(f Facts) bool { return f.LogMissing },
@@ -96,7 +96,7 @@ var Table = [...]Row{
 	Corrupt: {
 		Name: "corrupt", mode: refuse,
 		When:   "`state/CORRUPT` exists without `state/SALVAGE`, or a file fails its check when it is opened.",
-		WayOut: "A member of a cluster [repairs itself](../operate/corruption.md). Otherwise run `cleatd salvage`, then `cleatd restore`.",
+		WayOut: "A member of a cluster [repairs itself](../operate/recover.md). Otherwise run `cleatd salvage`, then `cleatd restore`.",
 	},
 	Recovering: {
 		Name: "recovering", mode: refuse,
@@ -106,23 +106,29 @@ var Table = [...]Row{
 	SupersededAlone: {
 		Name: "superseded, only voter", mode: refuse,
 		When:   "`superseded` exists, and the member would need no other one to accept writes.",
-		WayOut: "Move the directory away, and join the new cluster.",
+		WayOut: "Run `cleatd join` with the arguments that `cleatctl invite` prints in the new cluster.",
+	},
+	Yielded: {
+		Name: "yielded", mode: salvage, status: "yielded to another restored member, see cleatctl status", holds: func(f Facts) bool { return f.Yielded },
+		When:   "`superseded` says that a backup of the same cluster was also restored on another machine, which serves.",
+		Serves: "serializable reads and snapshots, on its Unix socket only",
+		WayOut: "Join that cluster with `--discard`. If this machine has the better backup, stop both, and repeat [the restore](../operate/restore.md) here.",
 	},
 	SupersededSalvaging: {
 		Name: "superseded, salvaging", mode: salvage, status: supersededStatus, holds: func(f Facts) bool { return f.Superseded != "" && f.Salvage },
 		When:   "Both `superseded` and `state/SALVAGE` exist.",
 		Serves: "serializable reads and snapshots",
-		WayOut: "Save the data, then replace the directory.",
+		WayOut: "Stop cleatd, save the data with `cleatd salvage`, and join the new cluster with `cleatd join`.",
 	},
 	Salvaging: {
 		Name: "salvaging", mode: salvage, status: "salvaging, only serializable reads and snapshots are served", holds: func(f Facts) bool { return f.Salvage },
 		When:   "`state/SALVAGE` exists.",
 		Serves: "serializable reads and snapshots",
-		WayOut: "[Save the data](../operate/corruption.md), then replace the directory.",
+		WayOut: "Stop cleatd, [save the data](../operate/recover.md) with `cleatd salvage`, and run `cleatd restore` or `cleatd join`.",
 	},
 	Superseded: {
 		Name: "superseded", mode: isolate, status: supersededStatus, holds: func(f Facts) bool { return f.Superseded != "" },
-		When:   "`superseded` exists: another member of its cluster was [recovered](../operate/quorum-loss.md) as a new cluster.",
+		When:   "`superseded` exists: another member of its cluster was [recovered](../operate/recover.md) as a new cluster.",
 		Serves: "serializable reads, but no writes: it connects to no other member",
 		WayOut: "Join the new cluster with `--discard`, which keeps the data in `kept/`.",
 	},
@@ -145,18 +151,20 @@ type Transition struct {
 	To    State
 }
 
-// Transitions has the changes that cleatd makes, and those that the manual asks an administrator to make.
+// Transitions has the changes that cleatd makes, and those by hand that earlier manuals asked for.
 var Transitions = []Transition{
 	{"the first start founds a cluster", []State{New}, Active},
-	{"a cluster admits the machine", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Removed, Repairing, Agent, LoggedOut}, Joining},
+	{"a cluster admits the machine", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Yielded, Removed, Repairing, Agent, LoggedOut}, Joining},
+	{"`cleatd join`", []State{Removed, Outdated, LogMissing, Corrupt, SupersededAlone}, Joining},
 	{"cleatd moves the new identity into place", []State{Joining}, Active},
-	{"`cleatctl login --agent`", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, LoggedOut}, Agent},
+	{"`cleatctl login --agent`", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Yielded, LoggedOut}, Agent},
 	{"`cleatctl logout --agent`", []State{Agent}, LoggedOut},
 	{"`cleatctl logout --agent --new-cluster`", []State{Agent, LoggedOut}, New},
 	{"the cluster removes the member", []State{Active}, Removed},
-	{"the cluster removes a corrupt member at its request", []State{Active, Corrupt}, Repairing},
+	{"the cluster removes a corrupt member at its request", []State{Active, LogMissing, Corrupt}, Repairing},
 	{"the member finds that it is a copy, or has diverged", []State{Active}, Outdated},
 	{"the member finds one that was recovered without it", []State{Active}, Superseded},
+	{"a restored member finds another restore of its cluster", []State{Active}, Yielded},
 	{"an administrator deletes `superseded`, to keep the old cluster", []State{Superseded}, Active},
 	{"the store finds a corrupt block", []State{Active, Superseded}, Corrupt},
 	{"an administrator renames `state/CORRUPT` to `state/SALVAGE`", []State{Corrupt}, Salvaging},
