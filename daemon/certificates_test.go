@@ -288,13 +288,13 @@ func signingRequest(t *testing.T, name string) *admin.IssueCertificateRequest {
 	return &admin.IssueCertificateRequest{Csr: csr, Profile: "client"}
 }
 
-func TestOpen_AdvisesToCopyAMissingCA(t *testing.T) {
+func TestOpen_AdvisesToJoinWithoutTheCA(t *testing.T) {
 	members := startThree(t)
 	o := members[2].restartOptions()
 	must(t, members[2].shutdown())
 	path := filepath.Join(o.Config.DataDir, "pki", "ca.json")
 	must(t, os.Remove(path))
-	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "copy the file from another member") {
+	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd join") {
 		t.Fatalf("the member starts with %v", err)
 	}
 	record, err := os.ReadFile(filepath.Join(members[0].member().pkiDir(), "ca.json"))

@@ -41,7 +41,7 @@ func (m *member) openRaftForSalvage(c raft.Config) (*raft.Node, error) {
 
 // salvageNotices tells cleatctl status why the member has no leader.
 func (m *member) salvageNotices() []*admin.Notice {
-	if !m.state.Salvages() {
+	if !m.facts.Salvage {
 		return nil
 	}
 	return []*admin.Notice{{

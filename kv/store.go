@@ -143,7 +143,7 @@ func Open(o Options) (*Store, error) {
 	}
 	var left []*compaction
 	if s.db.Corruption.Salvaging {
-		o.Logger.Warn("salvaging a corrupt store: reads of corrupt blocks fail; save the data, then replace the data directory",
+		o.Logger.Warn("salvaging a corrupt store: reads of corrupt blocks fail; stop cleatd, and save the data with cleatd salvage",
 			"path", s.db.Path(SalvageFile))
 	} else if rev := s.Compacted(); rev >= 0 { // it may have been interrupted by a restart
 		left = append(left, newCompaction(rev, s.previousCompacted))

@@ -66,7 +66,7 @@ func openCA(ctx context.Context, c Config) (*issuer, error) {
 		err = record.checkCertificates()
 	}
 	if err != nil && !errors.Is(err, ErrFormat) && bytes.Equal(raw, saved) {
-		return nil, fmt.Errorf("%w: %s is corrupt: %v; copy the file from another member; if this is the only voter, delete it: the member then creates it from its state",
+		return nil, fmt.Errorf("%w: %s is corrupt: %v; remove this member on another one, and run cleatd join here; if it is the only voter, run cleatd salvage, which names the next step",
 			ErrFormat, filepath.Join(c.Dir, caFile), err)
 	}
 	if err != nil {

@@ -38,7 +38,7 @@ func (n *Node) openForSalvage() error {
 		n.config.Logger.Error("raft: the salvaged state is behind the log: later writes are missing", "applied", applied, "last", end.Index, "err", err)
 		n.fail(fmt.Errorf("%w, and its state is behind its log: it ends with entry %d of %d", ErrSalvaging, applied, end.Index))
 	} else {
-		n.config.Logger.Info("raft: the salvaged state has the whole log", "last", end.Index)
+		n.config.Logger.Info("raft: this member is read-only, and has applied its whole log", "last", end.Index)
 		n.fail(fmt.Errorf("%w, and its state has the whole log", ErrSalvaging))
 	}
 	if err := n.openRaft(); err != nil {

@@ -91,7 +91,7 @@ func (f *Findings) alarms(s *admin.StatusResponse) {
 					"a take-over has fenced this cluster with the CORRUPT alarm, or the members' data differs")
 				continue
 			}
-			advice = "the member's data differs from the others': remove it (cleatctl member remove), move its data directory away and let it join again (cleatctl invite); " +
+			advice = "the member's data differs from the others': run cleatctl member remove and cleatctl invite, and on its machine cleatd join with the printed arguments; " +
 				"run cleatctl alarm disarm once cleat_hash_comparisons_total has risen on the leader and cleat_divergent_members is 0 there"
 			if slices.ContainsFunc(s.GetAlarms(), func(a *admin.Alarm) bool { return a.GetType() == "CORRUPT" && a.GetMember() == 0 }) {
 				advice = "find out which data is right before you remove a member: the majority may be wrong"
@@ -113,11 +113,11 @@ func (f *Findings) refused(s *admin.StatusResponse) {
 			reported[r.GetIncarnation()] = true
 			name, when := cluster.Name(s, r.GetMember()), r.GetTime().AsTime().Format(time.RFC3339)
 			if r.GetReason() == "duplicate" {
-				f.add(Warning, "member", "empty the copied data directory there, or delete that machine",
+				f.add(Warning, "member", "run cleatd join there with the arguments that cleatctl invite prints, or delete that machine",
 					"%s was started a second time, at %s, and that process exited on %s", name, r.GetAddress(), when)
 				continue
 			}
-			f.add(Warning, "member", "move that data directory away and join with a new token"+withLeader(s, "; if the member runs nowhere else, run cleatctl member remove %x first", r.GetMember()),
+			f.add(Warning, "member", "run cleatd join there with the arguments that cleatctl invite prints"+withLeader(s, "; if the member runs nowhere else, run cleatctl member remove %x first", r.GetMember()),
 				"%s was started with an outdated data directory, at %s, and that process exited on %s", name, r.GetAddress(), when)
 		}
 	}

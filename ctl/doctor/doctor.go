@@ -6,7 +6,9 @@ package doctor
 
 import (
 	"context"
+	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
@@ -65,6 +67,10 @@ func Examine(ctx context.Context, s Subject) Findings {
 }
 
 func (e *examination) members() {
+	if _, state, waits := strings.Cut(fmt.Sprint(e.Down), "this member is corrupt"); waits { // it has named the next step
+		e.add(Fault, "member", "", "this member is corrupt%s", state)
+		return
+	}
 	if e.Status == nil {
 		e.add(Fault, "member", "start it, then run cleatctl doctor again", "the member does not respond: %v", e.Down)
 		return

@@ -37,7 +37,7 @@ func (f *Findings) otherClusters(s *admin.StatusResponse) {
 			case "snapshot":
 				f.add(Fault, "cluster", advice, "a second cluster, %x, runs at %s, the address of a member in the backup that this one was restored from", o.GetClusterId(), o.GetAddress())
 			case "copy":
-				f.add(Fault, "cluster", "stop one of the two, and move its data directories away: their data may differ",
+				f.add(Fault, "cluster", "stop one of the two: their data may differ; to reuse its machines, run cleatd join there with the arguments that cleatctl invite prints",
 					"a second cluster runs at %s on copies of this one's disks", o.GetAddress())
 			case "join":
 				f.add(Fault, "cluster", advice+"; if the clusters are meant to be separate, correct join", "a second cluster, %x, runs at %s, which the setting join of %s names",

@@ -291,7 +291,7 @@ func TestMemberRemoval_JoinSaysWhatToDo(t *testing.T) {
 	again := stays.run("cleatctl", "invite")
 	said := leaves.mustFail("sh", "-c", again)
 	wantContains(t, said, "was removed from cluster")
-	wantContains(t, said, "to join again, empty /var/lib/cleat and use a new token")
+	wantContains(t, said, "to join again, run cleatctl invite on a member")
 	const next = "systemctl reset-failed cleatd.service cleatd.socket && systemctl start cleatd"
 	wantContains(t, said, next)
 	leaves.sh("find /var/lib/cleat -mindepth 1 -delete; " + next)

@@ -135,7 +135,7 @@ func TestTLS_HandshakeErrorsSayWhatToDo(t *testing.T) {
 func TestSocket_FailedStartIsExplained(t *testing.T) {
 	programs, packaged := t.TempDir(), cmdline.SocketPaths()[0]
 	t.Setenv("PATH", programs)
-	const removed = "member 7 was removed from cluster 1; to join again, empty /var/lib/cleat and use a new token"
+	const removed = "member 7 was removed from cluster 1; to join again, run cleatctl invite on a member, and cleatd join with the printed arguments here"
 	for name, c := range map[string]struct{ path, says, want string }{
 		"a failed start":    {packaged, "ActiveState=failed\nStatusText=" + removed, "the member cannot start: " + removed + "; then run: systemctl reset-failed"},
 		"a running member":  {packaged, "ActiveState=active\nStatusText=leader", "does not exist"},

@@ -191,6 +191,9 @@ func hint(err error) string {
 	case codes.Unimplemented:
 		return "the member does not support this request: it may be an older version, or not a cleat member"
 	case codes.Unavailable:
+		if strings.Contains(err.Error(), "this member is corrupt") { // it has named the next step
+			return ""
+		}
 		if text := err.Error(); strings.Contains(text, "etcdserver: ") || strings.Contains(text, "desc = cleat: ") { // the member has responded
 			return hint(rpctypes.ErrTimeout)
 		}

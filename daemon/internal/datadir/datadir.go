@@ -263,7 +263,7 @@ func (d *Dir) readMember() error {
 	decoder := json.NewDecoder(bytes.NewReader(raw))
 	decoder.DisallowUnknownFields()
 	if err := decoder.Decode(&d.member); err != nil && d.member.Format <= dirFormat { // a newer format may have more fields
-		return lifecycle.Corrupt.Errorf("%s is corrupt: %v", path, err)
+		return lifecycle.Corrupt.Errorf("%s is corrupt: %v; "+replaceAdvice, path, err)
 	}
 	m := d.member
 	if m.Format > dirFormat {
@@ -272,11 +272,11 @@ func (d *Dir) readMember() error {
 	}
 	for _, id := range []string{m.Cluster, m.Member} {
 		if v, err := strconv.ParseUint(id, 16, 64); err != nil || v == 0 {
-			return lifecycle.Corrupt.Errorf("%s is corrupt: %q is not an ID", path, id)
+			return lifecycle.Corrupt.Errorf("%s is corrupt: %q is not an ID; "+replaceAdvice, path, id)
 		}
 	}
 	if m.Format < 1 || m.RaftLog != "wal" && m.RaftLog != "boltdb" {
-		return lifecycle.Corrupt.Errorf("%s is corrupt: format %d, raft log %q", path, m.Format, m.RaftLog)
+		return lifecycle.Corrupt.Errorf("%s is corrupt: format %d, raft log %q; "+replaceAdvice, path, m.Format, m.RaftLog)
 	}
 	return nil
 }

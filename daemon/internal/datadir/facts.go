@@ -73,14 +73,17 @@ func (d *Dir) layout() lifecycle.Facts {
 	return f
 }
 
+// replaceAdvice is for a directory whose member is unknown.
+const replaceAdvice = "run cleatd join to join a cluster, or cleatd restore to restore a backup; both move the data to kept/"
+
 // checkNoData refuses a directory that has data but no member.json. A new member would
 // destroy that data.
 func (d *Dir) checkNoData(f lifecycle.Facts) error {
 	switch s := f.State(); s {
 	case lifecycle.Restoring:
-		return s.Errorf("data directory %s: cleatd restore was interrupted: run it again, or empty the directory", d.path)
+		return s.Errorf("data directory %s: cleatd restore was interrupted: run it again", d.path)
 	case lifecycle.Orphaned:
-		return s.Errorf("data directory %s has %s/ but no member.json: restore that file, or choose an empty data-dir", d.path, f.Orphan)
+		return s.Errorf("data directory %s has %s/ but no member.json: "+replaceAdvice, d.path, f.Orphan)
 	}
 	return nil
 }

@@ -92,14 +92,6 @@ func (d *Dir) move(from, to string) error {
 // KeptPath returns the path of a directory of KeptNames, or with "" that of their parent.
 func (d *Dir) KeptPath(name string) string { return filepath.Join(d.path, keptDir, name) }
 
-// PathExceptKept names the directory in advice to empty it.
-func (d *Dir) PathExceptKept() string {
-	if len(d.KeptNames()) > 0 {
-		return d.path + ", except " + keptDir + "/,"
-	}
-	return d.path
-}
-
 // KeptBytes measures a kept directory once, because members poll each other's status.
 func (d *Dir) KeptBytes(name string) int64 {
 	bytes, known := d.keptSizes.Load(name)

@@ -110,8 +110,8 @@ func (d *Dir) SuspendRemoval() error {
 
 // RemovedError returns the error with which a removed member exits.
 func (d *Dir) RemovedError() error {
-	return lifecycle.Removed.Errorf("member %s was removed from cluster %s; to join again, empty %s and use a new token",
-		hexid.Padded(d.MemberID()), hexid.Padded(d.ClusterID()), d.PathExceptKept())
+	return lifecycle.Removed.Errorf("member %s was removed from cluster %s; to join again, run cleatctl invite on a member, and cleatd join with the printed arguments here",
+		hexid.Padded(d.MemberID()), hexid.Padded(d.ClusterID()))
 }
 
 // Recovery is the text of RecoveredNote, in JSON.

@@ -187,7 +187,7 @@ func (a Advisor) OnFullDisk(err error) error {
 		return err
 	}
 	if a.Dir != nil && len(a.Dir.KeptNames()) > 0 {
-		err = fmt.Errorf("%w; %s has the data of former members, which can be moved to another disk", err, a.Dir.KeptPath(""))
+		err = fmt.Errorf("%w; %s has the data of former members, which cleatctl kept delete removes once cleatd runs", err, a.Dir.KeptPath(""))
 	}
 	return fmt.Errorf("%w; free space on the disk of %s and restart cleatd: no acknowledged write is lost",
 		err, a.Path)

@@ -97,8 +97,8 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 	case len(problems) > 0:
 		return status.Error(codes.Unavailable, errors.Join(append(problems, refusals...)...).Error())
 	case founder == "":
-		return status.Errorf(codes.Unavailable, "no member is in a cluster; if the cluster is lost, this member may have the last copy of its data: "+
-			"run cleatd recover --force-new-cluster; to give the data up, empty %s", j.dir.PathExceptKept())
+		return status.Error(codes.Unavailable, "no member is in a cluster; if the cluster is lost, this member may have the last copy of its data: "+
+			"stop cleatd, and run cleatd recover --force-new-cluster, or cleatd restore with a newer backup")
 	case own != founder:
 		return status.Errorf(codes.Unavailable, "%s has not founded the cluster yet; it does when that is its advertised address, and all members in join are started", addresses[0])
 	case len(refusals) > 0:

@@ -95,7 +95,8 @@ func (j *Joiner) checkRoomForCopy() error {
 		return nil
 	}
 	return lifecycle.Removed.Errorf("member %s was removed from its cluster, and its disk has no room to join again while it keeps the old data: %s is free, %s is needed; "+
-		"enlarge the disk, or if the cluster is healthy, empty %s", hexid.Padded(j.dir.MemberID()), humanize.Bytes(uint64(free)), humanize.Bytes(uint64(need)), j.dir.PathExceptKept())
+		"enlarge the disk, or if the cluster is healthy, run cleatd join with the arguments that cleatctl invite prints, start cleatd, and free the space with cleatctl kept delete",
+		hexid.Padded(j.dir.MemberID()), humanize.Bytes(uint64(free)), humanize.Bytes(uint64(need)))
 }
 
 // CanJoinOthers reports whether the settings have a token and another member. A member that

@@ -98,7 +98,7 @@ func (a *Admission) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 		return nil, status.Errorf(codes.Unavailable, "the cluster cannot add a member now: %v", err)
 	}
 	if a.Machine.Removed(id) {
-		return nil, status.Errorf(codes.PermissionDenied, "member %s was removed from the cluster: empty its data directory, except kept/, and join with a new token", hexid.Padded(id))
+		return nil, status.Errorf(codes.PermissionDenied, "member %s was removed from the cluster: stop it, and run cleatd join with the arguments that cleatctl invite prints", hexid.Padded(id))
 	}
 	if err := a.CheckAdmitted(ctx, id); err != nil {
 		return nil, err

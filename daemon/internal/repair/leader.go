@@ -35,7 +35,8 @@ func (s *Service) Forward(ctx context.Context, r Request) (_ Response, err error
 	case s.Node.AwaitReadIndex(brief) == nil:
 		return s.askLeader(ctx, r), nil
 	case len(s.votersWithout(r.Member)) == 1 && len(s.votersWithout(0)) == 2:
-		return tooFewVoters, nil
+		return Response{Reason: tooFewVoters.Reason,
+			Advice: "on the other voter, run cleatctl recover --force-new-cluster and cleatctl invite, and the printed command here with --discard"}, nil
 	}
 	return waitf("the other members have no leader"), nil
 }

@@ -119,7 +119,7 @@ func (s *Service) ask(ctx context.Context) (Response, error) {
 	case len(s.Node.Members()) == 1:
 		return Response{Reason: "it has no other member to get its data from", Advice: "save the data now with cleatctl snapshot save, and restore that file or a backup with cleatd restore"}, nil
 	case r.Limit == 0:
-		return Response{Reason: "repairs-per-day is 0", Advice: "set it to 2, and run cleatctl reload"}, nil
+		return Response{Reason: "repairs-per-day is 0", Advice: "set it to 2, and run systemctl reload cleatd"}, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, AskTimeout)
 	defer cancel()

@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"path/filepath"
 	"slices"
 
 	"github.com/cleatd/cleat/admin"
@@ -46,8 +45,8 @@ func (d *Detector) wasRecovered(ctx context.Context, authority *pki.Authority, m
 func (d *Detector) yieldToRecovery(cluster, member uint64, address string) {
 	why := fmt.Sprintf("member %s at %s was recovered as cluster %s, so this cluster accepts no more writes; "+
 		"it may have writes that the new one lacks, and keeps them. To join the new cluster, run cleatctl invite there, and its command here with --discard. "+
-		"To go on with this cluster instead, stop cleatd at %[2]s; then on each member delete %[4]s and restart cleatd",
-		d.MemberName(member), address, hexid.Padded(cluster), filepath.Join(d.config.Dir.Path(), datadir.SupersededNote))
+		"To go on with this cluster instead, stop cleatd at %[2]s and on the member with the newest log, run cleatd recover --force-new-cluster on that one, and let the others join it",
+		d.MemberName(member), address, hexid.Padded(cluster))
 	d.config.Logger.Error(why)
 	if err := d.config.Dir.WriteNote(datadir.SupersededNote, why); err != nil {
 		d.config.Fail(fmt.Errorf("%w: %s: %w", settings.ErrConfig, why, err))

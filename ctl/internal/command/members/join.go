@@ -109,7 +109,7 @@ was invited as a learner. The command waits for that; interrupting it does not s
 the join. A member that already has data refuses to join unless --discard is given.
 
 A member that was removed from its cluster does not start any more. To join again,
-empty its data directory, except kept/, and start cleatd first.
+run "cleatd join" with the same arguments.
 
 Examples:
   cleatctl join --token cleat1.SaZ….4Kc… 10.0.0.1:2380

@@ -165,7 +165,7 @@ func (c *cluster) checkCorruptionAlarm() {
 }
 
 // copyUnderAlarm sends a checkpoint to a follower, which replaces the other value or spreads
-// it. The operator then waits for comparisons, as docs/operate/divergence.md says.
+// it. The operator then waits for comparisons, as docs/operate/recover.md says.
 func (c *cluster) copyUnderAlarm(d dice) {
 	leads, m := c.leadership().machine, c.corrupted
 	if leads == nil || c.plan.focus.name != "storage" {

@@ -259,8 +259,8 @@ func (p *plan) storesFrames() bool { return p.focus.name == "storage" }
 
 var tornFirstWrite = regexp.MustCompile(`([0-9a-f-]+\.wal): corrupt in the write that begins at byte 0 .* follows intact`)
 
-// cutFirstWrite follows docs/operate/corruption.md if a member takes the frames in a value of a
-// segment's torn first write for later entries.
+// cutFirstWrite truncates a segment by hand if a member takes the frames in a value of its
+// torn first write for later entries.
 func (m *machine) cutFirstWrite(err error) bool {
 	match := tornFirstWrite.FindStringSubmatch(err.Error())
 	if match == nil || m.fleet.job != nil || os.Truncate(m.path("data/raft/wal/"+match[1]), 0) != nil {
