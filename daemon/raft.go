@@ -74,7 +74,7 @@ func (m *member) openRaft() error {
 // stopAfterRemoval stops the removed member, or continues the repair that it has asked for.
 func (m *member) stopAfterRemoval(err error) {
 	m.departed.Do(func() {
-		if facts, _ := m.dir.ReadFacts(); facts.State() != lifecycle.Repairing { // if they are unreadable, the next start decides
+		if note, _ := m.dir.ReadRepair(); note.Token == "" { // unlike the note of the removal, the token is on disk by now
 			m.fail(err)
 			return
 		}
@@ -89,7 +89,7 @@ func (m *member) checkSuperseded() error {
 		return nil
 	}
 	if !m.view.HasOtherVoters() && !m.yielded() {
-		return lifecycle.SupersededAlone.Errorf("%s. This member is the only voter and does not start: move %s away before it joins", why, m.dir.Path())
+		return lifecycle.SupersededAlone.Errorf("%s. This member is the only voter and does not start, so run cleatd join with the arguments that cleatctl invite prints there", why)
 	}
 	m.log.Error(why)
 	return nil

@@ -48,8 +48,8 @@ func (d *Departure) Begin(receipt []byte) {
 		if err := d.dir.NoteRemoval(datadir.Removal{Addresses: d.OtherAddresses(), Receipt: receipt}); err != nil {
 			d.log.Warn("cannot record that this member was removed; it asks the others again at the next start", "cause", err)
 		}
+		go d.stopAfterRemoval()
 	}
-	go d.stopAfterRemoval()
 }
 
 func (d *Departure) stopAfterRemoval() {
