@@ -78,10 +78,15 @@ func AsOwner(dir string, act func() error) error {
 	if err != nil {
 		return fmt.Errorf("%w: data-dir: %v", settings.ErrConfig, err)
 	}
+	if uid == 0 {
+		return act()
+	}
 	before := os.Getegid()
-	defer func() { owner, _, _ = 0, setUser(0), syscall.Setegid(before) }() // whatever needs root reports a failure
+	groups, err := os.Getgroups() // the owner's symbolic links must not reach what only these may use
+	// Whatever needs root afterwards reports a failure.
+	defer func() { owner, _, _, _ = 0, setUser(0), syscall.Setegid(before), syscall.Setgroups(groups) }()
 	owner = uid
-	if err := errors.Join(syscall.Setegid(gid), setUser(uid)); err != nil {
+	if err := errors.Join(err, syscall.Setgroups(nil), syscall.Setegid(gid), setUser(uid)); err != nil {
 		return fmt.Errorf("become the owner of %s: %w", dir, err)
 	}
 	return act()

@@ -1,0 +1,36 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package packaged
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"testing"
+)
+
+func TestAsOwner_HasNoRightsOfRoot(t *testing.T) {
+	const nobody = 65534
+	dir := t.TempDir()
+	if err := errors.Join(os.Chown(dir, nobody, nobody), syscall.Setgroups([]int{0})); err != nil { // as under sudo
+		t.Skipf("the test needs root: %v", err)
+	}
+	secret := filepath.Join(dir, "secret")
+	if err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.WriteFile(secret, nil, 0o640)); err != nil {
+		t.Fatal(err)
+	}
+	read := func() error { _, err := os.ReadFile(secret); return err }
+	err := AsOwner(dir, func() error {
+		err := errors.Join(os.WriteFile(filepath.Join(dir, "new"), nil, 0o600), AsCaller(read))
+		if err := read(); !errors.Is(err, fs.ErrPermission) {
+			t.Errorf("reading a file of the group root: %v", err)
+		}
+		return err
+	})
+	if groups, _ := os.Getgroups(); err != nil || os.Geteuid() != 0 || !slices.Equal(groups, []int{0}) {
+		t.Errorf("%v; afterwards it is user %d in the groups %v", err, os.Geteuid(), groups)
+	}
+}
