@@ -57,7 +57,7 @@ func Recover(o Options) (r RecoverResult, err error) {
 	}
 	recovered := new(RecoverResult) // not r, because recoverDir may outlast this call after a fatal error
 	if err := m.unlessFatal(func() error { return m.recoverDir(recovered) }); err != nil {
-		return r, m.advisor().ToRepeat(err)
+		return r, m.toRepeat(err)
 	}
 	return *recovered, nil
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"regexp"
 	"strings"
 	"time"
@@ -33,22 +34,33 @@ func (p *process) openReplacement(confirm func(string) bool) (*replacement, erro
 	}
 	dir, occupied, err := datadir.OpenToReplace(p.config().DataDir)
 	if err != nil {
-		return nil, p.advisor().ToRepeat(err)
+		return nil, p.toRepeat(err)
 	}
+	r := &replacement{dir, occupied, confirm}
 	if occupied && confirm == nil {
-		return nil, errors.Join(fmt.Errorf("%w: data-dir: %s is not empty; add --discard, which moves its data to %s",
-			ErrConfig, dir.Path(), dir.KeptPath("")), dir.Close())
+		return nil, errors.Join(fmt.Errorf("%w: data-dir: %s is not empty; add --discard, which %s", ErrConfig, dir.Path(), r.effect()), dir.Close())
 	}
-	return &replacement{dir, occupied, confirm}, nil
+	return r, nil
+}
+
+func (r *replacement) effect() string {
+	if r.IsAgent() {
+		return "replaces the agent and deletes its certificates"
+	}
+	return "replaces the member and moves its data to " + r.KeptPath("")
+}
+
+// toRepeat adds advice to the error of an offline command.
+func (p *process) toRepeat(err error) error {
+	if errors.Is(err, fs.ErrPermission) && !errors.Is(err, ErrConfig) {
+		return fmt.Errorf("%w: %w; make the user of cleatd the owner of all files in %s (chown -R), and run the same command again", ErrConfig, err, p.config().DataDir)
+	}
+	return p.advisor().ToRepeat(err)
 }
 
 // ask returns nil if the old member may be replaced. The warning follows the question.
 func (r *replacement) ask(warning string) error {
-	question := fmt.Sprintf("This replaces the member in %s, and moves its data to %s.", r.Path(), r.KeptPath(""))
-	if r.IsAgent() {
-		question = fmt.Sprintf("This replaces the agent in %s, and deletes its certificates.", r.Path())
-	}
-	if r.occupied && !r.confirm(question+warning) {
+	if r.occupied && !r.confirm(fmt.Sprintf("%s is not empty. This %s.%s", r.Path(), r.effect(), warning)) {
 		return fmt.Errorf("%w: not confirmed; nothing has changed", ErrConfig)
 	}
 	return nil
@@ -90,7 +102,7 @@ func Join(o Options, r *admin.JoinRequest, confirm func(question string) bool) (
 	case err == nil:
 		return joined, nil
 	case !isStatus:
-		return nil, p.advisor().ToRepeat(err)
+		return nil, p.toRepeat(err)
 	case taken != nil:
 		return nil, fmt.Errorf("%w: %s; if this machine replaces it, run cleatctl member remove %s on a running member, and then this command again",
 			ErrConfig, taken[0], taken[1])

@@ -57,6 +57,14 @@ func TestRestore_ReplacesAMemberOnlyIfItSucceeds(t *testing.T) {
 	checkClientAccess(t, check("saved", 2), alice, true)
 }
 
+func TestRestore_DoesNotBlameTheDiskForAForbiddenFile(t *testing.T) {
+	file, o := startMember(t, testOptions(t, shortDir(t))).backup(), testOptions(t, shortDir(t))
+	o.faults.state = failingFS(".sst", syscall.EACCES)
+	if _, err := Restore(o, RestoreOptions{File: file}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "chown") {
+		t.Error(err)
+	}
+}
+
 func TestJoin_ReplacesAStoppedMemberThatCannotStart(t *testing.T) {
 	members := startThree(t)
 	healthy, broken := members[0], members[2]

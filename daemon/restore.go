@@ -121,7 +121,7 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 	}
 	revision, err := m.restoreInto(target.Dir, snapshot.Reader, found, r)
 	if err != nil {
-		return done, m.advisor().ToRepeat(err)
+		return done, m.toRepeat(err)
 	}
 	return RestoreResult{
 		File: r.File, DatedLater: r.datedLater, Voters: countVoters(snapshot.Reader),
