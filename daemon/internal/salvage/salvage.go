@@ -184,8 +184,8 @@ func save(ctx context.Context, dir, file string, fatal func(error)) (*Report, er
 		}
 	}
 	if best.ClusterKey = best.clusterKey(dir); best.Index == 0 && !best.Unplaced || best.keyless && best.ClusterKey == "" {
-		return nil, fmt.Errorf("%w: nothing in %q can be salvaged: the manifest or a table that spans all keys is unreadable, and the log "+
-			"cannot replace it; use another member's directory, or restore a backup", settings.ErrConfig, dir)
+		return nil, fmt.Errorf("%w: nothing in %q can be salvaged: the member had not received its data yet, or the manifest or a table that spans all keys "+
+			"is unreadable and the log cannot replace it; use another member's directory, or restore a backup", settings.ErrConfig, dir)
 	}
 	err := best.write(ctx, file)
 	best.Revision = best.view.Revision()
