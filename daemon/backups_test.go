@@ -301,3 +301,22 @@ func TestBackups_BeginWhenTheClusterStoresSomething(t *testing.T) {
 		t.Error("a CA would save no scheduled backups")
 	}
 }
+
+func TestBackups_SkipAnUnusedCluster(t *testing.T) {
+	o := testOptions(t, shortDir(t))
+	o.Config.BackupTo = t.TempDir()
+	r := beginReloading(t, o)
+	must(t, r.reloadWith(func(c *settings.Config) { c.BackupEvery *= 2 }).err)
+	r.mustPut("k", "v")
+	must(t, r.reloadWith(func(c *settings.Config) { c.BackupEvery *= 3 }).err) // which ends the wait for the next poll
+	var all []archive.Backup
+	testprocess.Eventually(t, "a backup", func() (err error) {
+		if all, err = r.member().listBackups(t); err == nil && len(all) == 0 {
+			err = errors.New("there is none")
+		}
+		return err
+	})
+	if len(all) != 1 || all[0].Revision != 2 {
+		t.Errorf("the backups are %+v, want one with the key", all)
+	}
+}
