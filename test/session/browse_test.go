@@ -44,9 +44,9 @@ func TestBrowse_AtAFollower(t *testing.T) {
 	t.Parallel()
 	one := startCleatd(t, joinable...)
 	join, address := one.invite(t, "--uses 2")
-	var m member
+	var two, m member
 	for _, name := range []string{"--name=two", "--name=three"} {
-		m = startCleatd(t, append([]string{name}, joinable...)...)
+		two, m = m, startCleatd(t, append([]string{name}, joinable...)...)
 		m.must(t, join+" "+address)
 	}
 	one.putTree(t)
@@ -72,6 +72,19 @@ func TestBrowse_AtAFollower(t *testing.T) {
 	} {
 		if _, stderr, ok := m.ctl(t, line); ok || !strings.Contains(stderr, want) {
 			t.Errorf("cleatctl %s: %q", line, stderr)
+		}
+	}
+	one.process.Stop()
+	two.process.Stop()
+	testprocess.Eventually(t, "the quorum is lost", func() error {
+		if out, _, ok := m.ctl(t, "ls / --command-timeout 1s"); ok {
+			return fmt.Errorf("it lists %q", out)
+		}
+		return nil
+	})
+	for _, line := range []string{"ls /app/", "export /app/"} {
+		if out := m.must(t, line+" --consistency s"); !strings.Contains(out, "port") {
+			t.Errorf("cleatctl %s without a quorum: %q", line, out)
 		}
 	}
 }
