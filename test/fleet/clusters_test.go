@@ -123,7 +123,7 @@ func (f *fleet) checkPanic(process, output string) {
 
 var (
 	believesRemoval = regexp.MustCompile(`member (\w+) was removed from cluster|the cluster has removed this member.* member=(\w+)`)
-	replacesMember  = regexp.MustCompile(`removing a member that a new machine with its name replaces.* member=(\w+)`)
+	replacesMember  = regexp.MustCompile(`(?:removing a member that a new machine with its name replaces|asks its cluster for a repair).*? member=(\w+)`)
 )
 
 // checkRemovals checks rule 4 on the logs.

@@ -45,8 +45,8 @@
 //
 // # Rule 4: a member believes only a real removal
 //
-// A member that logs its removal was named in a member remove, or was replaced by a
-// new machine with its name.
+// A member that logs its removal was named in a member remove, was replaced by a new
+// machine with its name, or has asked for its repair.
 //
 // # Running it
 //

@@ -50,7 +50,7 @@ func (m *machine) dataDir() string { return m.path("") }
 // writeSettings writes the settings file, and returns its path.
 func (m *machine) writeSettings() string {
 	f := m.fleet
-	text := fmt.Sprintf("name = %q\ndata-dir = %q\nsocket = %q\nreserve-bytes = 1048576\nrepairs-per-day = 0\n", m.name, m.dataDir(), m.path(".sock"))
+	text := fmt.Sprintf("name = %q\ndata-dir = %q\nsocket = %q\nreserve-bytes = 1048576\n", m.name, m.dataDir(), m.path(".sock"))
 	if m.host == "" {
 		text += "election-timeout = \"50ms\"\nlisten-client = \"127.0.0.1:0\"\nlisten-peer = \"127.0.0.1:0\"\nlisten-ca = \"127.0.0.1:0\"\n"
 	} else {
