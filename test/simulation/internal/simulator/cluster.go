@@ -60,7 +60,7 @@ func newCluster(p *plan, log io.Writer) *cluster {
 		plan: p, journal: newJournal(log), certificates: map[string]*issuance{}, probes: map[*machine]*grpc.ClientConn{}, ended: make(chan struct{}),
 		report: result.Report{Seed: p.seed, Focus: p.focus.name, Plan: p.String(), Reached: map[string]int{}},
 		settings: map[string]string{
-			"election-timeout": p.timeout.String(), "raft-log": p.logStore, "bcrypt-cost": "4", "repairs-per-day": "0", "reserve-bytes": "262144",
+			"election-timeout": p.timeout.String(), "raft-log": p.logStore, "bcrypt-cost": "4", repairsPerDay: fmt.Sprint(p.repairsPerDay), "reserve-bytes": "262144",
 			"watch-progress-interval": "2s",
 		},
 	}
@@ -69,7 +69,7 @@ func newCluster(p *plan, log io.Writer) *cluster {
 	if p.certificateLife > 0 {
 		c.settings["cert-ttl"] = p.certificateLife.String()
 	}
-	for _, state := range slices.Concat(rareStates, corruptionStates, spaceStates, backupStates, disasterStates, fleetStates, consensus.States, workload.States) {
+	for _, state := range slices.Concat(rareStates, corruptionStates, spaceStates, backupStates, disasterStates, fleetStates, repairStates, consensus.States, workload.States) {
 		c.report.Reached[state] = 0
 	}
 	p.space.configure(c.settings)

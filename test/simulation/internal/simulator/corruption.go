@@ -107,7 +107,7 @@ func (m *member) isFrozenWithout(lease int64) bool {
 func (c *cluster) checkCorruptionAlarm() {
 	d := newDice(c.plan.seed, 43)
 	members := slices.DeleteFunc(c.members(), func(m *machine) bool { return m.running() == nil })
-	if c.plan.tuning.hashInterval == 0 || len(members) < 2 {
+	if c.plan.tuning.hashInterval == 0 || len(members) < 2 || c.plan.focus.name == "repair" {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), c.recovery()+10*c.plan.tuning.hashInterval)

@@ -22,6 +22,7 @@ const ruleSalvage = "a salvaged member only serves reads and snapshots"
 func (a *aftermath) salvage() {
 	m, s := pick(a.dice, a.members()...), a.snapshot()
 	promised := s.Revision
+	defer m.withoutRepairs()()
 	m.excuse(func(err error) bool { return errors.Is(err, daemon.ErrConfig) })
 	a.storm(func() { a.overwriteScratch(120, pick(a.dice, 150, 300)) }) // below and above the size of blobs
 	a.readAll(m)

@@ -25,7 +25,7 @@ import (
 // episode ends when all jobs are done.
 var fleetFaults = []*kind{
 	lostDiskFault, lostLogFault, removalFault, exodusFault, promotionFault,
-	{"bit rot", 1.2, rot},
+	{"bit rot", 1.2, rot}, repairFault,
 	moveFault, rotationFault, upgradeFault, oldImageFault, namesakeFault,
 }
 
@@ -101,6 +101,8 @@ type machineFleet struct {
 	upgraded       bool          // to the newest format
 	older          bool          // its version lacks the newest format
 	stray          bool
+	corruption     corruption
+	repairs        int      // that the machine has completed
 	image          files    // of its data directory
 	imaged         uint64   // the member in it
 	imageKnows     []uint64 // the other members at that time

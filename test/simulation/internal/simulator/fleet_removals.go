@@ -74,6 +74,7 @@ func (c *cluster) checkRemovals(l leadership, before, voters []uint64) {
 		if !slices.Contains(before, id) || slices.Contains(voters, id) || len(voters) != len(before)-1 {
 			continue
 		}
+		c.checkRepairQuorum(id, voters)
 		able := slices.DeleteFunc(slices.Clone(voters), func(v uint64) bool { return c.lacks(v, r) })
 		if len(able) <= len(voters)/2 {
 			c.failf(ruleQuorum, "%s has removed member %x, although of the voters %x only %x respond and have entry %d", l.machine, id, voters, able, r.commit+1)

@@ -46,7 +46,7 @@ func loseDisk(i *injection) func() {
 	return nothing
 }
 
-// loseLog deletes a member's raft directory, or its state too. It must not start again.
+// loseLog deletes a member's raft directory, or its state too. Without repairs, it must not start again.
 func loseLog(i *injection) func() {
 	m := i.victim((*machine).expendable)
 	if m == nil {
@@ -61,6 +61,7 @@ func loseLog(i *injection) func() {
 	}
 	m.Disk.Sync()
 	m.excuse(func(err error) bool { return m.member != nil && m.member.id == id && errors.Is(err, daemon.ErrConfig) })
+	allowRepairs := m.withoutRepairs()
 	restart()
 	i.begin(m, func(j *job) {
 		j.until("the member refuses to start", func() error {
@@ -69,6 +70,7 @@ func loseLog(i *injection) func() {
 			}
 			return nil
 		})
+		allowRepairs()
 		j.replace(cluster)
 	})
 	return nothing

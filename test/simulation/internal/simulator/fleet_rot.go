@@ -13,7 +13,7 @@ import (
 
 // rot flips synced bits of a member, or deletes its files, and restarts it after each. The
 // member may exit with code 2 at any later time. Until then all rules hold for it, so it
-// has lost nothing. The operator replaces it whether or not it has noticed.
+// has lost nothing. Its repairs are off: the operator replaces it whether or not it has noticed.
 func rot(i *injection) func() {
 	m := i.victim((*machine).expendable)
 	if m == nil {
@@ -22,10 +22,19 @@ func rot(i *injection) func() {
 	m.condemn()
 	cluster, healed := m.clusterID(), make(chan struct{})
 	i.begin(m, func(j *job) {
+		allowRepairs := m.withoutRepairs()
+		if !m.reload() {
+			m.kill()
+			m.start()
+		}
 		id := m.fleet.condemned
 		m.excuse(func(err error) bool { return m.member != nil && m.member.id == id && errors.Is(err, daemon.ErrConfig) })
 		for range 1 + j.IntN(6) { // many bits are unused
-			pick(j.dice, j.flipBit, j.flipBit, j.flipBit, j.flipBit, j.flipBit, j.loseFile)()
+			if j.oneIn(6) {
+				j.loseFile()
+			} else {
+				j.flipBit(func() bool { return true }, "", "", "raft/", "raft/", ".wal", ".db", "state/", ".sst", "MANIFEST", "pki/")
+			}
 			sleep(j.duration(100*time.Millisecond, 3*time.Second), healed)
 			j.kill()
 			j.start()
@@ -35,6 +44,8 @@ func rot(i *injection) func() {
 			}
 		}
 		<-healed
+		j.kill()
+		allowRepairs()
 		j.replace(cluster)
 	}).latent = true
 	return func() { close(healed) }
@@ -62,8 +73,8 @@ func (j *job) loseFile() {
 
 // flipBit corrupts a file while the member runs, or after it has ended in any way. The
 // checksum of a bolt file is reliable only after a clean stop (docs/internals/integrity.md).
-func (j *job) flipBit() {
-	part := pick(j.dice, "", "", "raft/", "raft/", ".wal", ".db", "state/", ".sst", "MANIFEST", "pki/")
+func (j *job) flipBit(wanted func() bool, parts ...string) {
+	part := pick(j.dice, parts...)
 	clean := false
 	if part == ".db" || j.oneIn(2) {
 		defer j.hold()()
@@ -76,6 +87,9 @@ func (j *job) flipBit() {
 		if clean = j.fleet.stoppedCleanly == j.process; clean {
 			j.Disk.Sync()
 		}
+	}
+	if !wanted() {
+		return
 	}
 	path, offset := j.Disk.Rot(func(path string) bool {
 		// A member without the CA's keys keeps running, but cannot renew its certificate.

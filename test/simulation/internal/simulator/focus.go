@@ -12,16 +12,17 @@ type focus struct {
 }
 
 var (
-	onFleet = &focus{"fleet", focusOnFleet}
-	onSpace = &focus{"space", focusOnSpace}
-	areas   = []*focus{
+	onFleet  = &focus{"fleet", focusOnFleet}
+	onSpace  = &focus{"space", focusOnSpace}
+	onRepair = &focus{"repair", focusOnRepair}
+	areas    = []*focus{
 		{"raft", focusOnRaft}, {"clients", focusOnClients}, {"watches", focusOnWatches}, {"storage", focusOnStorage},
 		onFleet, {"disasters", focusOnDisasters}, onSpace, {"endurance", focusOnEndurance},
 	}
 	mixed = &focus{"mixed", mixAll}
 
 	// Cheap runs get more turns, so that the areas get similar shares of the CPU time.
-	turns = slices.Concat([]*focus{onFleet, mixed, onFleet}, areas, []*focus{onFleet, onSpace, onFleet}, areas, []*focus{onFleet})
+	turns = slices.Concat([]*focus{onFleet, mixed, onFleet}, areas, []*focus{onFleet, onSpace, onFleet, onRepair}, areas, []*focus{onFleet})
 )
 
 // chooseFocus also returns how many smaller seeds have the same focus. A run that must

@@ -39,7 +39,7 @@ func focusOnFleet(p *plan, d dice) {
 	}
 	p.voters, p.learners = pick(d, 3, 3, 3, 3, 3, 4), d.IntN(2)
 	p.kinds = []*kind{
-		lostDiskFault, lostDiskFault, lostDiskFault, lostLogFault, removalFault, removalFault, removalFault, exodusFault, exodusFault,
+		lostDiskFault, lostDiskFault, lostDiskFault, pick(d, lostLogFault, repairFault), removalFault, removalFault, removalFault, exodusFault, exodusFault,
 		firstRemovalFault, moveFault, singleMoveFault, singleMoveFault, namesakeFault, pick(d, oldImageFault, rotationFault, upgradeFault),
 	}
 	if p.learners > 0 {

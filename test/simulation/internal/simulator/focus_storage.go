@@ -29,6 +29,7 @@ func focusOnStorage(p *plan, d dice) {
 	p.sizes.segment, p.sizes.snapshot, p.sizes.trailing = d.bytes(8<<10, 48<<10), d.bytes(16<<10, 96<<10), deal(p, 2, 4<<20, 4<<20, 64)
 	p.sizes.memtable, p.sizes.table = d.bytes(40<<10, 96<<10), d.bytes(32<<10, 96<<10)
 	p.tuning = tuning{diskPoll: 5 * time.Second}
+	p.repairsPerDay = 0 // its faults put files back, and require refusals
 	p.kinds = []*kind{pick(d, networkFaults...), pick(d, diskFaults[:3]...)}
 	if p.voters == 1 {
 		p.addStorageEpisodes(d, crashLoopFault, crashLoopFault, crashLoopFault, historyFault, slowFlushFault, startFault)

@@ -63,6 +63,7 @@ func (l machineLog) Handle(_ context.Context, r slog.Record) error {
 			l.machine.noteBackup(text.String())
 		}
 		l.machine.checkSuspicion(r.Message, text.String())
+		l.machine.checkRepairRecord(event(r.Message))
 		l.machine.cluster.emit(l.machine, logs)
 		l.machine.cluster.emit(l.machine, event(r.Message))
 	})

@@ -29,6 +29,7 @@ type plan struct {
 	drift                    float64       // by how much a clock may be fast or slow
 	oldFormat                uint32        // of the version with which members begin; zero: the newest
 	certificateLife          time.Duration // of members; zero: the default
+	repairsPerDay            int
 	logStore                 string
 	sizes                    sizes
 	keepsLog                 bool // no member has a reason to truncate its log
@@ -160,7 +161,7 @@ func checkWanted(names []string) error {
 func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 	d := newDice(seed, 1)
 	p := &plan{
-		seed: seed, with: with, idleness: 1, leftOut: leftOut, voters: pick(d, 3, 3, 3, pick(d, 3, 5), pick(d, 1, 2, 4, 5, 6, 7)), learners: pick(d, 0, 0, 0, 1, pick(d, 1, 2)), agents: pick(d, 0, 1, 1, 2),
+		seed: seed, with: with, idleness: 1, repairsPerDay: 2, leftOut: leftOut, voters: pick(d, 3, 3, 3, pick(d, 3, 5), pick(d, 1, 2, 4, 5, 6, 7)), learners: pick(d, 0, 0, 0, 1, pick(d, 1, 2)), agents: pick(d, 0, 1, 1, 2),
 		timeout: d.duration(200*time.Millisecond, time.Second).Round(time.Millisecond), drift: pick(d, 0, 0, 0.01, 0.1, 0.3),
 		logStore: pick(d, "wal", "wal", "wal", "wal", "boltdb"),
 		sizes: sizes{

@@ -73,7 +73,7 @@ func damageFiles(i *injection) func() {
 	if m == nil {
 		return nothing
 	}
-	i.machine, m.fleet.job = m, &job{machine: m}
+	i.machine, m.fleet.job, m.fleet.corruption = m, &job{machine: m}, corruption{member: m.member.id}
 	for _, how := range shuffled(i.dice, []string{byKill, byStop}) {
 		if m.start(); m.awaitReady() {
 			i.damageAfter(how)
@@ -267,6 +267,7 @@ func rotOldEntry(i *injection) func() {
 	if restart(); undo == nil {
 		return nothing
 	}
+	leads.fleet.corruption = corruption{member: r.id}
 	leads.logf("a bit flips in entry %d or before", index)
 	c.reach(stateOldEntry)
 	caughtUp := make(chan struct{})
