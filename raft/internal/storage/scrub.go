@@ -57,6 +57,9 @@ func (r *Log) locate(index uint64, err error) error {
 			continue
 		}
 		if where := f.Verify(func(int) error { return nil }); where != nil {
+			if errors.Is(err, ErrFormat) { // a newer version writes valid frames, so the format byte is corrupt
+				return fmt.Errorf("%v; %w", err, where)
+			}
 			return fmt.Errorf("%w; %v", err, where)
 		}
 	}
