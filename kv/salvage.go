@@ -64,7 +64,7 @@ func (s *Store) SalvageView(ctx context.Context, lost func(Range)) (v *View, who
 	}
 	v = &View{store: s, it: it, revision: s.Revision(), compacted: s.Compacted(), applied: s.AppliedIndex(), salvaged: true}
 	if s.metaError != nil || v.PackedChanges(func(Change, PackedRecord) error { return ctx.Err() }) != nil {
-		v.lost, v.compacted = lost, v.revision
+		v.lost, v.compacted = &lost, v.revision
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, false, errors.Join(err, v.Close())
@@ -102,12 +102,12 @@ func (v *View) newestChanges(fn func(Change, PackedRecord) error) error {
 		}
 		switch err := it.Close(); {
 		case lostKey != nil:
-			v.lost(Range{Key: lostKey})
+			(*v.lost)(Range{Key: lostKey})
 		case err == nil:
 			return nil
 		default:
 			next := v.nextReadable(from)
-			v.lost(lostRange(from, next))
+			(*v.lost)(lostRange(from, next))
 			from = bytes.Clone(next)
 		}
 	}

@@ -23,8 +23,8 @@ type View struct {
 	applied   uint64
 	saved     int64 // see metaSaved
 
-	salvaged bool        // see SalvageView
-	lost     func(Range) // set if a salvaged view is not whole
+	salvaged bool         // see SalvageView
+	lost     *func(Range) // set if a salvaged view is not whole; a pointer keeps View comparable
 }
 
 // View returns a view of the store after the newest commit.
