@@ -178,6 +178,7 @@ func (m *member) startClusterTasks(run context.Context) error {
 	m.supervise(run, "check for unknown members", func(ctx context.Context) error { return m.exchange.CheckStrangers(ctx, m.detector.NoteCopy) })
 	m.supervise(run, "disk space check", m.guard.WatchDisks)
 	m.supervise(run, "scrub", m.scrub.Run)
+	m.supervise(run, "scrub for repairs", m.scrub.Serve)
 	m.supervise(run, "quota check", m.guard.WatchQuota)
 	m.supervise(run, "compaction", func(ctx context.Context) error { return compaction.Run(ctx, m.view, m.settings, m.log) })
 	m.supervise(run, "join", m.members.RequestMembership)

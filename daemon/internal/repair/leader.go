@@ -34,6 +34,8 @@ func (s *Service) Forward(ctx context.Context, r Request) (_ Response, err error
 	switch {
 	case s.Node.AwaitReadIndex(brief) == nil:
 		return s.askLeader(ctx, r), nil
+	case len(s.votersWithout(r.Member)) == 0 && len(s.votersWithout(0)) == 1:
+		return onlyVoter, nil
 	case len(s.votersWithout(r.Member)) == 1 && len(s.votersWithout(0)) == 2:
 		return Response{Reason: tooFewVoters.Reason,
 			Advice: "on the other voter, run cleatctl recover --force-new-cluster and cleatctl invite, and the printed command here with --discard"}, nil
@@ -160,7 +162,7 @@ func (s *Service) checkMajority(ctx context.Context, r Request) *Response {
 	if len(voters) < 2 {
 		return &tooFewVoters
 	}
-	for _, p := range []Probe{{}, {Pass: r.Nonce}} { // the cheap round first
+	for _, p := range []Probe{{}, {Pass: r.Member}} { // the cheap round first
 		if unfit := s.survey(ctx, voters, p, true); len(voters)-len(unfit) <= len(voters)/2 {
 			return &Response{Reason: "the other voters are no healthy majority: " + strings.Join(unfit, ", "),
 				Advice: "the repair continues once they run and have verified their files; if one is corrupt too, make a healthy one the leader with cleatctl move-leader, then add a member with cleatctl invite"}
@@ -169,7 +171,11 @@ func (s *Service) checkMajority(ctx context.Context, r Request) *Response {
 	return nil
 }
 
-var tooFewVoters = Response{Reason: "a repair needs three voters, and this cluster has fewer", Advice: "run cleatctl status on the other voter, which names the next step"}
+var (
+	onlyVoter    = Response{Reason: "it is the only voter", Advice: "stop cleatd, save what is readable with cleatd salvage, then restore that file or a backup with cleatd restore"}
+	tooFewVoters = Response{Reason: "a repair needs three voters, and this cluster has fewer",
+		Advice: "make the other voter the leader with cleatctl move-leader, then add a member with cleatctl invite: the repair then continues"}
+)
 
 func (s *Service) votersWithout(id uint64) []raft.Member {
 	return slices.DeleteFunc(s.Node.Members(), func(m raft.Member) bool { return m.Learner || m.ID == id })
@@ -197,11 +203,7 @@ func (s *Service) survey(ctx context.Context, members []raft.Member, p Probe, tr
 }
 
 func (s *Service) probe(ctx context.Context, m raft.Member, p Probe) (Health, error) {
-	timeout := 2 * cluster.StatusTimeout // longer than a dial
-	if p.Pass != 0 {
-		timeout = AskTimeout / 2 // the next request continues the pass
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*cluster.StatusTimeout) // longer than a dial; a pass goes on after it
 	defer cancel()
 	if m.ID == s.Self {
 		return s.Probe(ctx, p)
@@ -214,7 +216,7 @@ func (s *Service) probe(ctx context.Context, m raft.Member, p Probe) (Health, er
 func (s *Service) grant(ctx context.Context, r Request, m raft.Member, proven bool) (Response, error) {
 	e := s.recordOf(r.Member)
 	var invitation Response
-	if e.Token == "" || e.Token != r.Token || e.Closed {
+	if e.Token == "" || e.Token != r.Token || e.Closed || time.Since(e.Time) > maxTokenAge {
 		if e.Token != "" {
 			_, _ = s.Authority.RevokeToken(ctx, e.Token) // it expires otherwise
 		}
@@ -226,11 +228,11 @@ func (s *Service) grant(ctx context.Context, r Request, m raft.Member, proven bo
 		if err != nil {
 			return waitf("the leader cannot create a join token: %v", err), nil
 		}
-		e.Token, e.Successor, e.Closed = token.ID(), request.Member, false
+		e.Token, e.Successor, e.Closed, e.Time = token.ID(), request.Member, false, time.Now().UTC()
 		invitation = Response{Verdict: Invited, Token: token.Text()}
 	}
 	e.Member, e.Name, e.Cause, e.Proven = m.ID, s.MemberName(m.ID), r.Cause, proven
-	e.Time, e.Uptime = time.Now().UTC(), s.Machine.Uptime()
+	e.Uptime = s.Machine.Uptime()
 	if err := s.store(ctx, e); err != nil {
 		return Response{}, err
 	}
@@ -251,7 +253,7 @@ func (s *Service) grant(ctx context.Context, r Request, m raft.Member, proven bo
 // release lets a successor delete the kept data before it has a copy. Every voter must have
 // verified all of its files since the removal.
 func (s *Service) release(ctx context.Context, r Request) (Response, error) {
-	for _, p := range []Probe{{}, {Pass: r.Member}} { // the cheap round first
+	for _, p := range []Probe{{}, {Pass: ^r.Member}} { // the cheap round first; the removal's pass does not count
 		if unfit := s.survey(ctx, s.votersWithout(0), p, false); len(unfit) > 0 {
 			return waitf("%s", strings.Join(unfit, ", ")), nil
 		}

@@ -22,6 +22,10 @@ const (
 	bucket   = "members/repairs" // of the ledger, by the ID of the corrupt member
 	day      = 24 * time.Hour
 	tokenTTL = 30 * day // the longest that a token may have: after the removal it is the only credential
+
+	// maxTokenAge is the age at which a token is replaced before the removal. An older one may
+	// have expired, or name a root that was rotated since.
+	maxTokenAge = 10 * time.Minute
 )
 
 // record is one repair. It has begun once its member is removed.
@@ -31,7 +35,7 @@ type record struct {
 	Token     string        `json:"token"`     // its ID
 	Name      string        `json:"name"`
 	Cause     string        `json:"cause"`
-	Time      time.Time     `json:"time"`
+	Time      time.Time     `json:"time"`             // when the token was created
 	Uptime    time.Duration `json:"uptime"`           // of the cluster, by which the record ages
 	Proven    bool          `json:"proven,omitempty"` // the leader had the member's whole history
 	Closed    bool          `json:"closed,omitempty"` // an administrator has retired the machine
@@ -118,6 +122,9 @@ func (s *Service) CompleteStatus(own *admin.StatusResponse) {
 	} else if cause != "" {
 		notify(true, nothingToDo, "it has a corrupt file (%s)", cause)
 	}
+	if why := s.crowded.Load(); why != nil && s.LacksSpace() {
+		notify(true, why.Advice, "its disk has no room for the data of both the corrupt member and the new one, and the old data stays: %s", why.Reason)
+	}
 	for _, kept := range own.Kept {
 		if member, token := s.Dir.KeptRepair(kept.Name); token != "" {
 			kept.Temporary = !s.Machine.Removed(member) || s.hasHistory(member, tokenID(token))
@@ -129,7 +136,8 @@ func (s *Service) CompleteStatus(own *admin.StatusResponse) {
 	for _, e := range s.records() {
 		switch at := e.Time.Format(time.RFC3339); {
 		case s.isUnfinished(e) && s.KnowsMember(e.Successor):
-			notify(true, nothingToDo, "the repair of %s began at %s (%s), and the new member is catching up", e.Name, at, e.Cause)
+			notify(true, "the repair continues by itself, unless cleatctl status on its machine reports a full disk",
+				"the repair of %s began at %s (%s), and the new member is catching up", e.Name, at, e.Cause)
 		case s.isUnfinished(e):
 			notify(true, "run cleatctl status on its machine; if that is lost for good, run cleatctl member remove "+hexid.Padded(e.Member),
 				"%s was removed for its repair at %s (%s), and has not joined again", e.Name, at, e.Cause)

@@ -95,7 +95,7 @@ type Health struct {
 // Probe asks a member for its Health.
 type Probe struct {
 	// Pass, unless it is zero, asks to scrub all files first. That may take several probes:
-	// those with the same value continue one pass.
+	// those with the same value share one pass.
 	Pass uint64 `json:"pass,omitempty"`
 }
 

@@ -47,14 +47,12 @@ type Service struct {
 
 	deciding sync.Mutex               // the leader grants one repair at a time
 	waiting  atomic.Pointer[Response] // why this member is not repaired; nil: it has not asked
-
-	verifying sync.Mutex
-	verified  map[uint64]map[string]bool // paths, by Probe.Pass; guarded by verifying
+	crowded  atomic.Pointer[Response] // why kept data stays on a full disk; nil: none does
 }
 
 // New returns the service of a member whose log and certificates are open.
 func New(v cluster.View, c Config) *Service {
-	s := &Service{View: v, Config: c, verified: map[uint64]map[string]bool{}}
+	s := &Service{View: v, Config: c}
 	s.registerMetrics(c.Registerer)
 	return s
 }
@@ -70,21 +68,10 @@ func (s *Service) cause() string {
 	return s.Recorded
 }
 
-// maxPasses bounds the passes whose progress a member remembers.
-const maxPasses = 16
-
 // Probe describes this member to the leader.
 func (s *Service) Probe(ctx context.Context, p Probe) (Health, error) {
-	if p.Pass != 0 {
-		s.verifying.Lock()
-		defer s.verifying.Unlock()
-		if s.verified[p.Pass] == nil {
-			if len(s.verified) >= maxPasses {
-				clear(s.verified)
-			}
-			s.verified[p.Pass] = map[string]bool{}
-		}
-		if err := s.Scrubber.Resume(ctx, s.verified[p.Pass]); err != nil && s.cause() == "" {
+	if p.Pass != 0 && s.cause() == "" {
+		if err := s.Scrubber.Await(ctx, p.Pass); err != nil && s.cause() == "" {
 			return Health{}, err
 		}
 	}
@@ -116,8 +103,8 @@ func (s *Service) Run(ctx context.Context) error {
 func (s *Service) ask(ctx context.Context) (Response, error) {
 	r := Request{Member: s.Self, Cause: s.cause(), Nonce: s.Incarnations.ID(), Limit: s.Settings.Config().RepairsPerDay, Locked: s.Authority.Locked() != nil}
 	switch {
-	case len(s.Node.Members()) == 1:
-		return Response{Reason: "it has no other member to get its data from", Advice: "save the data now with cleatctl snapshot save, and restore that file or a backup with cleatd restore"}, nil
+	case !s.HasOtherVoters():
+		return onlyVoter, nil
 	case r.Limit == 0:
 		return Response{Reason: "repairs-per-day is 0", Advice: "set it to 2, and run systemctl reload cleatd"}, nil
 	}
@@ -170,7 +157,8 @@ func (s *Service) KeepPeersNoted(ctx context.Context) error {
 func (s *Service) DeleteKept(ctx context.Context) error {
 	names := keptRepairs(s.Dir)
 	pause := backoff.Delay{Min: 100 * time.Millisecond, Max: 5 * time.Second}
-	for refusal := ""; len(names) > 0 && pause.Wait(ctx) == nil; {
+	defer s.crowded.Store(nil)
+	for len(names) > 0 && pause.Wait(ctx) == nil {
 		compared := s.Compared() || s.Settings.Config().HashInterval == 0
 		settled := compared && s.Members.HasRole(s.Self) && s.Node.AwaitReadIndex(ctx) == nil
 		names = slices.DeleteFunc(names, func(name string) (decided bool) {
@@ -185,10 +173,10 @@ func (s *Service) DeleteKept(ctx context.Context) error {
 				return false
 			case !settled:
 				if r := s.askLeader(ctx, Request{Member: member, Token: tokenID(token), Release: true}); r.Verdict != Done {
-					if r.Reason != refusal && ctx.Err() == nil {
-						s.Logger.Warn("the disk is full, and the data of a corrupt member cannot be deleted yet", "path", s.Dir.KeptPath(name), "reason", r.Reason)
+					r.Advice = "enlarge the disk; or, if cleatctl status on another member shows no other problem, run cleatctl kept delete " + name
+					if before := s.crowded.Swap(&r); (before == nil || before.Reason != r.Reason) && ctx.Err() == nil {
+						s.Logger.Warn("the disk is full, and the data of a corrupt member cannot be deleted yet", "path", s.Dir.KeptPath(name), "reason", r.Reason, "advice", r.Advice)
 					}
-					refusal = r.Reason
 					return false
 				}
 			}

@@ -45,6 +45,8 @@ const (
 	eagerInterval = 10 * time.Second
 	// outage is how long EIO must last. Shared storage returns it to all members during a failover.
 	outage = time.Minute
+	// passTTL is how long a requested pass counts after it has finished.
+	passTTL = time.Hour
 )
 
 // Scrubber verifies the files of one member. It is safe for concurrent use.
@@ -55,6 +57,7 @@ type Scrubber struct {
 	bytes    prometheus.Counter
 	lastPass prometheus.Gauge
 	corrupt  prometheus.Gauge
+	requests chan request
 
 	mu       sync.Mutex
 	findings map[string]error // by path; guarded by mu
@@ -70,7 +73,7 @@ func New(v cluster.View, s *live.Settings, r prometheus.Registerer, log *slog.Lo
 
 func newScrubber(list func() ([]ondisk.File, error), config *live.Settings, r prometheus.Registerer, log *slog.Logger) *Scrubber {
 	s := &Scrubber{
-		list: list, settings: config, log: log, findings: map[string]error{},
+		list: list, settings: config, log: log, findings: map[string]error{}, requests: make(chan request),
 		bytes: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "cleat_scrub_bytes_total", Help: "Bytes that the scrub has read from the disk to verify them.",
 		}),
@@ -114,13 +117,59 @@ func (s *Scrubber) Run(ctx context.Context) error {
 
 // Verify makes one unthrottled pass. It returns nil only if it has verified every file that
 // was live from its beginning to its end, and there is no finding.
-func (s *Scrubber) Verify(ctx context.Context) error { return s.Resume(ctx, map[string]bool{}) }
+func (s *Scrubber) Verify(ctx context.Context) error { return s.resume(ctx, map[string]bool{}) }
 
-// Resume is Verify for a pass that may take several calls. It skips the paths in verified,
-// and adds those that it verifies.
-func (s *Scrubber) Resume(ctx context.Context, verified map[string]bool) error {
+// resume skips the paths in verified, and adds those that it verifies.
+func (s *Scrubber) resume(ctx context.Context, verified map[string]bool) error {
 	err := s.pass(ctx, true, 0, verified)
 	return errors.Join(s.Finding(), err)
+}
+
+type request struct {
+	id   uint64
+	done chan error // buffered
+}
+
+// Await is Verify for a pass that may outlast ctx. Calls with the same id share one pass,
+// until passTTL after it. Serve must be running.
+func (s *Scrubber) Await(ctx context.Context, id uint64) error {
+	r := request{id, make(chan error, 1)}
+	for requests := s.requests; ; requests = nil {
+		select {
+		case requests <- r:
+		case err := <-r.done:
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// Serve makes the passes of Await, one at a time, until ctx is done. It never fails.
+func (s *Scrubber) Serve(ctx context.Context) error {
+	type pass struct {
+		verified map[string]bool
+		err      error
+		expires  time.Time
+	}
+	passes := map[uint64]*pass{}
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case r := <-s.requests:
+			maps.DeleteFunc(passes, func(_ uint64, p *pass) bool { return time.Now().After(p.expires) })
+			p := passes[r.id]
+			if p == nil {
+				p = &pass{verified: map[string]bool{}}
+				p.err = s.resume(ctx, p.verified)
+				p.expires, passes[r.id] = time.Now().Add(passTTL), p
+			} else if p.err != nil {
+				p.err = s.resume(ctx, p.verified)
+			}
+			r.done <- p.err
+		}
+	}
 }
 
 // Finding returns an error that names a corrupt live file, or nil. It does no I/O

@@ -78,25 +78,47 @@ func TestVerify_FindsNothingWhenCanceled(t *testing.T) {
 	}
 }
 
-// A pass over much data outlasts the request that asks for it.
-func TestResume_FinishesInSeveralCalls(t *testing.T) {
-	var cancel context.CancelFunc
-	s, _ := oneFile(0, nil)
-	s.list = func() (files []ondisk.File, _ error) {
-		for i := range 3 {
-			files = append(files, ondisk.File{Path: fmt.Sprint(i), Verify: func(ondisk.Throttle) error { cancel(); return nil }})
-		}
-		return files, nil
-	}
-	verified := map[string]bool{}
-	for call := range 4 {
-		var ctx context.Context
-		ctx, cancel = context.WithCancel(t.Context())
-		err := s.Resume(ctx, verified)
-		if cancel(); (err == nil) != (call == 3) {
-			t.Errorf("call %d: %v", call, err)
+// awaitInSteps asks for a pass as a leader does, and returns its result.
+func awaitInSteps(t *testing.T, s *Scrubber) (err error) {
+	for range 100 {
+		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
+		err = s.Await(ctx, 1)
+		if cancel(); !errors.Is(err, context.DeadlineExceeded) {
+			break
 		}
 	}
+	return err
+}
+
+func TestAwait_FinishesOnASlowAndBusyDiskAndExpires(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := oneFile(0, nil)
+		var reads atomic.Int32
+		s.list = func() ([]ondisk.File, error) { // each listing has a new file
+			return []ondisk.File{{Path: fmt.Sprint(reads.Load()), Verify: func(throttle ondisk.Throttle) error {
+				reads.Add(1)
+				time.Sleep(time.Minute)
+				return throttle(1)
+			}}}, nil
+		}
+		go func() { _ = s.Serve(t.Context()) }()
+		for _, want := range []int32{1, 1, 2} {
+			if err := awaitInSteps(t, s); err != nil || reads.Load() != want {
+				t.Fatalf("%v after %d reads, want %d", err, reads.Load(), want)
+			}
+			time.Sleep(passTTL * 2 / 3)
+		}
+	})
+}
+
+func TestAwait_FindsABadSector(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := oneFile(0, func(ondisk.Throttle) error { return syscall.EIO })
+		go func() { _ = s.Serve(t.Context()) }()
+		if err := awaitInSteps(t, s); err == nil || s.Finding() == nil {
+			t.Errorf("error %v, finding %v", err, s.Finding())
+		}
+	})
 }
 
 // Shared storage fails for all members at once.
