@@ -1,8 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 package daemon
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,6 +14,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/repair"
@@ -45,6 +50,54 @@ func TestRepair_RemovesNoMemberWithAnOldToken(t *testing.T) {
 	if response := ask(token.ID()); response.Verdict != repair.Invited {
 		t.Fatalf("the verdict is %q", response.Verdict)
 	}
+}
+
+// refusingLedger fails each commit, as when the leader changes.
+type refusingLedger struct {
+	pki.Ledger
+	asked bool
+}
+
+func (l *refusingLedger) Commit(context.Context, []pki.Op) (bool, error) {
+	l.asked = true
+	return false, errors.New("the leader has changed")
+}
+
+// The next request removes the member with the recorded token, which is then its only credential.
+func TestRepair_NeverRevokesTheRecordedToken(t *testing.T) {
+	c := startRepairCluster(t, func(*Options) {})
+	m := c.members[2].member()
+	ask := func(s *repair.Service) (response repair.Response, _ error) {
+		request, _ := json.Marshal(repair.Request{Member: m.dir.MemberID(), Nonce: m.incarnations.ID(), Limit: 2, Time: time.Now()})
+		raw, err := s.Handle(testContext(t), request)
+		err = errors.Join(err, json.Unmarshal(raw, &response))
+		return response, err
+	}
+	var recorded pki.Token
+	testprocess.Eventually(t, "a token", func() error {
+		leader, _ := awaitLeaderOf(c.members)
+		response, err := ask(leader.member().repairs)
+		if err == nil {
+			recorded, err = pki.ParseToken(response.Token)
+		}
+		return err
+	})
+	testprocess.Eventually(t, "a replacement that fails halfway", func() error {
+		leader, _ := awaitLeaderOf(c.members)
+		config, refusing := leader.member().repairs.Config, new(refusingLedger)
+		config.Ledger, config.Registerer = refusing, prometheus.NewRegistry()
+		_, _ = ask(repair.New(leader.member().view, config))
+		return want(refusing.asked, true)
+	})
+	testprocess.Eventually(t, "the tokens", func() error {
+		tokens, err := m.pki.Tokens(testContext(t))
+		for _, token := range tokens {
+			if token.ID == recorded.ID() && !token.Revoked.IsZero() {
+				t.Error("the recorded token is revoked")
+			}
+		}
+		return err
+	})
 }
 
 func TestRepair_AsksForRoomWithoutProof(t *testing.T) {

@@ -215,11 +215,9 @@ func (s *Service) probe(ctx context.Context, m raft.Member, p Probe) (Health, er
 // gives any other a new one.
 func (s *Service) grant(ctx context.Context, r Request, m raft.Member, proven bool) (Response, error) {
 	e := s.recordOf(r.Member)
+	former := e.Token
 	var invitation Response
 	if e.Token == "" || e.Token != r.Token || e.Closed || time.Since(e.Time) > maxTokenAge {
-		if e.Token != "" {
-			_, _ = s.Authority.RevokeToken(ctx, e.Token) // it expires otherwise
-		}
 		request := pki.TokenRequest{Role: pki.RoleMember, TTL: tokenTTL, Member: cluster.NewID(), By: "repair"}
 		if registered, _ := s.Machine.Member(m.ID); registered.Learner {
 			request.Role = pki.RoleLearner
@@ -235,6 +233,9 @@ func (s *Service) grant(ctx context.Context, r Request, m raft.Member, proven bo
 	e.Uptime = s.Machine.Uptime()
 	if err := s.store(ctx, e); err != nil {
 		return Response{}, err
+	}
+	if former != "" && former != e.Token { // only now: the recorded token must always be valid
+		_, _ = s.Authority.RevokeToken(ctx, former) // it expires otherwise
 	}
 	if invitation.Verdict == Invited { // not after the removal, which the next leader may finish
 		s.Authority.Audit(ctx, audit.Event{Kind: audit.Invite, Message: "repair of a corrupt member granted", By: "repair", Name: e.Name, Subject: e.Member, Detail: e.Cause})
