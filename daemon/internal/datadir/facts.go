@@ -74,7 +74,7 @@ func (d *Dir) layout() lifecycle.Facts {
 }
 
 // replaceAdvice is for a directory whose member is unknown.
-const replaceAdvice = "run cleatd join to join a cluster, or cleatd restore to restore a backup; both move the data to kept/"
+const replaceAdvice = "if its cluster runs, run cleatd join; otherwise save the data with cleatd salvage, then restore that file or a backup with cleatd restore"
 
 // checkNoData refuses a directory that has data but no member.json. A new member would
 // destroy that data.
