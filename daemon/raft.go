@@ -89,7 +89,7 @@ func (m *member) checkSuperseded() error {
 		return nil
 	}
 	if !m.view.HasOtherVoters() && !m.yielded() {
-		return lifecycle.SupersededAlone.Errorf("%s. This member is the only voter and does not start, so run cleatd join with the arguments that cleatctl invite prints there", why)
+		return lifecycle.SupersededAlone.Errorf("data directory %s: %s. This member is the only voter and does not start, so join it with cleatd join instead", m.dir.Path(), why)
 	}
 	m.log.Error(why)
 	return nil
