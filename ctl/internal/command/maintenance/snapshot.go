@@ -3,8 +3,6 @@
 package maintenance
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -13,7 +11,6 @@ import (
 	"io"
 	"math"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -253,7 +250,7 @@ func snapshotRestore(c *cli.Context) error {
 			return cmdline.EmptyFlagError(name)
 		}
 	}
-	args := []string{"restore"}
+	var args []string
 	if dir := c.String("data-dir"); dir != "" {
 		if err := cmdline.CheckNewPath(dir); err != nil {
 			return err
@@ -284,44 +281,7 @@ func snapshotRestore(c *cli.Context) error {
 	if form == output.JSONFormat {
 		args = append(args, "--json")
 	}
-	daemon, err := connect.FindCleatd()
-	if err != nil {
-		return err
-	}
-	err = runWithProgress(c, daemon, append(args, "--progress-fd", "3", "--", c.Args().First()))
-	if ended := (*exec.ExitError)(nil); errors.As(err, &ended) {
-		return fmt.Errorf("restore: %s exited with code %d, see above", daemon, ended.ExitCode())
-	}
-	return err
-}
-
-// runWithProgress runs cleatd and shows the progress that cleatd writes to file
-// descriptor 3.
-func runWithProgress(c *cli.Context, daemon string, args []string) error {
-	reading, writing, err := os.Pipe()
-	if err != nil {
-		return err
-	}
-	defer reading.Close()
-	var stderr bytes.Buffer // printed at the end, so that it does not mix with the progress line
-	run := exec.CommandContext(c.Context, daemon, args...)
-	run.Stdin, run.Stdout, run.Stderr, run.ExtraFiles = os.Stdin, c.App.Writer, &stderr, []*os.File{writing}
-	err = run.Start()
-	_ = writing.Close() // this program's copy, so that the pipe ends with cleatd
-	if err != nil {
-		return err
-	}
-	bar := terminal.StartProgress(c, "restoring", terminal.FormatBytes)
-	for lines := bufio.NewScanner(reading); lines.Scan(); {
-		var done, total int64
-		if n, _ := fmt.Sscan(lines.Text(), &done, &total); n == 2 { // the last line may be incomplete
-			bar.Set(done, total)
-		}
-	}
-	err = run.Wait()
-	bar.Close()
-	_, _ = c.App.ErrWriter.Write(stderr.Bytes()) // standard error may be closed
-	return err
+	return connect.RunRestore(c.Context, c, c.App.Writer, c.Args().First(), args)
 }
 
 // ignoredRestoreFlags are etcdutl's flags for the members of the restored

@@ -1,0 +1,55 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package connect
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"slices"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+)
+
+// RunRestore runs "cleatd restore" on this machine, and shows the progress that cleatd
+// writes to file descriptor 3.
+func RunRestore(ctx context.Context, c *cli.Context, stdout io.Writer, source string, flags []string) error {
+	daemon, err := FindCleatd()
+	if err != nil {
+		return err
+	}
+	reading, writing, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer reading.Close()
+	var stderr bytes.Buffer // printed at the end, so that it does not mix with the progress line
+	run := exec.CommandContext(ctx, daemon, slices.Concat([]string{"restore"}, flags, []string{"--progress-fd", "3", "--", source})...)
+	run.Stdin, run.Stdout, run.Stderr, run.ExtraFiles = os.Stdin, stdout, &stderr, []*os.File{writing}
+	err = run.Start()
+	_ = writing.Close() // this program's copy, so that the pipe ends with cleatd
+	if err != nil {
+		return err
+	}
+	bar := terminal.StartProgress(c, "restoring", terminal.FormatBytes)
+	for lines := bufio.NewScanner(reading); lines.Scan(); {
+		var done, total int64
+		if n, _ := fmt.Sscan(lines.Text(), &done, &total); n == 2 { // the last line may be incomplete
+			bar.Set(done, total)
+		}
+	}
+	err = run.Wait()
+	bar.Close()
+	_, _ = c.App.ErrWriter.Write(stderr.Bytes()) // standard error may be closed
+	if ended := (*exec.ExitError)(nil); errors.As(err, &ended) {
+		return fmt.Errorf("restore: %s exited with code %d, see above", daemon, ended.ExitCode())
+	}
+	return err
+}
