@@ -7,15 +7,12 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"hash"
 	"io"
 	"maps"
-	"net"
 	"net/http"
-	"net/url"
 	"os"
 	"path"
 	"slices"
@@ -23,23 +20,10 @@ import (
 	"time"
 
 	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
-	_ "golang.org/x/crypto/x509roots/fallback" // containers have no CA certificates of a system
 
 	"github.com/cleatd/cleat/backup/archive"
 )
-
-// Server says how to reach a bucket.
-type Server struct {
-	Endpoint string // URL; empty: Amazon's
-	Region   string // empty: the server reports it
-	CAFile   string // certificates in PEM; empty: the system's
-	Keys     Keys
-	// Addressing says where a request names the bucket: "path", "virtual-host", or "auto"
-	// or empty to decide by the endpoint.
-	Addressing string
-}
 
 // Bucket is a place in a bucket with the backups of a cluster. It implements
 // [archive.MarkingStore].
@@ -51,71 +35,8 @@ type Bucket struct {
 
 var _ archive.MarkingStore = (*Bucket)(nil)
 
-const amazon = "https://s3.amazonaws.com"
-
-// attempts is how often a request is tried while it fails with a transient error, within
-// about five seconds.
-const attempts = 8
-
 // cleanupTimeout limits the requests that continue after their context is done.
 const cleanupTimeout = 10 * time.Second
-
-// New returns the backups of a cluster, or of any if it is 0. It reads the file of
-// certificates, and does not connect.
-func New(s Server, at Location, cluster uint64) (*Bucket, error) {
-	if s.Endpoint == "" {
-		s.Endpoint = amazon
-	}
-	endpoint, err := parseEndpoint(s.Endpoint)
-	if err != nil {
-		return nil, fmt.Errorf("backup-s3-endpoint: %w", err)
-	}
-	if s.Keys == (Keys{}) { // the library would connect without any
-		return nil, ErrNoKeys
-	}
-	lookup, err := bucketLookup(s.Addressing, endpoint)
-	if err != nil {
-		return nil, fmt.Errorf("backup-s3-addressing: %w", err)
-	}
-	secure := endpoint.Scheme == "https"
-	transport, err := minio.DefaultTransport(secure)
-	if err != nil {
-		return nil, err
-	}
-	if s.CAFile != "" && secure {
-		pem, err := os.ReadFile(s.CAFile)
-		if err != nil {
-			return nil, fmt.Errorf("backup-s3-ca-file: %w", err)
-		}
-		transport.TLSClientConfig.RootCAs = x509.NewCertPool()
-		if !transport.TLSClientConfig.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("backup-s3-ca-file: %s has no certificate in PEM", s.CAFile)
-		}
-	}
-	client, err := minio.NewCore(endpoint.Host, &minio.Options{
-		Creds:  credentials.NewStaticV4(s.Keys.id, s.Keys.secret, s.Keys.token),
-		Secure: secure, Region: s.Region, Transport: transport, MaxRetries: attempts, BucketLookup: lookup,
-	})
-	if err != nil {
-		return nil, fmt.Errorf("backup-s3-endpoint: %w", err)
-	}
-	return &Bucket{at, cluster, *client}, nil
-}
-
-func bucketLookup(addressing string, endpoint *url.URL) (minio.BucketLookupType, error) {
-	switch addressing {
-	case "", "auto":
-		return minio.BucketLookupAuto, nil
-	case "path":
-		return minio.BucketLookupPath, nil
-	case "virtual-host":
-		if net.ParseIP(endpoint.Hostname()) != nil {
-			return 0, fmt.Errorf("virtual-host needs a host name in backup-s3-endpoint, not the address %s", endpoint.Hostname())
-		}
-		return minio.BucketLookupDNS, nil
-	}
-	return 0, fmt.Errorf("%q is none of auto, path and virtual-host", addressing)
-}
 
 // The suffixes of the empty objects beside a backup.
 const (

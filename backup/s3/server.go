@@ -1,0 +1,89 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package s3
+
+import (
+	"crypto/x509"
+	"fmt"
+	"net"
+	"net/url"
+	"os"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+	_ "golang.org/x/crypto/x509roots/fallback" // containers have no CA certificates of a system
+)
+
+// Server says how to reach a bucket.
+type Server struct {
+	Endpoint string // URL; empty: Amazon's
+	Region   string // empty: the server reports it
+	CAFile   string // certificates in PEM; empty: the system's
+	Keys     Keys
+	// Addressing says where a request names the bucket: "path", "virtual-host", or "auto"
+	// or empty to decide by the endpoint.
+	Addressing string
+}
+
+const amazon = "https://s3.amazonaws.com"
+
+// attempts is how often a request is tried while it fails with a transient error, within
+// about five seconds.
+const attempts = 8
+
+// New returns the backups of a cluster, or of any if it is 0. It reads the file of
+// certificates, and does not connect.
+func New(s Server, at Location, cluster uint64) (*Bucket, error) {
+	if s.Endpoint == "" {
+		s.Endpoint = amazon
+	}
+	endpoint, err := parseEndpoint(s.Endpoint)
+	if err != nil {
+		return nil, fmt.Errorf("backup-s3-endpoint: %w", err)
+	}
+	if s.Keys == (Keys{}) { // the library would connect without any
+		return nil, ErrNoKeys
+	}
+	lookup, err := bucketLookup(s.Addressing, endpoint)
+	if err != nil {
+		return nil, fmt.Errorf("backup-s3-addressing: %w", err)
+	}
+	secure := endpoint.Scheme == "https"
+	transport, err := minio.DefaultTransport(secure)
+	if err != nil {
+		return nil, err
+	}
+	if s.CAFile != "" && secure {
+		pem, err := os.ReadFile(s.CAFile)
+		if err != nil {
+			return nil, fmt.Errorf("backup-s3-ca-file: %w", err)
+		}
+		transport.TLSClientConfig.RootCAs = x509.NewCertPool()
+		if !transport.TLSClientConfig.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("backup-s3-ca-file: %s has no certificate in PEM", s.CAFile)
+		}
+	}
+	client, err := minio.NewCore(endpoint.Host, &minio.Options{
+		Creds:  credentials.NewStaticV4(s.Keys.id, s.Keys.secret, s.Keys.token),
+		Secure: secure, Region: s.Region, Transport: transport, MaxRetries: attempts, BucketLookup: lookup,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("backup-s3-endpoint: %w", err)
+	}
+	return &Bucket{at, cluster, *client}, nil
+}
+
+func bucketLookup(addressing string, endpoint *url.URL) (minio.BucketLookupType, error) {
+	switch addressing {
+	case "", "auto":
+		return minio.BucketLookupAuto, nil
+	case "path":
+		return minio.BucketLookupPath, nil
+	case "virtual-host":
+		if net.ParseIP(endpoint.Hostname()) != nil {
+			return 0, fmt.Errorf("virtual-host needs a host name in backup-s3-endpoint, not the address %s", endpoint.Hostname())
+		}
+		return minio.BucketLookupDNS, nil
+	}
+	return 0, fmt.Errorf("%q is none of auto, path and virtual-host", addressing)
+}

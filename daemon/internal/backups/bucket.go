@@ -1,0 +1,20 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package backups
+
+import (
+	"github.com/cleatd/cleat/backup/s3"
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/settings"
+)
+
+// OpenBucket returns the backups of a cluster, or of any if it is 0. It does not connect.
+func OpenBucket(c *settings.Config, at s3.Location, cluster uint64) (*s3.Bucket, error) {
+	keys, err := credential.S3Keys()
+	if err != nil {
+		return nil, err
+	}
+	return s3.New(s3.Server{
+		Endpoint: c.BackupS3Endpoint, Region: c.BackupS3Region, Addressing: c.BackupS3Addressing, CAFile: c.BackupS3CAFile, Keys: keys,
+	}, at, cluster)
+}
