@@ -177,6 +177,12 @@ var effects = map[string]struct {
 	"listen-agent":         {"", nil}, // TestAgent_ServesLoopbackAsTheNamedUser
 	"listen-peer":          {"", nil}, // TestCAListener_OpenedMovedAndClosedByReload
 	"advertise":            {"", nil}, // likewise
+
+	"continuous-backup-to":    {"", nil}, // the tests of backups
+	"continuous-backup-every": {"", nil}, // likewise
+	"continuous-backup-keep":  {"", nil}, // likewise
+	"backup-recipients":       {"", nil}, // likewise
+	"backup-s3-credentials":   {"", nil}, // likewise
 }
 
 func want[T comparable](got, wanted T) error {

@@ -80,11 +80,16 @@ type Config struct {
 	MetricsUsers          int64    // zero: no metrics by user
 	BackupTo              string   // a directory, or the URL of a bucket; empty: no backups
 	BackupEvery           time.Duration
-	BackupKeep            string // see archive.ParseKeep
-	BackupS3Endpoint      string // URL; empty: Amazon's
-	BackupS3Region        string // empty: the server tells it
-	BackupS3Addressing    string // auto, path or virtual-host
-	BackupS3CAFile        string // empty: the system's certificate authorities
+	BackupKeep            string   // see archive.ParseKeep
+	BackupS3Endpoint      string   // URL; empty: Amazon's
+	BackupS3Region        string   // empty: the server tells it
+	BackupS3Addressing    string   // auto, path or virtual-host
+	BackupS3CAFile        string   // empty: the system's certificate authorities
+	BackupS3Credentials   string   // keys, web-identity or instance-role
+	BackupRecipients      []string // of age; empty: backups are not encrypted
+	ContinuousBackupTo    string   // like BackupTo
+	ContinuousBackupEvery time.Duration
+	ContinuousBackupKeep  time.Duration // the restorable window
 	ACMENames             []string
 	ACMEAllow             []string
 	ACMEDeny              []string
@@ -142,6 +147,9 @@ func Default() Config {
 		BackupEvery:           time.Hour,
 		BackupKeep:            "24 hourly, 7 daily, 4 weekly",
 		BackupS3Addressing:    "auto",
+		BackupS3Credentials:   "keys",
+		ContinuousBackupEvery: 10 * time.Second,
+		ContinuousBackupKeep:  7 * 24 * time.Hour,
 		Administrators:        AnyAdministrator,
 	}
 }
@@ -209,23 +217,28 @@ func (c *Config) problems() (found Problems) {
 	if _, _, err := parseRetention(c.CompactionMode, c.CompactionRetention); err != nil {
 		check(c.CompactionMode == CompactPeriodic || c.CompactionMode == CompactByRevision, "auto-compaction-retention", "%v", err)
 	}
-	found.add("backup-to", c.checkBackupTo())
+	found.add("backup-to", c.checkBackupPlace(c.BackupTo))
+	found.add("continuous-backup-to", c.checkBackupPlace(c.ContinuousBackupTo))
+	check(c.ContinuousBackupEvery < time.Second, "continuous-backup-every", "%v is less than 1s", c.ContinuousBackupEvery)
+	check(c.ContinuousBackupKeep < time.Minute, "continuous-backup-keep", "%v is less than 1m", c.ContinuousBackupKeep)
+	check(!slices.Contains([]string{"keys", "web-identity", "instance-role"}, c.BackupS3Credentials), "backup-s3-credentials",
+		"it is none of keys, web-identity and instance-role; the keys themselves belong in /etc/credstore/cleatd.s3-keys")
 	found.add("backup-s3-endpoint", s3.CheckEndpoint(c.BackupS3Endpoint))
 	check(!slices.Contains([]string{"auto", "path", "virtual-host"}, c.BackupS3Addressing), "backup-s3-addressing", "%q is none of auto, path and virtual-host", c.BackupS3Addressing)
 	_, acme := c.parseACME()
 	return slices.Concat(found, c.addressProblems(), c.outsideProblems(), acme)
 }
 
-func (c *Config) checkBackupTo() error {
+func (c *Config) checkBackupPlace(place string) error {
 	switch {
-	case c.BackupTo == "":
-	case s3.IsURL(c.BackupTo):
-		_, err := s3.ParseURL(c.BackupTo)
+	case place == "":
+	case s3.IsURL(place):
+		_, err := s3.ParseURL(place)
 		return err
-	case !filepath.IsAbs(c.BackupTo):
-		return fmt.Errorf("%q is neither an absolute path nor s3://BUCKET/PREFIX", c.BackupTo)
-	case strings.HasPrefix(filepath.Clean(c.BackupTo)+"/", filepath.Clean(c.DataDir)+"/"):
-		return fmt.Errorf("%q is inside data-dir, and would be lost with it; use another disk", c.BackupTo)
+	case !filepath.IsAbs(place):
+		return fmt.Errorf("%q is neither an absolute path nor s3://BUCKET/PREFIX", place)
+	case strings.HasPrefix(filepath.Clean(place)+"/", filepath.Clean(c.DataDir)+"/"):
+		return fmt.Errorf("%q is inside data-dir, and would be lost with it; use another disk", place)
 	}
 	return nil
 }

@@ -50,7 +50,9 @@ func TestLoad_EverySettingFromEverySource(t *testing.T) {
 		"audit-log": "/a", "audit-log-rules": "reads:secret/,none@prom",
 		"backup-to": "/b", "backup-every": "2m0s", "backup-keep": "1 daily",
 		"backup-s3-endpoint": "https://s3.example.org:9000", "backup-s3-region": "eu-central-1", "backup-s3-addressing": "path", "administrators": "root", "backup-s3-ca-file": "/ca",
-		"acme-names": "*.example.internal,10.0.0.0/8", "acme-allow": "127.0.0.0/8", "acme-deny": "10.1.2.3", "metrics-users": "5",
+		"continuous-backup-to": "/b", "continuous-backup-every": "1s", "continuous-backup-keep": "30d", "backup-s3-credentials": "web-identity",
+		"backup-recipients": "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
+		"acme-names":        "*.example.internal,10.0.0.0/8", "acme-allow": "127.0.0.0/8", "acme-deny": "10.1.2.3", "metrics-users": "5",
 	}
 	for _, s := range All() {
 		value, known := valid[s.Name]

@@ -222,10 +222,20 @@ permit writing to it: ReadWritePaths=/srv/cleat-backups, below [Service] in "sys
 
 Or a bucket, such as "s3://backups/cleat". Its keys are two lines, AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..., in
 /etc/credstore/cleatd.s3-keys (mode 0600), which systemd reads when cleatd starts; without that file, variables with these names.
-AWS_SESSION_TOKEN is optional. There is no other source of keys.`,
+AWS_SESSION_TOKEN is optional. For a bucket without static keys, see backup-s3-credentials.`,
 	"backup-every": `The newest scheduled backup in the directory decides, whoever has saved it. A failed one is retried after five minutes.`,
 	"backup-keep": `Others are deleted after the next backup has succeeded. That one always stays, and so does every
 backup with a higher revision. Backups of "cleatctl backup now" are neither counted nor deleted.`,
+	"continuous-backup-to": `A directory or a bucket as for backup-to, and it may be the same one. Set it on all members: one writes,
+and another takes over when that one fails. "cleatctl status" shows how many seconds would be lost now.`,
+	"continuous-backup-every": `About this much is lost if all members are destroyed. An idle cluster writes nothing.`,
+	"continuous-backup-keep":  `Older bases and pieces are deleted once no moment in this window needs them.`,
+	"backup-recipients": `"age-keygen -o FILE" creates an identity and prints its recipient. Keep the identity off the members: any one
+of the identities decrypts a backup, and without one nobody can restore it. Set the same recipients on all members.
+"cleatctl snapshot save" does not encrypt.`,
+	"backup-s3-credentials": `keys are static: see backup-to. web-identity exchanges the token in AWS_WEB_IDENTITY_TOKEN_FILE for temporary keys
+of AWS_ROLE_ARN, at AWS_ENDPOINT_URL_STS (default: Amazon's). instance-role gets them from the metadata service of EC2, or from the
+agent of ECS or EKS Pod Identity. No other value contacts a metadata service, and none falls back to another.`,
 	"backup-s3-endpoint":   `With an http URL, backups are sent unencrypted, with all keys, values and password hashes.`,
 	"backup-s3-region":     `Set it if the keys are not permitted to query the region of the bucket.`,
 	"backup-s3-addressing": `auto uses the host name for the providers that are known to need it, such as Amazon, and the path for all others.`,
