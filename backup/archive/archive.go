@@ -9,6 +9,7 @@
 //
 //	cleat-….db           a scheduled backup
 //	cleat-…-manual-….db  a backup that an administrator has requested
+//	cleat-….db.age       either kind, encrypted with age
 //	cleat-….db.diverged  empty; the cluster has lost changes that the backup beside it has
 //
 // The name has the cluster, the time and the revision: several members may share the
@@ -55,6 +56,9 @@ type Backup struct {
 	// it. This is part of the name, not a marker, because older versions that share the
 	// place would ignore a marker, but leave a name alone that they cannot parse.
 	Manual bool
+	// Encrypted: the file is in the age format, and its plaintext is a snapshot with its
+	// checksum. Older versions leave it alone, too.
+	Encrypted bool
 	// Version tells apart backups that had the same name one after the other: a clock that
 	// is behind repeats a name, and users, roles and leases do not raise the revision. It
 	// is the modification time of a file, or the ETag of an object.
@@ -65,26 +69,32 @@ type Backup struct {
 const DivergedSuffix = ".diverged"
 
 // Truncated reports whether the size rules out a complete backup. Members save no such
-// file, but an interrupted copy leaves one.
+// file, but an interrupted copy leaves one. They pad an encrypted backup to fit the same
+// rule (agefile.Encrypt), so a file that another program has encrypted counts as truncated.
 func (b Backup) Truncated() bool { return !file.HasChecksum(b.Size) }
 
 const (
 	timeFormat = "20060102T150405Z"
 	manualPart = "-manual"
+	ageSuffix  = ".age"
 )
 
 // Name is the name of the file.
 func (b Backup) Name() string {
-	kind := ""
+	kind, suffix := "", ""
 	if b.Manual {
 		kind = manualPart
 	}
-	return fmt.Sprintf("cleat-%016x-%s%s-r%d.db", b.Cluster, b.Time.UTC().Format(timeFormat), kind, b.Revision)
+	if b.Encrypted {
+		suffix = ageSuffix
+	}
+	return fmt.Sprintf("cleat-%016x-%s%s-r%d.db%s", b.Cluster, b.Time.UTC().Format(timeFormat), kind, b.Revision, suffix)
 }
 
 // ParseName returns false for a file that is no backup.
 func ParseName(name string) (b Backup, ok bool) {
 	text, isBackup := strings.CutPrefix(name, "cleat-")
+	text, b.Encrypted = strings.CutSuffix(text, ageSuffix)
 	before, after, manual := strings.Cut(text, manualPart)
 	b.Manual = manual
 	parts := strings.Split(strings.TrimSuffix(before+after, ".db"), "-")

@@ -50,7 +50,7 @@ func (l Location) String() string { return strings.TrimSuffix(scheme+l.Bucket+"/
 // SplitFile returns the folder of a URL that names a file, which ends in .db, and the
 // file. The name is empty if the URL names a folder.
 func (l Location) SplitFile() (folder Location, name string) {
-	if !strings.HasSuffix(l.Prefix, ".db") {
+	if !strings.HasSuffix(strings.TrimSuffix(l.Prefix, ".age"), ".db") {
 		return l, ""
 	}
 	dir, name := path.Split(l.Prefix)
