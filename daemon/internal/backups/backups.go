@@ -15,7 +15,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -28,8 +27,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
-	adminserver "github.com/cleatd/cleat/admin/server"
-	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/s3"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
@@ -139,12 +136,16 @@ func (s *Service) noteBackupFailure(err error) {
 	s.failure.Store(&why)
 }
 
+// snapshotPlace returns the folder or bucket of snapshots. Without backup-to there are only
+// manual ones.
+func snapshotPlace(c *settings.Config) string { return cmp.Or(c.BackupTo, c.ContinuousBackupTo) }
+
 // backupStore returns this cluster's backups in a folder or a bucket. It does not connect.
 func (s *Service) backupStore(c *settings.Config) (archive.MarkingStore, error) {
-	if !s3.IsURL(c.BackupTo) {
-		return archive.Folder{Path: c.BackupTo, Cluster: s.ClusterID}, nil
+	if !s3.IsURL(snapshotPlace(c)) {
+		return archive.Folder{Path: snapshotPlace(c), Cluster: s.ClusterID}, nil
 	}
-	at, err := s3.ParseURL(c.BackupTo)
+	at, err := s3.ParseURL(snapshotPlace(c))
 	if err != nil {
 		return nil, err
 	}
@@ -208,13 +209,13 @@ func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual boo
 	}
 	if errors.Is(err, archive.ErrUndeletable) {
 		if deleted > 0 {
-			s.log.Warn("cannot delete some old backups", "folder", c.BackupTo, "cause", err)
+			s.log.Warn("cannot delete some old backups", "folder", snapshotPlace(c), "cause", err)
 		} else { // keys that cannot delete are a supported setup
-			s.log.Info("the keys may not delete old backups, so backup-keep has no effect; let a lifecycle rule expire them", "folder", c.BackupTo, "cause", err)
+			s.log.Info("the keys may not delete old backups, so backup-keep has no effect; let a lifecycle rule expire them", "folder", snapshotPlace(c), "cause", err)
 		}
 		err = nil
 	}
-	s.log.Info("backup saved", "folder", c.BackupTo, "file", saved.Name(), "bytes", saved.Size, "took", time.Since(began).Round(time.Millisecond), "deleted", deleted)
+	s.log.Info("backup saved", "folder", snapshotPlace(c), "file", saved.Name(), "bytes", saved.Size, "took", time.Since(began).Round(time.Millisecond), "deleted", deleted)
 	return saved, err
 }
 
@@ -263,37 +264,4 @@ func (s *Service) checkAheadOfBackups(all []archive.Backup) error {
 				"use another member, or start those that are down; cleatctl snapshot save still saves this member's data", revision, highest.Name())
 	}
 	return nil
-}
-
-// fetchBackup opens a backup. It fetches one from a bucket into the data directory, as
-// long as the disk has space above the reserve.
-func (s *Service) fetchBackup(ctx context.Context, b archive.Backup, done *atomic.Int64) (*os.File, error) {
-	store, err := s.backupStore(s.settings.Config())
-	if err != nil {
-		return nil, err
-	}
-	pause := s.newPause(ctx)
-	return store.Open(ctx, b, s.dir, func() error {
-		done.Add(archive.BlockSize)
-		free, err := s.reserve.FreeAboveReserve()
-		if err == nil && free < 0 {
-			err = fmt.Errorf("%w: the backup does not fit into %s", backup.ErrNoSpace, s.dir)
-		}
-		return errors.Join(err, pause())
-	})
-}
-
-// Admin serves cleatctl backup.
-func (s *Service) Admin() *adminserver.Backups {
-	return &adminserver.Backups{
-		Settings: func() adminserver.BackupSettings {
-			c := s.settings.Config()
-			return adminserver.BackupSettings{To: c.BackupTo, Every: c.BackupEvery, Keep: c.BackupKeep}
-		},
-		Store: func() (archive.Store, error) { return s.backupStore(s.settings.Config()) },
-		Make: func(ctx context.Context, done, total *atomic.Int64) (archive.Backup, error) {
-			return s.makeBackup(ctx, s.settings.Config(), true, done, total)
-		},
-		Fetch: s.fetchBackup,
-	}
 }
