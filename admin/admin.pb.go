@@ -3261,12 +3261,18 @@ func (x *Notice) GetFault() bool {
 
 // BackupSchedule describes a member's scheduled backups.
 type BackupSchedule struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	To            string                 `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"`         // the folder or bucket; empty in a partial status
-	Every         *durationpb.Duration   `protobuf:"bytes,2,opt,name=every,proto3" json:"every,omitempty"`   // missing if the member makes no backups
-	Newest        *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=newest,proto3" json:"newest,omitempty"` // missing if it has found none there
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	To     string                 `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"`         // the folder or bucket; empty in a partial status
+	Every  *durationpb.Duration   `protobuf:"bytes,2,opt,name=every,proto3" json:"every,omitempty"`   // missing if the member makes no backups
+	Newest *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=newest,proto3" json:"newest,omitempty"` // missing if it has found none there
+	// continuous is missing if it is off. In a response with members it describes the
+	// cluster: it is that of the member with the least exposure.
+	Continuous *ContinuousBackup `protobuf:"bytes,4,opt,name=continuous,proto3" json:"continuous,omitempty"`
+	// identity_unproven is set if the member encrypts its backups, and nobody has shown
+	// an identity for the present recipients with cleatctl backup verify.
+	IdentityUnproven bool `protobuf:"varint,5,opt,name=identity_unproven,json=identityUnproven,proto3" json:"identity_unproven,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *BackupSchedule) Reset() {
@@ -3320,6 +3326,106 @@ func (x *BackupSchedule) GetNewest() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *BackupSchedule) GetContinuous() *ContinuousBackup {
+	if x != nil {
+		return x.Continuous
+	}
+	return nil
+}
+
+func (x *BackupSchedule) GetIdentityUnproven() bool {
+	if x != nil {
+		return x.IdentityUnproven
+	}
+	return false
+}
+
+// ContinuousBackup is one member's view of the continuous backup.
+type ContinuousBackup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	To    string                 `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"` // the directory or bucket; empty in a partial status
+	Every *durationpb.Duration   `protobuf:"bytes,2,opt,name=every,proto3" json:"every,omitempty"`
+	// exposure is the age of the oldest write that this member has not seen in the backup.
+	Exposure      *durationpb.Duration `protobuf:"bytes,3,opt,name=exposure,proto3" json:"exposure,omitempty"`
+	Revision      int64                `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"` // the latest restorable one; 0: there is none yet
+	Failure       string               `protobuf:"bytes,5,opt,name=failure,proto3" json:"failure,omitempty"`    // why the last attempt failed; empty: it succeeded
+	Gap           string               `protobuf:"bytes,6,opt,name=gap,proto3" json:"gap,omitempty"`            // the last gap or fork since the member started
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContinuousBackup) Reset() {
+	*x = ContinuousBackup{}
+	mi := &file_admin_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContinuousBackup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContinuousBackup) ProtoMessage() {}
+
+func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContinuousBackup.ProtoReflect.Descriptor instead.
+func (*ContinuousBackup) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *ContinuousBackup) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+func (x *ContinuousBackup) GetEvery() *durationpb.Duration {
+	if x != nil {
+		return x.Every
+	}
+	return nil
+}
+
+func (x *ContinuousBackup) GetExposure() *durationpb.Duration {
+	if x != nil {
+		return x.Exposure
+	}
+	return nil
+}
+
+func (x *ContinuousBackup) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *ContinuousBackup) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *ContinuousBackup) GetGap() string {
+	if x != nil {
+		return x.Gap
+	}
+	return ""
+}
+
 // KeptData is the data directory of a former member, which was moved aside.
 type KeptData struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3335,7 +3441,7 @@ type KeptData struct {
 
 func (x *KeptData) Reset() {
 	*x = KeptData{}
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3453,7 @@ func (x *KeptData) String() string {
 func (*KeptData) ProtoMessage() {}
 
 func (x *KeptData) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3466,7 @@ func (x *KeptData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptData.ProtoReflect.Descriptor instead.
 func (*KeptData) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{49}
+	return file_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *KeptData) GetName() string {
@@ -3401,7 +3507,7 @@ type DeleteKeptRequest struct {
 
 func (x *DeleteKeptRequest) Reset() {
 	*x = DeleteKeptRequest{}
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3413,7 +3519,7 @@ func (x *DeleteKeptRequest) String() string {
 func (*DeleteKeptRequest) ProtoMessage() {}
 
 func (x *DeleteKeptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3426,7 +3532,7 @@ func (x *DeleteKeptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeptRequest.ProtoReflect.Descriptor instead.
 func (*DeleteKeptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{50}
+	return file_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DeleteKeptRequest) GetName() string {
@@ -3444,7 +3550,7 @@ type DeleteKeptResponse struct {
 
 func (x *DeleteKeptResponse) Reset() {
 	*x = DeleteKeptResponse{}
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3456,7 +3562,7 @@ func (x *DeleteKeptResponse) String() string {
 func (*DeleteKeptResponse) ProtoMessage() {}
 
 func (x *DeleteKeptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3469,7 +3575,7 @@ func (x *DeleteKeptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeptResponse.ProtoReflect.Descriptor instead.
 func (*DeleteKeptResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{51}
+	return file_admin_proto_rawDescGZIP(), []int{52}
 }
 
 // OtherCluster is a member of another cluster.
@@ -3490,7 +3596,7 @@ type OtherCluster struct {
 
 func (x *OtherCluster) Reset() {
 	*x = OtherCluster{}
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3502,7 +3608,7 @@ func (x *OtherCluster) String() string {
 func (*OtherCluster) ProtoMessage() {}
 
 func (x *OtherCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3515,7 +3621,7 @@ func (x *OtherCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OtherCluster.ProtoReflect.Descriptor instead.
 func (*OtherCluster) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{52}
+	return file_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *OtherCluster) GetAddress() string {
@@ -3558,7 +3664,7 @@ type Agent struct {
 
 func (x *Agent) Reset() {
 	*x = Agent{}
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3570,7 +3676,7 @@ func (x *Agent) String() string {
 func (*Agent) ProtoMessage() {}
 
 func (x *Agent) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3583,7 +3689,7 @@ func (x *Agent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Agent.ProtoReflect.Descriptor instead.
 func (*Agent) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{53}
+	return file_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Agent) GetAccess() []*AgentAccess {
@@ -3611,7 +3717,7 @@ type AgentAccess struct {
 
 func (x *AgentAccess) Reset() {
 	*x = AgentAccess{}
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3623,7 +3729,7 @@ func (x *AgentAccess) String() string {
 func (*AgentAccess) ProtoMessage() {}
 
 func (x *AgentAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3636,7 +3742,7 @@ func (x *AgentAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentAccess.ProtoReflect.Descriptor instead.
 func (*AgentAccess) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{54}
+	return file_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AgentAccess) GetWho() string {
@@ -3681,7 +3787,7 @@ type AgentUser struct {
 
 func (x *AgentUser) Reset() {
 	*x = AgentUser{}
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3693,7 +3799,7 @@ func (x *AgentUser) String() string {
 func (*AgentUser) ProtoMessage() {}
 
 func (x *AgentUser) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3706,7 +3812,7 @@ func (x *AgentUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentUser.ProtoReflect.Descriptor instead.
 func (*AgentUser) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{55}
+	return file_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *AgentUser) GetName() string {
@@ -3782,7 +3888,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3794,7 +3900,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3807,7 +3913,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{56}
+	return file_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Process) GetPid() int64 {
@@ -3848,7 +3954,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3860,7 +3966,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3873,7 +3979,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{57}
+	return file_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *MemberStatus) GetId() uint64 {
@@ -3956,7 +4062,7 @@ type Alarm struct {
 
 func (x *Alarm) Reset() {
 	*x = Alarm{}
-	mi := &file_admin_proto_msgTypes[58]
+	mi := &file_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3968,7 +4074,7 @@ func (x *Alarm) String() string {
 func (*Alarm) ProtoMessage() {}
 
 func (x *Alarm) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[58]
+	mi := &file_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3981,7 +4087,7 @@ func (x *Alarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alarm.ProtoReflect.Descriptor instead.
 func (*Alarm) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{58}
+	return file_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Alarm) GetType() string {
@@ -4012,7 +4118,7 @@ type Doors struct {
 
 func (x *Doors) Reset() {
 	*x = Doors{}
-	mi := &file_admin_proto_msgTypes[59]
+	mi := &file_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4024,7 +4130,7 @@ func (x *Doors) String() string {
 func (*Doors) ProtoMessage() {}
 
 func (x *Doors) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[59]
+	mi := &file_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4037,7 +4143,7 @@ func (x *Doors) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Doors.ProtoReflect.Descriptor instead.
 func (*Doors) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{59}
+	return file_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Doors) GetClient() string {
@@ -4088,7 +4194,7 @@ type Certificate struct {
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_admin_proto_msgTypes[60]
+	mi := &file_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4100,7 +4206,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[60]
+	mi := &file_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4113,7 +4219,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{60}
+	return file_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Certificate) GetKind() string {
@@ -4168,7 +4274,7 @@ type Raft struct {
 
 func (x *Raft) Reset() {
 	*x = Raft{}
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4180,7 +4286,7 @@ func (x *Raft) String() string {
 func (*Raft) ProtoMessage() {}
 
 func (x *Raft) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4193,7 +4299,7 @@ func (x *Raft) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Raft.ProtoReflect.Descriptor instead.
 func (*Raft) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{61}
+	return file_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Raft) GetLeader() uint64 {
@@ -4277,7 +4383,7 @@ type LagReport struct {
 
 func (x *LagReport) Reset() {
 	*x = LagReport{}
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4289,7 +4395,7 @@ func (x *LagReport) String() string {
 func (*LagReport) ProtoMessage() {}
 
 func (x *LagReport) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4302,7 +4408,7 @@ func (x *LagReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LagReport.ProtoReflect.Descriptor instead.
 func (*LagReport) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{62}
+	return file_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *LagReport) GetMembers() []*Lag {
@@ -4326,7 +4432,7 @@ type Lag struct {
 
 func (x *Lag) Reset() {
 	*x = Lag{}
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4338,7 +4444,7 @@ func (x *Lag) String() string {
 func (*Lag) ProtoMessage() {}
 
 func (x *Lag) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4351,7 +4457,7 @@ func (x *Lag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lag.ProtoReflect.Descriptor instead.
 func (*Lag) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{63}
+	return file_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Lag) GetMember() uint64 {
@@ -4397,7 +4503,7 @@ type Database struct {
 
 func (x *Database) Reset() {
 	*x = Database{}
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4409,7 +4515,7 @@ func (x *Database) String() string {
 func (*Database) ProtoMessage() {}
 
 func (x *Database) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4422,7 +4528,7 @@ func (x *Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Database.ProtoReflect.Descriptor instead.
 func (*Database) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{64}
+	return file_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Database) GetSize() int64 {
@@ -4490,7 +4596,7 @@ type Space struct {
 
 func (x *Space) Reset() {
 	*x = Space{}
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4502,7 +4608,7 @@ func (x *Space) String() string {
 func (*Space) ProtoMessage() {}
 
 func (x *Space) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4515,7 +4621,7 @@ func (x *Space) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Space.ProtoReflect.Descriptor instead.
 func (*Space) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{65}
+	return file_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Space) GetOk() bool {
@@ -4562,7 +4668,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4574,7 +4680,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4587,7 +4693,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{66}
+	return file_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListCertificatesRequest) GetCertificate() string {
@@ -4641,7 +4747,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4653,7 +4759,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4666,7 +4772,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{67}
+	return file_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*IssuedCertificate {
@@ -4692,7 +4798,7 @@ type IssuedCertificate struct {
 
 func (x *IssuedCertificate) Reset() {
 	*x = IssuedCertificate{}
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4704,7 +4810,7 @@ func (x *IssuedCertificate) String() string {
 func (*IssuedCertificate) ProtoMessage() {}
 
 func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4717,7 +4823,7 @@ func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssuedCertificate.ProtoReflect.Descriptor instead.
 func (*IssuedCertificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{68}
+	return file_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *IssuedCertificate) GetSerial() string {
@@ -4786,7 +4892,7 @@ type Revocation struct {
 
 func (x *Revocation) Reset() {
 	*x = Revocation{}
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4798,7 +4904,7 @@ func (x *Revocation) String() string {
 func (*Revocation) ProtoMessage() {}
 
 func (x *Revocation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4811,7 +4917,7 @@ func (x *Revocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Revocation.ProtoReflect.Descriptor instead.
 func (*Revocation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{69}
+	return file_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Revocation) GetTime() *timestamppb.Timestamp {
@@ -4847,7 +4953,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4859,7 +4965,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4872,7 +4978,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{70}
+	return file_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RevokeCertificateRequest) GetCertificate() string {
@@ -4914,7 +5020,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4926,7 +5032,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4939,7 +5045,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{71}
+	return file_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RevokeCertificateResponse) GetCertificates() []*IssuedCertificate {
@@ -4959,7 +5065,7 @@ type RevocationListRequest struct {
 
 func (x *RevocationListRequest) Reset() {
 	*x = RevocationListRequest{}
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4971,7 +5077,7 @@ func (x *RevocationListRequest) String() string {
 func (*RevocationListRequest) ProtoMessage() {}
 
 func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4984,7 +5090,7 @@ func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListRequest.ProtoReflect.Descriptor instead.
 func (*RevocationListRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{72}
+	return file_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RevocationListRequest) GetIssuer() string {
@@ -5003,7 +5109,7 @@ type RevocationListResponse struct {
 
 func (x *RevocationListResponse) Reset() {
 	*x = RevocationListResponse{}
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5015,7 +5121,7 @@ func (x *RevocationListResponse) String() string {
 func (*RevocationListResponse) ProtoMessage() {}
 
 func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5028,7 +5134,7 @@ func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListResponse.ProtoReflect.Descriptor instead.
 func (*RevocationListResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{73}
+	return file_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RevocationListResponse) GetDer() []byte {
@@ -5049,7 +5155,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5061,7 +5167,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5074,7 +5180,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{74}
+	return file_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *AuditRequest) GetSince() *timestamppb.Timestamp {
@@ -5100,7 +5206,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5112,7 +5218,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5125,7 +5231,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{75}
+	return file_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *AuditResponse) GetEvents() []*AuditEvent {
@@ -5161,7 +5267,7 @@ type AuditEvent struct {
 
 func (x *AuditEvent) Reset() {
 	*x = AuditEvent{}
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5173,7 +5279,7 @@ func (x *AuditEvent) String() string {
 func (*AuditEvent) ProtoMessage() {}
 
 func (x *AuditEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5186,7 +5292,7 @@ func (x *AuditEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEvent.ProtoReflect.Descriptor instead.
 func (*AuditEvent) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{76}
+	return file_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *AuditEvent) GetTime() *timestamppb.Timestamp {
@@ -5328,7 +5434,7 @@ type ClusterKey struct {
 
 func (x *ClusterKey) Reset() {
 	*x = ClusterKey{}
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5340,7 +5446,7 @@ func (x *ClusterKey) String() string {
 func (*ClusterKey) ProtoMessage() {}
 
 func (x *ClusterKey) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5353,7 +5459,7 @@ func (x *ClusterKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKey.ProtoReflect.Descriptor instead.
 func (*ClusterKey) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{77}
+	return file_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ClusterKey) GetId() string {
@@ -5430,7 +5536,7 @@ type LockCARequest struct {
 
 func (x *LockCARequest) Reset() {
 	*x = LockCARequest{}
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5442,7 +5548,7 @@ func (x *LockCARequest) String() string {
 func (*LockCARequest) ProtoMessage() {}
 
 func (x *LockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5455,7 +5561,7 @@ func (x *LockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCARequest.ProtoReflect.Descriptor instead.
 func (*LockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{78}
+	return file_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *LockCARequest) GetRemoveFile() bool {
@@ -5473,7 +5579,7 @@ type LockCAResponse struct {
 
 func (x *LockCAResponse) Reset() {
 	*x = LockCAResponse{}
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5485,7 +5591,7 @@ func (x *LockCAResponse) String() string {
 func (*LockCAResponse) ProtoMessage() {}
 
 func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5498,7 +5604,7 @@ func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCAResponse.ProtoReflect.Descriptor instead.
 func (*LockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{79}
+	return file_admin_proto_rawDescGZIP(), []int{80}
 }
 
 type UnlockCARequest struct {
@@ -5512,7 +5618,7 @@ type UnlockCARequest struct {
 
 func (x *UnlockCARequest) Reset() {
 	*x = UnlockCARequest{}
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5524,7 +5630,7 @@ func (x *UnlockCARequest) String() string {
 func (*UnlockCARequest) ProtoMessage() {}
 
 func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5537,7 +5643,7 @@ func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCARequest.ProtoReflect.Descriptor instead.
 func (*UnlockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{80}
+	return file_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *UnlockCARequest) GetKeys() []byte {
@@ -5556,7 +5662,7 @@ type UnlockCAResponse struct {
 
 func (x *UnlockCAResponse) Reset() {
 	*x = UnlockCAResponse{}
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5568,7 +5674,7 @@ func (x *UnlockCAResponse) String() string {
 func (*UnlockCAResponse) ProtoMessage() {}
 
 func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5581,7 +5687,7 @@ func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCAResponse.ProtoReflect.Descriptor instead.
 func (*UnlockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{81}
+	return file_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *UnlockCAResponse) GetId() string {
@@ -5602,7 +5708,7 @@ type RotateClusterKeyRequest struct {
 
 func (x *RotateClusterKeyRequest) Reset() {
 	*x = RotateClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5614,7 +5720,7 @@ func (x *RotateClusterKeyRequest) String() string {
 func (*RotateClusterKeyRequest) ProtoMessage() {}
 
 func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5627,7 +5733,7 @@ func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{82}
+	return file_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RotateClusterKeyRequest) GetPatienceSeconds() int64 {
@@ -5649,7 +5755,7 @@ type RotateClusterKeyResponse struct {
 
 func (x *RotateClusterKeyResponse) Reset() {
 	*x = RotateClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5661,7 +5767,7 @@ func (x *RotateClusterKeyResponse) String() string {
 func (*RotateClusterKeyResponse) ProtoMessage() {}
 
 func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5674,7 +5780,7 @@ func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{83}
+	return file_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RotateClusterKeyResponse) GetOld() string {
@@ -5706,7 +5812,7 @@ type ExportClusterKeyRequest struct {
 
 func (x *ExportClusterKeyRequest) Reset() {
 	*x = ExportClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5718,7 +5824,7 @@ func (x *ExportClusterKeyRequest) String() string {
 func (*ExportClusterKeyRequest) ProtoMessage() {}
 
 func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5731,7 +5837,7 @@ func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{84}
+	return file_admin_proto_rawDescGZIP(), []int{85}
 }
 
 type ExportClusterKeyResponse struct {
@@ -5746,7 +5852,7 @@ type ExportClusterKeyResponse struct {
 
 func (x *ExportClusterKeyResponse) Reset() {
 	*x = ExportClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5758,7 +5864,7 @@ func (x *ExportClusterKeyResponse) String() string {
 func (*ExportClusterKeyResponse) ProtoMessage() {}
 
 func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5771,7 +5877,7 @@ func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{85}
+	return file_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ExportClusterKeyResponse) GetKeys() []byte {
@@ -5797,7 +5903,7 @@ type ConfirmExportRequest struct {
 
 func (x *ConfirmExportRequest) Reset() {
 	*x = ConfirmExportRequest{}
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5809,7 +5915,7 @@ func (x *ConfirmExportRequest) String() string {
 func (*ConfirmExportRequest) ProtoMessage() {}
 
 func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5822,7 +5928,7 @@ func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmExportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{86}
+	return file_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ConfirmExportRequest) GetId() string {
@@ -5840,7 +5946,7 @@ type ConfirmExportResponse struct {
 
 func (x *ConfirmExportResponse) Reset() {
 	*x = ConfirmExportResponse{}
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5852,7 +5958,7 @@ func (x *ConfirmExportResponse) String() string {
 func (*ConfirmExportResponse) ProtoMessage() {}
 
 func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5865,7 +5971,7 @@ func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmExportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{87}
+	return file_admin_proto_rawDescGZIP(), []int{88}
 }
 
 type RemovePlainKeyRequest struct {
@@ -5876,7 +5982,7 @@ type RemovePlainKeyRequest struct {
 
 func (x *RemovePlainKeyRequest) Reset() {
 	*x = RemovePlainKeyRequest{}
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5888,7 +5994,7 @@ func (x *RemovePlainKeyRequest) String() string {
 func (*RemovePlainKeyRequest) ProtoMessage() {}
 
 func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5901,7 +6007,7 @@ func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyRequest.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{88}
+	return file_admin_proto_rawDescGZIP(), []int{89}
 }
 
 type RemovePlainKeyResponse struct {
@@ -5912,7 +6018,7 @@ type RemovePlainKeyResponse struct {
 
 func (x *RemovePlainKeyResponse) Reset() {
 	*x = RemovePlainKeyResponse{}
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5924,7 +6030,7 @@ func (x *RemovePlainKeyResponse) String() string {
 func (*RemovePlainKeyResponse) ProtoMessage() {}
 
 func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5937,7 +6043,7 @@ func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyResponse.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{89}
+	return file_admin_proto_rawDescGZIP(), []int{90}
 }
 
 type ClusterKeyRequest struct {
@@ -5951,7 +6057,7 @@ type ClusterKeyRequest struct {
 
 func (x *ClusterKeyRequest) Reset() {
 	*x = ClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5963,7 +6069,7 @@ func (x *ClusterKeyRequest) String() string {
 func (*ClusterKeyRequest) ProtoMessage() {}
 
 func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5976,7 +6082,7 @@ func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{90}
+	return file_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ClusterKeyRequest) GetWant() string {
@@ -6002,7 +6108,7 @@ type ClusterKeyResponse struct {
 
 func (x *ClusterKeyResponse) Reset() {
 	*x = ClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6014,7 +6120,7 @@ func (x *ClusterKeyResponse) String() string {
 func (*ClusterKeyResponse) ProtoMessage() {}
 
 func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6027,7 +6133,7 @@ func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{91}
+	return file_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ClusterKeyResponse) GetSealed() []byte {
@@ -6064,7 +6170,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6076,7 +6182,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6089,7 +6195,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{92}
+	return file_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Incarnation) GetId() uint64 {
@@ -6166,7 +6272,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6178,7 +6284,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6191,7 +6297,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{93}
+	return file_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *IdentifyRequest) GetCaller() *Incarnation {
@@ -6220,7 +6326,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6232,7 +6338,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6245,7 +6351,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{94}
+	return file_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *IdentifyResponse) GetCalled() *Incarnation {
@@ -6278,7 +6384,7 @@ type RefusedIncarnation struct {
 
 func (x *RefusedIncarnation) Reset() {
 	*x = RefusedIncarnation{}
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6290,7 +6396,7 @@ func (x *RefusedIncarnation) String() string {
 func (*RefusedIncarnation) ProtoMessage() {}
 
 func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6303,7 +6409,7 @@ func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedIncarnation.ProtoReflect.Descriptor instead.
 func (*RefusedIncarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{95}
+	return file_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *RefusedIncarnation) GetMember() uint64 {
@@ -6354,7 +6460,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6366,7 +6472,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6379,7 +6485,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{96}
+	return file_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Moment) GetRevision() int64 {
@@ -6413,7 +6519,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6425,7 +6531,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6438,7 +6544,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{97}
+	return file_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ChangesRequest) GetKey() []byte {
@@ -6489,7 +6595,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6501,7 +6607,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6514,7 +6620,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{98}
+	return file_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ChangesResponse) GetChanges() []*Change {
@@ -6559,7 +6665,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6571,7 +6677,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6584,7 +6690,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{99}
+	return file_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Change) GetKey() []byte {
@@ -6662,7 +6768,7 @@ type LocateRequest struct {
 
 func (x *LocateRequest) Reset() {
 	*x = LocateRequest{}
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6674,7 +6780,7 @@ func (x *LocateRequest) String() string {
 func (*LocateRequest) ProtoMessage() {}
 
 func (x *LocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6687,7 +6793,7 @@ func (x *LocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
 func (*LocateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{100}
+	return file_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *LocateRequest) GetRevision() int64 {
@@ -6719,7 +6825,7 @@ type LocateResponse struct {
 
 func (x *LocateResponse) Reset() {
 	*x = LocateResponse{}
-	mi := &file_admin_proto_msgTypes[101]
+	mi := &file_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6731,7 +6837,7 @@ func (x *LocateResponse) String() string {
 func (*LocateResponse) ProtoMessage() {}
 
 func (x *LocateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[101]
+	mi := &file_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6744,7 +6850,7 @@ func (x *LocateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResponse.ProtoReflect.Descriptor instead.
 func (*LocateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{101}
+	return file_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *LocateResponse) GetAt() *Moment {
@@ -7021,11 +7127,22 @@ const file_admin_proto_rawDesc = "" +
 	"\x05check\x18\x01 \x01(\tR\x05check\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x16\n" +
 	"\x06advice\x18\x03 \x01(\tR\x06advice\x12\x14\n" +
-	"\x05fault\x18\x04 \x01(\bR\x05fault\"\x85\x01\n" +
+	"\x05fault\x18\x04 \x01(\bR\x05fault\"\xf4\x01\n" +
 	"\x0eBackupSchedule\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\tR\x02to\x12/\n" +
 	"\x05every\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05every\x122\n" +
-	"\x06newest\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x06newest\"f\n" +
+	"\x06newest\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x06newest\x12@\n" +
+	"\n" +
+	"continuous\x18\x04 \x01(\v2 .cleat.admin.v1.ContinuousBackupR\n" +
+	"continuous\x12+\n" +
+	"\x11identity_unproven\x18\x05 \x01(\bR\x10identityUnproven\"\xd2\x01\n" +
+	"\x10ContinuousBackup\x12\x0e\n" +
+	"\x02to\x18\x01 \x01(\tR\x02to\x12/\n" +
+	"\x05every\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05every\x125\n" +
+	"\bexposure\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\bexposure\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\x12\x18\n" +
+	"\afailure\x18\x05 \x01(\tR\afailure\x12\x10\n" +
+	"\x03gap\x18\x06 \x01(\tR\x03gap\"f\n" +
 	"\bKeptData\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -7337,7 +7454,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 103)
 var file_admin_proto_goTypes = []any{
 	(*IssueCertificateRequest)(nil),   // 0: cleat.admin.v1.IssueCertificateRequest
 	(*IssueCertificateResponse)(nil),  // 1: cleat.admin.v1.IssueCertificateResponse
@@ -7388,221 +7505,225 @@ var file_admin_proto_goTypes = []any{
 	(*StatusResponse)(nil),            // 46: cleat.admin.v1.StatusResponse
 	(*Notice)(nil),                    // 47: cleat.admin.v1.Notice
 	(*BackupSchedule)(nil),            // 48: cleat.admin.v1.BackupSchedule
-	(*KeptData)(nil),                  // 49: cleat.admin.v1.KeptData
-	(*DeleteKeptRequest)(nil),         // 50: cleat.admin.v1.DeleteKeptRequest
-	(*DeleteKeptResponse)(nil),        // 51: cleat.admin.v1.DeleteKeptResponse
-	(*OtherCluster)(nil),              // 52: cleat.admin.v1.OtherCluster
-	(*Agent)(nil),                     // 53: cleat.admin.v1.Agent
-	(*AgentAccess)(nil),               // 54: cleat.admin.v1.AgentAccess
-	(*AgentUser)(nil),                 // 55: cleat.admin.v1.AgentUser
-	(*Process)(nil),                   // 56: cleat.admin.v1.Process
-	(*MemberStatus)(nil),              // 57: cleat.admin.v1.MemberStatus
-	(*Alarm)(nil),                     // 58: cleat.admin.v1.Alarm
-	(*Doors)(nil),                     // 59: cleat.admin.v1.Doors
-	(*Certificate)(nil),               // 60: cleat.admin.v1.Certificate
-	(*Raft)(nil),                      // 61: cleat.admin.v1.Raft
-	(*LagReport)(nil),                 // 62: cleat.admin.v1.LagReport
-	(*Lag)(nil),                       // 63: cleat.admin.v1.Lag
-	(*Database)(nil),                  // 64: cleat.admin.v1.Database
-	(*Space)(nil),                     // 65: cleat.admin.v1.Space
-	(*ListCertificatesRequest)(nil),   // 66: cleat.admin.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),  // 67: cleat.admin.v1.ListCertificatesResponse
-	(*IssuedCertificate)(nil),         // 68: cleat.admin.v1.IssuedCertificate
-	(*Revocation)(nil),                // 69: cleat.admin.v1.Revocation
-	(*RevokeCertificateRequest)(nil),  // 70: cleat.admin.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil), // 71: cleat.admin.v1.RevokeCertificateResponse
-	(*RevocationListRequest)(nil),     // 72: cleat.admin.v1.RevocationListRequest
-	(*RevocationListResponse)(nil),    // 73: cleat.admin.v1.RevocationListResponse
-	(*AuditRequest)(nil),              // 74: cleat.admin.v1.AuditRequest
-	(*AuditResponse)(nil),             // 75: cleat.admin.v1.AuditResponse
-	(*AuditEvent)(nil),                // 76: cleat.admin.v1.AuditEvent
-	(*ClusterKey)(nil),                // 77: cleat.admin.v1.ClusterKey
-	(*LockCARequest)(nil),             // 78: cleat.admin.v1.LockCARequest
-	(*LockCAResponse)(nil),            // 79: cleat.admin.v1.LockCAResponse
-	(*UnlockCARequest)(nil),           // 80: cleat.admin.v1.UnlockCARequest
-	(*UnlockCAResponse)(nil),          // 81: cleat.admin.v1.UnlockCAResponse
-	(*RotateClusterKeyRequest)(nil),   // 82: cleat.admin.v1.RotateClusterKeyRequest
-	(*RotateClusterKeyResponse)(nil),  // 83: cleat.admin.v1.RotateClusterKeyResponse
-	(*ExportClusterKeyRequest)(nil),   // 84: cleat.admin.v1.ExportClusterKeyRequest
-	(*ExportClusterKeyResponse)(nil),  // 85: cleat.admin.v1.ExportClusterKeyResponse
-	(*ConfirmExportRequest)(nil),      // 86: cleat.admin.v1.ConfirmExportRequest
-	(*ConfirmExportResponse)(nil),     // 87: cleat.admin.v1.ConfirmExportResponse
-	(*RemovePlainKeyRequest)(nil),     // 88: cleat.admin.v1.RemovePlainKeyRequest
-	(*RemovePlainKeyResponse)(nil),    // 89: cleat.admin.v1.RemovePlainKeyResponse
-	(*ClusterKeyRequest)(nil),         // 90: cleat.admin.v1.ClusterKeyRequest
-	(*ClusterKeyResponse)(nil),        // 91: cleat.admin.v1.ClusterKeyResponse
-	(*Incarnation)(nil),               // 92: cleat.admin.v1.Incarnation
-	(*IdentifyRequest)(nil),           // 93: cleat.admin.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),          // 94: cleat.admin.v1.IdentifyResponse
-	(*RefusedIncarnation)(nil),        // 95: cleat.admin.v1.RefusedIncarnation
-	(*Moment)(nil),                    // 96: cleat.admin.v1.Moment
-	(*ChangesRequest)(nil),            // 97: cleat.admin.v1.ChangesRequest
-	(*ChangesResponse)(nil),           // 98: cleat.admin.v1.ChangesResponse
-	(*Change)(nil),                    // 99: cleat.admin.v1.Change
-	(*LocateRequest)(nil),             // 100: cleat.admin.v1.LocateRequest
-	(*LocateResponse)(nil),            // 101: cleat.admin.v1.LocateResponse
-	(*timestamppb.Timestamp)(nil),     // 102: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 103: google.protobuf.Duration
+	(*ContinuousBackup)(nil),          // 49: cleat.admin.v1.ContinuousBackup
+	(*KeptData)(nil),                  // 50: cleat.admin.v1.KeptData
+	(*DeleteKeptRequest)(nil),         // 51: cleat.admin.v1.DeleteKeptRequest
+	(*DeleteKeptResponse)(nil),        // 52: cleat.admin.v1.DeleteKeptResponse
+	(*OtherCluster)(nil),              // 53: cleat.admin.v1.OtherCluster
+	(*Agent)(nil),                     // 54: cleat.admin.v1.Agent
+	(*AgentAccess)(nil),               // 55: cleat.admin.v1.AgentAccess
+	(*AgentUser)(nil),                 // 56: cleat.admin.v1.AgentUser
+	(*Process)(nil),                   // 57: cleat.admin.v1.Process
+	(*MemberStatus)(nil),              // 58: cleat.admin.v1.MemberStatus
+	(*Alarm)(nil),                     // 59: cleat.admin.v1.Alarm
+	(*Doors)(nil),                     // 60: cleat.admin.v1.Doors
+	(*Certificate)(nil),               // 61: cleat.admin.v1.Certificate
+	(*Raft)(nil),                      // 62: cleat.admin.v1.Raft
+	(*LagReport)(nil),                 // 63: cleat.admin.v1.LagReport
+	(*Lag)(nil),                       // 64: cleat.admin.v1.Lag
+	(*Database)(nil),                  // 65: cleat.admin.v1.Database
+	(*Space)(nil),                     // 66: cleat.admin.v1.Space
+	(*ListCertificatesRequest)(nil),   // 67: cleat.admin.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 68: cleat.admin.v1.ListCertificatesResponse
+	(*IssuedCertificate)(nil),         // 69: cleat.admin.v1.IssuedCertificate
+	(*Revocation)(nil),                // 70: cleat.admin.v1.Revocation
+	(*RevokeCertificateRequest)(nil),  // 71: cleat.admin.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil), // 72: cleat.admin.v1.RevokeCertificateResponse
+	(*RevocationListRequest)(nil),     // 73: cleat.admin.v1.RevocationListRequest
+	(*RevocationListResponse)(nil),    // 74: cleat.admin.v1.RevocationListResponse
+	(*AuditRequest)(nil),              // 75: cleat.admin.v1.AuditRequest
+	(*AuditResponse)(nil),             // 76: cleat.admin.v1.AuditResponse
+	(*AuditEvent)(nil),                // 77: cleat.admin.v1.AuditEvent
+	(*ClusterKey)(nil),                // 78: cleat.admin.v1.ClusterKey
+	(*LockCARequest)(nil),             // 79: cleat.admin.v1.LockCARequest
+	(*LockCAResponse)(nil),            // 80: cleat.admin.v1.LockCAResponse
+	(*UnlockCARequest)(nil),           // 81: cleat.admin.v1.UnlockCARequest
+	(*UnlockCAResponse)(nil),          // 82: cleat.admin.v1.UnlockCAResponse
+	(*RotateClusterKeyRequest)(nil),   // 83: cleat.admin.v1.RotateClusterKeyRequest
+	(*RotateClusterKeyResponse)(nil),  // 84: cleat.admin.v1.RotateClusterKeyResponse
+	(*ExportClusterKeyRequest)(nil),   // 85: cleat.admin.v1.ExportClusterKeyRequest
+	(*ExportClusterKeyResponse)(nil),  // 86: cleat.admin.v1.ExportClusterKeyResponse
+	(*ConfirmExportRequest)(nil),      // 87: cleat.admin.v1.ConfirmExportRequest
+	(*ConfirmExportResponse)(nil),     // 88: cleat.admin.v1.ConfirmExportResponse
+	(*RemovePlainKeyRequest)(nil),     // 89: cleat.admin.v1.RemovePlainKeyRequest
+	(*RemovePlainKeyResponse)(nil),    // 90: cleat.admin.v1.RemovePlainKeyResponse
+	(*ClusterKeyRequest)(nil),         // 91: cleat.admin.v1.ClusterKeyRequest
+	(*ClusterKeyResponse)(nil),        // 92: cleat.admin.v1.ClusterKeyResponse
+	(*Incarnation)(nil),               // 93: cleat.admin.v1.Incarnation
+	(*IdentifyRequest)(nil),           // 94: cleat.admin.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),          // 95: cleat.admin.v1.IdentifyResponse
+	(*RefusedIncarnation)(nil),        // 96: cleat.admin.v1.RefusedIncarnation
+	(*Moment)(nil),                    // 97: cleat.admin.v1.Moment
+	(*ChangesRequest)(nil),            // 98: cleat.admin.v1.ChangesRequest
+	(*ChangesResponse)(nil),           // 99: cleat.admin.v1.ChangesResponse
+	(*Change)(nil),                    // 100: cleat.admin.v1.Change
+	(*LocateRequest)(nil),             // 101: cleat.admin.v1.LocateRequest
+	(*LocateResponse)(nil),            // 102: cleat.admin.v1.LocateResponse
+	(*timestamppb.Timestamp)(nil),     // 103: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 104: google.protobuf.Duration
 }
 var file_admin_proto_depIdxs = []int32{
-	102, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
+	103, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
 	8,   // 1: cleat.admin.v1.InviteResponse.info:type_name -> cleat.admin.v1.Token
 	8,   // 2: cleat.admin.v1.CreateTokenResponse.info:type_name -> cleat.admin.v1.Token
-	102, // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
-	102, // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
-	102, // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	102, // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
+	103, // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
+	103, // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
+	103, // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	103, // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
 	8,   // 7: cleat.admin.v1.ListTokensResponse.tokens:type_name -> cleat.admin.v1.Token
 	8,   // 8: cleat.admin.v1.RevokeTokenResponse.token:type_name -> cleat.admin.v1.Token
-	102, // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
+	103, // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
 	44,  // 10: cleat.admin.v1.RecoverResponse.removed:type_name -> cleat.admin.v1.Member
 	25,  // 11: cleat.admin.v1.ReloadResponse.changed:type_name -> cleat.admin.v1.Setting
 	25,  // 12: cleat.admin.v1.ReloadResponse.waiting:type_name -> cleat.admin.v1.Setting
 	28,  // 13: cleat.admin.v1.CAStatusResponse.roots:type_name -> cleat.admin.v1.CACertificate
 	28,  // 14: cleat.admin.v1.CAStatusResponse.intermediates:type_name -> cleat.admin.v1.CACertificate
 	29,  // 15: cleat.admin.v1.CAStatusResponse.rotation:type_name -> cleat.admin.v1.CARotation
-	102, // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
-	102, // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
-	102, // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
+	103, // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
+	103, // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
+	103, // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
 	30,  // 19: cleat.admin.v1.CARotation.members:type_name -> cleat.admin.v1.CAMember
 	31,  // 20: cleat.admin.v1.CARotation.hanging:type_name -> cleat.admin.v1.CAHanging
-	102, // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
-	102, // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
+	103, // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
+	103, // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
 	44,  // 23: cleat.admin.v1.ArriveResponse.members:type_name -> cleat.admin.v1.Member
-	59,  // 24: cleat.admin.v1.StatusResponse.doors:type_name -> cleat.admin.v1.Doors
-	60,  // 25: cleat.admin.v1.StatusResponse.certificates:type_name -> cleat.admin.v1.Certificate
-	61,  // 26: cleat.admin.v1.StatusResponse.raft:type_name -> cleat.admin.v1.Raft
-	64,  // 27: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
-	65,  // 28: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
-	102, // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
-	102, // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
-	58,  // 31: cleat.admin.v1.StatusResponse.alarms:type_name -> cleat.admin.v1.Alarm
-	57,  // 32: cleat.admin.v1.StatusResponse.members:type_name -> cleat.admin.v1.MemberStatus
-	56,  // 33: cleat.admin.v1.StatusResponse.process:type_name -> cleat.admin.v1.Process
-	95,  // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
-	49,  // 35: cleat.admin.v1.StatusResponse.kept:type_name -> cleat.admin.v1.KeptData
-	52,  // 36: cleat.admin.v1.StatusResponse.other_clusters:type_name -> cleat.admin.v1.OtherCluster
+	60,  // 24: cleat.admin.v1.StatusResponse.doors:type_name -> cleat.admin.v1.Doors
+	61,  // 25: cleat.admin.v1.StatusResponse.certificates:type_name -> cleat.admin.v1.Certificate
+	62,  // 26: cleat.admin.v1.StatusResponse.raft:type_name -> cleat.admin.v1.Raft
+	65,  // 27: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
+	66,  // 28: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
+	103, // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
+	103, // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
+	59,  // 31: cleat.admin.v1.StatusResponse.alarms:type_name -> cleat.admin.v1.Alarm
+	58,  // 32: cleat.admin.v1.StatusResponse.members:type_name -> cleat.admin.v1.MemberStatus
+	57,  // 33: cleat.admin.v1.StatusResponse.process:type_name -> cleat.admin.v1.Process
+	96,  // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
+	50,  // 35: cleat.admin.v1.StatusResponse.kept:type_name -> cleat.admin.v1.KeptData
+	53,  // 36: cleat.admin.v1.StatusResponse.other_clusters:type_name -> cleat.admin.v1.OtherCluster
 	48,  // 37: cleat.admin.v1.StatusResponse.backups:type_name -> cleat.admin.v1.BackupSchedule
-	77,  // 38: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
+	78,  // 38: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
 	47,  // 39: cleat.admin.v1.StatusResponse.notices:type_name -> cleat.admin.v1.Notice
-	53,  // 40: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
-	103, // 41: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
-	102, // 42: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
-	54,  // 43: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
-	55,  // 44: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
-	60,  // 45: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
-	46,  // 46: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
-	103, // 47: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
-	103, // 48: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
-	102, // 49: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
-	102, // 50: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
-	62,  // 51: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
-	63,  // 52: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
-	103, // 53: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
-	68,  // 54: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	102, // 55: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
-	102, // 56: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
-	69,  // 57: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
-	102, // 58: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
-	68,  // 59: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	102, // 60: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
-	76,  // 61: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
-	102, // 62: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
-	102, // 63: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
-	92,  // 64: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
-	92,  // 65: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
-	92,  // 66: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
-	92,  // 67: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
-	102, // 68: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
-	102, // 69: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	99,  // 70: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
-	96,  // 71: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
-	96,  // 72: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
-	96,  // 73: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
-	102, // 74: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
-	96,  // 75: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
-	96,  // 76: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
-	96,  // 77: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
-	96,  // 78: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
-	0,   // 79: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
-	45,  // 80: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
-	2,   // 81: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
-	4,   // 82: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
-	6,   // 83: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
-	9,   // 84: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
-	11,  // 85: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
-	13,  // 86: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
-	21,  // 87: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
-	50,  // 88: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
-	23,  // 89: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
-	26,  // 90: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
-	32,  // 91: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
-	33,  // 92: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
-	35,  // 93: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
-	66,  // 94: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
-	70,  // 95: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
-	72,  // 96: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
-	74,  // 97: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
-	78,  // 98: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
-	80,  // 99: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
-	82,  // 100: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
-	84,  // 101: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
-	86,  // 102: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
-	88,  // 103: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
-	15,  // 104: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
-	17,  // 105: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
-	19,  // 106: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
-	36,  // 107: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
-	38,  // 108: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
-	40,  // 109: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
-	42,  // 110: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
-	45,  // 111: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
-	90,  // 112: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
-	93,  // 113: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
-	97,  // 114: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
-	100, // 115: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
-	1,   // 116: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
-	46,  // 117: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
-	3,   // 118: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
-	5,   // 119: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
-	7,   // 120: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
-	10,  // 121: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
-	12,  // 122: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
-	14,  // 123: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
-	22,  // 124: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
-	51,  // 125: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
-	24,  // 126: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
-	27,  // 127: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
-	27,  // 128: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
-	34,  // 129: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
-	27,  // 130: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
-	67,  // 131: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
-	71,  // 132: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
-	73,  // 133: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
-	75,  // 134: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
-	79,  // 135: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
-	81,  // 136: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
-	83,  // 137: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
-	85,  // 138: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
-	87,  // 139: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
-	89,  // 140: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
-	16,  // 141: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
-	18,  // 142: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
-	20,  // 143: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
-	37,  // 144: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
-	39,  // 145: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
-	41,  // 146: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
-	43,  // 147: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
-	46,  // 148: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
-	91,  // 149: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
-	94,  // 150: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
-	98,  // 151: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
-	101, // 152: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
-	116, // [116:153] is the sub-list for method output_type
-	79,  // [79:116] is the sub-list for method input_type
-	79,  // [79:79] is the sub-list for extension type_name
-	79,  // [79:79] is the sub-list for extension extendee
-	0,   // [0:79] is the sub-list for field type_name
+	54,  // 40: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
+	104, // 41: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
+	103, // 42: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
+	49,  // 43: cleat.admin.v1.BackupSchedule.continuous:type_name -> cleat.admin.v1.ContinuousBackup
+	104, // 44: cleat.admin.v1.ContinuousBackup.every:type_name -> google.protobuf.Duration
+	104, // 45: cleat.admin.v1.ContinuousBackup.exposure:type_name -> google.protobuf.Duration
+	55,  // 46: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
+	56,  // 47: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
+	61,  // 48: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
+	46,  // 49: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
+	104, // 50: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
+	104, // 51: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
+	103, // 52: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
+	103, // 53: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
+	63,  // 54: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
+	64,  // 55: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
+	104, // 56: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
+	69,  // 57: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	103, // 58: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
+	103, // 59: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
+	70,  // 60: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
+	103, // 61: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
+	69,  // 62: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	103, // 63: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
+	77,  // 64: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
+	103, // 65: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
+	103, // 66: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
+	93,  // 67: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
+	93,  // 68: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
+	93,  // 69: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
+	93,  // 70: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
+	103, // 71: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
+	103, // 72: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	100, // 73: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
+	97,  // 74: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
+	97,  // 75: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
+	97,  // 76: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
+	103, // 77: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
+	97,  // 78: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
+	97,  // 79: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
+	97,  // 80: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
+	97,  // 81: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
+	0,   // 82: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
+	45,  // 83: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
+	2,   // 84: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
+	4,   // 85: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
+	6,   // 86: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
+	9,   // 87: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
+	11,  // 88: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
+	13,  // 89: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
+	21,  // 90: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
+	51,  // 91: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
+	23,  // 92: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
+	26,  // 93: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
+	32,  // 94: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
+	33,  // 95: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
+	35,  // 96: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
+	67,  // 97: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
+	71,  // 98: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
+	73,  // 99: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
+	75,  // 100: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
+	79,  // 101: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
+	81,  // 102: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
+	83,  // 103: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
+	85,  // 104: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
+	87,  // 105: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
+	89,  // 106: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
+	15,  // 107: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
+	17,  // 108: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
+	19,  // 109: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
+	36,  // 110: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
+	38,  // 111: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
+	40,  // 112: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
+	42,  // 113: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
+	45,  // 114: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
+	91,  // 115: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
+	94,  // 116: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
+	98,  // 117: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
+	101, // 118: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
+	1,   // 119: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
+	46,  // 120: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
+	3,   // 121: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
+	5,   // 122: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
+	7,   // 123: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
+	10,  // 124: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
+	12,  // 125: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
+	14,  // 126: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
+	22,  // 127: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
+	52,  // 128: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
+	24,  // 129: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
+	27,  // 130: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
+	27,  // 131: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
+	34,  // 132: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
+	27,  // 133: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
+	68,  // 134: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
+	72,  // 135: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
+	74,  // 136: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
+	76,  // 137: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
+	80,  // 138: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
+	82,  // 139: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
+	84,  // 140: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
+	86,  // 141: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
+	88,  // 142: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
+	90,  // 143: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
+	16,  // 144: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
+	18,  // 145: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
+	20,  // 146: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
+	37,  // 147: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
+	39,  // 148: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
+	41,  // 149: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
+	43,  // 150: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
+	46,  // 151: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
+	92,  // 152: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
+	95,  // 153: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
+	99,  // 154: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
+	102, // 155: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
+	119, // [119:156] is the sub-list for method output_type
+	82,  // [82:119] is the sub-list for method input_type
+	82,  // [82:82] is the sub-list for extension type_name
+	82,  // [82:82] is the sub-list for extension extendee
+	0,   // [0:82] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -7616,7 +7737,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   102,
+			NumMessages:   103,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

@@ -67,7 +67,9 @@ type ListBackupsResponse struct {
 	Every  *durationpb.Duration   `protobuf:"bytes,2,opt,name=every,proto3" json:"every,omitempty"`
 	Keep   string                 `protobuf:"bytes,3,opt,name=keep,proto3" json:"keep,omitempty"`
 	// backups are sorted, the oldest first.
-	Backups       []*SavedBackup `protobuf:"bytes,4,rep,name=backups,proto3" json:"backups,omitempty"`
+	Backups []*SavedBackup `protobuf:"bytes,4,rep,name=backups,proto3" json:"backups,omitempty"`
+	// ranges are those of this cluster's chains in continuous-backup-to, the oldest first.
+	Ranges        []*BackupRange `protobuf:"bytes,5,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -130,19 +132,131 @@ func (x *ListBackupsResponse) GetBackups() []*SavedBackup {
 	return nil
 }
 
+func (x *ListBackupsResponse) GetRanges() []*BackupRange {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+// BackupRange is a part of a continuous backup. Each moment in it can be restored, unless
+// it is broken.
+type BackupRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Chain         string                 `protobuf:"bytes,1,opt,name=chain,proto3" json:"chain,omitempty"` // the name of its directory
+	FirstTime     *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=first_time,json=firstTime,proto3" json:"first_time,omitempty"`
+	FirstRevision int64                  `protobuf:"varint,3,opt,name=first_revision,json=firstRevision,proto3" json:"first_revision,omitempty"`
+	LastTime      *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=last_time,json=lastTime,proto3" json:"last_time,omitempty"`
+	LastRevision  int64                  `protobuf:"varint,5,opt,name=last_revision,json=lastRevision,proto3" json:"last_revision,omitempty"`
+	Bytes         int64                  `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Encrypted     bool                   `protobuf:"varint,7,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
+	// broken is set for the objects after the last restorable range of a chain, which
+	// follow a missing one. Only chain, last_time and last_revision are set then.
+	Broken        bool `protobuf:"varint,8,opt,name=broken,proto3" json:"broken,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupRange) Reset() {
+	*x = BackupRange{}
+	mi := &file_backup_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupRange) ProtoMessage() {}
+
+func (x *BackupRange) ProtoReflect() protoreflect.Message {
+	mi := &file_backup_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupRange.ProtoReflect.Descriptor instead.
+func (*BackupRange) Descriptor() ([]byte, []int) {
+	return file_backup_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *BackupRange) GetChain() string {
+	if x != nil {
+		return x.Chain
+	}
+	return ""
+}
+
+func (x *BackupRange) GetFirstTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.FirstTime
+	}
+	return nil
+}
+
+func (x *BackupRange) GetFirstRevision() int64 {
+	if x != nil {
+		return x.FirstRevision
+	}
+	return 0
+}
+
+func (x *BackupRange) GetLastTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastTime
+	}
+	return nil
+}
+
+func (x *BackupRange) GetLastRevision() int64 {
+	if x != nil {
+		return x.LastRevision
+	}
+	return 0
+}
+
+func (x *BackupRange) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *BackupRange) GetEncrypted() bool {
+	if x != nil {
+		return x.Encrypted
+	}
+	return false
+}
+
+func (x *BackupRange) GetBroken() bool {
+	if x != nil {
+		return x.Broken
+	}
+	return false
+}
+
 type SavedBackup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // of the file
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // of the file, or of a verified chain
 	Time          *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
 	Revision      int64                  `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	Bytes         int64                  `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Encrypted     bool                   `protobuf:"varint,5,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SavedBackup) Reset() {
 	*x = SavedBackup{}
-	mi := &file_backup_proto_msgTypes[2]
+	mi := &file_backup_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -154,7 +268,7 @@ func (x *SavedBackup) String() string {
 func (*SavedBackup) ProtoMessage() {}
 
 func (x *SavedBackup) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[2]
+	mi := &file_backup_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -167,7 +281,7 @@ func (x *SavedBackup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedBackup.ProtoReflect.Descriptor instead.
 func (*SavedBackup) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{2}
+	return file_backup_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SavedBackup) GetName() string {
@@ -198,6 +312,13 @@ func (x *SavedBackup) GetBytes() int64 {
 	return 0
 }
 
+func (x *SavedBackup) GetEncrypted() bool {
+	if x != nil {
+		return x.Encrypted
+	}
+	return false
+}
+
 type SaveBackupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -206,7 +327,7 @@ type SaveBackupRequest struct {
 
 func (x *SaveBackupRequest) Reset() {
 	*x = SaveBackupRequest{}
-	mi := &file_backup_proto_msgTypes[3]
+	mi := &file_backup_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -218,7 +339,7 @@ func (x *SaveBackupRequest) String() string {
 func (*SaveBackupRequest) ProtoMessage() {}
 
 func (x *SaveBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[3]
+	mi := &file_backup_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -231,19 +352,24 @@ func (x *SaveBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveBackupRequest.ProtoReflect.Descriptor instead.
 func (*SaveBackupRequest) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{3}
+	return file_backup_proto_rawDescGZIP(), []int{4}
 }
 
 type VerifyBackupRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // empty: the newest
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// name is that of a snapshot or a chain. Empty: the current chain if there is one,
+	// otherwise the newest snapshot.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// identity is the content of an age identity file. The member neither stores nor logs
+	// it. Older members ignore it.
+	Identity      []byte `protobuf:"bytes,2,opt,name=identity,proto3" json:"identity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VerifyBackupRequest) Reset() {
 	*x = VerifyBackupRequest{}
-	mi := &file_backup_proto_msgTypes[4]
+	mi := &file_backup_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -255,7 +381,7 @@ func (x *VerifyBackupRequest) String() string {
 func (*VerifyBackupRequest) ProtoMessage() {}
 
 func (x *VerifyBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[4]
+	mi := &file_backup_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -268,7 +394,7 @@ func (x *VerifyBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupRequest.ProtoReflect.Descriptor instead.
 func (*VerifyBackupRequest) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{4}
+	return file_backup_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *VerifyBackupRequest) GetName() string {
@@ -278,19 +404,29 @@ func (x *VerifyBackupRequest) GetName() string {
 	return ""
 }
 
+func (x *VerifyBackupRequest) GetIdentity() []byte {
+	if x != nil {
+		return x.Identity
+	}
+	return nil
+}
+
 // BackupProgress is sent about once a second. The last one has the backup.
 type BackupProgress struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Done          int64                  `protobuf:"varint,1,opt,name=done,proto3" json:"done,omitempty"`   // in bytes
-	Total         int64                  `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"` // 0: not known yet
-	Backup        *SavedBackup           `protobuf:"bytes,3,opt,name=backup,proto3" json:"backup,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Done           int64                  `protobuf:"varint,1,opt,name=done,proto3" json:"done,omitempty"`   // in bytes
+	Total          int64                  `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"` // 0: not known yet
+	Backup         *SavedBackup           `protobuf:"bytes,3,opt,name=backup,proto3" json:"backup,omitempty"`
+	Decrypted      bool                   `protobuf:"varint,4,opt,name=decrypted,proto3" json:"decrypted,omitempty"`                                 // the identity has decrypted the backup
+	IdentityProven bool                   `protobuf:"varint,5,opt,name=identity_proven,json=identityProven,proto3" json:"identity_proven,omitempty"` // the identity decrypts what is encrypted to the present backup-recipients
+	Warning        string                 `protobuf:"bytes,6,opt,name=warning,proto3" json:"warning,omitempty"`                                      // about the identity
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *BackupProgress) Reset() {
 	*x = BackupProgress{}
-	mi := &file_backup_proto_msgTypes[5]
+	mi := &file_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -302,7 +438,7 @@ func (x *BackupProgress) String() string {
 func (*BackupProgress) ProtoMessage() {}
 
 func (x *BackupProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[5]
+	mi := &file_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -315,7 +451,7 @@ func (x *BackupProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupProgress.ProtoReflect.Descriptor instead.
 func (*BackupProgress) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{5}
+	return file_backup_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BackupProgress) GetDone() int64 {
@@ -339,29 +475,66 @@ func (x *BackupProgress) GetBackup() *SavedBackup {
 	return nil
 }
 
+func (x *BackupProgress) GetDecrypted() bool {
+	if x != nil {
+		return x.Decrypted
+	}
+	return false
+}
+
+func (x *BackupProgress) GetIdentityProven() bool {
+	if x != nil {
+		return x.IdentityProven
+	}
+	return false
+}
+
+func (x *BackupProgress) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
+}
+
 var File_backup_proto protoreflect.FileDescriptor
 
 const file_backup_proto_rawDesc = "" +
 	"\n" +
 	"\fbackup.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x14\n" +
-	"\x12ListBackupsRequest\"\xa9\x01\n" +
+	"\x12ListBackupsRequest\"\xde\x01\n" +
 	"\x13ListBackupsResponse\x12\x16\n" +
 	"\x06folder\x18\x01 \x01(\tR\x06folder\x12/\n" +
 	"\x05every\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05every\x12\x12\n" +
 	"\x04keep\x18\x03 \x01(\tR\x04keep\x125\n" +
-	"\abackups\x18\x04 \x03(\v2\x1b.cleat.admin.v1.SavedBackupR\abackups\"\x83\x01\n" +
+	"\abackups\x18\x04 \x03(\v2\x1b.cleat.admin.v1.SavedBackupR\abackups\x123\n" +
+	"\x06ranges\x18\x05 \x03(\v2\x1b.cleat.admin.v1.BackupRangeR\x06ranges\"\xaf\x02\n" +
+	"\vBackupRange\x12\x14\n" +
+	"\x05chain\x18\x01 \x01(\tR\x05chain\x129\n" +
+	"\n" +
+	"first_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tfirstTime\x12%\n" +
+	"\x0efirst_revision\x18\x03 \x01(\x03R\rfirstRevision\x127\n" +
+	"\tlast_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\blastTime\x12#\n" +
+	"\rlast_revision\x18\x05 \x01(\x03R\flastRevision\x12\x14\n" +
+	"\x05bytes\x18\x06 \x01(\x03R\x05bytes\x12\x1c\n" +
+	"\tencrypted\x18\a \x01(\bR\tencrypted\x12\x16\n" +
+	"\x06broken\x18\b \x01(\bR\x06broken\"\xa1\x01\n" +
 	"\vSavedBackup\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\"\x13\n" +
-	"\x11SaveBackupRequest\")\n" +
+	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\x12\x1c\n" +
+	"\tencrypted\x18\x05 \x01(\bR\tencrypted\"\x13\n" +
+	"\x11SaveBackupRequest\"E\n" +
 	"\x13VerifyBackupRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"o\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bidentity\x18\x02 \x01(\fR\bidentity\"\xd0\x01\n" +
 	"\x0eBackupProgress\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\x03R\x04done\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\x03R\x05total\x123\n" +
-	"\x06backup\x18\x03 \x01(\v2\x1b.cleat.admin.v1.SavedBackupR\x06backup2\xf7\x01\n" +
+	"\x06backup\x18\x03 \x01(\v2\x1b.cleat.admin.v1.SavedBackupR\x06backup\x12\x1c\n" +
+	"\tdecrypted\x18\x04 \x01(\bR\tdecrypted\x12'\n" +
+	"\x0fidentity_proven\x18\x05 \x01(\bR\x0eidentityProven\x12\x18\n" +
+	"\awarning\x18\x06 \x01(\tR\awarning2\xf7\x01\n" +
 	"\x06Backup\x12O\n" +
 	"\x04List\x12\".cleat.admin.v1.ListBackupsRequest\x1a#.cleat.admin.v1.ListBackupsResponse\x12K\n" +
 	"\x04Save\x12!.cleat.admin.v1.SaveBackupRequest\x1a\x1e.cleat.admin.v1.BackupProgress0\x01\x12O\n" +
@@ -379,33 +552,37 @@ func file_backup_proto_rawDescGZIP() []byte {
 	return file_backup_proto_rawDescData
 }
 
-var file_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_backup_proto_goTypes = []any{
 	(*ListBackupsRequest)(nil),    // 0: cleat.admin.v1.ListBackupsRequest
 	(*ListBackupsResponse)(nil),   // 1: cleat.admin.v1.ListBackupsResponse
-	(*SavedBackup)(nil),           // 2: cleat.admin.v1.SavedBackup
-	(*SaveBackupRequest)(nil),     // 3: cleat.admin.v1.SaveBackupRequest
-	(*VerifyBackupRequest)(nil),   // 4: cleat.admin.v1.VerifyBackupRequest
-	(*BackupProgress)(nil),        // 5: cleat.admin.v1.BackupProgress
-	(*durationpb.Duration)(nil),   // 6: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
+	(*BackupRange)(nil),           // 2: cleat.admin.v1.BackupRange
+	(*SavedBackup)(nil),           // 3: cleat.admin.v1.SavedBackup
+	(*SaveBackupRequest)(nil),     // 4: cleat.admin.v1.SaveBackupRequest
+	(*VerifyBackupRequest)(nil),   // 5: cleat.admin.v1.VerifyBackupRequest
+	(*BackupProgress)(nil),        // 6: cleat.admin.v1.BackupProgress
+	(*durationpb.Duration)(nil),   // 7: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
 }
 var file_backup_proto_depIdxs = []int32{
-	6, // 0: cleat.admin.v1.ListBackupsResponse.every:type_name -> google.protobuf.Duration
-	2, // 1: cleat.admin.v1.ListBackupsResponse.backups:type_name -> cleat.admin.v1.SavedBackup
-	7, // 2: cleat.admin.v1.SavedBackup.time:type_name -> google.protobuf.Timestamp
-	2, // 3: cleat.admin.v1.BackupProgress.backup:type_name -> cleat.admin.v1.SavedBackup
-	0, // 4: cleat.admin.v1.Backup.List:input_type -> cleat.admin.v1.ListBackupsRequest
-	3, // 5: cleat.admin.v1.Backup.Save:input_type -> cleat.admin.v1.SaveBackupRequest
-	4, // 6: cleat.admin.v1.Backup.Verify:input_type -> cleat.admin.v1.VerifyBackupRequest
-	1, // 7: cleat.admin.v1.Backup.List:output_type -> cleat.admin.v1.ListBackupsResponse
-	5, // 8: cleat.admin.v1.Backup.Save:output_type -> cleat.admin.v1.BackupProgress
-	5, // 9: cleat.admin.v1.Backup.Verify:output_type -> cleat.admin.v1.BackupProgress
-	7, // [7:10] is the sub-list for method output_type
-	4, // [4:7] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	7,  // 0: cleat.admin.v1.ListBackupsResponse.every:type_name -> google.protobuf.Duration
+	3,  // 1: cleat.admin.v1.ListBackupsResponse.backups:type_name -> cleat.admin.v1.SavedBackup
+	2,  // 2: cleat.admin.v1.ListBackupsResponse.ranges:type_name -> cleat.admin.v1.BackupRange
+	8,  // 3: cleat.admin.v1.BackupRange.first_time:type_name -> google.protobuf.Timestamp
+	8,  // 4: cleat.admin.v1.BackupRange.last_time:type_name -> google.protobuf.Timestamp
+	8,  // 5: cleat.admin.v1.SavedBackup.time:type_name -> google.protobuf.Timestamp
+	3,  // 6: cleat.admin.v1.BackupProgress.backup:type_name -> cleat.admin.v1.SavedBackup
+	0,  // 7: cleat.admin.v1.Backup.List:input_type -> cleat.admin.v1.ListBackupsRequest
+	4,  // 8: cleat.admin.v1.Backup.Save:input_type -> cleat.admin.v1.SaveBackupRequest
+	5,  // 9: cleat.admin.v1.Backup.Verify:input_type -> cleat.admin.v1.VerifyBackupRequest
+	1,  // 10: cleat.admin.v1.Backup.List:output_type -> cleat.admin.v1.ListBackupsResponse
+	6,  // 11: cleat.admin.v1.Backup.Save:output_type -> cleat.admin.v1.BackupProgress
+	6,  // 12: cleat.admin.v1.Backup.Verify:output_type -> cleat.admin.v1.BackupProgress
+	10, // [10:13] is the sub-list for method output_type
+	7,  // [7:10] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_backup_proto_init() }
@@ -419,7 +596,7 @@ func file_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backup_proto_rawDesc), len(file_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

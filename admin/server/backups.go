@@ -46,7 +46,7 @@ type Backups struct {
 // Register adds the service to the gRPC server of the Unix socket.
 func (b *Backups) Register(r grpc.ServiceRegistrar) { admin.RegisterBackupServer(r, b) }
 
-var errNoBackups = status.Error(codes.FailedPrecondition, "cleat: this member makes no backups: set backup-to in /etc/cleat/cleatd.toml, then run systemctl reload cleatd")
+var errNoBackups = status.Error(codes.FailedPrecondition, "cleat: this member makes no backups: set backup-to or continuous-backup-to in /etc/cleat/cleatd.toml, then run systemctl reload cleatd")
 
 // settings fails if the member makes no backups.
 func (b *Backups) settings() (BackupSettings, error) {
@@ -87,7 +87,7 @@ func (b *Backups) List(ctx context.Context, _ *admin.ListBackupsRequest) (*admin
 }
 
 func savedBackup(b archive.Backup) *admin.SavedBackup {
-	return &admin.SavedBackup{Name: b.Name(), Time: timestamppb.New(b.Time), Revision: b.Revision, Bytes: b.Size}
+	return &admin.SavedBackup{Name: b.Name(), Time: timestamppb.New(b.Time), Revision: b.Revision, Bytes: b.Size, Encrypted: b.Encrypted}
 }
 
 // Save makes a backup now.
@@ -95,7 +95,10 @@ func (b *Backups) Save(_ *admin.SaveBackupRequest, stream grpc.ServerStreamingSe
 	if _, err := b.settings(); err != nil {
 		return err
 	}
-	return withProgress(stream, b.Make)
+	return SendProgress(stream, func(ctx context.Context, done, total *atomic.Int64) (*admin.SavedBackup, error) {
+		saved, err := b.Make(ctx, done, total)
+		return savedBackup(saved), err
+	})
 }
 
 // Verify reads a whole backup and checks everything that a restore would check.
@@ -108,9 +111,9 @@ func (b *Backups) Verify(r *admin.VerifyBackupRequest, stream grpc.ServerStreami
 	if err != nil {
 		return err
 	}
-	return withProgress(stream, func(ctx context.Context, done, total *atomic.Int64) (archive.Backup, error) {
+	return SendProgress(stream, func(ctx context.Context, done, total *atomic.Int64) (*admin.SavedBackup, error) {
 		total.Store(3 * found.Size) // to fetch it, to check its checksum, and its contents
-		return found, b.verify(ctx, found, done)
+		return savedBackup(found), b.verify(ctx, found, done)
 	})
 }
 
@@ -149,10 +152,10 @@ func (b *Backups) verify(ctx context.Context, found archive.Backup, done *atomic
 	return nil
 }
 
-// withProgress runs an operation that may take minutes, and streams its progress.
-func withProgress(stream grpc.ServerStreamingServer[admin.BackupProgress], do func(ctx context.Context, done, total *atomic.Int64) (archive.Backup, error)) error {
+// SendProgress runs an operation that may take minutes, and streams its progress.
+func SendProgress(stream grpc.ServerStreamingServer[admin.BackupProgress], do func(ctx context.Context, done, total *atomic.Int64) (*admin.SavedBackup, error)) error {
 	var done, total atomic.Int64
-	var result archive.Backup
+	var result *admin.SavedBackup
 	ended := make(chan error, 1)
 	go func() {
 		var err error
@@ -172,7 +175,7 @@ func withProgress(stream grpc.ServerStreamingServer[admin.BackupProgress], do fu
 			if err != nil {
 				return err
 			}
-			return stream.Send(&admin.BackupProgress{Done: done.Load(), Total: total.Load(), Backup: savedBackup(result)})
+			return stream.Send(&admin.BackupProgress{Done: done.Load(), Total: total.Load(), Backup: result})
 		}
 	}
 }

@@ -31,7 +31,22 @@ func (s *Server) Status(ctx context.Context, r *admin.StatusRequest) (*admin.Sta
 		}
 	}
 	own.Members = members
+	if own.Backups != nil {
+		own.Backups.Continuous = leastExposed(members)
+	}
 	return own, nil
+}
+
+// leastExposed returns the best view of the continuous backup, or nil. The members that
+// do not write it see its progress late.
+func leastExposed(members []*admin.MemberStatus) (best *admin.ContinuousBackup) {
+	for _, m := range members {
+		c := m.GetStatus().GetBackups().GetContinuous()
+		if best == nil || c.GetRevision() > 0 && (best.Revision == 0 || c.Exposure.AsDuration() < best.Exposure.AsDuration()) {
+			best = c
+		}
+	}
+	return best
 }
 
 // OwnStatus returns this member's status without the others.

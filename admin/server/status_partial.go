@@ -26,14 +26,12 @@ func partial(s *admin.StatusResponse) *admin.StatusResponse {
 		Started: s.Started, Time: s.Time, Metrics: s.Metrics, Trust: s.Trust,
 	}
 	if b := s.Backups; b != nil {
-		p.Backups = &admin.BackupSchedule{Every: b.Every, Newest: b.Newest}
+		p.Backups = &admin.BackupSchedule{Every: b.Every, Newest: b.Newest, IdentityUnproven: b.IdentityUnproven}
+		if c := b.Continuous; c != nil {
+			p.Backups.Continuous = &admin.ContinuousBackup{Every: c.Every, Exposure: c.Exposure, Revision: c.Revision, Failure: hidden(c.Failure), Gap: hidden(c.Gap)}
+		}
 	}
-	if s.BackupFailure != "" {
-		p.BackupFailure = "cleatctl status on its machine shows why"
-	}
-	if s.ReloadFailure != "" {
-		p.ReloadFailure = "cleatctl status on its machine shows why"
-	}
+	p.BackupFailure, p.ReloadFailure = hidden(s.BackupFailure), hidden(s.ReloadFailure)
 	for _, n := range s.Notices {
 		p.Notices = append(p.Notices, &admin.Notice{Check: n.Check, Fault: n.Fault, What: "a problem with its " + n.Check, Advice: "cleatctl status on its machine shows it"})
 	}
@@ -51,4 +49,12 @@ func partial(s *admin.StatusResponse) *admin.StatusResponse {
 		})
 	}
 	return p
+}
+
+// hidden replaces a cause, which may name files.
+func hidden(cause string) string {
+	if cause == "" {
+		return ""
+	}
+	return "cleatctl status on its machine shows why"
 }

@@ -15,7 +15,8 @@ func TestPartialStatus_HidesTheMachines(t *testing.T) {
 			Name: "one", Raft: &admin.Raft{Leader: 7},
 			Doors: &admin.Doors{Socket: "secret"}, Process: &admin.Process{DataDir: "secret"}, ClusterKey: &admin.ClusterKey{Id: "secret"},
 			Kept: []*admin.KeptData{{Path: "secret"}}, Refused: []*admin.RefusedIncarnation{{Address: "secret"}},
-			Backups: &admin.BackupSchedule{To: "secret"}, BackupFailure: "secret", ReloadFailure: "secret", Superseded: "secret", Rotation: "secret",
+			Backups:       &admin.BackupSchedule{To: "secret", Continuous: &admin.ContinuousBackup{To: "secret", Failure: "secret", Gap: "secret"}},
+			BackupFailure: "secret", ReloadFailure: "secret", Superseded: "secret", Rotation: "secret",
 		}
 	}
 	full := member()
@@ -24,7 +25,7 @@ func TestPartialStatus_HidesTheMachines(t *testing.T) {
 	if strings.Contains(p.String(), "secret") {
 		t.Errorf("it discloses too much: %v", p)
 	}
-	if first := p.Members[0].Status; !p.Partial || p.Superseded == "" || first.BackupFailure == "" || first.ReloadFailure == "" || first.Raft.Leader != 7 || p.Members[1].Status != nil {
+	if first := p.Members[0].Status; !p.Partial || p.Superseded == "" || first.BackupFailure == "" || first.Backups.Continuous.Failure == "" || first.ReloadFailure == "" || first.Raft.Leader != 7 || p.Members[1].Status != nil {
 		t.Errorf("it lacks the state of the cluster: %v", p)
 	}
 }
