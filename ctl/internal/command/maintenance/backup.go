@@ -17,14 +17,15 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/internal/agefile"
 )
 
 func backupCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "backup",
 		Usage: "Show, make and verify the backups of this member",
-		Description: `A member with the setting backup-to makes backups by itself. "cleatctl snapshot save"
-saves one to a file of your choice.
+		Description: `A member with the setting continuous-backup-to or backup-to makes backups by itself.
+"cleatctl snapshot save" saves one to a file of your choice.
 
 Example:
   cleatctl backup list`,
@@ -32,6 +33,7 @@ Example:
 			{
 				Name: "list", Usage: "List the backups in the directory or bucket of this member",
 				Description: `The simple format lists the file, its time, revision and size, the highest revision last.
+A continuous backup follows, with one line for each range of moments that can be restored.
 
 Example:
   cleatctl backup list -w table`,
@@ -48,11 +50,19 @@ Example:
 				Action: cmdline.WithoutArguments(backupNow),
 			},
 			{
-				Name: "verify", Usage: "Read a backup and check all that a restore would check", ArgsUsage: "[FILE]",
-				Description: `FILE is a name from "cleatctl backup list"; without it, the newest backup is verified.
+				Name: "verify", Usage: "Read a backup and check all that a restore would check", ArgsUsage: "[NAME]",
+				Description: `NAME is a snapshot or a chain from "cleatctl backup list". Without it, the current chain
+of the continuous backup is verified, or else the newest snapshot. The member replays a
+chain in its data directory, and needs space for a second copy of the data.
 
-Example:
-  cleatctl backup verify`,
+An encrypted snapshot needs --identity. Without it, only the hashes of an encrypted chain
+are checked. The member keeps the identity in memory for this call, and records that it
+fits backup-recipients, which clears the warning in "cleatctl status".
+
+Examples:
+  cleatctl backup verify
+  cleatctl backup verify --identity identity.txt`,
+				Flags:  []cli.Flag{&cli.StringFlag{Name: "identity", Usage: "decrypt with the age identities in `FILE`; - is standard input", TakesFile: true}},
 				Action: backupVerify,
 			},
 		},
@@ -65,14 +75,48 @@ type savedBackup struct {
 	Time     time.Time `json:"time"`
 	Revision int64     `json:"revision"`
 	Size     int64     `json:"size"`
+
+	Encrypted bool `json:"encrypted,omitempty"`
+	Decrypted bool `json:"decrypted,omitempty"` // by verify
 }
 
 func newSavedBackup(b *admin.SavedBackup) savedBackup {
-	return savedBackup{b.GetName(), b.GetTime().AsTime(), b.GetRevision(), b.GetBytes()}
+	return savedBackup{File: b.GetName(), Time: b.GetTime().AsTime(), Revision: b.GetRevision(), Size: b.GetBytes(), Encrypted: b.GetEncrypted()}
 }
 
 func (b savedBackup) cells() []string {
 	return []string{b.File, b.Time.Format(time.RFC3339), fmt.Sprint(b.Revision), terminal.FormatBytes(b.Size)}
+}
+
+// backupRange is a part of a continuous backup in JSON.
+type backupRange struct {
+	Chain         string    `json:"chain"`
+	FirstTime     time.Time `json:"first_time,omitzero"`
+	FirstRevision int64     `json:"first_revision,omitzero"`
+	LastTime      time.Time `json:"last_time"`
+	LastRevision  int64     `json:"last_revision"`
+	Size          int64     `json:"size"`
+	Encrypted     bool      `json:"encrypted"`
+	Broken        bool      `json:"broken"`
+}
+
+func newBackupRange(r *admin.BackupRange) backupRange {
+	b := backupRange{r.GetChain(), time.Time{}, r.GetFirstRevision(), r.GetLastTime().AsTime(), r.GetLastRevision(), r.GetBytes(), r.GetEncrypted(), r.GetBroken()}
+	if !b.Broken {
+		b.FirstTime = r.GetFirstTime().AsTime()
+	}
+	return b
+}
+
+func (r backupRange) cells() []string {
+	last, size := r.LastTime.Format(time.RFC3339), terminal.FormatBytes(r.Size)
+	if r.Broken {
+		return []string{r.Chain, "up to " + last, fmt.Sprint("up to ", r.LastRevision), "NOT RESTORABLE: run cleatctl backup verify " + r.Chain}
+	}
+	if r.Encrypted {
+		size += ", encrypted"
+	}
+	return []string{r.Chain, r.FirstTime.Format(time.RFC3339) + " to " + last, fmt.Sprint(r.FirstRevision, " to ", r.LastRevision), size}
 }
 
 // backupFolder is the result of backup list in JSON.
@@ -81,6 +125,7 @@ type backupFolder struct {
 	Every   string        `json:"every"`
 	Keep    string        `json:"keep"`
 	Backups []savedBackup `json:"backups"`
+	Ranges  []backupRange `json:"ranges,omitempty"`
 }
 
 func backupList(ctx context.Context, s *connect.Session) error {
@@ -88,54 +133,90 @@ func backupList(ctx context.Context, s *connect.Session) error {
 	if err != nil {
 		return err
 	}
-	folder := backupFolder{reply.GetFolder(), reply.GetEvery().AsDuration().String(), reply.GetKeep(), output.Map(reply.GetBackups(), newSavedBackup)}
+	folder := backupFolder{reply.GetFolder(), reply.GetEvery().AsDuration().String(), reply.GetKeep(),
+		output.Map(reply.GetBackups(), newSavedBackup), output.Map(reply.GetRanges(), newBackupRange)}
+	table := append(output.TableOf(folder.Backups, savedBackup.cells, "file", "time", "revision", "size"), output.Map(folder.Ranges, backupRange.cells)...)
 	return s.Out.Print(output.Result{
 		JSON: folder,
 		Simple: func(p *output.Printer) {
-			for _, each := range folder.Backups {
-				cells := each.cells()
+			for _, cells := range table[1:] {
 				p.Linef("%s, %s, revision %s, %s", cells[0], cells[1], cells[2], cells[3])
 			}
 		},
-		Table: output.TableOf(folder.Backups, savedBackup.cells, "file", "time", "revision", "size"),
+		Table: table,
 	})
 }
 
 func backupNow(c *cli.Context) error {
-	return followBackup(c, "saving", "Saved", func(ctx context.Context, b admin.BackupClient) (grpc.ServerStreamingClient[admin.BackupProgress], error) {
+	_, err := followBackup(c, "saving", func(ctx context.Context, b admin.BackupClient) (grpc.ServerStreamingClient[admin.BackupProgress], error) {
 		return b.Save(ctx, &admin.SaveBackupRequest{})
-	})
+	}, func(*admin.BackupProgress) string { return "Saved" })
+	return err
 }
 
-func backupVerify(c *cli.Context) error {
+func backupVerify(c *cli.Context) (err error) {
 	if c.NArg() > 1 {
-		return cmdline.Errorf("backup verify takes one FILE, or none for the newest")
+		return cmdline.Errorf("backup verify takes one NAME, or none for the newest")
 	}
-	return followBackup(c, "verifying", "Good", func(ctx context.Context, b admin.BackupClient) (grpc.ServerStreamingClient[admin.BackupProgress], error) {
-		return b.Verify(ctx, &admin.VerifyBackupRequest{Name: c.Args().First()})
-	})
+	r := &admin.VerifyBackupRequest{Name: c.Args().First()}
+	if c.IsSet("identity") {
+		if r.Identity, err = agefile.ReadIdentityFile(c.String("identity")); err != nil {
+			return err
+		}
+	}
+	result, err := followBackup(c, "verifying", func(ctx context.Context, b admin.BackupClient) (grpc.ServerStreamingClient[admin.BackupProgress], error) {
+		return b.Verify(ctx, r)
+	}, verdict)
+	if err != nil {
+		return err
+	}
+	if warning := result.GetWarning(); warning != "" {
+		terminal.Note(c, "%s", warning)
+	}
+	switch {
+	case result.GetDecrypted():
+	case result.GetBackup().GetEncrypted():
+		terminal.Note(c, "nothing was decrypted: to test that it can be restored, run the command again with --identity FILE")
+	case result.GetIdentityProven():
+		terminal.Note(c, "the identity fits backup-recipients, but this backup is not encrypted")
+	case r.Identity != nil:
+		return errors.New("the identity was not tested, because this backup is not encrypted or the member is older than cleatctl: cleatctl backup list shows the encrypted backups")
+	}
+	return nil
 }
 
-// followBackup starts a backup or its verification, and shows the progress until the member
-// has finished. There is no timeout.
-func followBackup(c *cli.Context, what, done string, begin func(context.Context, admin.BackupClient) (grpc.ServerStreamingClient[admin.BackupProgress], error)) error {
-	return connect.WithConnection(c, output.AdminFormats, connect.ChooseSocket, func(_ context.Context, s *connect.Session) error {
+func verdict(result *admin.BackupProgress) string {
+	switch {
+	case result.GetDecrypted():
+		return "Decrypted and good"
+	case result.GetBackup().GetEncrypted():
+		return "Hashes match"
+	}
+	return "Good"
+}
+
+// followBackup starts a backup or its verification, shows the progress until the member
+// has finished, and prints the result. There is no timeout.
+func followBackup(c *cli.Context, what string, begin func(context.Context, admin.BackupClient) (grpc.ServerStreamingClient[admin.BackupProgress], error),
+	done func(*admin.BackupProgress) string) (result *admin.BackupProgress, err error) {
+	err = connect.WithConnection(c, output.AdminFormats, connect.ChooseSocket, func(_ context.Context, s *connect.Session) error {
 		ctx, stop := connect.Interruptible(c)
 		defer stop()
 		steps, err := begin(ctx, admin.NewBackupClient(s.ActiveConnection()))
 		if err != nil {
 			return err
 		}
-		result, err := receiveBackup(s, steps, what)
-		if err != nil {
+		if result, err = receiveBackup(s, steps, what); err != nil {
 			return connect.Interrupted(ctx, err)
 		}
-		saved := newSavedBackup(result)
-		return s.Out.PrintOutcome(saved, "%s: %s, revision %d, %s", done, saved.File, saved.Revision, terminal.FormatBytes(saved.Size))
+		saved := newSavedBackup(result.GetBackup())
+		saved.Decrypted = result.GetDecrypted()
+		return s.Out.PrintOutcome(saved, "%s: %s, revision %d, %s", done(result), saved.File, saved.Revision, terminal.FormatBytes(saved.Size))
 	})
+	return result, err
 }
 
-func receiveBackup(s *connect.Session, steps grpc.ServerStreamingClient[admin.BackupProgress], what string) (*admin.SavedBackup, error) {
+func receiveBackup(s *connect.Session, steps grpc.ServerStreamingClient[admin.BackupProgress], what string) (*admin.BackupProgress, error) {
 	bar := terminal.StartProgress(s.CLI, what, terminal.FormatBytes)
 	defer bar.Close()
 	for {
@@ -147,7 +228,7 @@ func receiveBackup(s *connect.Session, steps grpc.ServerStreamingClient[admin.Ba
 			return nil, err
 		}
 		if step.GetBackup() != nil {
-			return step.GetBackup(), nil
+			return step, nil
 		}
 		bar.Set(step.GetDone(), step.GetTotal())
 	}
