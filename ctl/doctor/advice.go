@@ -47,6 +47,7 @@ func Advise(s *admin.StatusResponse, now time.Time) Findings {
 	for _, m := range s.GetMembers() {
 		f.member(s, m, now)
 	}
+	f.backups(s)
 	f.refused(s)
 	f.caCertificates(s, now)
 	f.rotation(s)

@@ -47,6 +47,15 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 		}
 		panic("there is no third")
 	}
+	continuous := func(c *admin.ContinuousBackup) func(*admin.StatusResponse) {
+		return func(s *admin.StatusResponse) {
+			c.Every = durationpb.New(10 * time.Second)
+			s.Backups = &admin.BackupSchedule{Continuous: c}
+			for _, m := range s.Members {
+				m.Status.Backups = s.Backups
+			}
+		}
+	}
 	lag := func(s *admin.StatusResponse, l *admin.Lag) {
 		s.Members[0].Status.Raft.LagReport = &admin.LagReport{Members: []*admin.Lag{l}}
 	}
@@ -87,6 +96,20 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 		"a disk of unknown size": {func(s *admin.StatusResponse) { third(s).Status.Space = &admin.Space{} }, "warning the free disk space of three (3) is unknown"},
 		"a nearly used quota":    {func(s *admin.StatusResponse) { third(s).Status.Database.Quota = 21000 }, "warning three (3) uses 20 kB of its 21 kB quota: delete keys and compact, or raise quota-backend-bytes"},
 		"a failed backup":        {func(s *admin.StatusResponse) { third(s).Status.BackupFailure = "the disk is full" }, "warning three (3) cannot make its backups: the disk is full: remove the cause"},
+		"a continuous backup that another member takes over": {continuous(&admin.ContinuousBackup{Exposure: durationpb.New(35 * time.Second)}), ""},
+		"a continuous backup that is behind": {continuous(&admin.ContinuousBackup{Exposure: durationpb.New(2 * time.Minute)}),
+			"warning the continuous backup lacks the writes of the last 2m0s"},
+		"a continuous backup that fails everywhere": {continuous(&admin.ContinuousBackup{Exposure: durationpb.New(time.Hour), Failure: "refused"}), "warning the continuous backup fails on "},
+		"a gap in the continuous backup": {func(s *admin.StatusResponse) {
+			third(s).Status.Backups = &admin.BackupSchedule{Continuous: &admin.ContinuousBackup{Gap: "a gap"}}
+		}, "warning three (3) reports: a gap: cleatctl backup list"},
+		"an untested identity": {func(s *admin.StatusResponse) { third(s).Status.Backups = &admin.BackupSchedule{IdentityUnproven: true} },
+			"warning the backups are encrypted, and no identity was tested"},
+		"an unexported key without backups": {func(s *admin.StatusResponse) { s.ClusterKey = &admin.ClusterKey{Id: "k"} }, ""},
+		"an unexported key with backups": {func(s *admin.StatusResponse) {
+			s.ClusterKey = &admin.ClusterKey{Id: "k"}
+			continuous(new(admin.ContinuousBackup))(s)
+		}, "warning cluster key k was never exported"},
 		"a failed reload": {func(s *admin.StatusResponse) { third(s).Status.ReloadFailure = "cert-ttl: too long" },
 			"warning three (3) failed to reload its settings, and runs with the previous ones: cert-ttl: too long: correct"},
 		"a NOSPACE alarm": {func(s *admin.StatusResponse) { s.Alarms = []*admin.Alarm{{Type: "NOSPACE", Member: 3}} },

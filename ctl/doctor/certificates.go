@@ -124,8 +124,7 @@ func (e *examination) exportedKey() {
 	case key == nil: // the member is down, or older than this program
 	case key.GetExported():
 		e.add(OK, "cluster key", "", "cluster key %s was exported", key.GetId())
-	default:
-		e.add(Warning, "cluster key", "cleatctl ca key export FILE; keep FILE and its passphrase apart from the backups",
-			"cluster key %s was never exported: if all members are lost, a backup is restored with a new CA, and every client needs a new certificate", key.GetId())
+	case !makesBackups(e.Status): // otherwise Advise reports it
+		e.unexportedKey(key)
 	}
 }

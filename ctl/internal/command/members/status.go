@@ -173,7 +173,13 @@ func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time)
 	if key := s.GetClusterKey(); key != nil {
 		p.Linef("cluster key   %s", clusterKeyState(s, key))
 	}
-	p.Linef("backups       %s", backupState(s, now))
+	c := s.GetBackups().GetContinuous()
+	if c != nil {
+		p.Linef("backups       %s", continuousState(c))
+	}
+	if c == nil || s.GetBackups().GetEvery() != nil {
+		p.Linef("backups       %s", backupState(s, now))
+	}
 	if s.GetPartial() {
 		p.Linef("not checked   cluster key, CA rotation, kept data: use the Unix socket")
 	}
@@ -195,22 +201,34 @@ func backupState(s *admin.StatusResponse, now time.Time) string {
 		if len(others) > 0 {
 			return "scheduled on " + strings.Join(others, ", ") + ", not on this member"
 		}
-		return "not scheduled on this member: set backup-to"
+		return "not scheduled on this member: set backup-to or continuous-backup-to"
 	}
 	text := "none yet"
 	if b.GetNewest() != nil {
 		text = "newest " + humanize.RelTime(b.GetNewest().AsTime(), now, "ago", "from now")
 	}
-	every := b.GetEvery().AsDuration().String()
+	return text + ", " + backupTarget(b.GetEvery().AsDuration(), b.GetTo())
+}
+
+func continuousState(c *admin.ContinuousBackup) string {
+	text := "continuous, " + backupTarget(c.GetEvery().AsDuration(), c.GetTo())
+	if c.GetRevision() == 0 {
+		return text + "; nothing can be restored yet"
+	}
+	return fmt.Sprintf("%s; %s of writes would be lost now", text, c.GetExposure().AsDuration().Round(time.Second))
+}
+
+func backupTarget(interval time.Duration, to string) string {
+	every := interval.String()
 	for _, zero := range []string{"m0s", "h0m"} {
 		if strings.HasSuffix(every, zero) {
 			every = every[:len(every)-2]
 		}
 	}
-	if text += ", every " + every; b.GetTo() != "" {
-		text += " to " + b.GetTo()
+	if to == "" {
+		return "every " + every
 	}
-	return text
+	return "every " + every + " to " + to
 }
 
 func printAdvice(p *output.Printer, findings doctor.Findings) {

@@ -155,9 +155,9 @@ func TestStatus_DescribesTheClusterKey(t *testing.T) {
 func TestStatus_DescribesTheBackups(t *testing.T) {
 	now, hourly := time.Now(), durationpb.New(time.Hour)
 	for want, b := range map[string]*admin.BackupSchedule{
-		"not scheduled on this member: set backup-to": {},
-		"none yet, every 1h30m to /b":                 {To: "/b", Every: durationpb.New(90 * time.Minute)},
-		"newest 5 minutes ago, every 1h":              {Every: hourly, Newest: timestamppb.New(now.Add(-5 * time.Minute))},
+		"not scheduled on this member: set backup-to or continuous-backup-to": {},
+		"none yet, every 1h30m to /b":                                         {To: "/b", Every: durationpb.New(90 * time.Minute)},
+		"newest 5 minutes ago, every 1h":                                      {Every: hourly, Newest: timestamppb.New(now.Add(-5 * time.Minute))},
 	} {
 		if got := backupState(&admin.StatusResponse{Backups: b}, now); got != want {
 			t.Errorf("got %q, want %q", got, want)
@@ -166,6 +166,17 @@ func TestStatus_DescribesTheBackups(t *testing.T) {
 	s := threeMembers()
 	s.Backups, s.Members[1].Status.Backups = new(admin.BackupSchedule), &admin.BackupSchedule{Every: hourly}
 	if got := backupState(s, now); got != "scheduled on two, not on this member" {
+		t.Error(got)
+	}
+}
+
+func TestStatus_ShowsTheExposure(t *testing.T) {
+	c := &admin.ContinuousBackup{To: "/b", Every: durationpb.New(10 * time.Second), Exposure: durationpb.New(4200 * time.Millisecond)}
+	if got := continuousState(c); got != "continuous, every 10s to /b; nothing can be restored yet" {
+		t.Error(got)
+	}
+	c.Revision = 7
+	if got := continuousState(c); got != "continuous, every 10s to /b; 4s of writes would be lost now" {
 		t.Error(got)
 	}
 }

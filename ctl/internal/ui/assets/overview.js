@@ -48,9 +48,14 @@ function cluster(o) {
         Kind: (c) => [c.kind, " ", c.member], "Valid until": (c) => time(c.until), "#Expires": (c) => relative(c.until),
       }, "None reported.")),
       card("Backups", table(o.backups, {
-        Member: (b) => b.member, To: (b) => h("span.key", b.to), "#Every": (b) => seconds(b.every), "#Newest": (b) => (b.newest ? relative(b.newest) : "none yet"),
-      }, "No reachable member makes backups. Set backup-to.")))),
+        Member: (b) => b.member, To: (b) => h("span.key", b.to), "#Every": (b) => seconds(b.every), "#Newest": newest,
+      }, "No reachable member makes backups. Set backup-to or continuous-backup-to.")))),
   ];
+}
+
+function newest(b) {
+  if (b.restorable) return `continuous, ${b.exposure} s behind`;
+  return b.newest ? relative(b.newest) : "none yet";
 }
 
 const figure = (label, text, tone = "plain") => h(`.card.figure.${tone}`, muted(label), h("strong", text));

@@ -1,0 +1,66 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package doctor
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/cluster"
+)
+
+// exposureSlack is the time for an upload. It comes on top of the three intervals that
+// may pass until a member takes over the continuous backup.
+const exposureSlack = 30 * time.Second
+
+// backups reports what would make a restore fail or lose writes. Members usually share
+// a target and its problems, so each problem is reported once.
+func (f *Findings) backups(s *admin.StatusResponse) {
+	var failing []string
+	var failure, gap, unproven string
+	for _, m := range s.GetMembers() {
+		name, b := cluster.Name(s, m.GetId()), m.GetStatus().GetBackups()
+		if why := b.GetContinuous().GetFailure(); why != "" {
+			failing, failure = append(failing, name), why
+		}
+		if what := b.GetContinuous().GetGap(); what != "" {
+			gap = name + " reports: " + what
+		}
+		if b.GetIdentityUnproven() && (unproven == "" || m.GetId() == s.GetMemberId()) {
+			unproven = name
+		}
+	}
+	c := s.GetBackups().GetContinuous()
+	switch exposure := c.GetExposure().AsDuration(); {
+	case failure != "":
+		f.add(Warning, "backup", "remove the cause; it retries by itself, and cleatctl status shows when it has caught up",
+			"the continuous backup fails on %s: %s", strings.Join(failing, ", "), failure)
+	case exposure > 3*c.GetEvery().AsDuration()+exposureSlack:
+		f.add(Warning, "backup", "it is writing a base, or its target is too slow: see journalctl -u cleatd",
+			"the continuous backup lacks the writes of the last %s", exposure.Round(time.Second))
+	}
+	if gap != "" {
+		f.add(Warning, "backup", "cleatctl backup list shows what can be restored", "%s", gap)
+	}
+	if unproven != "" {
+		f.add(Warning, "backup", "run cleatctl backup verify --identity FILE on "+unproven,
+			"the backups are encrypted, and no identity was tested for the present backup-recipients; without one, nothing can be restored")
+	}
+	if key := s.GetClusterKey(); key != nil && !key.GetExported() && makesBackups(s) {
+		f.unexportedKey(key)
+	}
+}
+
+func makesBackups(s *admin.StatusResponse) bool {
+	return slices.ContainsFunc(s.GetMembers(), func(m *admin.MemberStatus) bool {
+		b := m.GetStatus().GetBackups()
+		return b.GetEvery() != nil || b.GetContinuous() != nil
+	})
+}
+
+func (f *Findings) unexportedKey(key *admin.ClusterKey) {
+	f.add(Warning, "cluster key", "cleatctl ca key export FILE; keep FILE and its passphrase apart from the backups",
+		"cluster key %s was never exported: if all members are lost, a backup is restored with a new CA, and every client needs a new certificate", key.GetId())
+}
