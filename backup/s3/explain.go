@@ -20,12 +20,12 @@ var advice = []struct {
 	codes []string
 	text  string
 }{
-	{[]string{"NoSuchBucket"}, "create the bucket, or correct its name in backup-to"},
+	{[]string{"NoSuchBucket"}, "create the bucket, or correct its name in backup-to or continuous-backup-to"},
 	{[]string{"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidSecurity"}, "correct the keys in /etc/credstore/cleatd.s3-keys, then restart cleatd"},
 	{[]string{"ExpiredToken", "ExpiredTokenException", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired"}, "the session token has expired or is wrong: use keys that last, in /etc/credstore/cleatd.s3-keys, then restart cleatd"},
 	{[]string{"AccessDenied", "AllAccessDisabled"}, "permit these keys to list, read and write objects there, and to get the bucket's location unless backup-s3-region is set"},
 	{[]string{"SecondLevelDomainForbidden", "PathStyleDomainForbidden", "VirtualHostDomainRequired"}, "set backup-s3-addressing to virtual-host"},
-	{[]string{"XMinioAdminBucketQuotaExceeded", "QuotaExceeded", "XMinioStorageFull", "InsufficientStorage", "StorageFull"}, "free space there, or keep fewer backups with backup-keep"},
+	{[]string{"XMinioAdminBucketQuotaExceeded", "QuotaExceeded", "XMinioStorageFull", "InsufficientStorage", "StorageFull"}, "free space there, or keep fewer backups with backup-keep and continuous-backup-keep"},
 	{[]string{"RequestTimeTooSkewed"}, "correct the clock of this machine"},
 	{[]string{"AuthorizationHeaderMalformed", "InvalidRegion", "PermanentRedirect", "IllegalLocationConstraintException"}, "set backup-s3-region to the region of the bucket"},
 	{[]string{"NoSuchKey"}, "cleatctl backup list shows the backups that exist"},

@@ -5,7 +5,9 @@ package s3
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"sync/atomic"
 	"time"
 
 	"github.com/minio/minio-go/v7"
@@ -36,6 +38,8 @@ func (b *Bucket) read(ctx context.Context, key string, to io.Writer, pause func(
 		_ = body.Close() // it was only read
 		done += n
 		switch {
+		case err == nil && errors.Is(from.err, io.EOF) && size >= 0 && done != size:
+			return done, fmt.Errorf("the server has sent %d bytes of an object of %d: check it and the proxies before it", done, size)
 		case from.err == nil || errors.Is(from.err, io.EOF) || done == size: // err is from the writer or the pause
 			return done, err
 		case n == 0 || ctx.Err() != nil:
@@ -56,21 +60,57 @@ func (s *source) Read(to []byte) (n int, err error) {
 	return n, err
 }
 
-// stallTimeout aborts a transfer without progress. A part of an upload must take less.
-const stallTimeout = 5 * time.Minute
+// A transfer without progress is canceled: soon while it is cheap to repeat, and otherwise
+// after stallTimeout. A part of an upload must take less than that.
+const (
+	smallTransfer     = 4 << 20
+	smallStallTimeout = 30 * time.Second
+	stallTimeout      = 5 * time.Minute
+)
 
-var errStalled = errors.New("the transfer has stalled for five minutes: check the network")
+var errStalled = errors.New("the transfer has stalled: check the network and the server")
+
+// watchdog cancels a transfer that has stalled. It is safe for concurrent use.
+type watchdog struct {
+	timer  *time.Timer
+	cancel context.CancelCauseFunc
+	bytes  atomic.Int64
+}
+
+func newWatchdog(ctx context.Context) (context.Context, *watchdog) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	return ctx, &watchdog{timer: time.AfterFunc(smallStallTimeout, func() { cancel(errStalled) }), cancel: cancel}
+}
+
+func (w *watchdog) progress(bytes int) {
+	if w.bytes.Add(int64(bytes)) < smallTransfer {
+		w.timer.Reset(smallStallTimeout)
+	} else {
+		w.timer.Reset(stallTimeout)
+	}
+}
+
+// exempt wraps the caller's Read or Write, which may block for any time.
+func (w *watchdog) exempt(transfer func([]byte) (int, error)) func([]byte) (int, error) {
+	return func(p []byte) (int, error) {
+		w.timer.Stop()
+		n, err := transfer(p)
+		w.progress(n)
+		return n, err
+	}
+}
+
+func (w *watchdog) stop() {
+	w.timer.Stop()
+	w.cancel(nil)
+}
 
 // endStalled returns a context that is canceled when pause is not called for stallTimeout.
 func endStalled(ctx context.Context, pause func() error) (_ context.Context, _ func() error, stop func()) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	timer := time.AfterFunc(stallTimeout, func() { cancel(errStalled) })
-	progress := func() error {
-		timer.Reset(stallTimeout)
+	ctx, w := newWatchdog(ctx)
+	w.progress(smallTransfer)
+	return ctx, func() error {
+		w.progress(0)
 		return pause()
-	}
-	return ctx, progress, func() {
-		timer.Stop()
-		cancel(nil)
-	}
+	}, w.stop
 }

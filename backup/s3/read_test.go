@@ -27,3 +27,18 @@ func TestTransfer_EndsWithoutProgress(t *testing.T) {
 		}
 	})
 }
+
+func TestWatchdog_CountsOnlyTheServersTime(t *testing.T) {
+	for size, timeout := range map[int]time.Duration{1: smallStallTimeout, smallTransfer: stallTimeout} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, w := newWatchdog(t.Context())
+			defer w.stop()
+			_, _ = w.exempt(func([]byte) (int, error) { time.Sleep(time.Hour); return size, nil })(nil) // never fails
+			began := time.Now()
+			<-ctx.Done()
+			if why := context.Cause(ctx); time.Since(began) != timeout || !errors.Is(why, errStalled) {
+				t.Errorf("after %d bytes and %v: %v", size, time.Since(began), why)
+			}
+		})
+	}
+}

@@ -40,6 +40,7 @@ type Memory struct {
 	mu      sync.Mutex
 	objects map[string]object            // under mu
 	uploads map[string]map[string][]byte // under mu; parts by number, by upload ID
+	begun   map[string]time.Time         // under mu; by upload ID
 	quota   int                          // under mu; 0: none
 	damaged bool                         // under mu
 	denied  []string                     // under mu; methods
@@ -53,7 +54,7 @@ type object struct {
 // StartMemory runs a server until the test ends.
 func StartMemory(t testing.TB) *Memory {
 	t.Helper()
-	m := &Memory{objects: map[string]object{}, uploads: map[string]map[string][]byte{}}
+	m := &Memory{objects: map[string]object{}, uploads: map[string]map[string][]byte{}, begun: map[string]time.Time{}}
 	s := httptest.NewTLSServer(m)
 	t.Cleanup(s.Close)
 	m.Server = Server{URL: s.URL, CAFile: filepath.Join(t.TempDir(), "ca.pem")}
@@ -91,6 +92,13 @@ func (m *Memory) Put(key string, data []byte, age time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.objects[key] = object{data, time.Now().Add(-age)}
+}
+
+// Begin adds an incomplete upload of some age.
+func (m *Memory) Begin(key string, age time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.uploads[key], m.begun[key] = map[string][]byte{}, time.Now().Add(-age)
 }
 
 // Keys returns the names of all objects, and of incomplete uploads with a plus sign.
@@ -141,16 +149,18 @@ func fail(w http.ResponseWriter, status int, code, text string) {
 // list serves requests for the region, the objects and the incomplete uploads.
 func (m *Memory) list(w http.ResponseWriter, r *http.Request) {
 	type item struct {
-		Key, UploadID           string
+		Key                     string
+		UploadID                string `xml:"UploadId"`
 		LastModified, Initiated time.Time
 		ETag                    string
 		Size                    int
 	}
 	var result struct {
-		XMLName     xml.Name
-		Contents    []item `xml:"Contents"`
-		Upload      []item `xml:"Upload"`
-		IsTruncated bool
+		XMLName        xml.Name
+		Contents       []item `xml:"Contents"`
+		Upload         []item `xml:"Upload"`
+		CommonPrefixes []struct{ Prefix string }
+		IsTruncated    bool
 	}
 	prefix, query := r.URL.Query().Get("prefix"), r.URL.Query()
 	switch {
@@ -160,13 +170,19 @@ func (m *Memory) list(w http.ResponseWriter, r *http.Request) {
 		result.XMLName.Local = "ListMultipartUploadsResult"
 		for id := range m.uploads {
 			if strings.HasPrefix(id, prefix) {
-				result.Upload = append(result.Upload, item{Key: id, UploadID: id, Initiated: time.Now()})
+				result.Upload = append(result.Upload, item{Key: id, UploadID: id, Initiated: m.begun[id]})
 			}
 		}
 	default:
 		result.XMLName.Local = "ListBucketResult"
 		for _, key := range slices.Sorted(maps.Keys(m.objects)) {
-			if strings.HasPrefix(key, prefix) && !strings.Contains(key[len(prefix):], "/") {
+			name, inside := strings.CutPrefix(key, prefix)
+			dir, _, nested := strings.Cut(name, "/")
+			switch common := (struct{ Prefix string }{prefix + dir + "/"}); {
+			case !inside || key <= query.Get("start-after"):
+			case nested:
+				result.CommonPrefixes = slices.Compact(append(result.CommonPrefixes, common))
+			default:
 				o := m.objects[key]
 				result.Contents = append(result.Contents, item{Key: key, LastModified: o.made, ETag: etag(o.data), Size: len(o.data)})
 			}
@@ -221,7 +237,7 @@ func (m *Memory) write(w http.ResponseWriter, r *http.Request, key string, body 
 		m.objects[key] = object{body, time.Now()}
 		w.Header().Set("ETag", etag(body))
 	case query.Has("uploads"):
-		m.uploads[key] = map[string][]byte{}
+		m.uploads[key], m.begun[key] = map[string][]byte{}, time.Now()
 		fmt.Fprintf(w, "<InitiateMultipartUploadResult><UploadId>%s</UploadId></InitiateMultipartUploadResult>", key)
 	default:
 		var all []byte
