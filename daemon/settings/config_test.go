@@ -128,3 +128,23 @@ func TestBackupTo_IsNotLostWithTheData(t *testing.T) {
 		}
 	}
 }
+
+func TestBackupSettings_AreChecked(t *testing.T) {
+	for name, value := range map[string]string{
+		"continuous-backup-to": "/data/x", "continuous-backup-every": "999ms", "continuous-backup-keep": "0",
+		"backup-recipients": "age1short", "backup-s3-credentials": "iam",
+	} {
+		if _, err := Load("", nil, map[string]string{"data-dir": "/data", name: value}); err == nil || !strings.Contains(err.Error(), name) {
+			t.Errorf("%s = %s: %v", name, value, err)
+		}
+	}
+}
+
+func TestBackupRecipients_SecretKeyIsNotEchoed(t *testing.T) {
+	const secret = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX"
+	for _, value := range []string{secret, `"` + secret + `"`, `["` + secret + `"]`, `["# my key\n` + secret + `"]`} {
+		if _, err := Load(writeConfig(t, "backup-recipients = "+value+"\n"), nil, nil); err == nil || strings.Contains(err.Error(), "GFPYYSJZ") {
+			t.Errorf("%s: %v", value, err)
+		}
+	}
+}

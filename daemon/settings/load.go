@@ -125,8 +125,12 @@ type origin struct {
 	name   string // may be the deprecated one
 }
 
+// secretKey matches an age identity, which people mistake for its recipient.
+var secretKey = regexp.MustCompile(`(?i)AGE-SECRET-KEY-[A-Z0-9-]+`)
+
 func (l *loader) report(source, setting, format string, args ...any) {
-	l.problems = append(l.problems, Problem{source, setting, fmt.Sprintf(format, args...)})
+	text := secretKey.ReplaceAllString(fmt.Sprintf(format, args...), "(a secret key)")
+	l.problems = append(l.problems, Problem{source, setting, text})
 }
 
 // set parses a value. A problem names the setting, unless name is empty because
