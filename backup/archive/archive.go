@@ -4,7 +4,7 @@
 // are kept, and saves them in a [Folder]. Package backup/s3 saves them in a bucket.
 //
 // A backup is a snapshot in etcd's format. It counts only after it was read back and had
-// the right checksum, and older backups are deleted only after that. Clocks may be wrong,
+// the right hash, and older backups are deleted only after that. Clocks may be wrong,
 // so the newest backup is the one with the highest revision.
 //
 //	cleat-….db           a scheduled backup
@@ -21,11 +21,13 @@
 package archive
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"hash"
 	"io"
 	"io/fs"
 	"os"
@@ -128,10 +130,34 @@ func SortAt(all []Backup, now time.Time) {
 	})
 }
 
-// Snapshot is what a backup is made of. It has no checksum yet.
+// Snapshot is what a backup is made of. It has no checksum yet, unless it is the ciphertext
+// of an encrypted backup, which a store saves unchanged.
 type Snapshot interface {
 	io.Reader
 	Size() int64
+}
+
+// WithChecksum returns a snapshot followed by its checksum, as etcd saves it.
+func WithChecksum(s Snapshot) Snapshot { return &checksummed{from: s, sum: sha256.New()} }
+
+type checksummed struct {
+	from Snapshot
+	sum  hash.Hash
+	last *bytes.Reader // the checksum, once from is at EOF
+}
+
+func (c *checksummed) Size() int64 { return c.from.Size() + sha256.Size }
+
+func (c *checksummed) Read(to []byte) (int, error) {
+	if c.last != nil {
+		return c.last.Read(to)
+	}
+	n, err := c.from.Read(to)
+	c.sum.Write(to[:n])
+	if errors.Is(err, io.EOF) {
+		c.last, err = bytes.NewReader(c.sum.Sum(nil)), nil
+	}
+	return n, err
 }
 
 // ErrUndeletable means that a store refuses to delete a file, as a bucket does whose keys
@@ -209,12 +235,11 @@ func (f Folder) Save(_ context.Context, b Backup, snapshot Snapshot, pause func(
 	if err != nil {
 		return b, explain(f.Path, err)
 	}
+	if !b.Encrypted {
+		snapshot = WithChecksum(snapshot)
+	}
 	sum := sha256.New()
 	if b.Size, err = CopyPaced(io.MultiWriter(to, sum), snapshot, pause); err == nil {
-		_, err = to.Write(sum.Sum(nil))
-		b.Size += sha256.Size
-	}
-	if err == nil {
 		err = to.Sync()
 	}
 	if err == nil {
@@ -310,7 +335,7 @@ func CopyPaced(to io.Writer, from io.Reader, pause func() error) (size int64, er
 	}
 }
 
-// readBack compares the checksum with what the disk has.
+// readBack compares the hash of all that was written with what the disk has.
 func readBack(f *os.File, want []byte, pause func() error) error {
 	// Without the cache the read comes from the disk. Network file systems and tmpfs may ignore this.
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
@@ -319,7 +344,7 @@ func readBack(f *os.File, want []byte, pause func() error) error {
 		return err
 	}
 	sum := sha256.New()
-	if _, err := CopyPaced(sum, io.NewSectionReader(f, 0, info.Size()-sha256.Size), pause); err != nil {
+	if _, err := CopyPaced(sum, io.NewSectionReader(f, 0, info.Size()), pause); err != nil {
 		return fmt.Errorf("read it back: %w", err)
 	}
 	if !slices.Equal(sum.Sum(nil), want) {

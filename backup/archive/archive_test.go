@@ -133,6 +133,7 @@ func TestParseKeep_RefusesWhatItDoesNotKnow(t *testing.T) {
 
 func FuzzParseName(f *testing.F) {
 	f.Add(Backup{Cluster: 1, Time: noon, Revision: 2}.Name())
+	f.Add(Backup{Cluster: 1, Time: noon, Revision: 2, Manual: true, Encrypted: true}.Name())
 	f.Add("cleat-0000000000000001-20261220T120000Z-r+2.db")
 	f.Fuzz(func(t *testing.T, name string) {
 		if b, ok := ParseName(name); ok && b.Name() != name {

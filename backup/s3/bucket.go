@@ -9,7 +9,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"hash"
 	"io"
 	"maps"
 	"net/http"
@@ -126,7 +125,10 @@ func (b *Bucket) Save(ctx context.Context, backup archive.Backup, snapshot archi
 		}
 		backup.Time = backup.Time.Add(time.Second)
 	}
-	backup.Size = snapshot.Size() + sha256.Size
+	if !backup.Encrypted {
+		snapshot = archive.WithChecksum(snapshot)
+	}
+	backup.Size = snapshot.Size()
 	key := b.at.key(backup.Name())
 	if backup.Version, err = b.saveMarked(ctx, key, snapshot, pause); err != nil {
 		return backup, b.discard(ctx, backup.Name(), b.explain(ctx, err))
@@ -179,15 +181,16 @@ func (b *Bucket) uploadOptions(size int64) minio.PutObjectOptions {
 	}
 }
 
-// saveMarked uploads a snapshot with its checksum, and reads it back.
+// saveMarked uploads a file, and reads it back.
 func (b *Bucket) saveMarked(ctx context.Context, key string, snapshot archive.Snapshot, pause func() error) (etag string, err error) {
 	// Keys that may not read fail here, not after an upload that may have to stay.
 	if _, err := b.read(ctx, key+mark, io.Discard, pause); err != nil {
 		return "", fmt.Errorf("read a new object back: %w", err)
 	}
-	written := &summed{from: snapshot, sum: sha256.New(), pause: pause}
+	written := sha256.New()
+	from := &paced{from: io.TeeReader(snapshot, written), pause: pause}
 	// Without a size, the library keeps each part in memory, and so can send it again.
-	uploaded, err := b.client.Client.PutObject(ctx, b.at.Bucket, key, written, -1, b.uploadOptions(snapshot.Size()))
+	uploaded, err := b.client.Client.PutObject(ctx, b.at.Bucket, key, from, -1, b.uploadOptions(snapshot.Size()))
 	if err != nil {
 		return "", err
 	}
@@ -196,7 +199,7 @@ func (b *Bucket) saveMarked(ctx context.Context, key string, snapshot archive.Sn
 	if err != nil {
 		return "", fmt.Errorf("read it back: %w", err)
 	}
-	if size != snapshot.Size()+sha256.Size || !bytes.Equal(read.Sum(nil), written.sum.Sum(nil)) {
+	if size != snapshot.Size() || !bytes.Equal(read.Sum(nil), written.Sum(nil)) {
 		return "", errors.New("the server returns other data than was sent: check it, or use another one")
 	}
 	return uploaded.ETag, nil
@@ -205,31 +208,18 @@ func (b *Bucket) saveMarked(ctx context.Context, key string, snapshot archive.Sn
 // partSize returns the size of each part of an upload. S3 permits 10,000 parts.
 func partSize(size int64) uint64 { return uint64(max(8<<20, size/9_999)) }
 
-// summed reads a snapshot and then its checksum. It calls pause after each block.
-type summed struct {
+// paced calls pause after each block.
+type paced struct {
 	from  io.Reader
-	sum   hash.Hash // of all bytes that Read returns, including the final checksum
 	pause func() error
-	last  *bytes.Reader // the checksum, once from is at EOF
-	block int           // bytes since the last pause
+	block int // bytes since the last pause
 }
 
-func (s *summed) Read(to []byte) (int, error) {
-	if s.last != nil {
-		return s.last.Read(to)
-	}
-	n, err := s.from.Read(to[:min(len(to), archive.BlockSize-s.block)])
-	s.sum.Write(to[:n])
-	if s.block += n; s.block == archive.BlockSize {
-		s.block = 0
-		if err := s.pause(); err != nil {
-			return n, err
-		}
-	}
-	if errors.Is(err, io.EOF) {
-		checksum := s.sum.Sum(nil)
-		s.sum.Write(checksum)
-		s.last, err = bytes.NewReader(checksum), nil
+func (p *paced) Read(to []byte) (int, error) {
+	n, err := p.from.Read(to[:min(len(to), archive.BlockSize-p.block)])
+	if p.block += n; p.block == archive.BlockSize {
+		p.block = 0
+		err = cmp.Or(p.pause(), err)
 	}
 	return n, err
 }

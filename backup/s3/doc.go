@@ -2,7 +2,7 @@
 
 // Package s3 keeps backups in a bucket of S3 or of a server that speaks its API.
 //
-//	PREFIX/cleat-….db           a backup
+//	PREFIX/cleat-….db           a backup; an encrypted one has .db.age here and below
 //	PREFIX/cleat-….db.part      empty; the backup beside it is incomplete, or not verified
 //	PREFIX/cleat-….db.verified  empty; cancels a .part that the keys may not delete
 //	PREFIX/cleat-….db.diverged  empty; see [archive.Backup]

@@ -28,7 +28,7 @@ func TestLocation_FromItsURL(t *testing.T) {
 			t.Errorf("%q is read as %+v, %v", text, got, err)
 		}
 	}
-	for text, want := range map[string]string{"s3://bbb/a/x.db": "s3://bbb/a x.db", "s3://bbb/x.db": "s3://bbb x.db", "s3://bbb/a/x": "s3://bbb/a/x "} {
+	for text, want := range map[string]string{"s3://bbb/a/x.db": "s3://bbb/a x.db", "s3://bbb/x.db": "s3://bbb x.db", "s3://bbb/x.db.age": "s3://bbb x.db.age", "s3://bbb/a/x": "s3://bbb/a/x "} {
 		l, err := ParseURL(text)
 		folder, name := l.SplitFile()
 		if got := folder.String() + " " + name; err != nil || got != want {

@@ -24,22 +24,31 @@ var ErrIdentity = errors.New("the backup is encrypted")
 // IsEncrypted reports whether a file with these first 32 bytes is in age's binary format.
 func IsEncrypted(head []byte) bool { return bytes.HasPrefix(head, []byte("age-encryption.org/")) }
 
-// Encrypt returns the ciphertext of size bytes, and its size. There must be a recipient.
+// Ciphertext is an encrypted stream whose size is known in advance.
+type Ciphertext struct {
+	io.Reader
+	size int64
+}
+
+// Size returns the size in bytes.
+func (c Ciphertext) Size() int64 { return c.size }
+
+// Encrypt returns the ciphertext of size bytes. There must be a recipient.
 //
 // It pads the header so that both sizes are equal modulo 512. A listing therefore reveals
 // a truncated snapshot by the same rule whether or not it is encrypted.
-func Encrypt(from io.Reader, size int64, to []age.Recipient) (io.Reader, int64, error) {
+func Encrypt(from io.Reader, size int64, to []age.Recipient) (Ciphertext, error) {
 	const chunkSize, tagSize = 64 << 10, 16
 	first := &padded{Recipient: to[0]}
 	to = slices.Concat([]age.Recipient{first}, to[1:])
 	var header bytes.Buffer
 	if _, err := age.Encrypt(&header, to...); err != nil {
-		return nil, 0, err
+		return Ciphertext{}, err
 	}
 	overhead := int64(header.Len()) + tagSize*max(1, (size+chunkSize-1)/chunkSize)
 	first.padding = -overhead & 511
 	encrypted, err := age.EncryptReader(from, to...)
-	return encrypted, size + overhead + first.padding, err
+	return Ciphertext{encrypted, size + overhead + first.padding}, err
 }
 
 // padded adds a stanza of an unknown type, which age's specification tells readers to ignore.

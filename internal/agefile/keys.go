@@ -34,7 +34,7 @@ func ParseRecipients(texts []string) (all []age.Recipient, err error) {
 			return nil, fmt.Errorf("recipient %d is a secret key, which members must not have: use the public key that age-keygen -y prints", i+1)
 		case err == nil:
 			all = append(all, one...)
-		case strings.Contains(text, "ssh"), strings.HasPrefix(text, "ecdsa-"), isPlugin(text):
+		case strings.Contains(text, "ssh-"), strings.HasPrefix(text, "ecdsa-"), isPlugin(text):
 			return nil, fmt.Errorf("recipient %d: %s", i+1, nativeOnly)
 		default:
 			return nil, fmt.Errorf("recipient %d is not an age public key, or is mistyped: use the line age1... that age-keygen -y prints", i+1)

@@ -62,9 +62,17 @@ func New(v cluster.View, dir string, reserve *disk.Reserve, s *live.Settings, lo
 func (s *Service) Run(ctx context.Context, r prometheus.Registerer) error {
 	metrics := newBackupMetrics(r)
 	s.metrics.Store(&metrics)
-	names := []string{"backup-to", "backup-every", "backup-keep", "backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-ca-file"}
+	names := []string{"backup-to", "continuous-backup-to", "backup-every", "backup-keep", "backup-recipients",
+		"backup-s3-credentials", "backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-ca-file"}
 	return s.settings.Run(ctx, names, func(ctx context.Context, c *settings.Config) error {
 		s.failure.Store(nil)
+		if (s3.IsURL(c.BackupTo) || s3.IsURL(c.ContinuousBackupTo)) && s3.IsPlain(c.BackupS3Endpoint) {
+			warning := "backups are sent unencrypted; use an https URL"
+			if len(c.BackupRecipients) > 0 {
+				warning = "backups are encrypted, but requests to the bucket can be read and altered; use an https URL"
+			}
+			s.log.Warn(warning, "backup-s3-endpoint", c.BackupS3Endpoint)
+		}
 		if c.BackupTo == "" {
 			metrics.last.Set(0)
 			metrics.failing.Set(0)
@@ -96,9 +104,6 @@ func (s *Service) Run(ctx context.Context, r prometheus.Registerer) error {
 		}
 		if s3.IsURL(c.BackupTo) {
 			b.poll = bucketPoll
-			if s3.IsPlain(c.BackupS3Endpoint) {
-				s.log.Warn("backups are sent unencrypted; use an https URL", "backup-s3-endpoint", c.BackupS3Endpoint)
-			}
 		}
 		return b.Run(ctx)
 	})
@@ -192,14 +197,18 @@ func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual boo
 		return archive.Backup{}, err
 	}
 	defer func() { err = errors.Join(err, snapshot.Close()) }()
-	checkSpace, left := s.spaceCheck(store), snapshot.Size() // not before Save, which deletes abandoned files
-	total.Store(2 * snapshot.Size())
+	content, err := encrypt(snapshot.Stream, c.BackupRecipients)
+	if err != nil {
+		return archive.Backup{}, err
+	}
+	checkSpace, left := s.spaceCheck(store), content.Size() // not before Save, which deletes abandoned files
+	total.Store(2 * content.Size())
 	pause := func() error {
 		done.Add(archive.BlockSize)
 		left -= archive.BlockSize
 		return cmp.Or(snapshot.pause(), checkSpace(left))
 	}
-	saved, err := store.Save(ctx, archive.Backup{Time: began, Revision: revision, Manual: manual}, snapshot.Stream, pause)
+	saved, err := store.Save(ctx, archive.Backup{Time: began, Revision: revision, Manual: manual, Encrypted: len(c.BackupRecipients) > 0}, content, pause)
 	if err != nil {
 		return saved, err
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/agefile"
 )
 
 // Snapshot returns a snapshot in etcd's format. It writes the temporary files of one at a
@@ -104,6 +105,17 @@ func (s *PacedSnapshot) ReadAt(b []byte, at int64) (int, error) {
 	n, err := io.ReadFull(s.Stream, b)
 	s.next += int64(n)
 	return n, err
+}
+
+// encrypt returns the ciphertext of a snapshot and its checksum, or the snapshot itself if
+// there are no recipients.
+func encrypt(snapshot archive.Snapshot, recipients []string) (archive.Snapshot, error) {
+	to, err := agefile.ParseRecipients(recipients)
+	if err != nil || len(to) == 0 {
+		return snapshot, err
+	}
+	snapshot = archive.WithChecksum(snapshot)
+	return agefile.Encrypt(snapshot, snapshot.Size(), to)
 }
 
 // spaceCheck returns a function that fails if a backup, with that many bytes left to write,
