@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 789fa79f33f48092729a52050ca3d5dfc3c08a66d3b48720d5fb46a247bd3509
+# 2cc3190e3b355dd584051b0d27dade1d7426b39b56e2db1f1f305a834cfdf8d8
 
 ---
 # Source: cleat/templates/service.yaml

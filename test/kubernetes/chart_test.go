@@ -73,6 +73,24 @@ func TestChart_HandsOverTheSecretOfBackups(t *testing.T) {
 	}
 }
 
+func TestChart_ProjectsATokenForWebIdentity(t *testing.T) {
+	args := []string{"template", "cleat", chart, "--set", "backupSecret=b,backupWebIdentity.roleARN=arn:role,serviceAccountAnnotations.a=b"}
+	if _, err := tryHelm(t, t.TempDir(), args...); err == nil || !strings.Contains(err.Error(), "set settings.backup-s3-credentials") {
+		t.Errorf("a role without the setting: %v", err)
+	}
+	out := helm(t, t.TempDir(), append(args, "--set", "settings.backup-s3-credentials=web-identity,settings.backup-recipients={age1a,age1b}")...)
+	for text, want := range map[string]bool{
+		"- name: AWS_ROLE_ARN\n              value: \"arn:role\"": true, "value: /run/secrets/backup-identity/token": true,
+		"mountPath: /run/secrets/backup-identity,": true, `{ path: token, audience: "sts.amazonaws.com" }`: true,
+		"annotations:\n    a: b": true, `value: "age1a,age1b"`: true, "- name: SSL_CERT_DIR": true,
+		"AWS_ACCESS_KEY_ID": false, "AWS_ENDPOINT_URL_STS": false,
+	} {
+		if strings.Contains(out, text) != want {
+			t.Errorf("the manifests have %s: %t", text, !want)
+		}
+	}
+}
+
 func TestChart_PlainManifestsAreTheSame(t *testing.T) {
 	dir := t.TempDir()
 	helm(t, dir, "lint", "--strict", chart)

@@ -14,9 +14,23 @@ settings: {}
 # without the API server need this value, or they make another token each time.
 clusterTokenSecret: ""
 
-# A Secret for backups in a bucket (settings.backup-to): AWS_ACCESS_KEY_ID and
-# AWS_SECRET_ACCESS_KEY, and in ca.crt the CA of a private server.
+# Backups are settings too:
+#   continuous-backup-to: s3://BUCKET/PREFIX
+#   backup-recipients: [age1...]
+#
+# A Secret for a bucket: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, unless
+# settings.backup-s3-credentials names another source, and in ca.crt the CA of a private server.
 backupSecret: ""
+
+# For settings.backup-s3-credentials: web-identity. With a roleARN or an audience, the pods get
+# a projected token of their service account. Leave it empty if a webhook injects the token.
+backupWebIdentity:
+  roleARN: ""
+  audience: "" # empty: sts.amazonaws.com
+  stsEndpoint: "" # empty: Amazon's for a bucket there, otherwise settings.backup-s3-endpoint
+
+# Such as eks.amazonaws.com/role-arn, for the webhook of EKS.
+serviceAccountAnnotations: {}
 
 # Users whose certificates are kept in Secrets, which the chart makes. Programs mount
 # them. An entry is {user: app}, or {user: app, namespace: shop, secret: cleat-app}. The

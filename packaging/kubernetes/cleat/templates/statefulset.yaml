@@ -1,6 +1,12 @@
 {{- /* helm upgrade --reuse-values has no values that an older chart lacked. */ -}}
 {{- $grace := .Values.terminationGracePeriodSeconds | default 3600 | int -}}
 {{- $outside := include "cleat.outside" . | fromJson -}}
+{{- $credentials := get (.Values.settings | default dict) "backup-s3-credentials" | default "keys" -}}
+{{- $identity := .Values.backupWebIdentity | default dict -}}
+{{- $projected := or $identity.roleARN $identity.audience -}}
+{{- if and $projected (ne $credentials "web-identity") }}
+{{- fail "backupWebIdentity has no effect: set settings.backup-s3-credentials to web-identity" }}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -68,12 +74,24 @@ spec:
             - name: CLEATD_LISTEN_METRICS
               value: ":2382"
             {{- with .Values.backupSecret }}
+            {{- if eq $credentials "keys" }}
             - name: AWS_ACCESS_KEY_ID
               valueFrom: { secretKeyRef: { name: {{ . }}, key: AWS_ACCESS_KEY_ID } }
             - name: AWS_SECRET_ACCESS_KEY
               valueFrom: { secretKeyRef: { name: {{ . }}, key: AWS_SECRET_ACCESS_KEY } }
+            {{- end }}
             - name: SSL_CERT_DIR # in place of the public CAs, if there is a ca.crt
               value: /run/secrets/backup
+            {{- end }}
+            {{- if $projected }}
+            - name: AWS_WEB_IDENTITY_TOKEN_FILE
+              value: /run/secrets/backup-identity/token
+            {{- end }}
+            {{- range $name, $value := dict "AWS_ROLE_ARN" $identity.roleARN "AWS_ENDPOINT_URL_STS" $identity.stsEndpoint }}
+            {{- if $value }}
+            - name: {{ $name }}
+              value: {{ quote $value }}
+            {{- end }}
             {{- end }}
             {{- range $name, $value := merge $outside.settings (.Values.settings | default dict) }}
             - name: CLEATD_{{ $name | upper | replace "-" "_" }}
@@ -113,6 +131,9 @@ spec:
             {{- if .Values.backupSecret }}
             - { name: backup, mountPath: /run/secrets/backup, readOnly: true }
             {{- end }}
+            {{- if $projected }}
+            - { name: backup-identity, mountPath: /run/secrets/backup-identity, readOnly: true }
+            {{- end }}
             {{- range $name, $_ := $outside.volumes }}{{/* The kubelet would not update a subPath. */}}
             - { name: {{ $name }}, mountPath: /run/secrets/{{ $name }}, readOnly: true }
             {{- end }}
@@ -143,6 +164,12 @@ spec:
         {{- with .Values.backupSecret }}
         - name: backup
           secret: { secretName: {{ . }}, defaultMode: 0440, optional: true, items: [{ key: ca.crt, path: ca.crt }] }
+        {{- end }}
+        {{- if $projected }}
+        - name: backup-identity
+          projected:
+            sources:
+              - serviceAccountToken: { path: token, audience: {{ $identity.audience | default "sts.amazonaws.com" | quote }} }
         {{- end }}
         {{- range $name, $volume := $outside.volumes }}
         - name: {{ $name }}
