@@ -30,6 +30,8 @@ type Bucket struct {
 	at      Location
 	cluster uint64 // 0: any
 	client  minio.Core
+
+	temporary interface{ Expire() } // the keys of client; nil if they are static
 }
 
 var _ archive.MarkingStore = (*Bucket)(nil)

@@ -11,8 +11,8 @@
 // had the right checksum. A backup counts only without its mark, so a crash at any moment
 // leaves none that is not complete. The next backup deletes what is a day old and still marked.
 //
-// The package takes its keys from the caller, and never asks the metadata address of a
-// cloud for them. Package backup/archive has the names and says what is kept; package
+// The package asks the metadata service of a cloud for keys only if [Server.Credentials] is
+// "instance-role". Package backup/archive has the names and says what is kept; package
 // daemon decides when to make a backup.
 //
 // This is an implementation package. The supported Go API is client, cleattest

@@ -15,14 +15,20 @@ import (
 	"github.com/minio/minio-go/v7"
 )
 
+// The codes with which servers refuse keys.
+var (
+	wrongKeys  = []string{"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidSecurity"}
+	wrongToken = []string{"ExpiredToken", "ExpiredTokenException", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired"}
+)
+
 // advice is what to do about the errors of a server, by their codes.
 var advice = []struct {
 	codes []string
 	text  string
 }{
 	{[]string{"NoSuchBucket"}, "create the bucket, or correct its name in backup-to or continuous-backup-to"},
-	{[]string{"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidSecurity"}, "correct the keys in /etc/credstore/cleatd.s3-keys, then restart cleatd"},
-	{[]string{"ExpiredToken", "ExpiredTokenException", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired"}, "the session token has expired or is wrong: use keys that last, in /etc/credstore/cleatd.s3-keys, then restart cleatd"},
+	{wrongKeys, "correct the keys in /etc/credstore/cleatd.s3-keys, then restart cleatd"},
+	{wrongToken, "the session token has expired or is wrong: use keys that last, in /etc/credstore/cleatd.s3-keys, then restart cleatd"},
 	{[]string{"AccessDenied", "AllAccessDisabled"}, "permit these keys to list, read and write objects there, and to get the bucket's location unless backup-s3-region is set"},
 	{[]string{"SecondLevelDomainForbidden", "PathStyleDomainForbidden", "VirtualHostDomainRequired"}, "set backup-s3-addressing to virtual-host"},
 	{[]string{"XMinioAdminBucketQuotaExceeded", "QuotaExceeded", "XMinioStorageFull", "InsufficientStorage", "StorageFull"}, "free space there, or keep fewer backups with backup-keep and continuous-backup-keep"},
@@ -31,7 +37,8 @@ var advice = []struct {
 	{[]string{"NoSuchKey"}, "cleatctl backup list shows the backups that exist"},
 }
 
-// explain adds the place to an error, and what an administrator can do.
+// explain adds the place to an error, and what an administrator can do. It discards
+// temporary keys that the server has refused, which would otherwise stay until they expire.
 func (b *Bucket) explain(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
@@ -41,6 +48,10 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 	}
 	var said minio.ErrorResponse
 	if errors.As(err, &said) {
+		if b.temporary != nil && slices.Contains(slices.Concat(wrongKeys, wrongToken), said.Code) {
+			b.temporary.Expire()
+			return fmt.Errorf("%s: %w (%s): the next attempt gets new keys; if it fails too, check that backup-s3-credentials fits this server", b.at, err, said.Code)
+		}
 		for _, known := range advice {
 			if slices.Contains(known.codes, said.Code) || said.StatusCode == http.StatusInsufficientStorage && slices.Contains(known.codes, "StorageFull") {
 				return fmt.Errorf("%s: %w (%s): %s", b.at, err, said.Code, known.text)

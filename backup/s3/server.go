@@ -23,6 +23,9 @@ type Server struct {
 	// Addressing says where a request names the bucket: "path", "virtual-host", or "auto"
 	// or empty to decide by the endpoint.
 	Addressing string
+	// Credentials is "web-identity" or "instance-role" for temporary keys, which AWS's
+	// environment variables configure, and "keys" or empty for Keys.
+	Credentials string
 }
 
 const amazon = "https://s3.amazonaws.com"
@@ -41,7 +44,8 @@ func New(s Server, at Location, cluster uint64) (*Bucket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("backup-s3-endpoint: %w", err)
 	}
-	if s.Keys == (Keys{}) { // the library would connect without any
+	static := s.Credentials == "" || s.Credentials == "keys"
+	if static && s.Keys == (Keys{}) { // the library would connect without any
 		return nil, ErrNoKeys
 	}
 	lookup, err := bucketLookup(s.Addressing, endpoint)
@@ -63,14 +67,24 @@ func New(s Server, at Location, cluster uint64) (*Bucket, error) {
 			return nil, fmt.Errorf("backup-s3-ca-file: %s has no certificate in PEM", s.CAFile)
 		}
 	}
+	keys := credentials.NewStaticV4(s.Keys.id, s.Keys.secret, s.Keys.token)
+	b := &Bucket{at: at, cluster: cluster}
+	if !static {
+		provider, err := newTemporaryKeys(s, endpoint, transport)
+		if err != nil {
+			return nil, fmt.Errorf("backup-s3-credentials: %w", err)
+		}
+		keys = credentials.New(provider)
+		b.temporary = keys
+	}
 	client, err := minio.NewCore(endpoint.Host, &minio.Options{
-		Creds:  credentials.NewStaticV4(s.Keys.id, s.Keys.secret, s.Keys.token),
-		Secure: secure, Region: s.Region, Transport: transport, MaxRetries: attempts, BucketLookup: lookup,
+		Creds: keys, Secure: secure, Region: s.Region, Transport: transport, MaxRetries: attempts, BucketLookup: lookup,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("backup-s3-endpoint: %w", err)
 	}
-	return &Bucket{at, cluster, *client}, nil
+	b.client = *client
+	return b, nil
 }
 
 func bucketLookup(addressing string, endpoint *url.URL) (minio.BucketLookupType, error) {

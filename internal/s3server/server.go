@@ -42,6 +42,7 @@ type Memory struct {
 	uploads map[string]map[string][]byte // under mu; parts by number, by upload ID
 	begun   map[string]time.Time         // under mu; by upload ID
 	quota   int                          // under mu; 0: none
+	session string                       // under mu
 	damaged bool                         // under mu
 	denied  []string                     // under mu; methods
 }
@@ -70,6 +71,13 @@ func (m *Memory) SetQuota(bytes int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.quota = bytes
+}
+
+// SetSession sets the only session token that is valid. At first, requests must have none.
+func (m *Memory) SetSession(token string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.session = token
 }
 
 // Damage flips a bit in what the server returns from now on.
@@ -124,7 +132,7 @@ func (m *Memory) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case !strings.Contains(r.Header.Get("Authorization"), "Credential="+ID+"/"):
 		fail(w, http.StatusForbidden, "InvalidAccessKeyId", "The key does not exist.")
-	case r.Header.Get("X-Amz-Security-Token") != "":
+	case r.Header.Get("X-Amz-Security-Token") != m.session:
 		fail(w, http.StatusBadRequest, "ExpiredToken", "The token has expired.")
 	case bucket != Bucket:
 		fail(w, http.StatusNotFound, "NoSuchBucket", "The bucket does not exist.")

@@ -234,8 +234,9 @@ and another takes over when that one fails. "cleatctl status" shows how many sec
 of the identities decrypts a backup, and without one nobody can restore it. Set the same recipients on all members.
 "cleatctl snapshot save" does not encrypt.`,
 	"backup-s3-credentials": `keys are static: see backup-to. web-identity exchanges the token in AWS_WEB_IDENTITY_TOKEN_FILE for temporary keys
-of AWS_ROLE_ARN, at AWS_ENDPOINT_URL_STS (default: Amazon's). instance-role gets them from the metadata service of EC2, or from the
-agent of ECS or EKS Pod Identity. No other value contacts a metadata service, and none falls back to another.`,
+of AWS_ROLE_ARN, at AWS_ENDPOINT_URL_STS (default: Amazon's for a bucket there, otherwise backup-s3-endpoint). instance-role gets them
+from the metadata service of EC2, or from the agent of ECS or EKS Pod Identity. No other value contacts a metadata service, and none
+falls back to another.`,
 	"backup-s3-endpoint":   `With an http URL, backups are sent unencrypted, with all keys, values and password hashes.`,
 	"backup-s3-region":     `Set it if the keys are not permitted to query the region of the bucket.`,
 	"backup-s3-addressing": `auto uses the host name for the providers that are known to need it, such as Amazon, and the path for all others.`,

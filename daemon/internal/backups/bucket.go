@@ -10,11 +10,14 @@ import (
 
 // OpenBucket returns the backups of a cluster, or of any if it is 0. It does not connect.
 func OpenBucket(c *settings.Config, at s3.Location, cluster uint64) (*s3.Bucket, error) {
-	keys, err := credential.S3Keys()
-	if err != nil {
-		return nil, err
+	server := s3.Server{
+		Endpoint: c.BackupS3Endpoint, Region: c.BackupS3Region, Addressing: c.BackupS3Addressing, CAFile: c.BackupS3CAFile, Credentials: c.BackupS3Credentials,
 	}
-	return s3.New(s3.Server{
-		Endpoint: c.BackupS3Endpoint, Region: c.BackupS3Region, Addressing: c.BackupS3Addressing, CAFile: c.BackupS3CAFile, Keys: keys,
-	}, at, cluster)
+	if server.Credentials == "" || server.Credentials == "keys" {
+		var err error
+		if server.Keys, err = credential.S3Keys(); err != nil {
+			return nil, err
+		}
+	}
+	return s3.New(server, at, cluster)
 }

@@ -144,7 +144,7 @@ func ClusterToken(c *settings.Config) (pki.ClusterToken, error) {
 	return token, nil
 }
 
-// S3Keys reads the keys from the credential, else from the environment. There is no other
+// S3Keys reads static keys from the credential, else from the environment. It has no other
 // source: an SDK would also ask the metadata address of a cloud.
 func S3Keys() (s3.Keys, error) {
 	path, err := Path(S3)
