@@ -34,6 +34,8 @@ type applier struct {
 	last    storage.Position    // of the last applied entry
 	members hraft.Configuration // the newest committed configuration
 
+	installed uint64 // index of the last checkpoint since the start; guarded by mu
+
 	lastApplied atomic.Pointer[storage.Position] // a copy of last that needs no lock
 
 	configurationIndex atomic.Uint64 // of the newest committed configuration
@@ -193,6 +195,7 @@ func (a *applier) Restore(token io.ReadCloser) error {
 		return errors.Join(err, token.Close())
 	}
 	a.skipTo.Store(meta.Index)
+	a.installed = meta.Index
 	a.last = storage.Position{Index: meta.Index, Term: meta.Term}
 	a.setConfiguration(meta.Configuration, meta.ConfigurationIndex)
 	a.progress.advance(meta.Index)

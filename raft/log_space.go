@@ -63,7 +63,7 @@ const soleMemberTrailingBytes = 1 << 20
 // which it may have no space.
 func (s *snapshotter) nextTrailingBytes(trim *int64) int64 {
 	keep := s.config.TrailingBytes
-	if s.isSoleVoter() && len(s.servers()) == 1 {
+	if s.isSoleVoter() && len(s.servers()) == 1 && !s.logHasReader.Load() {
 		keep = min(keep, soleMemberTrailingBytes)
 	}
 	if space := s.store.Log.Space(); space.Measured {

@@ -20,6 +20,7 @@ type snapshotter struct {
 	snapshotDue  chan struct{}         // holds one: the log has grown by SnapshotBytes
 	trimTo       atomic.Pointer[int64] // bytes that the next snapshot keeps; nil: no TrimLog is pending
 	snapshotSlot chan struct{}         // holds one: a snapshot is being taken, or must not be
+	logHasReader atomic.Bool           // see KeepTrailingLog
 
 	backlogs            backlogs
 	receiveSlot         chan struct{}          // holds one: a checkpoint is being received

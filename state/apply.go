@@ -72,6 +72,9 @@ func (m *Machine) applyBatchLocked(results [][]byte, entries []Entry) (_ [][]byt
 		}
 		a.index, a.term, a.unawaited, a.entrySpent = e.Index, e.Term, e.Unawaited, 0
 		for _, c := range e.Commands {
+			if m.until != 0 && a.revision() >= m.until {
+				break
+			}
 			a.digestCommand(c)
 			result, err := a.apply(c)
 			if err != nil {
@@ -88,6 +91,9 @@ func (m *Machine) applyBatchLocked(results [][]byte, entries []Entry) (_ [][]byt
 	if err := a.commit(applied); err != nil {
 		_ = m.failLocked(fmt.Errorf("commit up to entry %d: %w", applied, err)) // failLocked calls Fatal
 		return nil, nil
+	}
+	if a.lastChange != 0 {
+		m.lastChange.Store(a.lastChange)
 	}
 	if a.clusterChanged {
 		if err := m.reloadCluster(); err != nil {
@@ -108,6 +114,7 @@ type applier struct {
 	machine        *Machine
 	batch          *kv.Batch
 	index, term    uint64 // of the entry being applied
+	lastChange     uint64 // see Machine.LastChange; zero: none in this batch
 	compactions    []compaction
 	clusterChanged bool            // members, alarms or format have changed
 	changedBuckets map[string]bool // of the ledger
@@ -154,6 +161,9 @@ func (a *applier) apply(command []byte) (result []byte, err error) {
 		return nil, err
 	}
 	a.caller, a.command, a.compressed, a.response = auth.Caller(id), command, nil, nil
+	if !isRoutine(k, body) {
+		a.lastChange = a.index
+	}
 	var reply Reply
 	err = a.alarms.forbids(k, body)
 	if err == nil {

@@ -86,6 +86,7 @@ func (m *Machine) loadDigest() error {
 		return fmt.Errorf("state: digest of %d bytes", len(value))
 	}
 	m.digests.reset(m.store.AppliedIndex(), m.digest)
+	m.lastChange.Store(m.store.AppliedIndex())
 	return nil
 }
 
@@ -94,9 +95,24 @@ func (a *applier) digestCommand(command []byte) {
 	if a.format < digestFormat {
 		return
 	}
-	m := a.machine
-	binary.BigEndian.PutUint32(a.scratch[:], uint32(len(command)))
-	m.digest = crc32.Update(crc32.Update(m.digest, digestTable, a.scratch[:]), digestTable, command)
+	a.machine.digest = addToDigest(a.machine.digest, command, &a.scratch)
+}
+
+func addToDigest(digest uint32, command []byte, scratch *[4]byte) uint32 {
+	binary.BigEndian.PutUint32(scratch[:], uint32(len(command)))
+	return crc32.Update(crc32.Update(digest, digestTable, scratch[:]), digestTable, command)
+}
+
+// HasDigest reports whether the cluster's format has a digest. MembersChanged tells when that changes.
+func (m *Machine) HasDigest() bool { return m.Format() >= digestFormat }
+
+// DigestAfter returns the digest after more commands, in a cluster that has one.
+func DigestAfter(digest uint32, commands [][]byte) uint32 {
+	var scratch [4]byte
+	for _, c := range commands {
+		digest = addToDigest(digest, c, &scratch)
+	}
+	return digest
 }
 
 func (a *applier) storeDigest() {

@@ -64,8 +64,11 @@ type Machine struct {
 	users      userRuns // of the entry being applied
 	digest     uint32   // of the commands applied so far
 	writers    leaseWriters
+	until      int64 // see ApplyUntil; zero: no limit
 
 	forgottenTerm, forgottenIndex uint64 // see ForgetLogins; guarded by mu
+
+	lastChange atomic.Uint64 // see LastChange
 
 	digests recentDigests
 	clock   clock
