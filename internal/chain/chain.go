@@ -1,0 +1,225 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package chain
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sort"
+	"strings"
+	"time"
+
+	"github.com/cleatd/cleat/internal/objects"
+)
+
+// List returns the chains of a cluster, or of all if it is 0, by cluster and number.
+func List(ctx context.Context, s objects.Store, cluster uint64) (ids []ID, err error) {
+	all, err := s.List(ctx, "", "")
+	for _, each := range all {
+		if id, ok := ParseID(strings.TrimSuffix(each.Name, "/")); ok && (cluster == 0 || id.Cluster == cluster) {
+			ids = append(ids, id)
+		}
+	}
+	slices.SortFunc(ids, func(a, b ID) int { return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Number, b.Number)) })
+	return ids, err
+}
+
+// Chain is the listing of a chain. Only Refresh changes it, and writes do not.
+type Chain struct {
+	ID
+	store   objects.Store
+	objects []*Object // by To.Index, and there the bases last
+	orphans []string  // contents of bases without a marker, and the reverse
+}
+
+// Open lists a chain, which need not exist yet.
+func Open(ctx context.Context, s objects.Store, id ID) (*Chain, error) {
+	c := &Chain{ID: id, store: s}
+	return c, c.Refresh(ctx)
+}
+
+func (c *Chain) path(name string) string { return c.ID.String() + "/" + name }
+
+// Refresh lists again what follows the newest object that can be restored.
+func (c *Chain) Refresh(ctx context.Context) error {
+	var from uint64
+	if newest := c.Newest(); newest != nil {
+		from = newest.To.Index
+	}
+	listed, err := c.store.List(ctx, c.path(""), indexText(from))
+	if err != nil {
+		return err
+	}
+	contents := map[string]int64{}
+	for _, each := range listed {
+		if strings.Contains(each.Name, ".base.zst") {
+			contents[each.Name] = each.Size
+		}
+	}
+	kept := c.search(from)
+	c.objects, c.orphans = c.objects[:kept], nil
+	slices.SortFunc(listed, func(a, b objects.Info) int { return strings.Compare(a.Name, b.Name) })
+	for _, each := range listed {
+		o := parseName(each.Name)
+		if o == nil {
+			continue
+		}
+		if o.Size = each.Size; o.Base {
+			size, exists := contents[o.Name()]
+			if !exists {
+				c.orphans = append(c.orphans, each.Name)
+				continue
+			}
+			delete(contents, o.Name())
+			o.Size = size
+		}
+		c.objects = append(c.objects, o)
+	}
+	for name := range contents {
+		c.orphans = append(c.orphans, name)
+	}
+	slices.SortStableFunc(c.objects[kept:], func(a, b *Object) int {
+		return cmp.Or(cmp.Compare(a.To.Index, b.To.Index), cmp.Compare(a.From.Index, b.From.Index))
+	})
+	for i := kept; i < len(c.objects); i++ {
+		c.objects[i].link(c.objects[c.search(c.objects[i].From.Index):i])
+	}
+	return nil
+}
+
+// search returns the place of the first object that ends at an index or later.
+func (c *Chain) search(index uint64) int {
+	return sort.Search(len(c.objects), func(i int) bool { return c.objects[i].To.Index >= index })
+}
+
+// link chooses the predecessor that leads furthest back, and of those a base.
+func (o *Object) link(candidates []*Object) {
+	if o.Base {
+		o.first = o
+	}
+	for _, p := range candidates {
+		if p.To.Index > o.From.Index {
+			break
+		}
+		if p.To == o.From && p.first != nil && (o.first == nil || p.first.To.Index <= o.first.To.Index) {
+			o.previous, o.first = p, p.first
+		}
+	}
+}
+
+// Tip returns the object with the highest index, or nil.
+func (c *Chain) Tip() *Object {
+	if len(c.objects) == 0 {
+		return nil
+	}
+	return c.objects[len(c.objects)-1]
+}
+
+// End returns the newest moment that any object names, whether or not it can be restored.
+func (c *Chain) End() Moment {
+	if tip := c.Tip(); tip != nil {
+		return tip.Moment
+	}
+	return Moment{}
+}
+
+// Newest returns the last object that can be restored, or nil.
+func (c *Chain) Newest() *Object {
+	for _, o := range slices.Backward(c.objects) {
+		if o.first != nil {
+			return o
+		}
+	}
+	return nil
+}
+
+// LastBase returns the base from which a restore of o begins, and the size of the pieces
+// after it. It returns nil if there is none.
+func (o *Object) LastBase() (base *Object, pieces int64) {
+	for ; o != nil && !o.Base; o = o.previous {
+		pieces += o.Size
+	}
+	return o, pieces
+}
+
+// paths returns the objects of each range, the oldest first. Each begins with a base.
+func (c *Chain) paths() (paths [][]*Object) {
+	for _, last := range slices.Backward(c.objects) {
+		if last.first == nil || len(paths) > 0 && last.first.To.Index >= paths[0][0].To.Index {
+			continue
+		}
+		var path []*Object
+		for o := last; o != nil; o = o.previous {
+			path = append(path, o)
+		}
+		slices.Reverse(path)
+		paths = slices.Insert(paths, 0, path)
+	}
+	return paths
+}
+
+// Range is a time in which each moment can be restored.
+type Range struct {
+	First, Last   Moment
+	Bases, Pieces int
+	Bytes         int64
+	Encrypted     bool // all of it
+}
+
+func (r Range) String() string { return fmt.Sprintf("%v to %v", r.First, r.Last) }
+
+// Ranges returns what can be restored if no object is corrupt, the oldest first.
+func (c *Chain) Ranges() (ranges []Range) {
+	for _, path := range c.paths() {
+		r := Range{First: path[0].Moment, Last: path[len(path)-1].Moment, Encrypted: true}
+		for _, o := range path {
+			if o.Base {
+				r.Bases++
+			}
+			r.Bytes, r.Encrypted = r.Bytes+o.Size, r.Encrypted && o.Encrypted
+		}
+		r.Pieces = len(path) - r.Bases
+		ranges = append(ranges, r)
+	}
+	return ranges
+}
+
+// Prune deletes what is not needed to restore the moments from an uptime of the cluster on.
+// First it checks the hash of the base that will be the oldest. The listing must be from Open.
+func (c *Chain) Prune(ctx context.Context, since time.Duration, pause func() error) (deleted int, err error) {
+	var oldest, newest *Object
+	for _, o := range slices.Concat(c.paths()...) {
+		if !o.Base {
+			continue
+		}
+		if newest = o; o.Uptime < since {
+			oldest = o
+		}
+	}
+	var surplus []string
+	for _, name := range c.orphans {
+		if newest != nil && name < indexText(newest.To.Index) {
+			surplus = append(surplus, name)
+		}
+	}
+	if oldest != nil && c.objects[0].To.Index < oldest.To.Index {
+		if err := c.fetch(ctx, oldest, Options{Pause: pause}, nil); err != nil {
+			return 0, fmt.Errorf("older objects are kept: %w", err)
+		}
+		for _, o := range c.objects[:c.search(oldest.To.Index+1)] {
+			if !o.Base {
+				surplus = append(surplus, o.Name())
+			} else if o.To.Index < oldest.To.Index {
+				surplus = append(surplus, o.marker(), o.Name())
+			}
+		}
+	}
+	for i, name := range surplus {
+		if err := c.store.Remove(ctx, c.path(name)); err != nil {
+			return i, err
+		}
+	}
+	return len(surplus), nil
+}

@@ -1,0 +1,213 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package chain
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cleatd/cleat/state"
+)
+
+// ErrOutOfRange means that a chain does not have a moment.
+var ErrOutOfRange = errors.New("the backup does not have that moment")
+
+// reaches reports whether all that o has is at or before a requested moment.
+func (at Moment) reaches(o *Object) bool {
+	if at.Revision != 0 {
+		return o.Revision <= at.Revision
+	}
+	return at.Time.IsZero() || !o.Time.After(at.Time)
+}
+
+// within reports whether a requested moment needs nothing after o.
+func (at Moment) within(o *Object) bool {
+	if at.Revision != 0 {
+		return at.Revision <= o.Revision
+	}
+	return !at.Time.IsZero() && !at.Time.After(o.Time)
+}
+
+// pathTo returns the range that has a moment. Before is the end of the one before it.
+func (c *Chain) pathTo(at Moment) (path []*Object, before Moment, err error) {
+	paths := c.paths()
+	for i, path := range slices.Backward(paths) {
+		last := path[len(path)-1]
+		if !at.reaches(path[0]) {
+			continue
+		}
+		if i > 0 {
+			before = paths[i-1][len(paths[i-1])-1].Moment
+		}
+		if at.within(last) || at.Revision == 0 && last.To.Index == c.Tip().To.Index {
+			return path, before, nil
+		}
+		if missing := c.missingAfter(last); missing != nil {
+			return nil, before, missing
+		}
+		break
+	}
+	if len(paths) == 0 {
+		return nil, before, &BrokenError{Object: c.ID.String(), Err: errors.New("it has no complete base")}
+	}
+	var ranges []string
+	for _, r := range c.Ranges() {
+		ranges = append(ranges, r.String())
+	}
+	return nil, before, fmt.Errorf("%w: %v has %s", ErrOutOfRange, c.ID, strings.Join(ranges, ", and "))
+}
+
+// missingAfter names the object that is missing after the last one of a range, although others
+// build on it. It returns nil at the chain's end, and before a gap.
+func (c *Chain) missingAfter(last *Object) *BrokenError {
+	if next := c.search(last.To.Index + 1); next < len(c.objects) && c.objects[next].first == nil {
+		return &BrokenError{Object: c.path(c.objects[next].From.String() + "-*"), Latest: last.Moment, Err: errMissing}
+	}
+	return nil
+}
+
+// Replay builds the state at a moment, and calls use with it. A time after the chain's end means
+// the latest. If a base is broken, it begins at the one before.
+func (c *Chain) Replay(ctx context.Context, at Moment, o Options, use func(*state.Machine) error) (Moment, error) {
+	path, before, err := c.pathTo(at)
+	if err != nil {
+		return Moment{}, err
+	}
+	var broken *BrokenError
+	for i, base := range slices.Backward(path) {
+		if !base.Base || !at.reaches(base) {
+			continue
+		}
+		r := &replay{at: at, options: o}
+		err = c.withScratch(ctx, o.Dir, func(ctx context.Context, s *scratch) error { return r.run(ctx, s, path[i:], use) })
+		if err == nil {
+			return r.reached, nil
+		}
+		if !errors.As(err, &broken) || broken.Latest.Revision != 0 {
+			return Moment{}, err
+		}
+	}
+	broken.Latest = before
+	return Moment{}, err
+}
+
+// replay applies pieces up to a moment.
+//
+// Commands have no time. The leader records its own within a second after a change, and each
+// piece has a time, too. Entries therefore wait until one of these shows that they are old enough.
+type replay struct {
+	*scratch
+	at      Moment
+	options Options
+
+	waiting []state.Entry
+	safe    int // commands of waiting[0] that are old enough
+	reached Moment
+}
+
+func (r *replay) run(ctx context.Context, s *scratch, path []*Object, use func(*state.Machine) error) error {
+	r.scratch = s
+	path = r.needed(path)
+	last := path[0]
+	if err := s.load(ctx, last, r.options); err != nil {
+		return err
+	}
+	pieces, digest := &prefetcher{Chain: s.chain, path: path}, s.Head().Digest
+	for _, o := range path {
+		if o.Base {
+			continue
+		}
+		p, err := pieces.next(ctx, o, r.options)
+		if err == nil {
+			err = s.check(o, p, digest)
+		}
+		done := false
+		if err == nil {
+			done, err = r.apply(o, p)
+		}
+		var broken *BrokenError
+		if errors.As(err, &broken) {
+			if broken.Latest = last.Moment; r.at.within(last) && broken.Err != errDiffers {
+				break
+			}
+		}
+		if err != nil {
+			return err
+		}
+		if digest, last = p.After, o; done {
+			break
+		}
+	}
+	return r.finish(last, use)
+}
+
+// needed cuts off the objects that are certainly after the moment, and counts the rest.
+func (r *replay) needed(path []*Object) []*Object {
+	size, reached := path[0].Size, false
+	for i, o := range path {
+		if !o.Base && !reached {
+			size += o.Size
+		}
+		if reached = reached || r.at.within(o); reached && r.at.Revision != 0 {
+			path = path[:i+1]
+			break
+		}
+	}
+	if r.options.Total != nil {
+		r.options.Total.Add(size)
+	}
+	return path
+}
+
+// apply returns true when the moment is reached.
+func (r *replay) apply(o *Object, p Piece) (done bool, err error) {
+	if r.at.Time.IsZero() {
+		r.ApplyUntil(p.Entries, r.at.Revision)
+		if r.at.Revision != 0 && r.Store().Revision() >= r.at.Revision {
+			return true, nil
+		}
+		return false, r.checkApplied(o, p)
+	}
+	for _, e := range p.Entries {
+		r.waiting = append(r.waiting, e)
+		for i, command := range e.Commands {
+			recorded, isTime := state.TimeOf(command, e.Term)
+			if !isTime {
+				continue
+			}
+			if recorded.After(r.at.Time) {
+				return true, nil
+			}
+			r.Apply(r.waiting[:len(r.waiting)-1])
+			r.waiting, r.safe = []state.Entry{e}, i+1
+		}
+	}
+	if !r.at.reaches(o) { // the writer's clock may be ahead, so the leader's decides
+		return !r.RecordsTimes(), nil
+	}
+	r.Apply(r.waiting)
+	r.waiting, r.safe = nil, 0
+	return false, r.checkApplied(o, p)
+}
+
+func (r *replay) finish(last *Object, use func(*state.Machine) error) error {
+	if r.safe > 0 {
+		r.waiting[0].Commands = r.waiting[0].Commands[:r.safe]
+		r.Apply(r.waiting[:1])
+	}
+	revision := r.Store().Revision()
+	origin, err := r.Origins(last.Time).Of(revision)
+	if err = errors.Join(r.failed, err); err != nil {
+		return err
+	}
+	if r.at.Revision != 0 && revision != r.at.Revision { // a cluster that follows another one
+		return fmt.Errorf("%w: one command has made revisions %d to %d; use the last", ErrOutOfRange, r.at.Revision, revision)
+	}
+	if r.reached = (Moment{revision, origin.Time}); origin.Time.IsZero() {
+		r.reached.Time = last.Time
+	}
+	return use(r.Machine)
+}
