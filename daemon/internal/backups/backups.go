@@ -48,6 +48,8 @@ type Service struct {
 	settings *live.Settings
 	log      *slog.Logger
 
+	continuous continuous
+
 	snapshotSlot chan struct{}                 // full while a snapshot is made
 	metrics      atomic.Pointer[backupMetrics] // nil until Run
 	failure      atomic.Pointer[string]        // of the last backup; nil: it succeeded

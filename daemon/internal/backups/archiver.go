@@ -1,0 +1,216 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package backups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/internal/objects"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+)
+
+// archiver writes a member's applied log into a chain.
+//
+// The target alone decides what is written, so members need not talk to each other. The leader
+// writes, and so does the member that wrote last. Any other looks every second interval, and
+// takes over if the chain still lacks what it had applied at its previous look. Members that
+// share a target thus leave it to one of them, and each member fills a target of its own.
+//
+// Nothing waits for the archiver. If the log is truncated first, the chain gets a gap.
+type archiver struct {
+	*Service
+	config *settings.Config
+	keys   chain.Keys
+
+	store  objects.Store // nil until the first look
+	chain  *chain.Chain
+	listed time.Time     // when all of the chain was listed last
+	salt   []byte        // see mask
+	tip    *chain.Object // the next piece begins here; nil: the chain needs a base first
+	newest *chain.Object // that can be restored; may be nil
+	forked bool          // the chain is new, because this history contradicts the last one
+
+	unused  bool           // see Service.Unused
+	looked  time.Time      // when the last step began
+	wanted  uint64         // the last change at that time
+	written chain.Position // the end of this member's last object
+	writes  bool           // the last step has found that it is this member's turn
+	failure error          // of the last step
+
+	job        chan error    // the result of the base or the pruning that runs; nil: none does
+	base       *chain.Object // that is being written
+	jobFailure error
+	retry      backoff.Delay // of a job
+	jobAfter   time.Time
+	pruned     time.Time
+}
+
+const (
+	relistInterval = time.Hour // also that of pruning
+	// backlogBytes is how much log is archived without waiting for the interval, or for a change.
+	backlogBytes = 32 << 20
+)
+
+func (a *archiver) run(ctx context.Context) {
+	defer func() {
+		if a.job != nil {
+			<-a.job // the store stays open until then
+		}
+	}()
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for {
+		a.publish()
+		if a.isDue() {
+			err := a.step(ctx)
+			if ctx.Err() != nil {
+				return
+			}
+			a.failure = err
+			a.publish()
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case err := <-a.job:
+			a.finishJob(err)
+		case <-tick.C:
+		}
+	}
+}
+
+func (a *archiver) leads() bool { return a.Node.Status().Leader == a.Self }
+
+// isBehind reports whether a piece is worth writing.
+func (a *archiver) isBehind() bool {
+	return a.tip == nil || a.Machine.LastChange() > a.tip.To.Index || a.hasBacklog()
+}
+
+func (a *archiver) hasBacklog() bool {
+	return a.tip != nil && a.Node.LogBytesAfter(a.tip.To.Index) > backlogBytes
+}
+
+func (a *archiver) isDue() bool {
+	interval := a.config.ContinuousBackupEvery
+	if !a.writes && !a.leads() {
+		interval *= 2
+	}
+	if time.Since(a.looked) < interval-time.Second/2 { // ticks are not exact
+		return a.writes && a.failure == nil && a.hasBacklog()
+	}
+	return a.isBehind() || a.failure != nil || time.Since(a.listed) > relistInterval ||
+		a.job == nil && (a.newest == nil || a.continuous.renewBase.Load() || a.writes && (a.jobFailure != nil || a.needsBase()))
+}
+
+var errNoQuorum = errors.New("this member cannot catch up with the cluster")
+
+func (a *archiver) step(ctx context.Context) error {
+	wanted := a.wanted
+	if a.looked, a.wanted = time.Now(), a.Machine.LastChange(); a.Node.Status().Replaying && !a.catchUp(ctx) {
+		return errNoQuorum
+	}
+	if a.unused = a.Store.Revision() == 1 && a.Unused != nil && a.Unused(ctx); a.unused {
+		return nil
+	}
+	if err := a.look(ctx); err != nil {
+		return err
+	}
+	tip := a.chain.Tip()
+	a.writes = a.leads() || a.continuous.renewBase.Load() || a.job != nil && tip == nil ||
+		tip == nil && wanted > 0 || tip != nil && (tip.To == a.written || tip.To.Index < wanted)
+	if !a.writes {
+		a.jobFailure = nil
+		return nil
+	}
+	if tip != nil && tip.Encrypted && len(a.keys) == 0 {
+		a.writes = false
+		return fmt.Errorf("%v is encrypted, and this member has no backup-recipients: set them, or set continuous-backup-to to another place", a.chain.ID)
+	}
+	var err error
+	if a.tip != nil && a.isBehind() {
+		err = a.writePieces(ctx)
+	}
+	if err != nil || a.job != nil || time.Now().Before(a.jobAfter) {
+		return err
+	}
+	return a.startJob(ctx)
+}
+
+// writePieces archives the log up to the present state.
+func (a *archiver) writePieces(ctx context.Context) error {
+	return a.writePiecesTo(ctx, a.Machine.Head(), a.now())
+}
+
+// now is never before a time that the leader has recorded, whatever this member's clock says.
+func (a *archiver) now() time.Time {
+	now := time.Now()
+	revision, _ := a.Machine.LastTimed() // the store reports its own failure
+	if origin, _ := a.Machine.Origins(now).Of(revision); origin.Time.After(now) {
+		return origin.Time
+	}
+	return now
+}
+
+// writePiecesTo sets a.tip to nil if the log no longer has what follows it.
+func (a *archiver) writePiecesTo(ctx context.Context, head state.Head, now time.Time) error {
+	if a.tip == nil || head.Index <= a.tip.To.Index {
+		return nil
+	}
+	digest := a.tip.To.Digest ^ a.mask(a.tip.To.Index)
+	piece, size := &chain.Piece{Before: digest}, 0
+	for e, err := range a.Node.AppliedEntries(a.tip.To.Index) {
+		if errors.Is(err, raft.ErrTruncated) {
+			a.tip = nil
+			return nil
+		} else if err != nil {
+			return err
+		}
+		if len(e.Commands) > 0 {
+			piece.Entries = append(piece.Entries, state.Entry{Index: e.Index, Term: e.Term, Commands: e.Commands})
+		}
+		for _, c := range e.Commands {
+			size += len(c)
+		}
+		if digest = state.DigestAfter(digest, e.Commands); e.Index < head.Index && size < chain.PieceBytes {
+			continue
+		}
+		o := &chain.Object{From: a.tip.To, To: a.position(e.Index, e.Term, digest), Moment: chain.Moment{Revision: a.tip.Revision, Time: now}}
+		if piece.After = digest; e.Index == head.Index {
+			if digest != head.Digest {
+				return fmt.Errorf("the log up to entry %d does not have the digest of the state", e.Index)
+			}
+			o.Revision, piece.Revision = head.Revision, head.Revision
+		}
+		if err := a.chain.WritePiece(ctx, o, piece, a.keys); err != nil {
+			return err
+		}
+		if a.newest != nil && a.newest.To == o.From {
+			a.newest = o
+		}
+		if a.tip, a.written = o, o.To; e.Index == head.Index {
+			break
+		}
+		piece, size = &chain.Piece{Before: digest}, 0
+	}
+	return nil
+}
+
+// A base is due after a day, or when its pieces would take much longer to restore than it.
+const (
+	baseInterval  = 24 * time.Hour
+	minPieceBytes = 64 << 20
+)
+
+// needsBase is by the last listing.
+func (a *archiver) needsBase() bool {
+	base, pieces := a.chain.Tip().LastBase()
+	return a.tip == nil || base == nil || base.Keys != a.keys.Fingerprint() || pieces > max(2*base.Size, minPieceBytes) ||
+		pieces > 0 && a.Machine.Uptime()-base.Uptime > min(baseInterval, a.config.ContinuousBackupKeep)
+}

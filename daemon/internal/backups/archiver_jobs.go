@@ -1,0 +1,155 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package backups
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/cleatd/cleat/backup/archive"
+	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/raft"
+)
+
+// Bases and pruning may take an hour, so they run beside the pieces, one at a time.
+
+// startJob starts the job that is due, if any. Only a member that a quorum confirms runs one.
+func (a *archiver) startJob(ctx context.Context) error {
+	renew := a.continuous.renewBase.Load()
+	if a.needsBase() && time.Since(a.listed) > a.config.ContinuousBackupEvery { // another member may have written one
+		if err := a.relist(ctx); err != nil {
+			return err
+		}
+	}
+	base := renew || a.needsBase()
+	if !base && time.Since(a.pruned) < relistInterval {
+		return nil
+	}
+	if !a.catchUp(ctx) {
+		return errNoQuorum
+	}
+	job := a.prune(a.chain.ID)
+	if base {
+		var err error
+		if job, err = a.prepareBase(ctx); err != nil {
+			return err
+		}
+		a.continuous.renewBase.Store(false)
+	} else {
+		a.pruned = time.Now()
+	}
+	done := make(chan error, 1)
+	a.job = done
+	go func() { done <- job(ctx) }()
+	return nil
+}
+
+func (a *archiver) finishJob(err error) {
+	switch {
+	case err != nil:
+		a.jobAfter, a.pruned = time.Now().Add(a.retry.Next()), time.Time{}
+		if a.base != nil {
+			a.RenewBase()
+		}
+	case a.base != nil:
+		a.listed, a.looked = time.Time{}, time.Time{}
+		fallthrough
+	default:
+		a.retry.Reset()
+	}
+	a.job, a.base, a.jobFailure = nil, nil, err
+}
+
+// prepareBase takes a checkpoint, and ends a piece there.
+func (a *archiver) prepareBase(ctx context.Context) (job func(context.Context) error, err error) {
+	checkpoint, head, err := a.Machine.HeadCheckpoint()
+	if err != nil {
+		return nil, err
+	}
+	o := chain.Object{Moment: chain.Moment{Revision: head.Revision, Time: a.now()}, Uptime: a.Machine.Uptime()}
+	term, err := a.termAt(head.Index)
+	if err == nil {
+		err = a.writePiecesTo(ctx, head, o.Time)
+	}
+	if err != nil {
+		return nil, errors.Join(err, checkpoint.Close())
+	}
+	o.To = a.position(head.Index, term, head.Digest)
+	o.Size, _ = a.Store.Size()
+	if a.tip == nil {
+		a.reportGap(o.Moment)
+		a.tip = new(o)
+	}
+	a.base, a.written = new(o), o.To
+	c, pause := a.chain, a.basePause(ctx)
+	return func(ctx context.Context) error {
+		began := time.Now()
+		if err := errors.Join(c.WriteBase(ctx, &o, checkpoint, a.keys, pause), checkpoint.Close()); err != nil {
+			return fmt.Errorf("write a base: %w", err)
+		}
+		a.log.Info("base of the continuous backup saved", "chain", c.ID.String(), "revision", o.Revision, "bytes", o.Size, "took", time.Since(began).Round(time.Millisecond))
+		return nil
+	}, nil
+}
+
+func (a *archiver) termAt(index uint64) (uint64, error) {
+	if last := a.Node.LastApplied(); last.Index == index {
+		return last.Term, nil
+	}
+	for e, err := range a.Node.AppliedEntries(index - 1) {
+		return e.Term, err
+	}
+	return 0, raft.ErrTruncated
+}
+
+// basePause throttles a base. It ends one that takes the reserve, because a checkpoint keeps
+// obsolete files, and the target may be on the same disk.
+func (a *archiver) basePause(ctx context.Context) func() error {
+	pause := a.newPause(ctx)
+	before, _ := a.reserve.FreeAboveReserve() // the next call reports the error
+	return func() error {
+		free, err := a.reserve.FreeAboveReserve()
+		if err == nil && free < min(before-chain.PieceBytes, 0) {
+			err = errors.New("the disk of the data directory is almost full: free space there")
+		}
+		return cmp.Or(err, pause())
+	}
+}
+
+// reportGap is called before a base that continues no piece.
+func (a *archiver) reportGap(next chain.Moment) {
+	var gap string
+	switch newest := a.chain.Newest(); {
+	case a.forked:
+		gap = fmt.Sprintf("the cluster lacks changes that its continuous backup has, as after a start from an old disk image: it has begun %v, and the earlier chain is kept until you delete it", a.chain.ID)
+	case newest != nil && newest.Revision < next.Revision:
+		gap = fmt.Sprintf("the continuous backup has a gap: moments after %v and before %v cannot be restored", newest.Moment, next)
+	default:
+		return
+	}
+	a.forked = false
+	a.log.Error(gap)
+	a.continuous.gaps.Add(1)
+	a.continuous.update(func() { a.continuous.status.Gap = gap })
+}
+
+// prune measures the window by the cluster's uptime, which no clock can advance.
+func (a *archiver) prune(id chain.ID) func(context.Context) error {
+	return func(ctx context.Context) error {
+		c, err := chain.Open(ctx, a.store, id)
+		if err == nil {
+			_, err = c.Prune(ctx, a.Machine.Uptime()-a.config.ContinuousBackupKeep, a.newPause(ctx))
+		}
+		if _, broken := errors.AsType[*chain.BrokenError](err); broken {
+			return fmt.Errorf("%w; delete that base", err)
+		}
+		if errors.Is(err, archive.ErrUndeletable) { // keys that cannot delete are a supported setup
+			a.log.Info("the keys may not delete objects, so continuous-backup-keep has no effect; let a lifecycle rule expire them", "cause", err)
+			return nil
+		}
+		return err
+	}
+}

@@ -1,0 +1,160 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package backups
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/cleatd/cleat/backup/archive"
+	"github.com/cleatd/cleat/backup/s3"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/internal/objects"
+)
+
+// OpenObjects returns a directory or a bucket. It does not connect.
+func OpenObjects(c *settings.Config, place string) (objects.Store, error) {
+	if !s3.IsURL(place) {
+		return archive.Folder{Path: place}.Objects(), nil
+	}
+	at, err := s3.ParseURL(place)
+	if err != nil {
+		return nil, err
+	}
+	bucket, err := OpenBucket(c, at, 0)
+	if err != nil {
+		return nil, err
+	}
+	return bucket.Objects(), nil
+}
+
+// ChainStatus is what a member knows of the continuous backup.
+type ChainStatus struct {
+	To       string // empty: it is off
+	Chain    chain.ID
+	Exposure time.Duration // at most the changes of this time are not in the backup
+	Newest   chain.Moment  // that can be restored; zero if there is none
+	Failure  string
+	Gap      string // the last gap or fork that this process has found
+}
+
+// continuous is the part of the Service that outlives an archiver.
+type continuous struct {
+	renewBase atomic.Bool
+	gaps      atomic.Int64
+
+	mu      sync.Mutex
+	status  ChainStatus  // without Exposure
+	covered time.Time    // all changes before it can be restored
+	index   uint64       // and all entries up to this one
+	changes []seenChange // after index, the oldest first
+}
+
+// seenChange says that the cluster had no later change at a time.
+type seenChange struct {
+	index uint64
+	at    time.Time
+}
+
+const maxSeenChanges = 1024
+
+func (c *continuous) update(change func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	change()
+}
+
+// ChainStatus never waits for the target.
+func (s *Service) ChainStatus() (status ChainStatus) {
+	s.continuous.update(func() {
+		if status = s.continuous.status; status.To != "" && s.Machine.LastChange() > s.continuous.index {
+			status.Exposure = time.Since(s.continuous.covered)
+		}
+	})
+	return status
+}
+
+// RenewBase makes this member write a base, so that a restore needs none of the present objects.
+func (s *Service) RenewBase() { s.continuous.renewBase.Store(true) }
+
+// RunContinuous keeps the continuous backup according to the settings.
+func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) error {
+	s.registerContinuous(r)
+	names := []string{
+		"continuous-backup-to", "continuous-backup-every", "continuous-backup-keep", "backup-recipients",
+		"backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-ca-file", "backup-s3-credentials",
+	}
+	return s.settings.Run(run, names, func(ctx context.Context, c *settings.Config) error {
+		on := &s.continuous
+		s.Node.KeepTrailingLog(c.ContinuousBackupTo != "")
+		on.update(func() {
+			on.status, on.covered, on.index, on.changes = ChainStatus{To: c.ContinuousBackupTo}, time.Now(), 0, nil
+		})
+		if c.ContinuousBackupTo == "" {
+			return nil
+		}
+		a := &archiver{Service: s, config: c, keys: c.BackupRecipients, retry: backoff.Delay{Min: c.ContinuousBackupEvery, Max: time.Hour}}
+		a.run(ctx)
+		if run.Err() != nil && a.writes && a.failure == nil { // a clean stop loses nothing
+			last, cancel := context.WithTimeout(context.WithoutCancel(run), lastPieceTimeout)
+			defer cancel()
+			_ = a.writePieces(last) // the next start continues the chain
+		}
+		return nil
+	})
+}
+
+const lastPieceTimeout = 2 * time.Second
+
+func (s *Service) registerContinuous(r prometheus.Registerer) {
+	r.MustRegister(
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "cleat_backup_exposure_seconds", Help: "Upper bound of the age of the oldest change that the continuous backup lacks; 0 if it lacks none, -1 if it is off.",
+		}, func() float64 {
+			if status := s.ChainStatus(); status.To != "" {
+				return status.Exposure.Seconds()
+			}
+			return -1
+		}),
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "cleat_backup_continuous_failing", Help: "1 if this member's last attempt to read or write the continuous backup has failed.",
+		}, func() float64 { return float64(min(len(s.ChainStatus().Failure), 1)) }),
+		prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "cleat_backup_gaps_total", Help: "Times that this member could not continue the continuous backup, and has begun again with a base.",
+		}, func() float64 { return float64(s.continuous.gaps.Load()) }),
+	)
+}
+
+// publish updates the status.
+func (a *archiver) publish() {
+	now, change, on, failure := time.Now(), a.Machine.LastChange(), &a.continuous, ""
+	if err := cmp.Or(a.failure, a.jobFailure); err != nil {
+		failure = err.Error()
+	}
+	on.update(func() {
+		if was := on.status.Failure; failure != "" && was == "" {
+			a.log.Warn("the continuous backup is failing; retrying", "to", on.status.To, "cause", failure)
+		} else if failure == "" && was != "" {
+			a.log.Info("the continuous backup works again", "to", on.status.To)
+		}
+		on.status.Failure, on.status.Newest, on.index = failure, chain.Moment{}, 0
+		if a.newest != nil {
+			on.status.Chain, on.status.Newest, on.index = a.chain.ID, a.newest.Moment, a.newest.To.Index
+		}
+		if a.unused {
+			on.index = change
+		}
+		on.changes = append(on.changes, seenChange{change, now})
+		for len(on.changes) > 0 && on.changes[0].index <= on.index {
+			on.covered, on.changes = on.changes[0].at, on.changes[1:]
+		}
+		on.changes = on.changes[:min(len(on.changes), maxSeenChanges)]
+	})
+}
