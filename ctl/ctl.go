@@ -35,8 +35,8 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/failure"
-	"github.com/cleatd/cleat/ctl/internal/timeline"
 	"github.com/cleatd/cleat/internal/buildinfo"
+	"github.com/cleatd/cleat/internal/duration"
 )
 
 // Version and Commit are this build's. The linker sets them, or package main.
@@ -48,7 +48,7 @@ var (
 // Main runs one command line, args[0] being the program's name, and returns
 // the process's exit code.
 func Main(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	timeline.ApplyTZ()
+	duration.ApplyTZ()
 	app := newApp(stdin, stdout, stderr)
 	line, err := cmdline.Reorder(app, args)
 	if err == nil {

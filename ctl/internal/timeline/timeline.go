@@ -10,7 +10,6 @@ package timeline
 import (
 	"context"
 	"fmt"
-	"os"
 	"regexp"
 	"strconv"
 	"time"
@@ -61,7 +60,7 @@ func ParsePoint(name, text string) (*Point, error) {
 		}
 		return &Point{Revision: revision}, nil
 	}
-	when, err := ParseTime(text, now)
+	when, err := duration.ParseTime(text, now)
 	if err != nil {
 		return nil, cmdline.Errorf("invalid %s: %v, or a revision", name, err)
 	}
@@ -99,34 +98,6 @@ func (m Moment) String() string {
 
 // FormatTime formats a time in the local zone, as ParseTime reads it.
 func FormatTime(t time.Time) string { return duration.FormatMoment(t.Local()) }
-
-// zoneFromTZ returns the zone of a TZ that package time has silently replaced by UTC.
-// Otherwise it returns nil.
-func zoneFromTZ() (*time.Location, error) {
-	tz := os.Getenv("TZ")
-	if tz == "" || tz == "UTC" || time.Local.String() != "UTC" {
-		return nil, nil
-	}
-	return duration.ParseTZ(tz)
-}
-
-// ApplyTZ makes the process read and print times in the zone of a POSIX rule, as date does.
-func ApplyTZ() {
-	if zone, _ := zoneFromTZ(); zone != nil && zone != time.UTC { // ParseTime reports the error where it matters
-		time.Local = zone
-	}
-}
-
-// ParseTime reads the time in a flag. If TZ is invalid, it refuses one that depends on the zone.
-func ParseTime(text string, now time.Time) (time.Time, error) {
-	when, err := duration.ParseMoment(text, now)
-	if _, invalid := zoneFromTZ(); err == nil && invalid != nil {
-		if elsewhere, _ := duration.ParseMoment(text, now.In(time.FixedZone("", 3600))); !elsewhere.Equal(when) {
-			return time.Time{}, fmt.Errorf("%w: fix it, or use a time with an offset", invalid)
-		}
-	}
-	return when, err
-}
 
 // Locate returns the revision that was current at a point in time. Members that
 // do not know times, such as those of etcd, only take revisions. A nil point has the zero

@@ -17,7 +17,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/output"
-	"github.com/cleatd/cleat/ctl/internal/timeline"
+	"github.com/cleatd/cleat/internal/duration"
 	"github.com/cleatd/cleat/internal/hexid"
 )
 
@@ -78,7 +78,7 @@ func parseSince(text string, now time.Time) (*timestamppb.Timestamp, error) {
 	if text == "" {
 		return nil, nil
 	}
-	when, err := timeline.ParseTime(text, now)
+	when, err := duration.ParseTime(text, now)
 	if err != nil {
 		return nil, cmdline.Errorf("invalid --since: %v", err)
 	}
