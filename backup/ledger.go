@@ -17,6 +17,9 @@ func (s *Source) writeLedger(w *tableWriter) error {
 	if err := w.Bucket(file.Ledger); err != nil {
 		return err
 	}
+	if s.Ledger != nil {
+		return s.Ledger(w.Put)
+	}
 	return s.View.Ledger(w.Put)
 }
 

@@ -26,6 +26,9 @@ type Source struct {
 	View state.View // the caller closes it
 	Term uint64     // current raft term
 
+	// Ledger replaces View.Ledger, unless it is nil.
+	Ledger func(fn func(key, value []byte) error) error
+
 	Dir  string                // for temporary files
 	Free func() (int64, error) // returns how many bytes may be used there
 

@@ -18,6 +18,7 @@ import (
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/daemon/internal/source"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/s3server"
 	"github.com/cleatd/cleat/internal/testprocess"
@@ -213,7 +214,7 @@ func TestBackups_KeepWhatAnOldDiskImageHasLost(t *testing.T) {
 		t.Errorf("left are %v, %v, want %v and %v", all, err, lost, last)
 	}
 	_, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: c.BackupTo})
-	if !errors.Is(err, errWhichBackup) || !strings.Contains(err.Error(), lost.Name()) || !strings.Contains(err.Error(), last.Name()) {
+	if !errors.Is(err, source.ErrWhich) || !strings.Contains(err.Error(), lost.Name()) || !strings.Contains(err.Error(), last.Name()) {
 		t.Fatalf("a restore of the folder: %v", err)
 	}
 	// An outdated member of a healthy cluster leaves the same marker.

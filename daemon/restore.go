@@ -3,23 +3,26 @@
 package daemon
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/file"
-	"github.com/cleatd/cleat/backup/s3"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/packaged"
+	"github.com/cleatd/cleat/daemon/internal/source"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/agefile"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
@@ -28,13 +31,21 @@ import (
 
 // RestoreOptions configures a restore.
 type RestoreOptions struct {
-	// File is a snapshot of etcd or cleat, or a directory of backups. Of a directory, the
-	// backup with the highest revision is restored. Both may be in a bucket, as
-	// s3://BUCKET/PREFIX. "-" is standard input.
+	// File is a snapshot of etcd or cleat, a chain of continuous backups, or a directory of
+	// these. Of a directory, the backup with the highest revision is restored. All may be in
+	// a bucket, as s3://BUCKET/PREFIX. "-" is standard input.
 	File          string
 	SkipHashCheck bool             // accept a file without a checksum, such as a copy of etcd's database
 	Progress      *RestoreProgress // may be nil
 	BumpRevision  int64            // added to the snapshot's revision; all earlier revisions are compacted
+
+	// AtRevision or AtTime selects an earlier moment than the latest. Then, and for a chain,
+	// a BumpRevision of zero means a billion above all backups, unless KeepHistory is set.
+	AtRevision  int64
+	AtTime      time.Time
+	KeepHistory bool
+
+	Identity []byte // the content of the age identity file that decrypts the backup
 
 	// ClusterKey is the content of the cluster.key that decrypts the CA in the
 	// snapshot. If it is nil, the keys of this machine's old members are tried. If none
@@ -45,7 +56,6 @@ type RestoreOptions struct {
 	// directory with data is refused.
 	Confirm func(question string) bool
 
-	datedLater string                    // for RestoreResult
 	installKey func(pkiDir string) error // nil if the CA is not kept
 }
 
@@ -53,14 +63,8 @@ type RestoreOptions struct {
 // which is read several times.
 type RestoreProgress struct{ Done, Total atomic.Int64 }
 
-// passes returns how often a restore reads its file: for the checksum, the check
-// of the contents, and the restore itself.
-func (r *RestoreOptions) passes() int64 {
-	if r.SkipHashCheck {
-		return 2
-	}
-	return 3
-}
+// revisionMargin exceeds what a cluster can have written after its last backup.
+const revisionMargin = 1_000_000_000
 
 // RestoreResult describes the restored cluster.
 type RestoreResult struct {
@@ -71,6 +75,10 @@ type RestoreResult struct {
 	Revision        int64
 	Changes, Leases int
 	Users, Roles    int
+
+	SourceRevision int64     // before the bump
+	SourceTime     time.Time // of that revision; zero if it is unknown, or a whole snapshot was restored
+	Warnings       []string
 
 	CAKept             bool     // the cluster continues the CA of the snapshot
 	CertificateHolders []string // names with a valid certificate of the snapshot's CA
@@ -92,29 +100,27 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 			err = errors.Join(err, target.Close())
 		}
 	}()
+	lock := sync.OnceValues(func() (_ string, err error) {
+		target, err = m.openReplacement(r.Confirm)
+		return datadir.ScratchPath(o.Config.DataDir), err
+	})
 	// Reading the source may take an hour, so the lock comes first. A bad file creates no directory.
-	if _, missing := os.Stat(o.Config.DataDir); missing == nil || r.isSpooled() {
-		if target, err = m.openReplacement(r.Confirm); err != nil {
+	if _, missing := os.Stat(o.Config.DataDir); missing == nil {
+		if _, err := lock(); err != nil {
 			return done, err
 		}
 	}
-	var snapshot *file.Snapshot
-	if err := packaged.AsCaller(func() (err error) { snapshot, err = openSnapshot(&o.Config, &r); return err }); err != nil {
-		return done, adviseOnSnapshot(err)
-	}
-	defer func() { err = errors.Join(err, snapshot.Close()) }()
-	found, err := backup.Check(snapshot.Reader, r.BumpRevision)
+	snapshot, err := r.openSource(&o.Config, lock)
 	if err != nil {
-		return done, adviseOnSnapshot(fmt.Errorf("%s: %w", r.File, err))
+		return done, source.Advise(err)
 	}
-	trust, err := checkCA(snapshot.Reader, r)
+	defer snapshot.Close()
+	found, trust, err := r.check(snapshot)
 	if err != nil {
-		return done, adviseOnSnapshot(fmt.Errorf("%s: %w", r.File, err))
+		return done, source.Advise(fmt.Errorf("%s: %w", snapshot.Name, err))
 	}
-	if target == nil {
-		if target, err = m.openReplacement(r.Confirm); err != nil {
-			return done, err
-		}
+	if _, err := lock(); err != nil {
+		return done, err
 	}
 	if err := target.ask(r.findClusterKey(target.Dir, trust)); err != nil {
 		return done, err
@@ -124,11 +130,38 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 		return done, m.toRepeat(err)
 	}
 	return RestoreResult{
-		File: r.File, DatedLater: r.datedLater, Voters: countVoters(snapshot.Reader),
+		File: snapshot.Name, DatedLater: snapshot.DatedLater, Voters: countVoters(snapshot.Reader),
 		Cluster: m.dir.ClusterID(), Member: m.dir.MemberID(), Revision: revision,
 		Changes: found.Changes, Leases: len(found.Leases), Users: len(found.Auth.Users), Roles: len(found.Auth.Roles),
+		SourceRevision: found.Revision, SourceTime: snapshot.Reached.Time, Warnings: snapshot.Warnings,
 		CAKept: r.installKey != nil, CertificateHolders: trust.Holders(),
 	}, nil
+}
+
+func (r *RestoreOptions) openSource(c *settings.Config, scratch func() (string, error)) (_ *source.Result, err error) {
+	request := source.Request{
+		Name: r.File, At: source.Moment{Revision: r.AtRevision, Time: r.AtTime}, SkipHashCheck: r.SkipHashCheck,
+		Config: c, Done: &r.Progress.Done, Total: &r.Progress.Total, Scratch: scratch,
+	}
+	if r.Identity != nil {
+		if request.Identities, err = agefile.ParseIdentities(r.Identity); err != nil {
+			return nil, fmt.Errorf("%w: identity: %w", ErrConfig, err)
+		}
+	}
+	return source.Open(context.Background(), request)
+}
+
+// check reads the whole snapshot, and sets r.BumpRevision if the source calls for one.
+func (r *RestoreOptions) check(snapshot *source.Result) (backup.Contents, *pki.Backup, error) {
+	found, err := backup.Check(snapshot.Reader, r.BumpRevision)
+	if err != nil {
+		return found, nil, err
+	}
+	if r.BumpRevision == 0 && !r.KeepHistory && snapshot.Highest > 0 {
+		r.BumpRevision = max(snapshot.Highest-found.Revision, 0) + revisionMargin
+	}
+	trust, err := checkCA(snapshot.Reader, *r)
+	return found, trust, err
 }
 
 // findClusterKey sets r.installKey, or returns a warning. It prefers this machine's keys to
@@ -184,32 +217,6 @@ func countVoters(snapshot *file.Reader) (n int) {
 		return nil
 	})
 	return n
-}
-
-func adviseOnSnapshot(err error) error {
-	for _, known := range []struct {
-		err    error
-		advice string
-	}{
-		{file.ErrNoChecksum, "; if it is such a copy, use --skip-hash-check"},
-		{file.ErrNotSnapshot, "; use an uncompressed file from cleatctl snapshot save or etcdctl snapshot save"},
-		{file.ErrDamaged, "; copy it again, or use an older one"},
-		{backup.ErrNewerVersion, "; install a newer cleatd"},
-		{backup.ErrRevisionBump, "; use a smaller --bump-revision"},
-		{pki.ErrNoCA, ": it is from etcd or an old version of cleat; without --cluster-key the new cluster creates a new CA"},
-		{pki.ErrClusterKey, "; --cluster-key needs the key that was in use when the snapshot was saved"},
-		{pki.ErrSealed, "; copy it again, or use an older one"},
-		{pki.ErrFormat, "; install a newer cleatd"},
-		{errWhichBackup, ""},
-		{s3.ErrNoKeys, ""},
-		{os.ErrNotExist, ""},
-		{os.ErrPermission, ""},
-	} {
-		if errors.Is(err, known.err) {
-			return fmt.Errorf("%w: %w%s", ErrConfig, err, known.advice)
-		}
-	}
-	return err
 }
 
 // restore fills the store and begins the raft log with the entry that names the

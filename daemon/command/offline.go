@@ -45,6 +45,9 @@ type offline struct {
 // cleatctl, which promises to read none. Even then root leaves no files of its own to the service.
 func loadOffline(c *cli.Context) (m offline, err error) {
 	path := packaged.ConfigFile()
+	if c.IsSet(outputFlag) && unix.Access(path, unix.R_OK) != nil { // it needs at most the settings of a bucket
+		path = ""
+	}
 	if path == "" || c.String("config") != "" || c.IsSet("data-dir") || os.Getenv("CLEATD_DATA_DIR") != "" || c.IsSet(progressFlag) {
 		m.config, err = load(c)
 		m.sudo = os.Geteuid() == 0 && path != "" && filepath.Clean(m.config.DataDir) == packaged.StateDir
@@ -53,7 +56,7 @@ func loadOffline(c *cli.Context) (m offline, err error) {
 	m.sudo = os.Geteuid() == 0
 	m.starts = m.sudo && packaged.HasSystemd()
 	m.config, err = settings.Load(path, os.Environ(), givenFlags(c))
-	if err == nil && errors.Is(unix.Access(m.config.DataDir, unix.W_OK), unix.EACCES) {
+	if err == nil && !c.IsSet(outputFlag) && errors.Is(unix.Access(m.config.DataDir, unix.W_OK), unix.EACCES) {
 		err = fmt.Errorf("%w: this user may not write to %s; run the command with sudo", daemon.ErrConfig, m.config.DataDir)
 	}
 	return m, err

@@ -3,12 +3,16 @@
 package command
 
 import (
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -18,8 +22,14 @@ import (
 	"github.com/urfave/cli/v2"
 	"golang.org/x/term"
 
+	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/internal/packaged"
+	"github.com/cleatd/cleat/daemon/internal/source"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/agefile"
+	"github.com/cleatd/cleat/internal/duration"
+	"github.com/cleatd/cleat/internal/usertext"
 	"github.com/cleatd/cleat/pki/export"
 )
 
@@ -29,6 +39,10 @@ const (
 	skipHashFlag = "skip-hash-check"
 	progressFlag = "progress-fd"
 
+	atFlag       = "at"
+	identityFlag = "identity"
+	outputFlag   = "output"
+
 	clusterKeyFlag = "cluster-key"
 	passphraseFlag = "passphrase-file"
 )
@@ -36,14 +50,20 @@ const (
 func (b Build) restoreCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "restore",
-		Usage:     "restore a snapshot into a new cluster",
+		Usage:     "restore a backup into a new cluster",
 		ArgsUsage: "FILE|DIRECTORY|s3://BUCKET/PREFIX|-",
-		Description: `Restores a snapshot that cleatctl or etcdctl has saved, from cleat or etcd 3.4 to
-3.7. With -, it reads standard input. The new cluster has a new ID and one member;
-others join it with cleatd join. The whole file is checked before anything is written.
-Clients that remember revisions, such as Kubernetes, must not see one twice: bump
-the revision by more than was written since the snapshot, and mark the earlier
-revisions as compacted.
+		Description: `Restores a continuous backup, or a snapshot of cleat or of etcd 3.4 to 3.7. With -,
+it reads a snapshot from standard input. The new cluster has a new ID and one member;
+others join it with cleatd join. The backup is checked before anything is replaced.
+
+--at restores an earlier moment. The CA does not go back with the keys: it comes from
+the newest backup, so revoked certificates stay revoked. --output writes the moment
+as an etcd snapshot instead, and touches no member.
+
+Clients that remember revisions, such as Kubernetes, must not see one twice. With --at
+or a continuous backup, the new cluster therefore starts a billion revisions above all
+backups, with the earlier ones compacted; --bump-revision 0 keeps the history instead.
+For a whole snapshot, use --bump-revision and --mark-compacted.
 
 Stop all old members first. The command asks before it replaces this machine's member,
 whose data moves to kept/ once the new member is complete; the disk needs space for
@@ -51,16 +71,20 @@ both. Without --cluster-key, it keeps the CA if the old member's key fits.
 
 ` + offlineHelp + `
 
-Of a directory or a bucket with backups that members have made (backup-to), the one
-with the highest revision is restored. To choose another, append its name. The keys
-for a bucket come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or under sudo
-from /etc/credstore/cleatd.s3-keys.
+Of a directory or a bucket with backups that members have made (backup-to or
+continuous-backup-to), the one with the moment or the highest revision is restored. To
+choose another, append its name. The keys for a bucket come from AWS_ACCESS_KEY_ID and
+AWS_SECRET_ACCESS_KEY, or under sudo from /etc/credstore/cleatd.s3-keys.
 
 Examples:
   sudo systemctl stop cleatd.service 'cleatd*.socket'
   sudo cleatd restore backup.db --bump-revision 1000000000 --mark-compacted
-  sudo cleatd restore s3://backups/cleat --cluster-key cluster-key.age`,
+  sudo cleatd restore s3://backups/cleat --identity identity.txt --cluster-key cluster-key.age
+  cleatd restore /mnt/backups --at 'yesterday 14:00' --output yesterday.db`,
 		Flags: append(flags(),
+			&cli.StringFlag{Name: atFlag, Usage: "restore the keys as they were at `TIME|REVISION`, such as '10 minutes ago' or 14:00", Action: refuseEmpty(atFlag)},
+			&cli.StringFlag{Name: identityFlag, Usage: "decrypt the backup with the age identity in `FILE` (- for standard input)", Action: refuseEmpty(identityFlag)},
+			&cli.StringFlag{Name: outputFlag, Usage: "write an etcd snapshot to the new `FILE` instead of creating a member", Action: refuseEmpty(outputFlag)},
 			&cli.Int64Flag{Name: bumpFlag, Usage: "raise the revision of the snapshot by `N`"},
 			&cli.StringFlag{Name: clusterKeyFlag, Usage: "keep the CA of the snapshot, which the cluster key in `FILE` decrypts", Action: refuseEmpty(clusterKeyFlag)},
 			&cli.StringFlag{Name: passphraseFlag, Usage: "read the passphrase of the cluster key from the first line of `FILE`", Action: refuseEmpty(passphraseFlag)},
@@ -91,12 +115,22 @@ func (b Build) restore(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	key, err := readClusterKey(c)
-	if err != nil {
+	options := daemon.RestoreOptions{
+		File: c.Args().First(), SkipHashCheck: c.Bool(skipHashFlag), BumpRevision: bump, KeepHistory: c.IsSet(bumpFlag), Progress: new(daemon.RestoreProgress),
+	}
+	if options.AtRevision, options.AtTime, err = parseAt(c.String(atFlag)); err != nil {
+		return fmt.Errorf("%w: --%s: %w", daemon.ErrConfig, atFlag, err)
+	}
+	if options.ClusterKey, err = readClusterKey(c); err != nil {
 		return err
 	}
 	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted restore can be repeated
-	options := daemon.RestoreOptions{File: c.Args().First(), SkipHashCheck: c.Bool(skipHashFlag), BumpRevision: bump, Progress: new(daemon.RestoreProgress), ClusterKey: key}
+	if options.Identity, err = readIdentity(c); err != nil {
+		return fmt.Errorf("%w: --%s: %w", daemon.ErrConfig, identityFlag, err)
+	}
+	if c.IsSet(outputFlag) {
+		return writeOutput(c, m, options)
+	}
 	var r daemon.RestoreResult
 	err = m.change(func() (err error) {
 		if r, err = b.restoreWithProgress(c, m.config, options); err != nil {
@@ -113,6 +147,79 @@ func (b Build) restore(c *cli.Context) error {
 	return m.invite(c.App.Writer, r.Cluster, r.Voters-1)
 }
 
+// parseAt reads what cleatctl's --at does: a revision, the name of a backup, or a time.
+func parseAt(text string) (revision int64, when time.Time, err error) {
+	duration.ApplyTZ()
+	if b, ok := archive.ParseName(filepath.Base(text)); ok || text == "" {
+		return b.Revision, when, nil
+	}
+	if revision, err = strconv.ParseInt(text, 10, 64); err == nil && revision < 1 {
+		return 0, when, fmt.Errorf("%d is not a revision: the first one is 1", revision)
+	} else if err == nil {
+		return revision, when, nil
+	}
+	now := time.Now()
+	if when, err = duration.ParseTime(text, now); err != nil {
+		return 0, when, fmt.Errorf("%w, or a revision", err)
+	}
+	if when.After(now) || when.IsZero() {
+		return 0, when, fmt.Errorf("%s is not in the past; omit the flag to restore the latest state", duration.FormatMoment(when))
+	}
+	return 0, when, nil
+}
+
+func readIdentity(c *cli.Context) ([]byte, error) {
+	switch path := c.String(identityFlag); {
+	case path == "":
+		return nil, nil
+	case path == "-" && c.Args().First() == "-":
+		return nil, errors.New("standard input already has the snapshot; name a file")
+	default:
+		return agefile.ReadIdentityFile(path)
+	}
+}
+
+func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
+	path := c.String(outputFlag)
+	if o.BumpRevision > 0 || c.IsSet(clusterKeyFlag) || c.Bool(discardFlag) || path == "-" {
+		return fmt.Errorf("%w: --%s needs the name of a file, and creates no member: use --%s, --%s and --%s when you restore that file",
+			daemon.ErrConfig, outputFlag, bumpFlag, clusterKeyFlag, discardFlag)
+	}
+	if m.starts {
+		if err := packaged.LoadCredentials(); err != nil {
+			return err
+		}
+	}
+	identities, _ := agefile.ParseIdentities(o.Identity) // there are none, or readIdentity has checked them
+	end := reportProgress(c.Int(progressFlag), o.Progress)
+	r, err := source.Write(context.Background(), source.Request{
+		Name: o.File, At: source.Moment{Revision: o.AtRevision, Time: o.AtTime}, Identities: identities, SkipHashCheck: o.SkipHashCheck,
+		Config: &m.config, Done: &o.Progress.Done, Total: &o.Progress.Total,
+	}, path)
+	if end(); err != nil {
+		return source.Advise(err)
+	}
+	printWarnings(r.DatedLater, r.Warnings)
+	if !c.Bool(jsonFlag) {
+		_, err = fmt.Fprintf(c.App.Writer, "Wrote %s from %s to %s. The file is not encrypted. Restore it with --%s and --%s if clients remember revisions.\n",
+			source.Describe(r.Reached), r.Name, path, bumpFlag, compactFlag)
+		return err
+	}
+	result := map[string]any{"file": path, "source": r.Name, "cluster_id": "", "revision": r.Reached.Revision}
+	if r.Cluster != 0 {
+		result["cluster_id"] = fmt.Sprintf("%x", r.Cluster)
+	}
+	return printJSON(c, result, "time", r.Reached.Time)
+}
+
+// printJSON adds a time to a result, unless it is unknown.
+func printJSON(c *cli.Context, result map[string]any, name string, t time.Time) error {
+	if !t.IsZero() {
+		result[name] = t.UTC()
+	}
+	return json.NewEncoder(c.App.Writer).Encode(result)
+}
+
 func (b Build) restoreWithProgress(c *cli.Context, config settings.Config, options daemon.RestoreOptions) (daemon.RestoreResult, error) {
 	end := reportProgress(c.Int(progressFlag), options.Progress)
 	defer func() { end() }()
@@ -127,21 +234,30 @@ func (b Build) restoreWithProgress(c *cli.Context, config settings.Config, optio
 	return daemon.Restore(b.options(config, max(config.LogLevel, slog.LevelError)), options)
 }
 
-func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
-	if r.DatedLater != "" {
-		fmt.Fprintf(os.Stderr, "cleatd: %s is dated later than the restored backup, but has no higher revision: "+
-			"a clock was wrong, or the cluster went back to an earlier revision. To restore it instead, append its name.\n", r.DatedLater)
+func printWarnings(datedLater string, others []string) {
+	for _, text := range others {
+		fmt.Fprintf(os.Stderr, "%s%s\n", warningPrefix, usertext.Line(text))
 	}
+	if datedLater != "" {
+		fmt.Fprintf(os.Stderr, "cleatd: %s is dated later than the restored backup, but has no higher revision: "+
+			"a clock was wrong, or the cluster went back to an earlier revision. To restore it instead, append its name.\n", datedLater)
+	}
+}
+
+func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
+	printWarnings(r.DatedLater, r.Warnings)
 	if c.Bool(jsonFlag) {
-		return json.NewEncoder(c.App.Writer).Encode(map[string]any{
+		return printJSON(c, map[string]any{
 			"file": r.File, "data_dir": m.config.DataDir, "member_id": fmt.Sprintf("%x", r.Member), "cluster_id": fmt.Sprintf("%x", r.Cluster),
 			"revision": r.Revision, "changes": r.Changes, "leases": r.Leases, "users": r.Users, "roles": r.Roles,
-			"ca_kept": r.CAKept, "certificate_holders": append([]string{}, r.CertificateHolders...),
-		})
+			"ca_kept": r.CAKept, "certificate_holders": append([]string{}, r.CertificateHolders...), "source_revision": r.SourceRevision,
+		}, "source_time", r.SourceTime)
 	}
 	fmt.Fprintf(c.App.Writer, "Restored %d changes, %d leases, %d users and %d roles in %s: member %016x of the new cluster %016x, at revision %d. %s\n",
 		r.Changes, r.Leases, r.Users, r.Roles, m.config.DataDir, r.Member, r.Cluster, r.Revision, m.nextStep())
-	if r.File != c.Args().First() {
+	if c.IsSet(atFlag) || !r.SourceTime.IsZero() {
+		fmt.Fprintf(c.App.Writer, "The keys are those of %s in %s.\n", source.Describe(source.Moment{Revision: r.SourceRevision, Time: r.SourceTime}), r.File)
+	} else if r.File != c.Args().First() {
 		fmt.Fprintf(c.App.Writer, "The newest backup was %s.\n", r.File)
 	}
 	fmt.Fprintln(c.App.Writer, describeCA(r))
@@ -149,20 +265,22 @@ func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
 }
 
 const (
-	progressAfter = 2 * time.Second // on a terminal
-	progressEvery = 200 * time.Millisecond
+	progressAfter  = 2 * time.Second // on a terminal
+	progressEvery  = 200 * time.Millisecond
+	progressLogged = 30 * time.Second // without a terminal
 )
 
 // reportProgress shows the progress until end is called: as lines with the bytes read and
-// their expected total on a file descriptor, or if that is zero, on a terminal.
+// their expected total on a file descriptor, or if that is zero, on standard error.
 func reportProgress(fd int, p *daemon.RestoreProgress) (end func()) {
-	show, wait, clear := func() { fmt.Fprint(os.Stderr, progressLine(p)) }, progressAfter, "\r\x1b[K"
+	wait, every, clear := progressAfter, progressEvery, "\r\x1b[K"
+	show := func() { fmt.Fprint(os.Stderr, clear, progressLine(p)) }
 	switch {
 	case fd != 0:
 		to := os.NewFile(uintptr(fd), "progress")
 		show, wait, clear = func() { fmt.Fprintf(to, "%d %d\n", p.Done.Load(), p.Total.Load()) }, 0, ""
 	case !term.IsTerminal(int(os.Stderr.Fd())):
-		return func() {}
+		show, wait, every, clear = func() { fmt.Fprintln(os.Stderr, progressLine(p)) }, progressLogged, progressLogged, ""
 	}
 	stop := make(chan struct{})
 	var reporting sync.WaitGroup
@@ -173,7 +291,7 @@ func reportProgress(fd int, p *daemon.RestoreProgress) (end func()) {
 			select {
 			case <-next.C:
 				show()
-				next.Reset(progressEvery)
+				next.Reset(every)
 			case <-stop:
 				if shown {
 					fmt.Fprint(os.Stderr, clear)
@@ -188,9 +306,9 @@ func reportProgress(fd int, p *daemon.RestoreProgress) (end func()) {
 func progressLine(p *daemon.RestoreProgress) string {
 	done, total := p.Done.Load(), p.Total.Load()
 	if total == 0 {
-		return "\r\x1b[Krestoring"
+		return "restoring"
 	}
-	return fmt.Sprintf("\r\x1b[Krestoring: %s of %s (%d %%)", humanize.Bytes(uint64(done)), humanize.Bytes(uint64(total)), min(100, 100*done/total))
+	return fmt.Sprintf("restoring: %s of %s (%d %%)", humanize.Bytes(uint64(done)), humanize.Bytes(uint64(total)), min(100, 100*done/total))
 }
 
 // argumentsLast moves flags before the arguments, because the library ignores

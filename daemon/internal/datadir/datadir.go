@@ -13,6 +13,7 @@
 //	removed, ... facts about the member, see notes
 //	agent/       an agent's certificates; there is no member then, see package agent
 //	restoring/   the new member while cleatd restore runs, see restoringFile
+//	replay.tmp/  the store in which it replays a chain, see ScratchPath
 //
 // Every change can be interrupted at any point: the next [Open] finishes it, or finds the
 // directory as it was before. The order of the renames and syncs ensures that.
@@ -135,6 +136,7 @@ func openLocked(path, raftLog string, prepare func(d *Dir, raftLog string) error
 	}
 	d := &Dir{path: path, lock: lock}
 	d.makePrivate()
+	_ = os.RemoveAll(ScratchPath(path)) // no start depends on it, and a replay tries again
 	if err = d.syncNames(); err == nil {
 		err = prepare(d, raftLog)
 	}

@@ -26,6 +26,10 @@ const (
 	restoredDir   = "restoring.done"
 )
 
+// ScratchPath returns where a restore replays a chain. Whoever locks the data directory
+// deletes what a killed process has left there.
+func ScratchPath(dataDir string) string { return filepath.Join(dataDir, "replay.tmp") }
+
 // OpenToReplace locks a directory for a restore or a join, whatever state its member is in.
 // It finishes an interrupted change of owner, and creates no member. occupied reports
 // whether the directory has data or an agent that somebody may miss.

@@ -16,6 +16,7 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -101,6 +102,20 @@ func AsCaller(act func() error) error {
 		return err
 	}
 	return errors.Join(act(), setUser(owner))
+}
+
+// ThreadAsCaller is AsCaller for the files that act opens on its own goroutine. Other
+// goroutines may run meanwhile, and stay the owner.
+func ThreadAsCaller(act func() error) error {
+	if os.Getuid() == os.Geteuid() {
+		return act()
+	}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	set := func(uid int) { _, _ = unix.Setfsuid(uid), unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) } // neither fails for these IDs
+	set(os.Getuid())
+	defer func() { set(os.Geteuid()) }()
+	return act()
 }
 
 // setUser keeps core dumps disabled, which the kernel may enable when the user changes.

@@ -27,6 +27,14 @@ func TestAsOwner_HasNoRightsOfRoot(t *testing.T) {
 	read := func() error { _, err := os.ReadFile(secret); return err }
 	err := AsOwner(dir, func() error {
 		err := errors.Join(os.WriteFile(filepath.Join(dir, "new"), nil, 0o600), AsCaller(read))
+		err = errors.Join(err, ThreadAsCaller(func() error {
+			beside := make(chan error)
+			go func() { beside <- read() }()
+			if err := <-beside; !errors.Is(err, fs.ErrPermission) {
+				t.Errorf("reading it on another goroutine: %v", err)
+			}
+			return read()
+		}))
 		if err := read(); !errors.Is(err, fs.ErrPermission) {
 			t.Errorf("reading a file of the group root: %v", err)
 		}

@@ -207,7 +207,7 @@ func snapshotRestoreCommand() *cli.Command {
 		Usage:     "Restore a snapshot to an empty data directory",
 		ArgsUsage: "FILE",
 		Description: `Runs "cleatd restore" on this machine. The restored data starts a new cluster with
-one member. Snapshots of etcd can be restored, too.
+one member. Snapshots of etcd and continuous backups can be restored, too.
 
 Stop cleatd.service and its socket units first; without --discard, the data directory
 must be empty. The command does not switch users: run it as cleatd's user, who must be
@@ -223,6 +223,8 @@ Examples:
   runuser -u cleat -- cleatctl snapshot restore backup.db --bump-revision 1000000000 --mark-compacted`,
 		Flags: append(ignoredRestoreFlags(),
 			&cli.StringFlag{Name: "data-dir", Usage: "Restore to the empty directory `DIR`"},
+			&cli.StringFlag{Name: "at", Usage: "Restore the keys as they were at `TIME|REVISION`"},
+			&cli.StringFlag{Name: "identity", Usage: "Decrypt the backup with the age identity in `FILE`"},
 			&cli.Int64Flag{Name: "bump-revision", DefaultText: "none", Usage: "Start `N` revisions after the snapshot's revision"},
 			&cli.BoolFlag{Name: "mark-compacted", Usage: "Mark the revisions before the new one as compacted; requires --bump-revision"},
 			&cli.StringFlag{Name: "cluster-key", Usage: "Keep the CA, whose cluster key was exported to `FILE`"},
@@ -245,7 +247,7 @@ func snapshotRestore(c *cli.Context) error {
 	if err := checkIgnoredFlags(c); err != nil {
 		return err
 	}
-	for _, name := range []string{"data-dir", "cluster-key", "passphrase-file"} {
+	for _, name := range []string{"data-dir", "cluster-key", "passphrase-file", "at", "identity"} {
 		if c.IsSet(name) && c.String(name) == "" { // it would restore to the default directory, or without the CA
 			return cmdline.EmptyFlagError(name)
 		}
@@ -263,13 +265,15 @@ func snapshotRestore(c *cli.Context) error {
 	}
 	if bump > 0 {
 		args = append(args, "--bump-revision", strconv.FormatInt(bump, 10), "--mark-compacted")
+	} else if c.IsSet("bump-revision") {
+		args = append(args, "--bump-revision", "0")
 	}
 	for _, name := range []string{"skip-hash-check", "discard"} {
 		if c.Bool(name) {
 			args = append(args, "--"+name)
 		}
 	}
-	for _, name := range []string{"cluster-key", "passphrase-file"} {
+	for _, name := range []string{"cluster-key", "passphrase-file", "at", "identity"} {
 		if path := c.String(name); path != "" {
 			args = append(args, "--"+name, path)
 		}
