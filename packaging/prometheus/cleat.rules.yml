@@ -195,13 +195,23 @@ groups:
           description: "Raise LimitNOFILE, or find the client that leaves connections open."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfilesshort"
       - alert: CleatBackupFailing
-        expr: cleat_backup_failing{job="cleat"} == 1
+        expr: cleat_backup_failing{job="cleat"} == 1 or cleat_backup_continuous_failing{job="cleat"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "cleat member {{ $labels.instance }} cannot make its backups."
           description: "The log of the member has the reason: journalctl -u cleatd."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupfailing"
+      - alert: CleatBackupExposure
+        # Members that do not write the backup see its progress late, and those without it report -1.
+        # The threshold must be above three times continuous-backup-every.
+        expr: min by (job) (cleat_backup_exposure_seconds{job="cleat"} >= 0) > 120
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The continuous backup of the cleat cluster lacks the writes of the last {{ $value | humanizeDuration }}."
+          description: "They would be lost with the members. cleatctl status shows the cause."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupexposure"
       - alert: CleatFollowLag
         expr: cleat_follow_lag_seconds{job="cleat"} > 60
         for: 5m

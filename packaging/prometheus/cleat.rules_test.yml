@@ -43,6 +43,25 @@ tests:
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: warning}
             exp_annotations: {summary: "An outside CA, server certificate or revocation list of cleat member a expires soon, or cannot be loaded.", description: "cleatctl status on that member names the file.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatoutsidecertificates"}
+  - name: a continuous backup that one member loses at once and the other after 20 minutes, and a member without it
+    interval: 1m
+    input_series:
+      - {series: 'cleat_backup_exposure_seconds{job="cleat", instance="a"}', values: '0x19 0+60x10'}
+      - {series: 'cleat_backup_exposure_seconds{job="cleat", instance="b"}', values: '0+60x30'}
+      - {series: 'cleat_backup_exposure_seconds{job="cleat", instance="off"}', values: '-1x30'}
+      - {series: 'cleat_backup_continuous_failing{job="cleat", instance="b"}', values: '1x30'}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: CleatBackupExposure, exp_alerts: []}
+      - eval_time: 19m
+        alertname: CleatBackupFailing
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: b, severity: warning}
+            exp_annotations: {summary: "cleat member b cannot make its backups.", description: "The log of the member has the reason: journalctl -u cleatd.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupfailing"}
+      - eval_time: 30m
+        alertname: CleatBackupExposure
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: warning}
+            exp_annotations: {summary: "The continuous backup of the cleat cluster lacks the writes of the last 10m 0s.", description: "They would be lost with the members. cleatctl status shows the cause.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupexposure"}
   - name: second sites whose follower runs, restarts, has stopped or has never reported, and one that takes over
     interval: 1m
     input_series:
