@@ -40,7 +40,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 		DeleteKept:    m.deleteKept,
 		CompleteStatus: func(s *admin.StatusResponse) {
 			s.Kept, s.OtherClusters, s.Superseded = membership.KeptData(m.dir, m.machine), m.detector.List(), m.facts.Superseded
-			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Schedule()
+			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Status()
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
 			s.Trust, s.Notices = m.port.Digest(), append(m.port.Notices(time.Now()), m.addressNotices.list()...)
 			s.Notices = append(s.Notices, m.salvageNotices()...)
@@ -60,6 +60,6 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 	m.adminServer.Register(r)
 	f := &adminserver.Follower{Machine: m.machine, Propose: m.node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve}
 	f.Register(r)
-	m.backups.Admin().Register(r)
+	m.backups.Register(r)
 	admin.RegisterTrustServer(r, outside.Service{Port: m.port})
 }

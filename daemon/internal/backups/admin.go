@@ -9,9 +9,18 @@ import (
 	"os"
 	"sync/atomic"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/archive"
+	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/internal/objects"
 )
 
 // fetchBackup opens a backup. It fetches one from a bucket into the data directory, as
@@ -21,18 +30,26 @@ func (s *Service) fetchBackup(ctx context.Context, b archive.Backup, done *atomi
 	if err != nil {
 		return nil, err
 	}
-	pause := s.newPause(ctx)
+	pause := s.pauseAboveReserve(ctx)
 	return store.Open(ctx, b, s.dir, func() error {
 		done.Add(archive.BlockSize)
-		free, err := s.reserve.FreeAboveReserve()
-		if err == nil && free < 0 {
-			err = fmt.Errorf("%w: the backup does not fit into %s", backup.ErrNoSpace, s.dir)
-		}
-		return errors.Join(err, pause())
+		return pause()
 	})
 }
 
-// Admin serves cleatctl backup.
+// pauseAboveReserve returns a throttle that fails once the disk has only its reserve left.
+func (s *Service) pauseAboveReserve(ctx context.Context) func() error {
+	pause := s.newPause(ctx)
+	return func() error {
+		free, err := s.reserve.FreeAboveReserve()
+		if err == nil && free < 0 {
+			err = fmt.Errorf("%w: the backup does not fit into %s: free disk space, or verify it on another member", backup.ErrNoSpace, s.dir)
+		}
+		return errors.Join(err, pause())
+	}
+}
+
+// Admin returns the part of the admin service that is about snapshots.
 func (s *Service) Admin() *adminserver.Backups {
 	return &adminserver.Backups{
 		Settings: func() adminserver.BackupSettings {
@@ -45,4 +62,71 @@ func (s *Service) Admin() *adminserver.Backups {
 		},
 		Fetch: s.fetchBackup,
 	}
+}
+
+// adminService adds chains and decryption to the service for snapshots.
+type adminService struct {
+	*adminserver.Backups
+	service   *Service
+	replaying atomic.Bool // there is one scratch store
+}
+
+// Register serves cleatctl backup.
+func (s *Service) Register(r grpc.ServiceRegistrar) {
+	admin.RegisterBackupServer(r, &adminService{Backups: s.Admin(), service: s})
+}
+
+// List returns the snapshots, and the ranges of the chains.
+func (a *adminService) List(ctx context.Context, r *admin.ListBackupsRequest) (*admin.ListBackupsResponse, error) {
+	reply, err := a.Backups.List(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	store, all, err := a.service.chains(ctx)
+	for _, id := range all {
+		c, err := chain.Open(ctx, store, id)
+		if err != nil {
+			return nil, status.Errorf(codes.Internal, "cleat: list %s: %v", id, err)
+		}
+		var last chain.Moment
+		for _, r := range c.Ranges() {
+			last = r.Last
+			reply.Ranges = append(reply.Ranges, &admin.BackupRange{
+				Chain: id.String(), FirstTime: timestamppb.New(r.First.Time), FirstRevision: r.First.Revision,
+				LastTime: timestamppb.New(last.Time), LastRevision: last.Revision, Bytes: r.Bytes, Encrypted: r.Encrypted,
+			})
+		}
+		if end := c.End(); end != last {
+			reply.Ranges = append(reply.Ranges, &admin.BackupRange{Chain: id.String(), LastTime: timestamppb.New(end.Time), LastRevision: end.Revision, Broken: true})
+		}
+	}
+	return reply, err
+}
+
+// chains returns this cluster's chains in continuous-backup-to, the current one last.
+func (s *Service) chains(ctx context.Context) (store objects.Store, all []chain.ID, err error) {
+	c := s.settings.Config()
+	if c.ContinuousBackupTo == "" {
+		return nil, nil, nil
+	}
+	if store, err = OpenObjects(c, c.ContinuousBackupTo); err == nil {
+		all, err = chain.List(ctx, store, s.ClusterID)
+	}
+	if err != nil {
+		return nil, nil, status.Errorf(codes.Internal, "cleat: list the continuous backup: %v", err)
+	}
+	return store, all, nil
+}
+
+// Status is Schedule with the state of the continuous backup and of the identity.
+func (s *Service) Status() *admin.BackupSchedule {
+	c, reply := s.settings.Config(), s.Schedule()
+	reply.IdentityUnproven = snapshotPlace(c) != "" && s.isUnproven(c.BackupRecipients)
+	if now := s.ChainStatus(); now.To != "" {
+		reply.Continuous = &admin.ContinuousBackup{
+			To: now.To, Every: durationpb.New(c.ContinuousBackupEvery), Exposure: durationpb.New(now.Exposure),
+			Revision: now.Newest.Revision, Failure: now.Failure, Gap: now.Gap,
+		}
+	}
+	return reply
 }

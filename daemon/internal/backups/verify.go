@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package backups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+
+	"filippo.io/age"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/cleatd/cleat/admin"
+	adminserver "github.com/cleatd/cleat/admin/server"
+	"github.com/cleatd/cleat/backup/archive"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/agefile"
+	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/internal/objects"
+)
+
+// verification is one call of Verify. Only it holds the identities.
+type verification struct {
+	grpc.ServerStreamingServer[admin.BackupProgress]
+	*Service
+
+	ids    []age.Identity
+	result admin.BackupProgress // merged into the last message
+}
+
+// Verify verifies a chain or a snapshot.
+func (a *adminService) Verify(r *admin.VerifyBackupRequest, stream grpc.ServerStreamingServer[admin.BackupProgress]) (err error) {
+	ctx, v := stream.Context(), &verification{ServerStreamingServer: stream, Service: a.service}
+	if len(r.GetIdentity()) > 0 {
+		if v.ids, err = agefile.ParseIdentities(r.GetIdentity()); err != nil {
+			return status.Errorf(codes.InvalidArgument, "cleat: %v", err)
+		}
+	}
+	v.result.IdentityProven, v.result.Warning = v.prove(ctx, v.ids)
+	id, isChain := chain.ParseID(filepath.Base(r.GetName()))
+	if isChain || r.GetName() == "" {
+		store, all, err := v.chains(ctx)
+		if err != nil {
+			return err
+		}
+		if !isChain && len(all) > 0 {
+			id = all[len(all)-1]
+		}
+		if slices.Contains(all, id) {
+			if !a.replaying.CompareAndSwap(false, true) {
+				return status.Error(codes.FailedPrecondition, "cleat: this member is already verifying a chain: try again when it has finished")
+			}
+			defer a.replaying.Store(false)
+			return adminserver.SendProgress(v, func(ctx context.Context, done, total *atomic.Int64) (*admin.SavedBackup, error) {
+				return v.verifyChain(ctx, store, id, done, total)
+			})
+		}
+	}
+	snapshots := v.Admin()
+	snapshots.Fetch = v.fetchDecrypted
+	return snapshots.Verify(r, v)
+}
+
+func (v *verification) Send(p *admin.BackupProgress) error {
+	if p.GetBackup() != nil {
+		proto.Merge(p, &v.result)
+	}
+	return v.ServerStreamingServer.Send(p)
+}
+
+func (v *verification) verifyChain(ctx context.Context, store objects.Store, id chain.ID, done, total *atomic.Int64) (*admin.SavedBackup, error) {
+	c, err := chain.Open(ctx, store, id)
+	if err != nil {
+		return nil, err
+	}
+	replayed, err := c.Verify(ctx, chain.Options{Dir: datadir.ScratchPath(v.dir), Identities: v.ids, Done: done, Total: total, Pause: v.pauseAboveReserve(ctx)})
+	if broken, ok := errors.AsType[*chain.BrokenError](err); ok && broken.Latest != c.End() && id == v.ChainStatus().Chain {
+		v.RenewBase()
+		return nil, fmt.Errorf("%w; this member now writes a new base, from which later moments can be restored", err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	saved := &admin.SavedBackup{Name: id.String(), Time: timestamppb.New(c.End().Time), Revision: c.End().Revision, Encrypted: c.Tip().Encrypted || !replayed}
+	for _, r := range c.Ranges() {
+		saved.Bytes += r.Bytes
+	}
+	v.result.Decrypted = saved.Encrypted && replayed
+	return saved, nil
+}
+
+// fetchDecrypted opens a snapshot. An encrypted one has no hash that could be checked
+// without an identity.
+func (v *verification) fetchDecrypted(ctx context.Context, b archive.Backup, done *atomic.Int64) (*os.File, error) {
+	if b.Encrypted && len(v.ids) == 0 {
+		return nil, status.Errorf(codes.FailedPrecondition, "cleat: %s is encrypted, so nothing was checked: run the command again with --identity FILE", b.Name())
+	}
+	f, err := v.fetchBackup(ctx, b, done)
+	if err != nil || !b.Encrypted {
+		return f, err
+	}
+	defer f.Close()
+	v.result.Decrypted = true
+	plain, err := agefile.DecryptToTemp(io.NewSectionReader(f, 0, b.Size), v.ids, v.dir, v.pauseAboveReserve(ctx))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", b.Name(), err)
+	}
+	return plain, nil
+}

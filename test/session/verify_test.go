@@ -1,0 +1,133 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package session
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"filippo.io/age"
+
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+// chainMember is a member that has only a continuous backup.
+type chainMember struct {
+	member
+	t            *testing.T
+	data, target string
+}
+
+func startChainMember(t *testing.T, flags ...string) chainMember {
+	dir := testprocess.TempDir(t)
+	m := chainMember{t: t, data: filepath.Join(dir, "data"), target: filepath.Join(dir, "backups")}
+	m.member = startCleatd(t, append(flags, "--data-dir="+m.data, "--continuous-backup-to="+m.target, "--continuous-backup-every=1s")...)
+	return m
+}
+
+// check runs cleatctl, and returns its output and how that differs from what is expected.
+func (m chainMember) check(line string, succeeds bool, want string) (string, error) {
+	out, err := clientCommand(m.t.Context(), program(m.t, cleatctl), append([]string{"--socket=" + m.socket}, strings.Fields(line)...)...).CombinedOutput()
+	if (err == nil) != succeeds || !regexp.MustCompile("(?s)"+want).Match(out) {
+		return string(out), fmt.Errorf("%s: %v, want %s:\n%s", line, err, want, out)
+	}
+	return string(out), nil
+}
+
+func (m chainMember) expect(line string, succeeds bool, want string) string {
+	m.t.Helper()
+	out, err := m.check(line, succeeds, want)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	return out
+}
+
+// putAndAwait returns when the put is restorable.
+func (m chainMember) putAndAwait(revision int) {
+	m.t.Helper()
+	m.expect("put foo bar", true, "OK")
+	testprocess.Eventually(m.t, "the put is in the backup", func() error {
+		_, err := m.check("backup list", true, fmt.Sprintf(`-chain\d+, \S+ to \S+, revision \d+ to %d, `, revision))
+		return err
+	})
+}
+
+func newIdentityFile(t *testing.T) (*age.X25519Identity, string) {
+	id, err := age.GenerateX25519Identity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(testprocess.TempDir(t), "identity.txt")
+	if err := os.WriteFile(path, []byte(id.String()+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return id, path
+}
+
+func TestBackupVerify_ProvesOnlyTheRightIdentity(t *testing.T) {
+	t.Parallel()
+	id, right := newIdentityFile(t)
+	_, wrong := newIdentityFile(t)
+	m := startChainMember(t, "--backup-recipients="+id.Recipient().String(), "--log-level=debug")
+	m.putAndAwait(2)
+	m.expect("backup list", true, ", encrypted\n$")
+	m.expect("backup verify", true, "^Hashes match: .*nothing was decrypted.*--identity FILE")
+	m.expect("backup verify --identity "+wrong, false, "encrypted for another key")
+	m.expect("status", true, "backups +continuous, every 1s.*no identity was tested.*was never exported: ")
+
+	m.expect("backup verify --identity "+right, true, `^Decrypted and good: cleat-\w+-chain\d+, revision 2, `)
+	if out := m.expect("status", true, "would be lost now"); strings.Contains(out, "identity") {
+		t.Errorf("the warning stays:\n%s", out)
+	}
+
+	var saved struct{ File string }
+	if err := json.Unmarshal([]byte(m.expect("--json backup now", true, `"encrypted":true`)), &saved); err != nil {
+		t.Fatal(err)
+	}
+	m.expect("backup verify "+saved.File, false, "nothing was checked.*--identity FILE")
+	m.expect("backup verify "+saved.File+" --identity "+wrong, false, "encrypted for another key")
+	m.expect("--json backup verify "+saved.File+" --identity "+right, true, `"decrypted":true`)
+
+	if left, err := filepath.Glob(filepath.Join(m.data, "*.tmp")); err != nil || len(left) > 0 {
+		t.Errorf("left in the data directory: %v, %v", left, err)
+	}
+	if strings.Contains(m.process.String(), id.String()) {
+		t.Error("the identity is in the log")
+	}
+}
+
+func TestBackupVerify_NamesACorruptPieceAndRenewsTheBase(t *testing.T) {
+	t.Parallel()
+	_, identity := newIdentityFile(t)
+	m := startChainMember(t)
+	m.putAndAwait(2)
+	m.putAndAwait(3)
+	m.expect("backup verify", true, `^Good: cleat-\w+-chain\d+, revision 3, `)
+	m.expect("backup verify --identity "+identity, false, "the identity was not tested")
+	m.expect("backup verify cleat-0000000000000001-chain1", false, "cleatctl backup list shows them")
+
+	pieces, err := filepath.Glob(filepath.Join(m.target, "*", "*piece*"))
+	if err != nil || len(pieces) == 0 {
+		t.Fatal(pieces, err)
+	}
+	last := pieces[len(pieces)-1]
+	if err := cmp.Or(os.Chmod(last, 0o600), os.WriteFile(last, []byte("corrupt"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	m.expect("backup verify", false, regexp.QuoteMeta(filepath.Base(last))+".*new base")
+	testprocess.Eventually(t, "there is a second base", func() error {
+		if bases, _ := filepath.Glob(filepath.Join(m.target, "*", "*.verified")); len(bases) < 2 {
+			return fmt.Errorf("bases: %v", bases)
+		}
+		return nil
+	})
+}
