@@ -33,7 +33,7 @@ func (u *Undo) Apply(ctx context.Context, d *Difference, maxOps int, force bool)
 	writer := guarded.Writer{Client: u.Client, Timeout: u.Timeout, MaxOps: max(maxOps, 1), Force: force, Progress: u.Progress}
 	writes := make([]guarded.Write, len(d.Changes))
 	for i, c := range d.Changes {
-		writes[i] = guarded.Write{Key: c.Key, Value: c.Old.GetValue(), Lease: c.lease(), Delete: c.Old == nil, Seen: c.Seen}
+		writes[i] = guarded.Write{Key: c.Key, Value: c.Old.GetValue(), Lease: c.lease(), Delete: c.Old == nil, Seen: c.Seen, Stored: c.stored}
 	}
 	var done Result
 	for {

@@ -2,6 +2,7 @@
 
 // Package undo puts a range of keys back as it was at an earlier revision.
 //
+//	Load      takes the earlier revision from a backup instead of the cluster's history
 //	Compare   reads the range at both revisions and returns what differs
 //	Changed   tells what others have changed since
 //	Apply     writes the difference, in as few transactions as the limits allow
@@ -18,13 +19,18 @@
 package undo
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"maps"
+	"regexp"
 	"slices"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/ctl/internal/guarded"
@@ -44,12 +50,15 @@ type Range struct{ Key, End string }
 type Undo struct {
 	Client  Client
 	Range   Range
-	To      int64         // the revision to go back to
-	Timeout time.Duration // of each request
+	To      int64          // the revision to go back to
+	Timeout time.Duration  // of each request
+	Match   *regexp.Regexp // if set, it selects the keys of the range
 
 	// Progress is called with the number of keys that were read or written since
 	// the last call.
 	Progress func(keys int)
+
+	backup *backup // nil: the revision To is in the cluster's history
 }
 
 // Difference is what has to change so that the range is as it was.
@@ -57,16 +66,18 @@ type Difference struct {
 	Seen    int64    // the revision that was compared
 	Changes []Change // in key order
 
-	keys int64 // in the range at Seen
+	keys []entry // of the range, as they were compared
 }
 
 // Change puts one key back. The key was missing at the old revision if Old is
-// nil, and is missing now if Seen is zero.
+// nil, and is missing now if Seen is zero. From a backup, Old has only the lease.
 type Change struct {
 	Key       string
 	Old       *mvccpb.KeyValue
 	Seen      int64 // the revision of the key's present value
 	LeaseGone bool  // the lease that the key had no longer exists
+
+	stored *io.SectionReader // the value from a backup
 }
 
 // Kind of a change.
@@ -106,8 +117,11 @@ type entry struct {
 }
 
 // Compare reads the range at the revision To and at the current one. It reads
-// values only of keys that have changed in between.
+// values only of keys that have changed in between, except after Load.
 func (u *Undo) Compare(ctx context.Context) (*Difference, error) {
+	if u.backup != nil {
+		return u.compareWithBackup(ctx)
+	}
 	old, _, err := u.list(ctx, u.To)
 	if err != nil {
 		return nil, err
@@ -116,7 +130,7 @@ func (u *Undo) Compare(ctx context.Context) (*Difference, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &Difference{Seen: seen, keys: int64(len(now))}
+	d := &Difference{Seen: seen, keys: now}
 	var oldChanged, nowChanged []span // runs of neighbours that have changed
 	for i, j := 0, 0; i < len(old) || j < len(now); {
 		switch {
@@ -196,7 +210,7 @@ func (u *Undo) checkLeases(ctx context.Context, changes []Change) error {
 	gone := map[int64]bool{}
 	for i, c := range changes {
 		id := c.Old.GetLease()
-		if id == 0 {
+		if id == 0 || c.LeaseGone {
 			continue
 		}
 		if _, known := gone[id]; !known {
@@ -213,25 +227,14 @@ func (u *Undo) checkLeases(ctx context.Context, changes []Change) error {
 	return nil
 }
 
-// Changed returns the keys that others have changed since the comparison.
+// Changed returns the keys that others have changed since the comparison. It needs no history.
 func (u *Undo) Changed(ctx context.Context, d *Difference) ([]string, error) {
-	reply, err := u.get(ctx, u.Range.Key, clientv3.WithRange(u.Range.End), clientv3.WithKeysOnly(), clientv3.WithMinModRev(d.Seen+1))
-	if err != nil {
-		return nil, err
-	}
-	if len(reply.Kvs) == 0 && reply.Count == d.keys {
-		return nil, nil
-	}
-	before, _, err := u.list(ctx, d.Seen)
-	if err != nil {
-		return nil, err
-	}
-	now, _, err := u.list(ctx, reply.Header.GetRevision())
+	now, _, err := u.list(ctx, 0)
 	if err != nil {
 		return nil, err
 	}
 	revisions := map[string]int64{}
-	for _, e := range before {
+	for _, e := range d.keys {
 		revisions[e.key] = e.mod
 	}
 	var changed []string
@@ -257,22 +260,25 @@ func (u *Undo) list(ctx context.Context, revision int64) (entries []entry, at in
 	return entries, at, err
 }
 
-// walk calls fn with the records of a range, in pages, all at one revision.
-func (u *Undo) walk(ctx context.Context, r Range, revision int64, keysOnly bool, fn func([]*mvccpb.KeyValue)) (int64, error) {
+// walk calls fn with the selected records of a range, in pages, and returns the revision of
+// the first page. If that is the current one and is compacted meanwhile, the walk continues
+// at a newer one: writes are guarded by each key's own revision.
+func (u *Undo) walk(ctx context.Context, r Range, revision int64, keysOnly bool, fn func([]*mvccpb.KeyValue)) (first int64, err error) {
 	pages := guarded.Pager{Client: u.Client, Timeout: u.Timeout, Key: r.Key, End: r.End, Revision: revision, KeysOnly: keysOnly}
 	for !pages.Done {
 		records, err := pages.Next(ctx)
+		if errors.Is(err, rpctypes.ErrCompacted) && revision == 0 && pages.Revision != 0 {
+			pages.Revision = 0
+			continue
+		}
 		if err != nil {
 			return 0, err
 		}
-		fn(records)
+		first = cmp.Or(first, pages.Revision)
 		u.Progress(len(records))
+		fn(slices.DeleteFunc(records, func(r *mvccpb.KeyValue) bool { return !u.matches(r.GetKey()) }))
 	}
-	return pages.Revision, nil
+	return first, nil
 }
 
-func (u *Undo) get(ctx context.Context, key string, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, u.Timeout)
-	defer cancel()
-	return u.Client.Get(ctx, key, options...)
-}
+func (u *Undo) matches(key []byte) bool { return u.Match == nil || u.Match.Match(key) }

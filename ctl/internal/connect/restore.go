@@ -12,11 +12,21 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"syscall"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 )
+
+// exitWithParent stops a child when this process is killed. Only Linux has it, as it has cleatd.
+var exitWithParent *syscall.SysProcAttr
+
+// RestoreError means that cleatd has failed. What it said was printed already.
+type RestoreError struct {
+	error
+	Said string
+}
 
 // RunRestore runs "cleatd restore" on this machine, and shows the progress that cleatd
 // writes to file descriptor 3.
@@ -33,6 +43,7 @@ func RunRestore(ctx context.Context, c *cli.Context, stdout io.Writer, source st
 	var stderr bytes.Buffer // printed at the end, so that it does not mix with the progress line
 	run := exec.CommandContext(ctx, daemon, slices.Concat([]string{"restore"}, flags, []string{"--progress-fd", "3", "--", source})...)
 	run.Stdin, run.Stdout, run.Stderr, run.ExtraFiles = os.Stdin, stdout, &stderr, []*os.File{writing}
+	run.SysProcAttr = exitWithParent
 	err = run.Start()
 	_ = writing.Close() // this program's copy, so that the pipe ends with cleatd
 	if err != nil {
@@ -49,7 +60,7 @@ func RunRestore(ctx context.Context, c *cli.Context, stdout io.Writer, source st
 	bar.Close()
 	_, _ = c.App.ErrWriter.Write(stderr.Bytes()) // standard error may be closed
 	if ended := (*exec.ExitError)(nil); errors.As(err, &ended) {
-		return fmt.Errorf("restore: %s exited with code %d, see above", daemon, ended.ExitCode())
+		return RestoreError{fmt.Errorf("restore: %s exited with code %d, see above", daemon, ended.ExitCode()), stderr.String()}
 	}
 	return err
 }

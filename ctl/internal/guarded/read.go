@@ -47,6 +47,10 @@ func (p *Pager) Next(ctx context.Context) ([]*mvccpb.KeyValue, error) {
 	timedOut := errors.Is(err, context.DeadlineExceeded) || status.Code(err) == codes.DeadlineExceeded
 	if (timedOut || exceedsLimit(err)) && p.Limit > SmallPage && ctx.Err() == nil {
 		p.Limit = SmallPage // the API limits keys, not bytes, and large values may follow small ones
+		page, err = p.read(ctx)
+	}
+	if exceedsLimit(err) && p.Limit > 1 {
+		p.Limit = 1
 		return p.read(ctx)
 	}
 	return page, err

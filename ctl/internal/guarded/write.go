@@ -13,6 +13,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"time"
 
@@ -52,6 +53,15 @@ type Write struct {
 	Lease  clientv3.LeaseID
 	Delete bool
 	Seen   int64 // the mod revision that the key must have; zero: it must not exist
+
+	Stored *io.SectionReader // if set, it replaces Value, and is read only for its transaction
+}
+
+func (w Write) size() int {
+	if w.Stored != nil {
+		return int(w.Stored.Size())
+	}
+	return len(w.Value)
 }
 
 // Writer sends writes in as few transactions as the limits allow.
@@ -137,7 +147,7 @@ func (w Writer) stepSize(writes []Write) int {
 	}
 	writes, size := writes[:min(len(writes), w.MaxOps)], 0
 	for i, each := range writes {
-		if size += 3*len(each.Key) + len(each.Value) + opOverhead; size > maxBytes && i > 0 {
+		if size += 3*len(each.Key) + each.size() + opOverhead; size > maxBytes && i > 0 {
 			return i
 		}
 	}
@@ -151,6 +161,12 @@ func (w Writer) commit(ctx context.Context, step []Write) (revision int64, err e
 		if !w.Force {
 			unchanged = append(unchanged, clientv3.Compare(clientv3.ModRevision(each.Key), "=", each.Seen))
 			otherwise = append(otherwise, clientv3.OpGet(each.Key, clientv3.WithKeysOnly()))
+		}
+		if each.Stored != nil && each.size() > 0 {
+			each.Value = make([]byte, each.size())
+			if _, err := each.Stored.ReadAt(each.Value, 0); err != nil {
+				return 0, err
+			}
 		}
 		if each.Delete {
 			then = append(then, clientv3.OpDelete(each.Key))

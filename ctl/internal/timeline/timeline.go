@@ -99,6 +99,9 @@ func (m Moment) String() string {
 // FormatTime formats a time in the local zone, as ParseTime reads it.
 func FormatTime(t time.Time) string { return duration.FormatMoment(t.Local()) }
 
+// CompactedError means that a point is before the history that the cluster keeps.
+type CompactedError struct{ error }
+
 // Locate returns the revision that was current at a point in time. Members that
 // do not know times, such as those of etcd, only take revisions. A nil point has the zero
 // moment.
@@ -130,11 +133,11 @@ func Locate(ctx context.Context, s *connect.Session, p *Point) (Moment, error) {
 	case p.Revision > newest.Revision:
 		return Moment{}, fmt.Errorf("revision %d does not exist yet: the current one is %d", p.Revision, newest.Revision)
 	case p.Revision != 0:
-		return Moment{}, fmt.Errorf("revision %d is no longer kept: the history begins at %v", p.Revision, oldest)
+		return Moment{}, CompactedError{fmt.Errorf("revision %d is no longer kept: the history begins at %v", p.Revision, oldest)}
 	case reply.GetTimed() == nil:
 		return Moment{}, fmt.Errorf("the cluster has no times of its revisions yet: use a revision from %d to %d", oldest.Revision, newest.Revision)
 	}
-	return Moment{}, fmt.Errorf("%s is before the history, which has times since %v", FormatTime(p.Time), MomentOf(reply.GetTimed()))
+	return Moment{}, CompactedError{fmt.Errorf("%s is before the history, which has times since %v", FormatTime(p.Time), MomentOf(reply.GetTimed()))}
 }
 
 // locateBackup returns the revision of a backup, unless that number means something else here.

@@ -6,13 +6,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/plan"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
@@ -36,14 +39,26 @@ others have changed the keys since it showed the difference; run it again to see
 one, or use --force to overwrite their changes. A key whose lease is gone comes back
 without a lease.
 
+--from takes the earlier state from a backup, by default its latest. It runs
+"cleatd restore --output" on this machine, which needs space for three times the data
+in TMPDIR (default /tmp). No file remains there. On a member, sudo uses the member's
+settings and keys for a bucket. Elsewhere, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
+and, unless the bucket is Amazon's, CLEATD_BACKUP_S3_ENDPOINT.
+
 Examples:
   cleatctl undo --prefix /app/ --to '10 minutes ago' --dry-run
   cleatctl undo --prefix /app/ --to 14:00
-  cleatctl undo foo --to 245 --yes`,
+  cleatctl undo foo --to 245 --yes
+  cleatctl undo --prefix /app/ --from backup.db
+  cleatctl undo --prefix /registry/ --match '/shop/[^/]+$|/namespaces/shop$' \
+    --from s3://backups/cleat --identity key.txt --to 14:00`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "prefix", Usage: "Put back all keys that begin with KEY"},
 			cmdline.RawPrefixFlag(),
 			&cli.StringFlag{Name: "to", Usage: "Go back to `TIME` or a revision, such as '10 minutes ago', 14:00 or 245"},
+			&cli.StringFlag{Name: "from", Usage: "Take the keys from `BACKUP`: a file, a directory or s3://BUCKET/PREFIX"},
+			&cli.StringFlag{Name: "identity", Usage: "Decrypt the backup with the age identity in `FILE`"},
+			&cli.StringFlag{Name: "match", Usage: "Put back only the keys that match `REGEXP`"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "Only show the difference"},
 			&cli.BoolFlag{Name: "yes", Usage: "Do not ask for confirmation"},
 			&cli.BoolFlag{Name: "force", Usage: "Overwrite what others change meanwhile"},
@@ -58,28 +73,52 @@ func runUndo(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	if !c.IsSet("to") {
-		return cmdline.Errorf("undo needs --to TIME or --to REVISION: cleatctl history shows both")
+	for _, name := range []string{"from", "identity", "match"} {
+		if c.IsSet(name) && c.String(name) == "" {
+			return cmdline.EmptyFlagError(name)
+		}
+	}
+	if !c.IsSet("to") && !c.IsSet("from") {
+		return cmdline.Errorf("undo needs --to TIME or --to REVISION, which cleatctl history shows, or --from BACKUP")
+	}
+	if c.IsSet("identity") && !c.IsSet("from") {
+		return cmdline.Errorf("--identity decrypts a backup: add --from BACKUP")
 	}
 	if c.Int("max-txn-ops") < 1 {
 		return cmdline.Errorf("invalid --max-txn-ops %d: use a positive number", c.Int("max-txn-ops"))
 	}
-	connect.LiftRequestLimit(c)
-	return timeline.WithMoment(c, "to", func(s *connect.Session, at timeline.Moment) error {
-		u := &undo.Undo{
-			Client: s.Client, Range: undo.Range{Key: key, End: end},
-			To: at.Revision, Timeout: c.Duration("command-timeout"),
+	u := &undo.Undo{Range: undo.Range{Key: key, End: end}, Timeout: c.Duration("command-timeout")}
+	if c.IsSet("match") {
+		if u.Match, err = regexp.Compile(c.String("match")); err != nil {
+			return cmdline.Errorf("invalid --match: %v", err)
 		}
-		noteDelete(c.Context, s, u)
-		return confirmAndUndo(c.Context, s, u, at)
+	}
+	connect.LiftRequestLimit(c)
+	if c.IsSet("from") {
+		return undoFromBackup(c, u)
+	}
+	err = timeline.WithMoment(c, "to", func(s *connect.Session, at timeline.Moment) error {
+		u.Client, u.To = s.Client, at.Revision
+		noteDelete(s.CLI, u.To, countDeleted(c.Context, s, u))
+		return confirmAndUndo(c.Context, s, u, undoTarget{To: at})
 	})
+	if errors.As(err, new(timeline.CompactedError)) || errors.Is(err, rpctypes.ErrCompacted) {
+		return failure.Explained(fmt.Errorf("%w: add --from BACKUP to take the keys from a backup", err))
+	}
+	return err
 }
 
 // noteDelete helps a user who has copied the revision or time of a delete from the history: at
 // that revision, the keys are gone already.
-func noteDelete(ctx context.Context, s *connect.Session, u *undo.Undo) {
-	if u.To < 2 {
-		return
+func noteDelete(c *cli.Context, revision, deleted int64) {
+	if deleted > 0 {
+		terminal.Note(c, "revision %d deleted %s: to undo that too, use --to %d", revision, terminal.FormatKeys(deleted), revision-1)
+	}
+}
+
+func countDeleted(ctx context.Context, s *connect.Session, u *undo.Undo) int64 {
+	if u.To < 2 || u.Match != nil {
+		return 0
 	}
 	ctx, cancel := context.WithTimeout(ctx, u.Timeout)
 	defer cancel()
@@ -88,14 +127,12 @@ func noteDelete(ctx context.Context, s *connect.Session, u *undo.Undo) {
 	}
 	reply, err := s.Txn(ctx).Then(count(u.To-1), count(u.To)).Commit()
 	if err != nil {
-		return // the revision before may be compacted
+		return 0 // the revision before may be compacted
 	}
-	if deleted := reply.Responses[0].GetResponseRange().GetCount() - reply.Responses[1].GetResponseRange().GetCount(); deleted > 0 {
-		terminal.Note(s.CLI, "revision %d deleted %s: to undo that too, use --to %d", u.To, terminal.FormatKeys(deleted), u.To-1)
-	}
+	return reply.Responses[0].GetResponseRange().GetCount() - reply.Responses[1].GetResponseRange().GetCount()
 }
 
-func confirmAndUndo(ctx context.Context, s *connect.Session, u *undo.Undo, to timeline.Moment) error {
+func confirmAndUndo(ctx context.Context, s *connect.Session, u *undo.Undo, to undoTarget) error {
 	difference, err := compareForUndo(ctx, s, u)
 	if err != nil {
 		return err
@@ -127,7 +164,7 @@ func confirmAndUndo(ctx context.Context, s *connect.Session, u *undo.Undo, to ti
 	}
 	done, err := applyUndo(ctx, s, u, difference)
 	if err != nil && len(done.Revisions) > 0 {
-		return fmt.Errorf("%w; %d of %d keys are back: run the command with --to %d to go on", err, done.Keys, len(difference.Changes), to.Revision)
+		return fmt.Errorf("%w; %d of %d keys are back: run the command with --to %d%s to go on", err, done.Keys, len(difference.Changes), u.To, to.ifBackup(" and the same --from"))
 	}
 	if err != nil {
 		return err
@@ -182,19 +219,36 @@ func applyUndo(ctx context.Context, s *connect.Session, u *undo.Undo, d *undo.Di
 	return done, explainConflict(err)
 }
 
-// undoReport is the JSON form of what undo does.
-type undoReport struct {
-	To           timeline.Moment `json:"to"`
-	From         int64           `json:"from"` // the revision before
-	Restored     int             `json:"restored"`
-	Reverted     int             `json:"reverted"`
-	Deleted      int             `json:"deleted"`
-	WithoutLease [][]byte        `json:"without_lease,omitempty"` // keys in base64
-	Revisions    []int64         `json:"revisions,omitempty"`     // of the transactions; empty if nothing was written
+// undoTarget is the state to go back to.
+type undoTarget struct {
+	To     timeline.Moment `json:"to"`
+	Backup string          `json:"backup,omitempty"` // empty: the cluster's history
 }
 
-func newUndoReport(to timeline.Moment, d *undo.Difference) *undoReport {
-	r := &undoReport{To: to, From: d.Seen}
+func (t undoTarget) ifBackup(text string) string {
+	if t.Backup == "" {
+		return ""
+	}
+	return text
+}
+
+func (t undoTarget) String() string {
+	return t.To.String() + t.ifBackup(" in "+output.QuoteField(t.Backup))
+}
+
+// undoReport is the JSON form of what undo does.
+type undoReport struct {
+	undoTarget
+	From         int64    `json:"from"` // the revision before
+	Restored     int      `json:"restored"`
+	Reverted     int      `json:"reverted"`
+	Deleted      int      `json:"deleted"`
+	WithoutLease [][]byte `json:"without_lease,omitempty"` // keys in base64
+	Revisions    []int64  `json:"revisions,omitempty"`     // of the transactions; empty if nothing was written
+}
+
+func newUndoReport(to undoTarget, d *undo.Difference) *undoReport {
+	r := &undoReport{undoTarget: to, From: d.Seen}
 	for _, c := range d.Changes {
 		switch c.Kind() {
 		case undo.Restore:
@@ -214,10 +268,10 @@ func newUndoReport(to timeline.Moment, d *undo.Difference) *undoReport {
 // print shows the difference as the changes that undo makes.
 func (r *undoReport) print(p *output.Printer, changes []undo.Change) {
 	if len(changes) == 0 {
-		p.Linef("Nothing to undo: the keys are as at %v", r.To)
+		p.Linef("Nothing to undo: the keys are as at %v", r.undoTarget)
 		return
 	}
-	p.Linef("Back to %v, from revision %d:", r.To, r.From)
+	p.Linef("Back to %v, from revision %d:", r.undoTarget, r.From)
 	p.Linef("%d deleted since and restored, %d changed since and reverted, %d added since and deleted", r.Restored, r.Reverted, r.Deleted)
 	for _, c := range changes[:min(len(changes), shownChanges)] {
 		text := map[undo.Kind]string{undo.Restore: "restore", undo.Revert: "revert ", undo.Delete: "delete "}[c.Kind()] + " " + output.QuoteField(c.Key)
@@ -232,8 +286,8 @@ func (r *undoReport) print(p *output.Printer, changes []undo.Change) {
 }
 
 func (r *undoReport) printDone(p *output.Printer, done undo.Result) {
-	p.Linef("Put back %s in %s; --to %d takes that back",
-		terminal.FormatKeys(int64(done.Keys)), english.Plural(len(done.Revisions), "transaction", ""), r.From)
+	p.Linef("Put back %s in %s; --to %d%s takes that back",
+		terminal.FormatKeys(int64(done.Keys)), english.Plural(len(done.Revisions), "transaction", ""), r.From, r.ifBackup(" without --from"))
 	if len(r.WithoutLease) > 0 {
 		p.Linef("Without their lease, which is gone:")
 	}

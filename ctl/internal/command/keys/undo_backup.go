@@ -1,0 +1,148 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package keys
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/ctl/internal/timeline"
+	"github.com/cleatd/cleat/ctl/undo"
+)
+
+// diskFull matches the kernel's errors, and cleatd's own check of the free space.
+var diskFull = regexp.MustCompile(`no space left|disk quota exceeded|not enough disk space`)
+
+// scratchRestore is a backup that cleatd has turned into a snapshot. Its files are unlinked.
+type scratchRestore struct {
+	timeline.Moment
+	Source  string `json:"source"`
+	Cluster string `json:"cluster_id"` // not every backup names it
+
+	snapshot, values *os.File
+}
+
+func undoFromBackup(c *cli.Context, u *undo.Undo) error {
+	point, err := timeline.PointFromFlag(c, "to")
+	if err != nil {
+		return err
+	}
+	return connect.WithConnection(c, output.AdminFormats, connect.Choose, func(ctx context.Context, s *connect.Session) error {
+		s.KV = clientv3.NewKVFromKVClient(boundedPages{clientv3.RetryKVClient(s.Client)}, s.Client)
+		limited, cancel := connect.WithTimeout(ctx, c)
+		defer cancel()
+		reply, err := s.Get(limited, u.Range.Key, clientv3.WithRange(u.Range.End), clientv3.WithCountOnly())
+		if err != nil { // such as a missing permission, before the long restore
+			return fmt.Errorf("read the keys: %w", err)
+		}
+		var r scratchRestore
+		defer func() { _, _ = r.snapshot.Close(), r.values.Close() }() // they may be nil or closed
+		if err = r.run(c, point); err == nil {
+			u.Client, u.To = s.Client, r.Revision
+			err = r.load(c, u, reply.Header.GetClusterId())
+		}
+		if child, _ := errors.AsType[connect.RestoreError](err); err != nil && diskFull.MatchString(child.Said+err.Error()) {
+			return fmt.Errorf("%w: %s has too little space: set TMPDIR to a directory on a larger disk", err, os.TempDir())
+		} else if err != nil {
+			return err
+		}
+		return confirmAndUndo(ctx, s, u, undoTarget{r.Moment, r.Source})
+	})
+}
+
+// run runs cleatd in a private directory, and removes that before it returns. Signals are
+// caught only until then: afterwards, any exit frees the files.
+func (r *scratchRestore) run(c *cli.Context, point *timeline.Point) (err error) {
+	signals := []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGQUIT}
+	if !signal.Ignored(syscall.SIGHUP) { // as under nohup
+		signals = append(signals, syscall.SIGHUP)
+	}
+	ctx, stop := signal.NotifyContext(c.Context, signals...)
+	defer stop()
+	brokenPipes := make(chan os.Signal, 1) // a closed standard error would exit the process
+	signal.Notify(brokenPipes, syscall.SIGPIPE)
+	defer signal.Stop(brokenPipes)
+	dir, err := os.MkdirTemp("", "cleatctl-undo-")
+	if err != nil {
+		return fmt.Errorf("%w: set TMPDIR to a writable directory", err)
+	}
+	defer func() {
+		removed := os.RemoveAll(dir)
+		err = errors.Join(connect.Interrupted(ctx, err), removed)
+	}()
+	path := filepath.Join(dir, "snapshot.db")
+	flags := []string{"--json", "--output", path}
+	if c.IsSet("identity") {
+		flags = append(flags, "--identity", c.String("identity"))
+	}
+	if point != nil && point.Revision != 0 {
+		flags = append(flags, "--at", strconv.FormatInt(point.Revision, 10))
+	} else if point != nil {
+		flags = append(flags, "--at", point.Time.UTC().Format(time.RFC3339Nano))
+	}
+	var result bytes.Buffer
+	if err := connect.RunRestore(ctx, c, &result, c.String("from"), flags); err != nil {
+		return err
+	}
+	if err := json.Unmarshal(result.Bytes(), r); err != nil {
+		return fmt.Errorf("read the result of cleatd restore: %w", err)
+	}
+	if r.snapshot, err = os.Open(path); err == nil {
+		r.values, err = os.CreateTemp(dir, "values")
+	}
+	return err
+}
+
+// load gives the backup's keys to u, and frees the snapshot's disk space.
+func (r *scratchRestore) load(c *cli.Context, u *undo.Undo, cluster uint64) error {
+	snapshot, err := file.FromFile(r.snapshot, r.Source, false, new(atomic.Int64))
+	if err != nil {
+		return err
+	}
+	defer snapshot.Close()
+	origin, _ := cmdline.ParseID(r.Cluster) // zero if it is unknown
+	if origin != 0 && origin != cluster {
+		terminal.Note(c, "the backup is of cluster %x, and this is cluster %x", origin, cluster)
+	}
+	shown := terminal.StartProgress(c, "Reading the backup", terminal.FormatEntries)
+	u.Progress = shown.Add
+	deleted, err := u.Load(snapshot.Reader, r.values, origin == cluster)
+	shown.Close()
+	noteDelete(c, u.To, deleted)
+	return err
+}
+
+// boundedPages refuses a large page of values before it is in memory. The API limits only
+// the keys of a page; the pager retries with fewer.
+type boundedPages struct{ pb.KVClient }
+
+const maxPageBytes = 32 << 20
+
+func (kv boundedPages) Range(ctx context.Context, r *pb.RangeRequest, options ...grpc.CallOption) (*pb.RangeResponse, error) {
+	if r.GetLimit() > 1 {
+		options = append(slices.Clip(options), grpc.MaxCallRecvMsgSize(maxPageBytes))
+	}
+	return kv.KVClient.Range(ctx, r, options...)
+}

@@ -1,0 +1,121 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package undo
+
+import (
+	"bufio"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/backup/file"
+)
+
+// backup is the range as a snapshot has it. A snapshot is in revision order and an undo
+// writes in key order, so the values are copied to a file and indexed by key.
+type backup struct {
+	records     map[string]record
+	sameCluster bool
+}
+
+type record struct {
+	value *io.SectionReader
+	hash  [sha256.Size]byte
+	lease int64
+}
+
+// Load makes Compare and Apply use the last state of a snapshot, whose revision is To. It
+// copies the range's values to scratch, an empty file that must stay open, and returns how
+// many of the keys the revision To deleted.
+//
+// Unless the snapshot is of the same cluster, its lease IDs may name other leases here. A
+// key then keeps its lease only if it still has that ID.
+func (u *Undo) Load(snapshot *file.Reader, scratch *os.File, sameCluster bool) (deleted int64, err error) {
+	u.backup = &backup{map[string]record{}, sameCluster}
+	values, offset := bufio.NewWriterSize(scratch, 1<<20), int64(0)
+	err = snapshot.Walk(file.Key, func(position, encoded []byte) error {
+		revision, _, tombstone, err := file.ParseRevision(position)
+		if err != nil {
+			return err
+		}
+		var r mvccpb.KeyValue
+		if err := proto.Unmarshal(encoded, &r); err != nil {
+			return fmt.Errorf("%w: revision %d: %w", file.ErrDamaged, revision, err)
+		}
+		u.Progress(1)
+		key, size := string(r.GetKey()), int64(len(r.GetValue()))
+		if !u.Range.contains(key) || !u.matches(r.GetKey()) {
+			return nil
+		}
+		if tombstone {
+			if delete(u.backup.records, key); revision == u.To {
+				deleted++
+			}
+			return nil
+		}
+		u.backup.records[key] = record{io.NewSectionReader(scratch, offset, size), sha256.Sum256(r.GetValue()), r.GetLease()}
+		offset += size
+		_, err = values.Write(r.GetValue())
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+	return deleted, values.Flush()
+}
+
+func (r Range) contains(key string) bool {
+	if r.End == "" {
+		return key == r.Key
+	}
+	return key >= r.Key && (key < r.End || r.End == "\x00")
+}
+
+// compareWithBackup compares all values: the backup may have another history, in which the
+// same revision is another change.
+func (u *Undo) compareWithBackup(ctx context.Context) (d *Difference, err error) {
+	d = new(Difference)
+	sameValue := map[string]bool{} // has each key that exists now
+	d.Seen, err = u.walk(ctx, u.Range, 0, false, func(records []*mvccpb.KeyValue) {
+		for _, now := range records {
+			key := string(now.GetKey())
+			old, found := u.backup.records[key]
+			d.keys = append(d.keys, entry{key, now.GetModRevision()})
+			sameValue[key] = found && old.hash == sha256.Sum256(now.GetValue())
+			if !sameValue[key] || old.lease != now.GetLease() {
+				d.Changes = append(d.Changes, u.backup.change(key, now))
+			}
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	for key := range u.backup.records {
+		if _, exists := sameValue[key]; !exists {
+			d.Changes = append(d.Changes, u.backup.change(key, nil))
+		}
+	}
+	slices.SortFunc(d.Changes, func(a, b Change) int { return strings.Compare(a.Key, b.Key) })
+	if err := u.checkLeases(ctx, d.Changes); err != nil {
+		return nil, err
+	}
+	d.Changes = slices.DeleteFunc(d.Changes, func(c Change) bool { return c.LeaseGone && sameValue[c.Key] })
+	return d, nil
+}
+
+// change returns what puts a key back. now is nil if the key is missing.
+func (b *backup) change(key string, now *mvccpb.KeyValue) Change {
+	c := Change{Key: key, Seen: now.GetModRevision()}
+	if old, found := b.records[key]; found {
+		c.Old, c.stored = &mvccpb.KeyValue{Lease: old.lease}, old.value
+		c.LeaseGone = old.lease != 0 && !b.sameCluster && old.lease != now.GetLease()
+	}
+	return c
+}
