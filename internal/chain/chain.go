@@ -42,15 +42,21 @@ func Open(ctx context.Context, s objects.Store, id ID) (*Chain, error) {
 
 func (c *Chain) path(name string) string { return c.ID.String() + "/" + name }
 
-// Refresh lists again what follows the newest object that can be restored.
+// Refresh lists again what follows the newest object that can be restored, or everything if that
+// is gone.
 func (c *Chain) Refresh(ctx context.Context) error {
 	var from uint64
-	if newest := c.Newest(); newest != nil {
+	newest := c.Newest()
+	if newest != nil {
 		from = newest.To.Index
 	}
 	listed, err := c.store.List(ctx, c.path(""), indexText(from))
 	if err != nil {
 		return err
+	}
+	if from > 0 && !slices.ContainsFunc(listed, func(i objects.Info) bool { return i.Name == newest.Name() }) {
+		c.objects = nil
+		return c.Refresh(ctx)
 	}
 	contents := map[string]int64{}
 	for _, each := range listed {

@@ -48,7 +48,7 @@ type archiver struct {
 	base       *chain.Object // that is being written
 	jobFailure error
 	retry      backoff.Delay // of a job
-	jobAfter   time.Time
+	jobAfter   time.Time     // when the job began, or when the next one may
 	pruned     time.Time
 }
 

@@ -42,7 +42,7 @@ func (a *archiver) startJob(ctx context.Context) error {
 		a.pruned = time.Now()
 	}
 	done := make(chan error, 1)
-	a.job = done
+	a.job, a.jobAfter = done, time.Now()
 	go func() { done <- job(ctx) }()
 	return nil
 }
@@ -50,7 +50,7 @@ func (a *archiver) startJob(ctx context.Context) error {
 func (a *archiver) finishJob(err error) {
 	switch {
 	case err != nil:
-		a.jobAfter, a.pruned = time.Now().Add(a.retry.Next()), time.Time{}
+		a.jobAfter, a.pruned = time.Now().Add(a.retry.Next()+time.Since(a.jobAfter)), time.Time{} // a long attempt is costly
 		if a.base != nil {
 			a.RenewBase()
 		}
@@ -80,17 +80,21 @@ func (a *archiver) prepareBase(ctx context.Context) (job func(context.Context) e
 	o.To = a.position(head.Index, term, head.Digest)
 	o.Size, _ = a.Store.Size()
 	if a.tip == nil {
-		a.reportGap(o.Moment)
 		a.tip = new(o)
 	}
 	a.base, a.written = new(o), o.To
-	c, pause := a.chain, a.basePause(ctx)
+	c, pause, gap := a.chain, a.basePause(ctx), a.gapBefore(o)
 	return func(ctx context.Context) error {
 		began := time.Now()
 		if err := errors.Join(c.WriteBase(ctx, &o, checkpoint, a.keys, pause), checkpoint.Close()); err != nil {
 			return fmt.Errorf("write a base: %w", err)
 		}
 		a.log.Info("base of the continuous backup saved", "chain", c.ID.String(), "revision", o.Revision, "bytes", o.Size, "took", time.Since(began).Round(time.Millisecond))
+		if gap != "" {
+			a.log.Error(gap)
+			a.continuous.gaps.Add(1)
+			a.continuous.update(func() { a.continuous.status.Gap = gap })
+		}
 		return nil
 	}, nil
 }
@@ -119,21 +123,16 @@ func (a *archiver) basePause(ctx context.Context) func() error {
 	}
 }
 
-// reportGap is called before a base that continues no piece.
-func (a *archiver) reportGap(next chain.Moment) {
-	var gap string
-	switch newest := a.chain.Newest(); {
-	case a.forked:
-		gap = fmt.Sprintf("the cluster lacks changes that its continuous backup has, as after a start from an old disk image: it has begun %v, and the earlier chain is kept until you delete it", a.chain.ID)
-	case newest != nil && newest.Revision < next.Revision:
-		gap = fmt.Sprintf("the continuous backup has a gap: moments after %v and before %v cannot be restored", newest.Moment, next)
-	default:
-		return
+// gapBefore describes what a base does not continue, or returns "".
+func (a *archiver) gapBefore(base chain.Object) string {
+	switch {
+	case a.forked && a.newest == nil:
+		return fmt.Sprintf("the cluster lacks changes that its continuous backup has, as after a start from an old disk image: "+
+			"it has begun %v, and the earlier chain is kept until you delete it", a.chain.ID)
+	case a.newest != nil && a.newest.To != base.To && a.newest.Revision < base.Revision:
+		return fmt.Sprintf("the continuous backup has a gap: moments after %v and before %v cannot be restored", a.newest.Moment, base.Moment)
 	}
-	a.forked = false
-	a.log.Error(gap)
-	a.continuous.gaps.Add(1)
-	a.continuous.update(func() { a.continuous.status.Gap = gap })
+	return ""
 }
 
 // prune measures the window by the cluster's uptime, which no clock can advance.

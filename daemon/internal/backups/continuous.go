@@ -100,7 +100,7 @@ func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) er
 		if c.ContinuousBackupTo == "" {
 			return nil
 		}
-		a := &archiver{Service: s, config: c, keys: c.BackupRecipients, retry: backoff.Delay{Min: c.ContinuousBackupEvery, Max: time.Hour}}
+		a := &archiver{Service: s, config: c, keys: c.BackupRecipients, retry: backoff.Delay{Min: c.ContinuousBackupEvery, Max: backupRetry}}
 		a.run(ctx)
 		if run.Err() != nil && a.writes && a.failure == nil { // a clean stop loses nothing
 			last, cancel := context.WithTimeout(context.WithoutCancel(run), lastPieceTimeout)

@@ -1,0 +1,158 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package daemon
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"filippo.io/age"
+
+	"github.com/cleatd/cleat/backup/archive"
+	"github.com/cleatd/cleat/daemon/internal/backups"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+func continuously(o *Options, to string) {
+	o.Config.ContinuousBackupTo, o.Config.ContinuousBackupEvery = to, time.Second
+}
+
+// awaitArchived writes a key, and waits until the member knows that its chain has it.
+func (m *testMember) awaitArchived() (status backups.ChainStatus) {
+	m.t.Helper()
+	m.awaitWrite()
+	revision := m.member().store.Revision()
+	testprocess.Eventually(m.t, "the chain has the write", func() error {
+		if status = m.member().backups.ChainStatus(); status.Newest.Revision < revision || status.Failure != "" || status.Exposure != 0 {
+			return fmt.Errorf("%+v, want revision %d", status, revision)
+		}
+		return nil
+	})
+	return status
+}
+
+func (m *testMember) awaitChainFailure(want string) {
+	m.t.Helper()
+	testprocess.Eventually(m.t, "the failure is in the status", func() error {
+		if status := m.member().backups.ChainStatus(); !strings.Contains(status.Failure, want) || status.Exposure == 0 {
+			return fmt.Errorf("%+v, want %q", status, want)
+		}
+		return nil
+	})
+}
+
+// verifiedRanges returns those of the only chain with that number.
+func verifiedRanges(t *testing.T, place string, number int, ids ...age.Identity) []chain.Range {
+	t.Helper()
+	store := archive.Folder{Path: place}.Objects()
+	all, err := chain.List(t.Context(), store, 0)
+	if err != nil || len(all) < number {
+		t.Fatalf("the chains are %v, %v", all, err)
+	}
+	c, err := chain.Open(t.Context(), store, all[number-1])
+	must(t, err)
+	if replayed, err := c.Verify(t.Context(), chain.Options{Dir: filepath.Join(t.TempDir(), "replay"), Identities: ids}); !replayed || err != nil {
+		t.Fatalf("replayed: %t, %v", replayed, err)
+	}
+	return c.Ranges()
+}
+
+func TestContinuous_SurvivesLeadersAndRestarts(t *testing.T) {
+	shared := t.TempDir()
+	members := startThreeWith(t, func(o *Options) { continuously(o, shared) })
+	members[0].awaitArchived()
+	members[1].takeLeadership()
+	members[2].awaitArchived()
+	must(t, members[1].shutdown())
+	status := members[0].awaitArchived()
+	if ranges := verifiedRanges(t, shared, 1); status.Chain.Number != 1 || ranges[len(ranges)-1].Last.Revision != status.Newest.Revision {
+		t.Errorf("%v has %v, want revision %d", status.Chain, ranges, status.Newest.Revision)
+	}
+}
+
+func TestContinuous_IsWrittenByAFollowerThatAloneHasIt(t *testing.T) {
+	own, started := t.TempDir(), 0
+	members := startThreeWith(t, func(o *Options) {
+		if started++; started == 3 {
+			continuously(o, own)
+		}
+	})
+	members[2].awaitArchived()
+	verifiedRanges(t, own, 1)
+}
+
+func TestContinuous_BeginsAnotherChainAfterAnOldDiskImage(t *testing.T) {
+	o, image, to := usedOptions(t), filepath.Join(shortDir(t), "image"), t.TempDir()
+	continuously(&o, to)
+	m := startMember(t, o)
+	m.awaitArchived()
+	must(t, m.shutdown(), os.CopyFS(image, os.DirFS(o.Config.DataDir)))
+	m = startMember(t, o)
+	m.awaitArchived()
+	m.mustPut("lost", "at a clean stop, too")
+	lost := m.member().store.Revision()
+	must(t, m.shutdown(), os.RemoveAll(o.Config.DataDir), os.Rename(image, o.Config.DataDir))
+
+	// Indexes, terms and revisions repeat, so only the digest differs.
+	off := o
+	off.Config.ContinuousBackupTo = ""
+	m = startMember(t, off)
+	for range 20 {
+		m.mustPut("other", "history")
+	}
+	must(t, m.shutdown())
+	if status := startMember(t, o).awaitArchived(); status.Chain.Number != 2 || !strings.Contains(status.Gap, "old disk image") {
+		t.Errorf("the status is %+v", status)
+	}
+	if ranges := verifiedRanges(t, to, 1); len(ranges) != 1 || ranges[0].Last.Revision != lost {
+		t.Errorf("the first chain has %v, want one range up to revision %d", ranges, lost)
+	}
+	verifiedRanges(t, to, 2)
+}
+
+func TestContinuous_ReportsAGap(t *testing.T) {
+	o, disk := withShortLog(testOptions(t, shortDir(t))), t.TempDir()
+	continuously(&o, filepath.Join(disk, "mount", "backups"))
+	mkdir(t, filepath.Join(disk, "mount"))
+	m := startMember(t, o)
+	m.awaitArchived()
+	must(t, os.Rename(filepath.Join(disk, "mount"), filepath.Join(disk, "away")))
+	m.awaitWrite()
+	m.awaitChainFailure("mount its disk")
+	m.cutLog(m.member().node.Status().Last)
+	must(t, os.Rename(filepath.Join(disk, "away"), filepath.Join(disk, "mount")))
+	if status := m.awaitArchived(); status.Chain.Number != 1 || !strings.Contains(status.Gap, "has a gap") {
+		t.Errorf("the status is %+v", status)
+	}
+	if ranges := verifiedRanges(t, o.Config.ContinuousBackupTo, 1); len(ranges) != 2 {
+		t.Errorf("the chain has %v, want two ranges", ranges)
+	}
+}
+
+func TestContinuous_FollowsItsRecipients(t *testing.T) {
+	o, to := usedOptions(t), t.TempDir()
+	continuously(&o, to)
+	r := beginReloading(t, o)
+	r.awaitArchived()
+	id, err := age.GenerateX25519Identity()
+	must(t, err, r.reloadWith(func(c *settings.Config) { c.BackupRecipients = []string{id.Recipient().String()} }).err)
+	testprocess.Eventually(t, "an encrypted base", func() error {
+		if found, _ := filepath.Glob(filepath.Join(to, "*", "*.verified")); len(found) != 2 {
+			return fmt.Errorf("the bases are %v", found)
+		}
+		return nil
+	})
+	r.awaitArchived()
+	verifiedRanges(t, to, 1, id)
+	must(t, r.reloadWith(func(c *settings.Config) { c.BackupRecipients = nil }).err)
+	r.awaitWrite()
+	r.awaitChainFailure("has no backup-recipients")
+}
