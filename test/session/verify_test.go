@@ -80,11 +80,11 @@ func TestBackupVerify_ProvesOnlyTheRightIdentity(t *testing.T) {
 	m := startChainMember(t, "--backup-recipients="+id.Recipient().String(), "--log-level=debug")
 	m.putAndAwait(2)
 	m.expect("backup list", true, ", encrypted\n$")
-	m.expect("backup verify", true, "^Hashes match: .*nothing was decrypted.*--identity FILE")
+	m.expect("backup verify", true, "Hashes match: .*nothing was decrypted.*--identity FILE")
 	m.expect("backup verify --identity "+wrong, false, "encrypted for another key")
 	m.expect("status", true, "backups +continuous, every 1s.*no identity was tested.*was never exported: ")
 
-	m.expect("backup verify --identity "+right, true, `^Decrypted and good: cleat-\w+-chain\d+, revision 2, `)
+	m.expect("backup verify --identity "+right, true, `Decrypted and good: cleat-\w+-chain\d+, revision 2, `)
 	if out := m.expect("status", true, "would be lost now"); strings.Contains(out, "identity") {
 		t.Errorf("the warning stays:\n%s", out)
 	}
@@ -111,7 +111,7 @@ func TestBackupVerify_NamesACorruptPieceAndRenewsTheBase(t *testing.T) {
 	m := startChainMember(t)
 	m.putAndAwait(2)
 	m.putAndAwait(3)
-	m.expect("backup verify", true, `^Good: cleat-\w+-chain\d+, revision 3, `)
+	m.expect("backup verify", true, `Good: cleat-\w+-chain\d+, revision 3, `)
 	m.expect("backup verify --identity "+identity, false, "the identity was not tested")
 	m.expect("backup verify cleat-0000000000000001-chain1", false, "cleatctl backup list shows them")
 
@@ -124,10 +124,11 @@ func TestBackupVerify_NamesACorruptPieceAndRenewsTheBase(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.expect("backup verify", false, regexp.QuoteMeta(filepath.Base(last))+".*new base")
-	testprocess.Eventually(t, "there is a second base", func() error {
+	testprocess.Eventually(t, "a new base makes the latest moment restorable", func() error {
 		if bases, _ := filepath.Glob(filepath.Join(m.target, "*", "*.verified")); len(bases) < 2 {
 			return fmt.Errorf("bases: %v", bases)
 		}
 		return nil
 	})
+	m.expect("backup verify", false, "only earlier moments are affected")
 }

@@ -82,6 +82,9 @@ func (a *adminService) List(ctx context.Context, r *admin.ListBackupsRequest) (*
 	if err != nil {
 		return nil, err
 	}
+	if a.service.settings.Config().BackupTo == "" { // no snapshots are scheduled
+		reply.Every, reply.Keep = nil, ""
+	}
 	store, all, err := a.service.chains(ctx)
 	for _, id := range all {
 		c, err := chain.Open(ctx, store, id)

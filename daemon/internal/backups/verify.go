@@ -83,7 +83,10 @@ func (v *verification) verifyChain(ctx context.Context, store objects.Store, id 
 		return nil, err
 	}
 	replayed, err := c.Verify(ctx, chain.Options{Dir: datadir.ScratchPath(v.dir), Identities: v.ids, Done: done, Total: total, Pause: v.pauseAboveReserve(ctx)})
-	if broken, ok := errors.AsType[*chain.BrokenError](err); ok && broken.Latest != c.End() && id == v.ChainStatus().Chain {
+	if broken, ok := errors.AsType[*chain.BrokenError](err); ok && c.Newest() != nil && id == v.ChainStatus().Chain {
+		if broken.Latest == c.End() && filepath.Base(broken.Object) != c.Tip().Name() { // two objects may have one moment
+			return nil, fmt.Errorf("%w; only earlier moments are affected, and continuous-backup-keep will expire them", err)
+		}
 		v.RenewBase()
 		return nil, fmt.Errorf("%w; this member now writes a new base, from which later moments can be restored", err)
 	}
