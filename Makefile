@@ -163,6 +163,7 @@ long: setup build peers kube-apiserver helm image minio fleet dapr vitess ## lon
 	@$(GO_TEST) ./test/session -long-leases -all-forms -renewals 100
 	@$(GO_TEST) ./backup/s3 -run Bucket -minio
 	@$(GO_TEST) ./test/session -run Bucket -minio
+	@$(GO_TEST) -v ./test/crash -run Disaster_ -minio -backup-every 10s
 	@$(GO_TEST) ./test/compat -every-listener
 	@$(GO_TEST) ./test/compat -v -run Random -ops 1000000
 	@$(GO_TEST) -v ./api -run StopsReading -events 1000000
