@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -41,6 +42,8 @@ type contender struct {
 	drop func(context.Context, *session, uint64) error
 	// joinable makes a sole member listen for others.
 	joinable bool
+	// reloadable gives cleat an empty file of settings.
+	reloadable bool
 	// patience overrides readyTimeout in retries.
 	patience time.Duration
 }
@@ -83,6 +86,9 @@ func cleatCommand(s settings) func(*member) (*exec.Cmd, error) {
 		}
 		if s.recordOnly {
 			args = append(args, "--memory-bytes", fmt.Sprint(int64(recordMemory)))
+		}
+		if m.reloadable {
+			return exec.Command(s.cleatd, append(args, "--config", m.configFile())...), os.WriteFile(m.configFile(), nil, 0o600)
 		}
 		return exec.Command(s.cleatd, args...), nil
 	}

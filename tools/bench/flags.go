@@ -43,7 +43,7 @@ func parse(args []string) (settings, error) {
 	flags.StringVar(&s.etcd, "etcd", ".build/peers/etcd", "the etcd to compare with")
 	flags.StringVar(&s.tablesDir, "out", "", "where to write tables (default docs/bench, or .build/bench for a partial run)")
 	flags.StringVar(&s.renderFile, "render", "", "measure nothing; write tables from this `file` of raw results")
-	flags.IntVar(&s.rounds, "rounds", 3, "rounds of each workload, except flood, storage and catch-up; results are medians")
+	flags.IntVar(&s.rounds, "rounds", 3, "rounds of each workload, except flood, storage, backup and catch-up; results are medians")
 	flags.BoolVar(&s.quick, "quick", false, "one round with windows of a second and a tenth of the keys")
 	flags.BoolVar(&s.kubernetesOnly, "kubernetes", false, "measure Kubernetes' workloads (pods, catch-up, control plane), into docs/bench/kubernetes")
 	flags.IntVar(&s.nodes, "nodes", publishedNodes, "how many nodes -kubernetes has")

@@ -150,5 +150,8 @@ func (b bench) measureAll(ctx context.Context, r *report) error {
 	if err := b.storage(ctx, r); err != nil {
 		return err
 	}
+	if err := b.backup(ctx, r); err != nil {
+		return err
+	}
 	return b.catchUp(ctx, r)
 }

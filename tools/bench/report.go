@@ -29,6 +29,7 @@ type report struct {
 	Ratios     []comparison      `json:"ratios"`
 	Floods     []floodStats      `json:"flood,omitempty"`
 	Storage    []storageStats    `json:"storage,omitempty"`
+	Backup     backupStats       `json:"backup,omitzero"`
 	Pods       []podStats        `json:"pods,omitempty"`
 	CatchUps   []catchUpStats    `json:"catch_up,omitempty"`
 	Kubernetes []kubernetesStats `json:"kubernetes,omitempty"`
