@@ -1,0 +1,41 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package command
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestParseAt(t *testing.T) {
+	for text, want := range map[string]int64{"": 0, "17": 17, "dir/cleat-0000000000000007-20200101T000000Z-r42.db": 42} {
+		if revision, when, err := parseAt(text); revision != want || !when.IsZero() || err != nil {
+			t.Errorf("%q: %d, %v, %v", text, revision, when, err)
+		}
+	}
+	if revision, when, err := parseAt("2001-09-09T01:46:40Z"); revision != 0 || !when.Equal(time.Unix(1e9, 0)) || err != nil {
+		t.Errorf("%d, %v, %v", revision, when, err)
+	}
+}
+
+func TestRestore_RefusesFlagsBeforeItReads(t *testing.T) {
+	dir := t.TempDir()
+	out := filepath.Join(dir, "out.db")
+	for says, args := range map[string][]string{
+		"not a revision":    {"--at", "0", dir},
+		"is not a time":     {"--at", "soon", dir},
+		"not in the past":   {"--at", "9999-01-01", dir},
+		"already has":       {"--identity", "-", "-"},
+		"creates no member": {"--output", out, "--discard", dir},
+		"name of a file":    {"--output", "-", dir},
+		"cannot write":      {"--output", filepath.Join(out, "below"), dir},
+	} {
+		var stderr strings.Builder
+		code := Build{}.Main(append([]string{"cleatd", "restore", "--data-dir", filepath.Join(dir, "data")}, args...), &stderr)
+		if code != 2 || !strings.Contains(stderr.String(), says) {
+			t.Errorf("%q exits with %d: %s", args, code, &stderr)
+		}
+	}
+}

@@ -1,0 +1,148 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"filippo.io/age"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/source"
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+// mishap is a lost cluster with an encrypted chain and encrypted snapshots. After the revision
+// good, it has revoked a lease and a certificate, issued another, and compacted its history.
+type mishap struct {
+	chains, snapshots string
+	identity          *age.X25519Identity
+	clusterKey        []byte
+	good, last        int64
+	revoked, issued   *tls.Config
+	lastPieces        []string // without the revocation
+}
+
+func newMishap(t *testing.T) (h mishap) {
+	var err error
+	h.chains, h.snapshots = t.TempDir(), t.TempDir()
+	h.identity, err = age.GenerateX25519Identity()
+	must(t, err)
+	o := advertisedOptions(t, "old")
+	o.Config.ContinuousBackupTo, o.Config.ContinuousBackupEvery = h.chains, time.Second
+	o.Config.BackupRecipients = []string{h.identity.Recipient().String()}
+	m := startMember(t, o)
+	archived := func() []string {
+		testprocess.Eventually(t, "the chain has all changes", func() error {
+			if s := m.member().backups.ChainStatus(); s.Newest.Revision < m.member().store.Revision() || s.Exposure > 0 {
+				return fmt.Errorf("%+v", s)
+			}
+			return nil
+		})
+		pieces, err := filepath.Glob(filepath.Join(h.chains, "*", "*.piece.*"))
+		must(t, err)
+		return pieces
+	}
+	save := func() {
+		c := *m.d.config()
+		c.BackupTo = t.TempDir() // where it deletes no earlier one
+		saved, err := m.member().backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64))
+		must(t, err)
+		must(t, os.Rename(filepath.Join(c.BackupTo, saved.Name()), filepath.Join(h.snapshots, saved.Name())))
+	}
+	m.mustPut("k", "first") // an unused cluster is not backed up
+	archived()
+	h.revoked = m.issue()
+	lease, err := m.client.Grant(testContext(t), 600)
+	must(t, err)
+	put, err := m.client.Put(testContext(t), "k", "good", clientv3.WithLease(lease.ID))
+	must(t, err)
+	gone, err := m.client.Revoke(testContext(t), lease.ID)
+	must(t, err)
+	save()
+	m.revoke(serialOf(h.revoked))
+	h.issued = m.issue()
+	_, err = m.client.Compact(testContext(t), gone.Header.Revision)
+	must(t, err)
+	earlier := archived()
+	m.mustPut("k", "bad")
+	save()
+	h.lastPieces = slices.DeleteFunc(archived(), func(name string) bool { return slices.Contains(earlier, name) })
+	key, err := m.adminClient().ExportClusterKey(testContext(t), &admin.ExportClusterKeyRequest{})
+	must(t, errors.Join(err, m.shutdown()))
+	h.good, h.last, h.clusterKey = put.Header.Revision, gone.Header.Revision+1, key.Keys
+	return h
+}
+
+// check restores, and expects the keys of h.good with the newest CA.
+func (h mishap) check(t *testing.T, r RestoreOptions) RestoreResult {
+	t.Helper()
+	o := advertisedOptions(t, "new")
+	r.Identity, r.ClusterKey = []byte(h.identity.String()), h.clusterKey
+	done, err := Restore(o, r)
+	if err != nil || done.SourceRevision != h.good {
+		t.Fatalf("%+v, %v", done, err)
+	}
+	must(t, os.Mkdir(datadir.ScratchPath(o.Config.DataDir), 0o700))
+	m := startMember(t, o)
+	if _, err := os.Stat(datadir.ScratchPath(o.Config.DataDir)); err == nil {
+		t.Error("a start leaves the scratch store")
+	}
+	got, err := m.client.Get(testContext(t), "k")
+	if err != nil || len(got.Kvs) != 1 || string(got.Kvs[0].Value) != "good" || got.Header.Revision != done.Revision {
+		t.Fatalf("%v, %v", got, err)
+	}
+	if ttl, err := m.client.TimeToLive(testContext(t), clientv3.LeaseID(got.Kvs[0].Lease), clientv3.WithAttachedKeys()); err != nil || len(ttl.Keys) != 1 {
+		t.Errorf("the key has no lease: %+v, %v", ttl, err)
+	}
+	checkClientAccess(t, m, h.issued, true)
+	m.checkRefusedAsRevoked(h.revoked)
+	must(t, m.shutdown())
+	return done
+}
+
+func TestRestore_GoesBackWithoutRevivingCertificatesOrRevisions(t *testing.T) {
+	h := newMishap(t)
+	for _, from := range []string{h.chains, h.snapshots} {
+		if done := h.check(t, RestoreOptions{File: from, AtRevision: h.good}); done.Revision != h.last+revisionMargin || done.Warnings != nil {
+			t.Errorf("%+v", done)
+		}
+		if _, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: from}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "--identity") {
+			t.Errorf("without an identity: %v", err)
+		}
+	}
+	output := filepath.Join(t.TempDir(), "out.db")
+	_, err := source.Write(t.Context(), source.Request{
+		Name: h.chains, At: source.Moment{Revision: h.good}, Identities: []age.Identity{h.identity}, Done: new(atomic.Int64), Total: new(atomic.Int64),
+	}, output)
+	must(t, err)
+	if done := h.check(t, RestoreOptions{File: output}); done.Revision != h.good {
+		t.Errorf("a whole snapshot is bumped: %+v", done)
+	}
+
+	latest := RestoreOptions{File: h.chains, Identity: []byte(h.identity.String())}
+	if done, err := Restore(testOptions(t, shortDir(t)), latest); err != nil || done.SourceRevision != h.last || done.Revision != h.last+revisionMargin {
+		t.Errorf("the latest: %+v, %v", done, err)
+	}
+	must(t, os.WriteFile(h.lastPieces[0], []byte("corrupt"), 0o600))
+	piece := filepath.Base(h.lastPieces[0])
+	_, err = Restore(testOptions(t, shortDir(t)), latest)
+	if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), piece) || !strings.HasSuffix(err.Error(), fmt.Sprint("--at ", h.last-1)) {
+		t.Errorf("the latest of a broken chain: %v", err)
+	}
+	done := h.check(t, RestoreOptions{File: filepath.Dir(h.lastPieces[0]), AtRevision: h.good, KeepHistory: true})
+	if done.Revision != h.good || !strings.Contains(fmt.Sprint(done.Warnings), piece) {
+		t.Errorf("before the corrupt piece: %+v", done)
+	}
+}
