@@ -158,6 +158,9 @@ func (r *RestoreOptions) check(snapshot *source.Result) (backup.Contents, *pki.B
 		return found, nil, err
 	}
 	if r.BumpRevision == 0 && !r.KeepHistory && snapshot.Highest > 0 {
+		if snapshot.Highest > 1<<60 { // a file's name may have any number
+			return found, nil, fmt.Errorf("%w above %d", backup.ErrRevisionBump, snapshot.Highest)
+		}
 		r.BumpRevision = max(snapshot.Highest-found.Revision, 0) + revisionMargin
 	}
 	trust, err := checkCA(snapshot.Reader, *r)

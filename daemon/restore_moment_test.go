@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"bytes"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -18,8 +19,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/source"
+	"github.com/cleatd/cleat/internal/s3server"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -112,6 +115,36 @@ func (h mishap) check(t *testing.T, r RestoreOptions) RestoreResult {
 	return done
 }
 
+// checkBucket copies the chain to a bucket twice, as if the cluster had forked.
+func (h mishap) checkBucket(t *testing.T) {
+	t.Setenv("AWS_ACCESS_KEY_ID", s3server.ID)
+	t.Setenv("AWS_SECRET_ACCESS_KEY", s3server.Secret)
+	t.Setenv("AWS_SESSION_TOKEN", "")
+	s, o, place := s3server.StartMemory(t), testOptions(t, shortDir(t)), "s3://"+s3server.Bucket+"/p"
+	o.Config.BackupS3Endpoint, o.Config.BackupS3CAFile = s.URL, s.CAFile
+	bucket, err := backups.OpenObjects(&o.Config, place)
+	must(t, err)
+	dir := filepath.Dir(h.lastPieces[0])
+	first := filepath.Base(dir)
+	second := strings.TrimSuffix(first, "1") + "2"
+	entries, err := os.ReadDir(dir)
+	must(t, err)
+	for _, e := range entries {
+		content, err := os.ReadFile(filepath.Join(dir, e.Name()))
+		for _, chain := range []string{first, second} {
+			must(t, errors.Join(err, bucket.Put(t.Context(), chain+"/"+e.Name(), bytes.NewReader(content), int64(len(content)))))
+		}
+	}
+	r := RestoreOptions{File: place, Identity: []byte(h.identity.String())}
+	if _, err := Restore(o, r); !errors.Is(err, source.ErrWhich) || !strings.Contains(err.Error(), first) || !strings.Contains(err.Error(), second) {
+		t.Errorf("two chains: %v", err)
+	}
+	r.File += "/" + second + "/"
+	if done, err := Restore(o, r); err != nil || done.SourceRevision != h.last {
+		t.Errorf("%s: %+v, %v", r.File, done, err)
+	}
+}
+
 func TestRestore_GoesBackWithoutRevivingCertificatesOrRevisions(t *testing.T) {
 	h := newMishap(t)
 	for _, from := range []string{h.chains, h.snapshots} {
@@ -135,6 +168,7 @@ func TestRestore_GoesBackWithoutRevivingCertificatesOrRevisions(t *testing.T) {
 	if done, err := Restore(testOptions(t, shortDir(t)), latest); err != nil || done.SourceRevision != h.last || done.Revision != h.last+revisionMargin {
 		t.Errorf("the latest: %+v, %v", done, err)
 	}
+	h.checkBucket(t)
 	must(t, os.WriteFile(h.lastPieces[0], []byte("corrupt"), 0o600))
 	piece := filepath.Base(h.lastPieces[0])
 	_, err = Restore(testOptions(t, shortDir(t)), latest)

@@ -82,7 +82,7 @@ type written struct {
 // write also checks that only the result is left.
 func write(t *testing.T, r Request) (w written, err error) {
 	t.Helper()
-	r.Done, r.Total, r.Config = new(atomic.Int64), new(atomic.Int64), new(settings.Config)
+	r.Done, r.Total = new(atomic.Int64), new(atomic.Int64)
 	dir := t.TempDir()
 	w.Result, err = Write(t.Context(), r, filepath.Join(dir, "out.db"))
 	if left, _ := os.ReadDir(dir); len(left) > 1 || (len(left) == 1) != (err == nil) {
@@ -134,6 +134,19 @@ func TestWrite_MomentOfSnapshots(t *testing.T) {
 			!strings.Contains(says, c.says) || (says == "") != (c.says == "") {
 			t.Errorf("at %v: %+v at revision %d with ledger %s, want %v and %q", c.at, w.Result, w.Revision, w.ledger, c.want, c.says)
 		}
+	}
+}
+
+// A restored cluster may have written to the same place, and its revisions are used, too.
+func TestWrite_ConsidersTheNeighboursOfANamedSnapshot(t *testing.T) {
+	dir := t.TempDir()
+	named, other := saveHistory(t, dir, 2, 4, true), archive.Backup{Cluster: 8, Revision: 5000, Time: timeOf(9)}.Name()
+	must(t, os.WriteFile(filepath.Join(dir, other), nil, 0o600))
+	if _, err := write(t, Request{Name: dir, At: Moment{Revision: 3}}); !errors.Is(err, ErrWhich) {
+		t.Errorf("of two clusters: %v", err)
+	}
+	if w, err := write(t, Request{Name: named, At: Moment{Revision: 3}}); err != nil || w.Highest != 5000 || !strings.Contains(fmt.Sprint(w.Warnings), other) {
+		t.Errorf("%+v, %v", w.Result, err)
 	}
 }
 
