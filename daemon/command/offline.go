@@ -42,13 +42,13 @@ type offline struct {
 }
 
 // loadOffline reads the packaged settings, unless the caller has chosen a member or is
-// cleatctl, which promises to read none. Even then root leaves no files of its own to the service.
+// cleatctl snapshot restore, which promises to read none. Even then root leaves no files of its own to the service.
 func loadOffline(c *cli.Context) (m offline, err error) {
 	path := packaged.ConfigFile()
 	if c.IsSet(outputFlag) && unix.Access(path, unix.R_OK) != nil { // it needs at most the settings of a bucket
 		path = ""
 	}
-	if path == "" || c.String("config") != "" || c.IsSet("data-dir") || os.Getenv("CLEATD_DATA_DIR") != "" || c.IsSet(progressFlag) {
+	if path == "" || c.String("config") != "" || c.IsSet("data-dir") || os.Getenv("CLEATD_DATA_DIR") != "" || c.IsSet(progressFlag) && !c.IsSet(outputFlag) {
 		m.config, err = load(c)
 		m.sudo = os.Geteuid() == 0 && path != "" && filepath.Clean(m.config.DataDir) == packaged.StateDir
 		return m, err
