@@ -6,8 +6,10 @@ package daemon
 
 import (
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -18,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/internal/s3server"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -135,6 +138,10 @@ func TestContinuous_ReportsAGap(t *testing.T) {
 	if ranges := verifiedRanges(t, o.Config.ContinuousBackupTo, 1); len(ranges) != 2 {
 		t.Errorf("the chain has %v, want two ranges", ranges)
 	}
+	must(t, os.Rename(o.Config.ContinuousBackupTo, filepath.Join(disk, "emptied")))
+	if status := m.awaitArchived(); !strings.Contains(status.Gap, "were missing") {
+		t.Errorf("the status is %+v", status)
+	}
 }
 
 func TestContinuous_FollowsItsRecipients(t *testing.T) {
@@ -155,4 +162,36 @@ func TestContinuous_FollowsItsRecipients(t *testing.T) {
 	must(t, r.reloadWith(func(c *settings.Config) { c.BackupRecipients = nil }).err)
 	r.awaitWrite()
 	r.awaitChainFailure("has no backup-recipients")
+}
+
+func TestContinuous_InABucketThatRefusesWrites(t *testing.T) {
+	t.Setenv("AWS_ACCESS_KEY_ID", s3server.ID)
+	t.Setenv("AWS_SECRET_ACCESS_KEY", s3server.Secret)
+	t.Setenv("AWS_SESSION_TOKEN", "")
+	s, o := s3server.StartMemory(t), testOptions(t, shortDir(t))
+	continuously(&o, "s3://"+s3server.Bucket)
+	o.Config.BackupS3Endpoint, o.Config.BackupS3CAFile = s.URL, s.CAFile
+	r := beginReloading(t, o)
+	surplus := r.awaitArchived().Chain.String() + "/00000000000000000000-abandoned.base.zst"
+	s.Deny(http.MethodPut)
+	r.awaitWrite()
+	written := time.Now()
+	checkExposure := func(m *testMember, after, failure string) {
+		m.awaitChainFailure(failure)
+		if least, status := time.Since(written), m.member().backups.ChainStatus(); status.Exposure < least {
+			t.Errorf("after %s the status is %+v, but a write has been missing for %v", after, status, least)
+		}
+	}
+	checkExposure(r.testMember, "the failure", "s3://")
+	must(t, r.reloadWith(func(c *settings.Config) { c.BackupS3CAFile = "/missing/ca.pem" }).err)
+	checkExposure(r.testMember, "a reload", "/missing/ca.pem")
+	must(t, r.shutdown())
+	s.Put(surplus, nil, 0)
+	checkExposure(startMember(t, o), "a restart", "s3://")
+	testprocess.Eventually(t, "pruning frees space", func() error {
+		if keys := s.Keys(); slices.Contains(keys, surplus) {
+			return fmt.Errorf("the bucket has %v", keys)
+		}
+		return nil
+	})
 }

@@ -3,6 +3,7 @@
 package backups
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,7 +21,7 @@ import (
 //
 // The target alone decides what is written, so members need not talk to each other. The leader
 // writes, and so does the member that wrote last. Any other looks every second interval, and
-// takes over if the chain still lacks what it had applied at its previous look. Members that
+// takes over if the chain was behind at its previous look and has not grown since. Members that
 // share a target thus leave it to one of them, and each member fills a target of its own.
 //
 // Nothing waits for the archiver. If the log is truncated first, the chain gets a gap.
@@ -35,11 +36,11 @@ type archiver struct {
 	salt   []byte        // see mask
 	tip    *chain.Object // the next piece begins here; nil: the chain needs a base first
 	newest *chain.Object // that can be restored; may be nil
-	forked bool          // the chain is new, because this history contradicts the last one
+	lost   string        // why newest is nil, unless this is the cluster's first base
 
 	unused  bool           // see Service.Unused
 	looked  time.Time      // when the last step began
-	wanted  uint64         // the last change at that time
+	lacked  uint64         // the entry after the chain's end, if that step found it behind
 	written chain.Position // the end of this member's last object
 	writes  bool           // the last step has found that it is this member's turn
 	failure error          // of the last step
@@ -112,8 +113,8 @@ func (a *archiver) isDue() bool {
 var errNoQuorum = errors.New("this member cannot catch up with the cluster")
 
 func (a *archiver) step(ctx context.Context) error {
-	wanted := a.wanted
-	if a.looked, a.wanted = time.Now(), a.Machine.LastChange(); a.Node.Status().Replaying && !a.catchUp(ctx) {
+	lacked, change := a.lacked, a.Machine.LastChange()
+	if a.looked, a.lacked = time.Now(), 0; a.Node.Status().Replaying && !a.catchUp(ctx) {
 		return errNoQuorum
 	}
 	if a.unused = a.Store.Revision() == 1 && a.Unused != nil && a.Unused(ctx); a.unused {
@@ -122,14 +123,16 @@ func (a *archiver) step(ctx context.Context) error {
 	if err := a.look(ctx); err != nil {
 		return err
 	}
-	tip := a.chain.Tip()
-	a.writes = a.leads() || a.continuous.renewBase.Load() || a.job != nil && tip == nil ||
-		tip == nil && wanted > 0 || tip != nil && (tip.To == a.written || tip.To.Index < wanted)
+	tip := cmp.Or(a.chain.Tip(), new(chain.Object))
+	if tip.To.Index < change {
+		a.lacked = tip.To.Index + 1
+	}
+	a.writes = a.leads() || a.continuous.renewBase.Load() || lacked == tip.To.Index+1 || a.tip != nil && a.tip.To == a.written
 	if !a.writes {
 		a.jobFailure = nil
 		return nil
 	}
-	if tip != nil && tip.Encrypted && len(a.keys) == 0 {
+	if tip.Encrypted && len(a.keys) == 0 {
 		a.writes = false
 		return fmt.Errorf("%v is encrypted, and this member has no backup-recipients: set them, or set continuous-backup-to to another place", a.chain.ID)
 	}
@@ -137,10 +140,10 @@ func (a *archiver) step(ctx context.Context) error {
 	if a.tip != nil && a.isBehind() {
 		err = a.writePieces(ctx)
 	}
-	if err != nil || a.job != nil || time.Now().Before(a.jobAfter) {
+	if a.job != nil || time.Now().Before(a.jobAfter) {
 		return err
 	}
-	return a.startJob(ctx)
+	return cmp.Or(err, a.startJob(ctx))
 }
 
 // writePieces archives the log up to the present state.

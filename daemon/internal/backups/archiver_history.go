@@ -9,6 +9,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -54,6 +55,12 @@ func (a *archiver) look(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if a.chain.Newest() != nil {
+		a.lost = ""
+	} else if a.newest != nil {
+		a.lost = fmt.Sprintf("the continuous backup has a gap, because the objects of %v were missing: "+
+			"check that their disk is mounted, and that nothing else deletes them", a.chain.ID)
+	}
 	if a.tip, a.newest = a.chain.Tip(), a.chain.Newest(); related != ours {
 		a.tip = nil
 	}
@@ -96,16 +103,18 @@ func (a *archiver) chooseChain(ctx context.Context) (related relation, err error
 			break
 		}
 	}
-	if a.forked = related == foreign && chosen != nil; related == foreign {
+	if related == foreign {
 		next := chain.ID{Cluster: a.ClusterID, Number: 1}
 		if chosen != nil {
 			next.Number += chosen.Number
+			a.lost = fmt.Sprintf("the cluster lacks changes that its continuous backup has, as after a start from an old disk image: "+
+				"it has begun %v, and the earlier chain is kept until you delete it", next)
 		}
 		if chosen, err = chain.Open(ctx, a.store, next); err != nil {
 			return 0, err
 		}
 	}
-	a.chain, a.listed, a.base = chosen, time.Now(), nil
+	a.chain, a.listed, a.base, a.newest = chosen, time.Now(), nil, nil
 	return related, nil
 }
 

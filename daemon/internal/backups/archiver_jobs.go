@@ -17,6 +17,7 @@ import (
 // Bases and pruning may take an hour, so they run beside the pieces, one at a time.
 
 // startJob starts the job that is due, if any. Only a member that a quorum confirms runs one.
+// A write that fails never keeps it from pruning, because the target may be full.
 func (a *archiver) startJob(ctx context.Context) error {
 	renew := a.continuous.renewBase.Load()
 	if a.needsBase() && time.Since(a.listed) > a.config.ContinuousBackupEvery { // another member may have written one
@@ -24,8 +25,9 @@ func (a *archiver) startJob(ctx context.Context) error {
 			return err
 		}
 	}
-	base := renew || a.needsBase()
-	if !base && time.Since(a.pruned) < relistInterval {
+	prune := time.Since(a.pruned) >= relistInterval
+	base := (renew || a.needsBase()) && (!prune || a.failure == nil)
+	if !base && !prune {
 		return nil
 	}
 	if !a.catchUp(ctx) {
@@ -49,6 +51,9 @@ func (a *archiver) startJob(ctx context.Context) error {
 
 func (a *archiver) finishJob(err error) {
 	switch {
+	case a.base == nil && errors.Is(err, archive.ErrUndeletable): // a supported setup
+		a.log.Info("the keys may not delete objects, so continuous-backup-keep has no effect; let a lifecycle rule expire them", "cause", err)
+		a.pruned, err = time.Now().Add(baseInterval), nil // each attempt reads a base
 	case err != nil:
 		a.jobAfter, a.pruned = time.Now().Add(a.retry.Next()+time.Since(a.jobAfter)), time.Time{} // a long attempt is costly
 		if a.base != nil {
@@ -87,6 +92,7 @@ func (a *archiver) prepareBase(ctx context.Context) (job func(context.Context) e
 	return func(ctx context.Context) error {
 		began := time.Now()
 		if err := errors.Join(c.WriteBase(ctx, &o, checkpoint, a.keys, pause), checkpoint.Close()); err != nil {
+			_ = a.prune(c.ID)(ctx) // the first failure is reported
 			return fmt.Errorf("write a base: %w", err)
 		}
 		a.log.Info("base of the continuous backup saved", "chain", c.ID.String(), "revision", o.Revision, "bytes", o.Size, "took", time.Since(began).Round(time.Millisecond))
@@ -125,14 +131,10 @@ func (a *archiver) basePause(ctx context.Context) func() error {
 
 // gapBefore describes what a base does not continue, or returns "".
 func (a *archiver) gapBefore(base chain.Object) string {
-	switch {
-	case a.forked && a.newest == nil:
-		return fmt.Sprintf("the cluster lacks changes that its continuous backup has, as after a start from an old disk image: "+
-			"it has begun %v, and the earlier chain is kept until you delete it", a.chain.ID)
-	case a.newest != nil && a.newest.To != base.To && a.newest.Revision < base.Revision:
+	if a.newest != nil && a.newest.To != base.To && a.newest.Revision < base.Revision {
 		return fmt.Sprintf("the continuous backup has a gap: moments after %v and before %v cannot be restored", a.newest.Moment, base.Moment)
 	}
-	return ""
+	return a.lost
 }
 
 // prune measures the window by the cluster's uptime, which no clock can advance.
@@ -144,10 +146,6 @@ func (a *archiver) prune(id chain.ID) func(context.Context) error {
 		}
 		if _, broken := errors.AsType[*chain.BrokenError](err); broken {
 			return fmt.Errorf("%w; delete that base", err)
-		}
-		if errors.Is(err, archive.ErrUndeletable) { // keys that cannot delete are a supported setup
-			a.log.Info("the keys may not delete objects, so continuous-backup-keep has no effect; let a lifecycle rule expire them", "cause", err)
-			return nil
 		}
 		return err
 	}

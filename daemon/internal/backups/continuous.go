@@ -5,6 +5,7 @@ package backups
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -95,7 +96,9 @@ func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) er
 		on := &s.continuous
 		s.Node.KeepTrailingLog(c.ContinuousBackupTo != "")
 		on.update(func() {
-			on.status, on.covered, on.index, on.changes = ChainStatus{To: c.ContinuousBackupTo}, time.Now(), 0, nil
+			if on.status.Failure = ""; on.status.To != c.ContinuousBackupTo {
+				on.status, on.covered, on.index, on.changes = ChainStatus{To: c.ContinuousBackupTo}, time.Now(), 0, nil
+			}
 		})
 		if c.ContinuousBackupTo == "" {
 			return nil
@@ -144,11 +147,14 @@ func (a *archiver) publish() {
 		} else if failure == "" && was != "" {
 			a.log.Info("the continuous backup works again", "to", on.status.To)
 		}
+		if on.index == 0 && a.newest != nil && a.newest.Revision < a.Store.Revision() { // it may have been behind before the start
+			on.covered = slices.MinFunc([]time.Time{on.covered, a.newest.Time.Add(-time.Second)}, time.Time.Compare)
+		}
 		on.status.Failure, on.status.Newest, on.index = failure, chain.Moment{}, 0
 		if a.newest != nil {
 			on.status.Chain, on.status.Newest, on.index = a.chain.ID, a.newest.Moment, a.newest.To.Index
 		}
-		if a.unused {
+		if a.unused && a.Store.Revision() == 1 {
 			on.index = change
 		}
 		on.changes = append(on.changes, seenChange{change, now})
