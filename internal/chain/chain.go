@@ -60,7 +60,7 @@ func (c *Chain) Refresh(ctx context.Context) error {
 	}
 	contents := map[string]int64{}
 	for _, each := range listed {
-		if strings.Contains(each.Name, ".base.zst") {
+		if strings.HasSuffix(strings.TrimSuffix(each.Name, ".age"), ".base.zst") {
 			contents[each.Name] = each.Size
 		}
 	}

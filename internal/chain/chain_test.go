@@ -213,6 +213,22 @@ func TestReplay_TrustsTheLeadersClock(t *testing.T) {
 	}
 }
 
+func TestReplay_DoesNotTrustTheTimeOfACutPiece(t *testing.T) {
+	s := newSource(t)
+	base := s.base()
+	s.put(1)
+	s.apply(state.PutCommand(root, &pb.PutRequest{Key: []byte("k"), Value: []byte("3")}))
+	o, p := s.cut()
+	o.Moment, p.Revision = base.Moment, 0
+	must(t, s.open().WritePiece(t.Context(), o, p, nil))
+	s.apply(state.TimeCommand(1, timeOf(3)))
+	s.piece(1)
+	for revision := int64(1); revision <= 4; revision++ {
+		s.wantReplay(Moment{Revision: revision}, revision)
+		s.wantReplay(Moment{Time: timeOf(revision)}, revision)
+	}
+}
+
 func TestChain_IgnoresAPieceThatLostARace(t *testing.T) {
 	s := newSource(t)
 	s.base()
@@ -329,7 +345,8 @@ func TestPrune_KeepsTheWindow(t *testing.T) {
 		s.piece(10)
 	}
 	abandoned := filepath.Join(filepath.Dir(s.file(bases[0])), bases[0].To.String()+"-0000000000000001.base.zst")
-	must(t, os.WriteFile(abandoned, nil, 0o600))
+	stray := s.file(bases[0]) + ".copy"
+	must(t, os.WriteFile(abandoned, nil, 0o600), os.WriteFile(stray, nil, 0o600))
 	prune := func(since time.Duration) error {
 		_, err := s.open().Prune(context.Background(), since, nil)
 		return err
@@ -341,6 +358,7 @@ func TestPrune_KeepsTheWindow(t *testing.T) {
 	if _, err := os.Stat(abandoned); err == nil {
 		t.Error("an incomplete base is left")
 	}
+	must(t, os.Remove(stray))
 	s.corrupt(bases[2])
 	s.wantBroken(prune(25*time.Second), bases[2].Name(), 0)
 	s.wantRanges(11, 41)

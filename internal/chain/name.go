@@ -3,7 +3,9 @@
 package chain
 
 import (
+	"encoding/hex"
 	"fmt"
+	"strconv"
 	"strings"
 	"time"
 
@@ -34,7 +36,7 @@ type Position struct {
 
 // String begins a name, which therefore sorts by the index.
 func (p Position) String() string {
-	return fmt.Sprintf("%s-%d-%08x", indexText(p.Index), p.Term, p.Digest)
+	return fmt.Sprintf("%020d-%d-%08x", p.Index, p.Term, p.Digest)
 }
 
 func indexText(index uint64) string { return fmt.Sprintf("%020d", index) }
@@ -59,7 +61,7 @@ type Object struct {
 	Base     bool
 	From, To Position // of a base, they are equal
 	// Moment is that of To. Its time is in whole seconds, and after all that the object has. A
-	// piece that was cut for its size has the revision of From.
+	// piece that was cut for its size has the moment of From, because its range may end with it.
 	Moment
 	Size      int64
 	Encrypted bool
@@ -80,9 +82,11 @@ const (
 
 // Name is that of the content.
 func (o *Object) Name() string {
-	name := fmt.Sprintf("%v-%016x.base.zst", o.To, o.random)
-	if !o.Base {
-		name = fmt.Sprintf("%s-%v-%x.piece.zst", o.stem(), o.From, o.hash)
+	var name string
+	if o.Base {
+		name = fmt.Sprintf("%v-%016x.base.zst", o.To, o.random)
+	} else {
+		name = fmt.Sprintf("%s-%v-%x.piece.zst", o.stem(), o.From, o.hash[:])
 	}
 	if o.Encrypted {
 		return name + ".age"
@@ -99,20 +103,30 @@ func (o *Object) marker() string {
 	return fmt.Sprintf("%s-u%d-k%08x-%016x-%x.verified", o.stem(), o.Uptime/time.Second, o.Keys, o.random, o.hash)
 }
 
-// parseName reads the name of a piece or a marker. It returns nil for any other.
+// parseName reads the name of a piece or a marker. It returns nil for any other. It avoids
+// fmt.Sscanf, which takes seconds for the pieces of a week.
 func parseName(name string) *Object {
-	o, hash, date := new(Object), []byte(nil), ""
-	fields, suffix, _ := strings.Cut(name, ".")
-	format, into := "%d-%d-%x-r%d-%16s", []any{&o.To.Index, &o.To.Term, &o.To.Digest, &o.Revision, &date}
-	if o.Base = suffix == "verified"; o.Base {
-		_, _ = fmt.Sscanf(fields, format+"-u%d-k%x-%x-%x", append(into, &o.Uptime, &o.Keys, &o.random, &hash)...)
-		o.From, o.Uptime, o.Encrypted = o.To, o.Uptime*time.Second, o.Keys != 0
-	} else {
-		_, _ = fmt.Sscanf(fields, format+"-%d-%d-%x-%x", append(into, &o.From.Index, &o.From.Term, &o.From.Digest, &hash)...)
-		o.Encrypted = strings.HasSuffix(suffix, ".age")
+	rest, suffix, _ := strings.Cut(name, ".")
+	field := func(prefix string) (text string) {
+		text, rest, _ = strings.Cut(strings.TrimPrefix(rest, prefix), "-")
+		return text
 	}
+	number := func(prefix string, base int) uint64 {
+		n, _ := strconv.ParseUint(field(prefix), base, 64) // after any error, the names differ
+		return n
+	}
+	position := func() Position { return Position{number("", 10), number("", 10), uint32(number("", 16))} }
+	o := &Object{Base: suffix == "verified", To: position()}
+	o.Revision = int64(number("r", 10))
+	o.Time, _ = time.Parse(timeFormat, field(""))
+	if o.Base {
+		o.Uptime, o.Keys, o.random = time.Duration(number("u", 10))*time.Second, uint32(number("k", 16)), number("", 16)
+		o.From, o.Encrypted = o.To, o.Keys != 0
+	} else {
+		o.From, o.Encrypted = position(), strings.HasSuffix(suffix, ".age")
+	}
+	hash, _ := hex.DecodeString(rest)
 	copy(o.hash[:], hash)
-	o.Time, _ = time.Parse(timeFormat, date) // after any error, the names differ
 	if o.Base && o.marker() == name || !o.Base && o.Name() == name && o.From.Index < o.To.Index {
 		return o
 	}

@@ -32,7 +32,7 @@ const PieceBytes = 8 << 20
 type Piece struct {
 	Entries       []state.Entry
 	Before, After uint32 // the digests
-	Revision      int64  // after it; zero if it is not known
+	Revision      int64  // after it; zero if it was cut for its size
 }
 
 func (p *Piece) encode() []byte {

@@ -185,6 +185,9 @@ func (r *replay) apply(o *Object, p Piece) (done bool, err error) {
 			r.waiting, r.safe = []state.Entry{e}, i+1
 		}
 	}
+	if p.Revision == 0 { // it was cut for its size, so its time is before its entries
+		return false, nil
+	}
 	if !r.at.reaches(o) { // the writer's clock may be ahead, so the leader's decides
 		return !r.RecordsTimes(), nil
 	}
