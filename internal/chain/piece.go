@@ -36,7 +36,14 @@ type Piece struct {
 }
 
 func (p *Piece) encode() []byte {
-	b := append([]byte(pieceMagic), pieceVersion)
+	size := 64 // for what surrounds the entries
+	for _, e := range p.Entries {
+		size += 3 * binary.MaxVarintLen64
+		for _, c := range e.Commands {
+			size += protowire.SizeBytes(len(c))
+		}
+	}
+	b := append(append(make([]byte, 0, size), pieceMagic...), pieceVersion)
 	add := func(numbers ...uint64) {
 		for _, n := range numbers {
 			b = binary.AppendUvarint(b, n)
