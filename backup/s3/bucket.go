@@ -191,9 +191,7 @@ func (b *Bucket) saveMarked(ctx context.Context, key string, snapshot archive.Sn
 	}
 	written := sha256.New()
 	from := &paced{from: io.TeeReader(snapshot, written), pause: pause}
-	// Without a size, the library keeps each part in memory, and so can send it again.
-	uploaded, err := b.client.Client.PutObject(ctx, b.at.Bucket, key, from, -1, b.uploadOptions(snapshot.Size()))
-	if err != nil {
+	if etag, err = b.upload(ctx, key, from, b.uploadOptions(snapshot.Size())); err != nil {
 		return "", err
 	}
 	read := sha256.New()
@@ -204,7 +202,7 @@ func (b *Bucket) saveMarked(ctx context.Context, key string, snapshot archive.Sn
 	if size != snapshot.Size() || !bytes.Equal(read.Sum(nil), written.Sum(nil)) {
 		return "", errors.New("the server returns other data than was sent: check it, or use another one")
 	}
-	return uploaded.ETag, nil
+	return etag, nil
 }
 
 // partSize returns the size of each part of an upload. S3 permits 10,000 parts.

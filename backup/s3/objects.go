@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"path"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/minio/minio-go/v7"
@@ -49,27 +50,24 @@ func (s objectStore) List(ctx context.Context, dir, after string) (found []objec
 }
 
 // Put implements objects.Store. A *bytes.Reader takes one request. Other content needs the
-// memory of one part, and may be ten times as large as size. The library aborts a failed
-// upload, also when ctx is done.
-func (s objectStore) Put(ctx context.Context, name string, content io.Reader, size int64) error {
+// memory of one part, and may be ten times as large as size.
+func (s objectStore) Put(ctx context.Context, name string, content io.Reader, size int64) (err error) {
 	b := s.bucket
-	options := b.uploadOptions(10 * size)
-	if whole, is := content.(*bytes.Reader); is {
-		size, options.DisableMultipart = int64(whole.Len()), true
-	} else {
-		size = -1
-		s.abortAbandoned(ctx, path.Dir(name)+"/")
-	}
 	ctx, w := newWatchdog(ctx)
 	defer w.stop()
-	if size < 0 {
-		content = readerFunc(w.exempt(wholeContent{content}.Read))
-	}
+	options := b.uploadOptions(10 * size)
 	options.Progress = readerFunc(func(sent []byte) (int, error) {
 		w.progress(len(sent))
 		return len(sent), nil
 	})
-	_, err := b.client.Client.PutObject(ctx, b.at.Bucket, b.at.key(name), content, size, options)
+	if whole, is := content.(*bytes.Reader); is {
+		options.DisableMultipart = true
+		_, err = b.client.Client.PutObject(ctx, b.at.Bucket, b.at.key(name), whole, int64(whole.Len()), options)
+	} else {
+		s.abortAbandoned(ctx, path.Dir(name)+"/")
+		w.progress(0)
+		_, err = b.upload(ctx, b.at.key(name), readerFunc(w.exempt(content.Read)), options)
+	}
 	return b.explain(ctx, err)
 }
 
@@ -93,7 +91,8 @@ func (s objectStore) Get(ctx context.Context, name string, to io.Writer) error {
 	ctx, w := newWatchdog(ctx)
 	defer w.stop()
 	_, err := b.read(ctx, b.at.key(name), writerFunc(w.exempt(to.Write)), ctx.Err)
-	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+	// The library also reports NoSuchKey for a 404 without S3's XML, as from a proxy.
+	if said := minio.ToErrorResponse(err); said.Code == minio.NoSuchKey && said.XMLName.Local != "" {
 		return fmt.Errorf("%s/%s: %w", b.at, name, fs.ErrNotExist)
 	}
 	return b.explain(ctx, err)
@@ -112,16 +111,39 @@ func (s objectStore) Remove(ctx context.Context, name string) error {
 	return b.explain(ctx, err)
 }
 
-// wholeContent keeps the library from storing truncated content. It would take
-// io.ErrUnexpectedEOF for the end, and ignore an error that comes with the last bytes of a part.
-type wholeContent struct{ from io.Reader }
-
-func (c wholeContent) Read(to []byte) (int, error) {
-	n, err := c.from.Read(to)
-	if err != nil && err != io.EOF {
-		return 0, fmt.Errorf("read what to upload: %w", err)
+// upload stores content of unknown size, and returns its ETag. The library keeps each part in
+// memory, and so can send it again. It takes up to a minute to abort a canceled upload, which
+// continues in the background after cleanupTimeout.
+func (b *Bucket) upload(ctx context.Context, key string, content io.Reader, options minio.PutObjectOptions) (string, error) {
+	// The library would take io.ErrUnexpectedEOF for the end, and ignore an error that comes
+	// with the last bytes of a part. It must not read content after this function returns.
+	var reading sync.Mutex
+	whole := readerFunc(func(to []byte) (n int, err error) {
+		reading.Lock()
+		defer reading.Unlock()
+		if err = ctx.Err(); err == nil {
+			n, err = content.Read(to)
+		}
+		if err != nil && err != io.EOF {
+			return 0, fmt.Errorf("read what to upload: %w", err)
+		}
+		return n, err
+	})
+	var uploaded minio.UploadInfo
+	done := make(chan error, 2)
+	go func() {
+		var err error
+		uploaded, err = b.client.Client.PutObject(ctx, b.at.Bucket, key, whole, -1, options)
+		done <- err
+	}()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(cleanupTimeout, func() { done <- ctx.Err() }) })()
+	err := <-done
+	reading.Lock()
+	defer reading.Unlock()
+	if err != nil {
+		return "", err
 	}
-	return n, err
+	return uploaded.ETag, nil
 }
 
 type (

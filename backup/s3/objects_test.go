@@ -153,3 +153,43 @@ func TestObjects_GetResumesOrFails(t *testing.T) {
 		}
 	}
 }
+
+// A proxy whose server is away may respond with a 404 of its own.
+func TestObjects_OnlyTheServerReportsAMissingObject(t *testing.T) {
+	m := s3server.StartMemory(t)
+	s := open(t, behind(t, m, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("location") {
+			m.ServeHTTP(w, r)
+		} else {
+			http.NotFound(w, r)
+		}
+	}), keys, 1).Objects()
+	if err := s.Get(t.Context(), "a/1", io.Discard); err == nil || errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("Get: %v", err)
+	}
+	if found, err := s.List(t.Context(), "a/", ""); err == nil {
+		t.Errorf("List: %v", found)
+	}
+}
+
+func TestObjects_CanceledUploadLeavesAHungServer(t *testing.T) {
+	t.Parallel()
+	m, aborts := s3server.StartMemory(t), make(chan context.Context, attempts)
+	s := open(t, behind(t, m, func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodDelete {
+			aborts <- r.Context()
+			<-t.Context().Done()
+			return
+		}
+		m.ServeHTTP(w, r)
+	}), keys, 1).Objects()
+	ctx, cancel := context.WithCancel(t.Context())
+	err := s.Put(ctx, "a/1", readerFunc(func([]byte) (int, error) { cancel(); return 0, ctx.Err() }), 1)
+	if !errors.Is(err, context.Canceled) {
+		t.Fatal(err)
+	}
+	abort := <-aborts
+	if _, err := s.List(t.Context(), "a/", ""); err != nil || abort.Err() != nil {
+		t.Errorf("Put has waited until the library gave up: %v", err)
+	}
+}
