@@ -142,7 +142,10 @@ func TestBackupSettings_AreChecked(t *testing.T) {
 
 func TestBackupRecipients_SecretKeyIsNotEchoed(t *testing.T) {
 	const secret = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX"
-	for _, value := range []string{secret, `"` + secret + `"`, `["` + secret + `"]`, `["# my key\n` + secret + `"]`} {
+	for _, value := range []string{
+		secret, `"` + secret + `"`, `["` + secret + `"]`, `["# my key\n` + secret + `"]`, "[]\n" + secret + "\n",
+		`["` + secret[:24] + " " + secret[24:] + `"]`, `["-----BEGIN OPENSSH PRIVATE KEY-----\nGFPYYSJZ"]`,
+	} {
 		if _, err := Load(writeConfig(t, "backup-recipients = "+value+"\n"), nil, nil); err == nil || strings.Contains(err.Error(), "GFPYYSJZ") {
 			t.Errorf("%s: %v", value, err)
 		}

@@ -125,12 +125,8 @@ type origin struct {
 	name   string // may be the deprecated one
 }
 
-// secretKey matches an age identity, which people mistake for its recipient.
-var secretKey = regexp.MustCompile(`(?i)AGE-SECRET-KEY-[A-Z0-9-]+`)
-
 func (l *loader) report(source, setting, format string, args ...any) {
-	text := secretKey.ReplaceAllString(fmt.Sprintf(format, args...), "(a secret key)")
-	l.problems = append(l.problems, Problem{source, setting, text})
+	l.problems = append(l.problems, Problem{source, setting, fmt.Sprintf(format, args...)})
 }
 
 // set parses a value. A problem names the setting, unless name is empty because
@@ -155,10 +151,10 @@ func (l *loader) setList(s Setting, values []any, source, name string) {
 		return
 	}
 	var texts []string
-	for _, v := range values {
+	for i, v := range values {
 		text, is := v.(string)
-		if !is || strings.ContainsAny(text, ", ") {
-			l.report(source, name, "%v is not text without commas and spaces; use a list such as [\"a\", \"b\"]", v)
+		if !is || strings.ContainsAny(text, ", ") { // not quoted: it may be a secret key in backup-recipients
+			l.report(source, name, "element %d is not text without commas and spaces; use a list such as [\"a\", \"b\"]", i+1)
 			return
 		}
 		texts = append(texts, text)

@@ -134,7 +134,7 @@ func TestLoad_InvalidSettings(t *testing.T) {
 		"another encoding":             {file: "# f\xfcr uns\nname = \"x\"\n", want: "save the file in UTF-8"},
 		"UTF-16 that is cut off":       {file: "\xff\xfea\x00\n\x00", want: ":1: "},
 		"an invalid ACME name":         {flags: map[string]string{"acme-names": "*"}, want: `flag --acme-names: ca: not a name`},
-		"a list of numbers":            {file: "acme-names = [1]\n", want: "acme-names: 1 is not text"},
+		"a list of numbers":            {file: "acme-names = [1]\n", want: "acme-names: element 1 is not text"},
 		"a list for a single value":    {file: "name = [\"x\"]\n", want: "use text or a number, not a list"},
 		"an invalid network":           {flags: map[string]string{"acme-deny": "10.0.0.0/99"}, want: "not a network"},
 		"a table":                      {file: "[name]\nx = 1\n", want: "name"},

@@ -237,7 +237,8 @@ of the identities decrypts a backup, and without one nobody can restore it. Set 
 of AWS_ROLE_ARN, at AWS_ENDPOINT_URL_STS (default: Amazon's for a bucket there, otherwise backup-s3-endpoint). instance-role gets them
 from the metadata service of EC2, or from the agent of ECS or EKS Pod Identity. No other value contacts a metadata service, and none
 falls back to another.`,
-	"backup-s3-endpoint":   `With an http URL, backups are sent unencrypted, with all keys, values and password hashes.`,
+	"backup-s3-endpoint": `With an http URL, others on the network can read and alter the requests. Unless backup-recipients is set, that reveals
+all keys, values and password hashes. It always reveals a token of web-identity that is sent there.`,
 	"backup-s3-region":     `Set it if the keys are not permitted to query the region of the bucket.`,
 	"backup-s3-addressing": `auto uses the host name for the providers that are known to need it, such as Amazon, and the path for all others.`,
 	"backup-s3-ca-file":    `For a private server whose certificate is from a CA of your own. Only this file is trusted then.`,
