@@ -178,11 +178,11 @@ var effects = map[string]struct {
 	"listen-peer":          {"", nil}, // TestCAListener_OpenedMovedAndClosedByReload
 	"advertise":            {"", nil}, // likewise
 
-	"continuous-backup-to":    {"", nil}, // the tests of backups
+	"continuous-backup-to":    {"", nil}, // TestBackups_ContinuousOneFollowsReloads
 	"continuous-backup-every": {"", nil}, // likewise
 	"continuous-backup-keep":  {"", nil}, // likewise
-	"backup-recipients":       {"", nil}, // likewise
 	"backup-s3-credentials":   {"", nil}, // likewise
+	"backup-recipients":       {"", nil}, // TestBackups_AreEncryptedAfterAReload, TestContinuous_FollowsItsRecipients
 }
 
 func want[T comparable](got, wanted T) error {
