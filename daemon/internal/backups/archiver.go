@@ -151,11 +151,13 @@ func (a *archiver) writePieces(ctx context.Context) error {
 	return a.writePiecesTo(ctx, a.Machine.Head(), a.now())
 }
 
-// now is never before a time that the leader has recorded, whatever this member's clock says.
+// now corrects this member's clock if it is behind the leader's. Recorded times never go back,
+// so one that is ahead of the cluster's expected time is from a clock that was wrong.
 func (a *archiver) now() time.Time {
 	now := time.Now()
 	revision, _ := a.Machine.LastTimed() // the store reports its own failure
-	if origin, _ := a.Machine.Origins(now).Of(revision); origin.Time.After(now) {
+	origin, _ := a.Machine.Origins(now).Of(revision)
+	if origin.Time.After(now) && origin.Time.Before(a.Machine.ExpectedTime().Add(time.Minute)) {
 		return origin.Time
 	}
 	return now
@@ -184,12 +186,12 @@ func (a *archiver) writePiecesTo(ctx context.Context, head state.Head, now time.
 		if digest = state.DigestAfter(digest, e.Commands); e.Index < head.Index && size < chain.PieceBytes {
 			continue
 		}
-		o := &chain.Object{From: a.tip.To, To: a.position(e.Index, e.Term, digest), Moment: chain.Moment{Revision: a.tip.Revision, Time: now}}
+		o := &chain.Object{From: a.tip.To, To: a.position(e.Index, e.Term, digest), Moment: a.tip.Moment}
 		if piece.After = digest; e.Index == head.Index {
 			if digest != head.Digest {
 				return fmt.Errorf("the log up to entry %d does not have the digest of the state", e.Index)
 			}
-			o.Revision, piece.Revision = head.Revision, head.Revision
+			o.Revision, o.Time, piece.Revision = head.Revision, now, head.Revision
 		}
 		if err := a.chain.WritePiece(ctx, o, piece, a.keys); err != nil {
 			return err
