@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -20,10 +21,7 @@ import (
 
 // backup is the range as a snapshot has it. A snapshot is in revision order and an undo
 // writes in key order, so the values are copied to a file and indexed by key.
-type backup struct {
-	records     map[string]record
-	sameCluster bool
-}
+type backup map[string]record
 
 type record struct {
 	value *io.SectionReader
@@ -34,11 +32,8 @@ type record struct {
 // Load makes Compare and Apply use the last state of a snapshot, whose revision is To. It
 // copies the range's values to scratch, an empty file that must stay open, and returns how
 // many of the keys the revision To deleted.
-//
-// Unless the snapshot is of the same cluster, its lease IDs may name other leases here. A
-// key then keeps its lease only if it still has that ID.
-func (u *Undo) Load(snapshot *file.Reader, scratch *os.File, sameCluster bool) (deleted int64, err error) {
-	u.backup = &backup{map[string]record{}, sameCluster}
+func (u *Undo) Load(snapshot *file.Reader, scratch *os.File) (deleted int64, err error) {
+	u.backup = backup{}
 	values, offset := bufio.NewWriterSize(scratch, 1<<20), int64(0)
 	err = snapshot.Walk(file.Key, func(position, encoded []byte) error {
 		revision, _, tombstone, err := file.ParseRevision(position)
@@ -55,12 +50,12 @@ func (u *Undo) Load(snapshot *file.Reader, scratch *os.File, sameCluster bool) (
 			return nil
 		}
 		if tombstone {
-			if delete(u.backup.records, key); revision == u.To {
+			if delete(u.backup, key); revision == u.To {
 				deleted++
 			}
 			return nil
 		}
-		u.backup.records[key] = record{io.NewSectionReader(scratch, offset, size), sha256.Sum256(r.GetValue()), r.GetLease()}
+		u.backup[key] = record{io.NewSectionReader(scratch, offset, size), sha256.Sum256(r.GetValue()), r.GetLease()}
 		offset += size
 		_, err = values.Write(r.GetValue())
 		return err
@@ -86,7 +81,7 @@ func (u *Undo) compareWithBackup(ctx context.Context) (d *Difference, err error)
 	d.Seen, err = u.walk(ctx, u.Range, 0, false, func(records []*mvccpb.KeyValue) {
 		for _, now := range records {
 			key := string(now.GetKey())
-			old, found := u.backup.records[key]
+			old, found := u.backup[key]
 			d.keys = append(d.keys, entry{key, now.GetModRevision()})
 			sameValue[key] = found && old.hash == sha256.Sum256(now.GetValue())
 			if !sameValue[key] || old.lease != now.GetLease() {
@@ -97,7 +92,10 @@ func (u *Undo) compareWithBackup(ctx context.Context) (d *Difference, err error)
 	if err != nil {
 		return nil, err
 	}
-	for key := range u.backup.records {
+	if len(u.backup) == 0 && len(d.keys) > 0 {
+		return nil, errors.New("the backup has none of these keys, so all would be deleted: choose another backup or moment, or use cleatctl del")
+	}
+	for key := range u.backup {
 		if _, exists := sameValue[key]; !exists {
 			d.Changes = append(d.Changes, u.backup.change(key, nil))
 		}
@@ -111,11 +109,10 @@ func (u *Undo) compareWithBackup(ctx context.Context) (d *Difference, err error)
 }
 
 // change returns what puts a key back. now is nil if the key is missing.
-func (b *backup) change(key string, now *mvccpb.KeyValue) Change {
+func (b backup) change(key string, now *mvccpb.KeyValue) Change {
 	c := Change{Key: key, Seen: now.GetModRevision()}
-	if old, found := b.records[key]; found {
+	if old, found := b[key]; found {
 		c.Old, c.stored = &mvccpb.KeyValue{Lease: old.lease}, old.value
-		c.LeaseGone = old.lease != 0 && !b.sameCluster && old.lease != now.GetLease()
 	}
 	return c
 }

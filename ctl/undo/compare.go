@@ -58,7 +58,7 @@ type Undo struct {
 	// the last call.
 	Progress func(keys int)
 
-	backup *backup // nil: the revision To is in the cluster's history
+	backup backup // nil: the revision To is in the cluster's history
 }
 
 // Difference is what has to change so that the range is as it was.
@@ -210,7 +210,7 @@ func (u *Undo) checkLeases(ctx context.Context, changes []Change) error {
 	gone := map[int64]bool{}
 	for i, c := range changes {
 		id := c.Old.GetLease()
-		if id == 0 || c.LeaseGone {
+		if id == 0 {
 			continue
 		}
 		if _, known := gone[id]; !known {

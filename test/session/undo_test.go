@@ -114,7 +114,8 @@ func TestUndoFrom_NeedsNoHistory(t *testing.T) {
 	u.expect(from, false, "use --yes")
 	u.expect(from+" --dry-run", true, "Back to revision 6", backup, "revision 6 deleted 1 key: to undo that too, use --to 5",
 		"1 deleted since and restored, 1 changed since and reverted, 1 added since and deleted")
-	u.expect(from+" --to 99 --yes", false, "see above")
+	u.expect(from+" --to 99 --yes", false, "give --to one from", "see above")
+	u.expect("/other --yes --from "+backup, false, "the backup has none of these keys")
 	u.expect("k --from /nonexistent --yes", false, "/nonexistent")
 	u.expectKeys("/app/b 22 /app/c 5 /app/same 3 /other 6")
 	u.expect(from+" --match /[ac]$ --yes", true, "Put back 2 keys", "--to 12 without --from takes that back")
@@ -124,23 +125,45 @@ func TestUndoFrom_NeedsNoHistory(t *testing.T) {
 	u.expect(from+" --to 5", true, "Nothing to undo")
 }
 
-// Both clusters have the same revisions and lease IDs, which mean other things.
-func TestUndoFrom_TrustsNoNumberOfAnotherCluster(t *testing.T) {
+// Both clusters have the same revisions with other values, and share leases as after a restore.
+func TestUndoFrom_ComparesValuesAndKeepsLiveLeases(t *testing.T) {
 	t.Parallel()
 	start := func(value string) undoer {
 		u := startUndoer(t)
-		if _, err := pb.NewLeaseClient(u.connect().ActiveConnection()).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 3600}); err != nil {
-			t.Fatal(err)
+		for _, id := range []int64{7, 8} {
+			if _, err := pb.NewLeaseClient(u.connect().ActiveConnection()).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: id, TTL: 3600}); err != nil {
+				t.Fatal(err)
+			}
 		}
-		u.do("put /plain "+value, "put /attached --lease 7 "+value, "put /deleted --lease 7 "+value)
+		u.do("put /plain "+value, "put /attached --lease 7 "+value, "put /deleted --lease 7 "+value, "put /revoked --lease 8 "+value)
 		return u
 	}
 	backup, u := start("theirs").save(), start("ours")
-	u.do("del /deleted")
-	u.expect("--prefix / --yes --from "+backup, true, "restore /deleted (without its lease", "revert  /attached\n")
-	u.expectKeys("/attached theirs /deleted theirs /plain theirs")
+	u.do("del /deleted", "lease revoke 8")
+	u.expect("--prefix / --yes --from "+backup, true, "restore /revoked (without its lease", "restore /deleted\n", "revert  /attached\n")
+	u.expectKeys("/attached theirs /deleted theirs /plain theirs /revoked theirs")
 	u.do("lease revoke 7")
-	u.expectKeys("/deleted theirs /plain theirs")
+	u.expectKeys("/plain theirs /revoked theirs")
+}
+
+// The tenant's /config is web/config, and not the backup's /config.
+func TestUndoFrom_RefusesAnAgentsNamespace(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can run programs as other users")
+	}
+	t.Parallel()
+	dir := testprocess.TempDir(t)
+	m, agent := startWithCA(t), startCleatd(t, "--data-dir="+dir+"/agent", "--socket="+dir+"/s")
+	agent.must(t, m.createToken(t, "--client alice")+" --agent")
+	agent.must(t, m.createToken(t, "--client web")+" --agent --for 61234 --namespace web")
+	if err := os.Chmod(dir, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	command := exec.Command(program(t, cleatctl), "--socket="+dir+"/s", "undo", "/config", "--from", "backup.db")
+	command.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 61234, Gid: 61234}}
+	if out, err := command.CombinedOutput(); err == nil || !strings.Contains(string(out), "limits you to a namespace") {
+		t.Errorf("%v: %s", err, out)
+	}
 }
 
 func TestUndoFrom_WritesAsTheCaller(t *testing.T) {
@@ -268,7 +291,7 @@ func TestUndoFrom_ContinuesAfterACompactionBetweenPages(t *testing.T) {
 	defer scratch.Close()
 	fill("new")
 	back := &undo.Undo{Client: client, Range: undo.Range{Key: "k", End: "l"}, Timeout: testprocess.Timeout, Progress: func(int) {}}
-	if _, err := back.Load(snapshot.Reader, scratch, true); err != nil {
+	if _, err := back.Load(snapshot.Reader, scratch); err != nil {
 		t.Fatal(err)
 	}
 	back.Progress = func(int) { u.compact() }

@@ -22,15 +22,9 @@ import (
 // exitWithParent stops a child when this process is killed. Only Linux has it, as it has cleatd.
 var exitWithParent *syscall.SysProcAttr
 
-// RestoreError means that cleatd has failed. What it said was printed already.
-type RestoreError struct {
-	error
-	Said string
-}
-
 // RunRestore runs "cleatd restore" on this machine, and shows the progress that cleatd
 // writes to file descriptor 3.
-func RunRestore(ctx context.Context, c *cli.Context, stdout io.Writer, source string, flags []string) error {
+func RunRestore(ctx context.Context, c *cli.Context, stdout, stderr io.Writer, source string, flags []string) error {
 	daemon, err := FindCleatd()
 	if err != nil {
 		return err
@@ -40,9 +34,9 @@ func RunRestore(ctx context.Context, c *cli.Context, stdout io.Writer, source st
 		return err
 	}
 	defer reading.Close()
-	var stderr bytes.Buffer // printed at the end, so that it does not mix with the progress line
+	var said bytes.Buffer // printed at the end, so that it does not mix with the progress line
 	run := exec.CommandContext(ctx, daemon, slices.Concat([]string{"restore"}, flags, []string{"--progress-fd", "3", "--", source})...)
-	run.Stdin, run.Stdout, run.Stderr, run.ExtraFiles = os.Stdin, stdout, &stderr, []*os.File{writing}
+	run.Stdin, run.Stdout, run.Stderr, run.ExtraFiles = os.Stdin, stdout, &said, []*os.File{writing}
 	run.SysProcAttr = exitWithParent
 	err = run.Start()
 	_ = writing.Close() // this program's copy, so that the pipe ends with cleatd
@@ -58,9 +52,9 @@ func RunRestore(ctx context.Context, c *cli.Context, stdout io.Writer, source st
 	}
 	err = run.Wait()
 	bar.Close()
-	_, _ = c.App.ErrWriter.Write(stderr.Bytes()) // standard error may be closed
+	_, _ = stderr.Write(said.Bytes()) // standard error may be closed
 	if ended := (*exec.ExitError)(nil); errors.As(err, &ended) {
-		return RestoreError{fmt.Errorf("restore: %s exited with code %d, see above", daemon, ended.ExitCode()), stderr.String()}
+		return fmt.Errorf("restore: %s exited with code %d, see above", daemon, ended.ExitCode())
 	}
 	return err
 }

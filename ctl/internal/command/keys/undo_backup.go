@@ -14,6 +14,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -35,6 +36,9 @@ import (
 // diskFull matches the kernel's errors, and cleatd's own check of the free space.
 var diskFull = regexp.MustCompile(`no space left|disk quota exceeded|not enough disk space`)
 
+// ownFlags translates the advice in cleatd's messages.
+var ownFlags = strings.NewReplacer(" --at ", " --to ", "use --skip-hash-check", "convert it with cleatd restore --skip-hash-check --output FILE")
+
 // scratchRestore is a backup that cleatd has turned into a snapshot. Its files are unlinked.
 type scratchRestore struct {
 	timeline.Moment
@@ -42,6 +46,7 @@ type scratchRestore struct {
 	Cluster string `json:"cluster_id"` // not every backup names it
 
 	snapshot, values *os.File
+	stderr           strings.Builder
 }
 
 func undoFromBackup(c *cli.Context, u *undo.Undo) error {
@@ -57,13 +62,17 @@ func undoFromBackup(c *cli.Context, u *undo.Undo) error {
 		if err != nil { // such as a missing permission, before the long restore
 			return fmt.Errorf("read the keys: %w", err)
 		}
+		// No response names an agent's namespace, except its refusal of a call such as this one.
+		if _, err := s.RoleGet(limited, "root"); err != nil && strings.Contains(err.Error(), "only the keys below") {
+			return errors.New("the agent limits you to a namespace, but a backup has the cluster's full keys: run the command as root, with the namespace before KEY")
+		}
 		var r scratchRestore
 		defer func() { _, _ = r.snapshot.Close(), r.values.Close() }() // they may be nil or closed
 		if err = r.run(c, point); err == nil {
 			u.Client, u.To = s.Client, r.Revision
 			err = r.load(c, u, reply.Header.GetClusterId())
 		}
-		if child, _ := errors.AsType[connect.RestoreError](err); err != nil && diskFull.MatchString(child.Said+err.Error()) {
+		if err != nil && diskFull.MatchString(r.stderr.String()+err.Error()) {
 			return fmt.Errorf("%w: %s has too little space: set TMPDIR to a directory on a larger disk", err, os.TempDir())
 		} else if err != nil {
 			return err
@@ -103,7 +112,8 @@ func (r *scratchRestore) run(c *cli.Context, point *timeline.Point) (err error) 
 		flags = append(flags, "--at", point.Time.UTC().Format(time.RFC3339Nano))
 	}
 	var result bytes.Buffer
-	if err := connect.RunRestore(ctx, c, &result, c.String("from"), flags); err != nil {
+	err = connect.RunRestore(ctx, c, &result, &r.stderr, c.String("from"), flags)
+	if _, _ = ownFlags.WriteString(c.App.ErrWriter, r.stderr.String()); err != nil { // standard error may be closed
 		return err
 	}
 	if err := json.Unmarshal(result.Bytes(), r); err != nil {
@@ -128,7 +138,7 @@ func (r *scratchRestore) load(c *cli.Context, u *undo.Undo, cluster uint64) erro
 	}
 	shown := terminal.StartProgress(c, "Reading the backup", terminal.FormatEntries)
 	u.Progress = shown.Add
-	deleted, err := u.Load(snapshot.Reader, r.values, origin == cluster)
+	deleted, err := u.Load(snapshot.Reader, r.values)
 	shown.Close()
 	noteDelete(c, u.To, deleted)
 	return err

@@ -285,7 +285,7 @@ func snapshotRestore(c *cli.Context) error {
 	if form == output.JSONFormat {
 		args = append(args, "--json")
 	}
-	return connect.RunRestore(c.Context, c, c.App.Writer, c.Args().First(), args)
+	return connect.RunRestore(c.Context, c, c.App.Writer, c.App.ErrWriter, c.Args().First(), args)
 }
 
 // ignoredRestoreFlags are etcdutl's flags for the members of the restored
