@@ -38,11 +38,16 @@ func (s *Server) Status(ctx context.Context, r *admin.StatusRequest) (*admin.Sta
 }
 
 // leastExposed returns the best view of the continuous backup, or nil. The members that
-// do not write it see its progress late.
+// do not write it see its progress late. A stalled one reports no exposure, because it
+// lacks the new writes too.
 func leastExposed(members []*admin.MemberStatus) (best *admin.ContinuousBackup) {
+	valid := func(c *admin.ContinuousBackup) bool {
+		ahead := func(m *admin.MemberStatus) bool { return m.GetStatus().GetDatabase().GetRevision() > c.Revision }
+		return c.GetRevision() > 0 && (c.Exposure.AsDuration() > 0 || !slices.ContainsFunc(members, ahead))
+	}
 	for _, m := range members {
 		c := m.GetStatus().GetBackups().GetContinuous()
-		if best == nil || c.GetRevision() > 0 && (best.Revision == 0 || c.Exposure.AsDuration() < best.Exposure.AsDuration()) {
+		if best == nil || valid(c) && (!valid(best) || c.Exposure.AsDuration() < best.Exposure.AsDuration()) {
 			best = c
 		}
 	}

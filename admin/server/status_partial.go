@@ -25,13 +25,14 @@ func partial(s *admin.StatusResponse) *admin.StatusResponse {
 		Raft: s.Raft, Database: s.Database, Space: s.Space, Alarms: s.Alarms, Certificates: s.Certificates,
 		Started: s.Started, Time: s.Time, Metrics: s.Metrics, Trust: s.Trust,
 	}
+	const why = "cleatctl status on its machine shows why"
 	if b := s.Backups; b != nil {
 		p.Backups = &admin.BackupSchedule{Every: b.Every, Newest: b.Newest, IdentityUnproven: b.IdentityUnproven}
 		if c := b.Continuous; c != nil {
-			p.Backups.Continuous = &admin.ContinuousBackup{Every: c.Every, Exposure: c.Exposure, Revision: c.Revision, Failure: hidden(c.Failure), Gap: hidden(c.Gap)}
+			p.Backups.Continuous = &admin.ContinuousBackup{Every: c.Every, Exposure: c.Exposure, Revision: c.Revision, Failure: hidden(c.Failure, why), Gap: hidden(c.Gap, "the continuous backup has a gap")}
 		}
 	}
-	p.BackupFailure, p.ReloadFailure = hidden(s.BackupFailure), hidden(s.ReloadFailure)
+	p.BackupFailure, p.ReloadFailure = hidden(s.BackupFailure, why), hidden(s.ReloadFailure, why)
 	for _, n := range s.Notices {
 		p.Notices = append(p.Notices, &admin.Notice{Check: n.Check, Fault: n.Fault, What: "a problem with its " + n.Check, Advice: "cleatctl status on its machine shows it"})
 	}
@@ -52,9 +53,9 @@ func partial(s *admin.StatusResponse) *admin.StatusResponse {
 }
 
 // hidden replaces a cause, which may name files.
-func hidden(cause string) string {
+func hidden(cause, replacement string) string {
 	if cause == "" {
 		return ""
 	}
-	return "cleatctl status on its machine shows why"
+	return replacement
 }

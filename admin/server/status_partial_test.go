@@ -25,7 +25,8 @@ func TestPartialStatus_HidesTheMachines(t *testing.T) {
 	if strings.Contains(p.String(), "secret") {
 		t.Errorf("it discloses too much: %v", p)
 	}
-	if first := p.Members[0].Status; !p.Partial || p.Superseded == "" || first.BackupFailure == "" || first.Backups.Continuous.Failure == "" || first.ReloadFailure == "" || first.Raft.Leader != 7 || p.Members[1].Status != nil {
+	if first := p.Members[0].Status; !p.Partial || p.Superseded == "" || first.BackupFailure == "" || first.Backups.Continuous.Failure == "" || first.ReloadFailure == "" || first.Raft.Leader != 7 ||
+		!strings.Contains(first.Backups.Continuous.Gap, "gap") || p.Members[1].Status != nil {
 		t.Errorf("it lacks the state of the cluster: %v", p)
 	}
 }

@@ -15,9 +15,11 @@ import (
 func TestStatus_HasTheLeastExposureOfARestorableBackup(t *testing.T) {
 	member := func(revision int64, exposure time.Duration) *admin.MemberStatus {
 		c := &admin.ContinuousBackup{Revision: revision, Exposure: durationpb.New(exposure)}
-		return &admin.MemberStatus{Status: &admin.StatusResponse{Backups: &admin.BackupSchedule{Continuous: c}}}
+		applied := &admin.Database{Revision: revision + int64(exposure.Seconds())}
+		return &admin.MemberStatus{Status: &admin.StatusResponse{Database: applied, Backups: &admin.BackupSchedule{Continuous: c}}}
 	}
-	members := []*admin.MemberStatus{{Unreached: "refused"}, member(0, 0), member(5, time.Minute), member(7, time.Second), {Status: new(admin.StatusResponse)}}
+	stalled := member(6, 0)
+	members := []*admin.MemberStatus{{Unreached: "refused"}, member(0, 0), stalled, member(5, time.Minute), member(7, time.Second), {Status: new(admin.StatusResponse)}}
 	for range 2 {
 		if got := leastExposed(members); got.GetRevision() != 7 {
 			t.Errorf("got %v", got)

@@ -203,9 +203,9 @@ groups:
           description: "The log of the member has the reason: journalctl -u cleatd."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupfailing"
       - alert: CleatBackupExposure
-        # Members that do not write the backup see its progress late, and those without it report -1.
+        # The median, because a member that is cut off or stalled reports 0. Those without the backup report -1.
         # The threshold must be above three times continuous-backup-every.
-        expr: min by (job) (cleat_backup_exposure_seconds{job="cleat"} >= 0) > 120
+        expr: quantile by (job) (0.5, cleat_backup_exposure_seconds{job="cleat"} >= 0) > 120
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -43,11 +43,12 @@ tests:
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: warning}
             exp_annotations: {summary: "An outside CA, server certificate or revocation list of cleat member a expires soon, or cannot be loaded.", description: "cleatctl status on that member names the file.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatoutsidecertificates"}
-  - name: a continuous backup that one member loses at once and the other after 20 minutes, and a member without it
+  - name: a continuous backup that one member loses at once and the other after 20 minutes, a member that is cut off, and one without it
     interval: 1m
     input_series:
       - {series: 'cleat_backup_exposure_seconds{job="cleat", instance="a"}', values: '0x19 0+60x10'}
       - {series: 'cleat_backup_exposure_seconds{job="cleat", instance="b"}', values: '0+60x30'}
+      - {series: 'cleat_backup_exposure_seconds{job="cleat", instance="cut-off"}', values: '0x30'}
       - {series: 'cleat_backup_exposure_seconds{job="cleat", instance="off"}', values: '-1x30'}
       - {series: 'cleat_backup_continuous_failing{job="cleat", instance="b"}', values: '1x30'}
     alert_rule_test:

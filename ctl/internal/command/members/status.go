@@ -175,7 +175,7 @@ func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time)
 	}
 	c := s.GetBackups().GetContinuous()
 	if c != nil {
-		p.Linef("backups       %s", continuousState(c))
+		p.Linef("backups       %s", continuousState(c, s.GetRaft().GetLeader() != 0))
 	}
 	if c == nil || s.GetBackups().GetEvery() != nil {
 		p.Linef("backups       %s", backupState(s, now))
@@ -210,10 +210,13 @@ func backupState(s *admin.StatusResponse, now time.Time) string {
 	return text + ", " + backupTarget(b.GetEvery().AsDuration(), b.GetTo())
 }
 
-func continuousState(c *admin.ContinuousBackup) string {
+func continuousState(c *admin.ContinuousBackup, hasLeader bool) string {
 	text := "continuous, " + backupTarget(c.GetEvery().AsDuration(), c.GetTo())
 	if c.GetRevision() == 0 {
 		return text + "; nothing can be restored yet"
+	}
+	if !hasLeader { // the other members may accept writes
+		return fmt.Sprintf("%s; it has at least revision %d", text, c.GetRevision())
 	}
 	return fmt.Sprintf("%s; %s of writes would be lost now", text, c.GetExposure().AsDuration().Round(time.Second))
 }

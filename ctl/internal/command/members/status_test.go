@@ -172,11 +172,14 @@ func TestStatus_DescribesTheBackups(t *testing.T) {
 
 func TestStatus_ShowsTheExposure(t *testing.T) {
 	c := &admin.ContinuousBackup{To: "/b", Every: durationpb.New(10 * time.Second), Exposure: durationpb.New(4200 * time.Millisecond)}
-	if got := continuousState(c); got != "continuous, every 10s to /b; nothing can be restored yet" {
+	if got := continuousState(c, true); got != "continuous, every 10s to /b; nothing can be restored yet" {
 		t.Error(got)
 	}
 	c.Revision = 7
-	if got := continuousState(c); got != "continuous, every 10s to /b; 4s of writes would be lost now" {
+	if got := continuousState(c, true); got != "continuous, every 10s to /b; 4s of writes would be lost now" {
+		t.Error(got)
+	}
+	if got := continuousState(c, false); got != "continuous, every 10s to /b; it has at least revision 7" {
 		t.Error(got)
 	}
 }
