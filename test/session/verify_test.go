@@ -132,3 +132,29 @@ func TestBackupVerify_NamesACorruptPieceAndRenewsTheBase(t *testing.T) {
 	})
 	m.expect("backup verify", false, "only earlier moments are affected")
 }
+
+// Without a change, the member would not list its target for an hour.
+func TestBackupVerify_RenewsADeletedChain(t *testing.T) {
+	t.Parallel()
+	m := startChainMember(t)
+	m.putAndAwait(2)
+	m.expect("backup now", true, "Saved") // it must not be verified instead
+	await := func(line string, succeeds bool, want string) {
+		testprocess.Eventually(t, line, func() error {
+			_, err := m.check(line, succeeds, want)
+			return err
+		})
+	}
+	await("status", true, "; 0s of writes would be lost")
+	chains, err := filepath.Glob(filepath.Join(m.target, "*-chain1"))
+	if err != nil || len(chains) != 1 {
+		t.Fatal(chains, err)
+	}
+	if err := os.Rename(chains[0], filepath.Join(m.target, "gone")); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := m.check("backup verify", false, "no complete base.*new base"); err != nil && !strings.Contains(out, "-chain1") {
+		t.Fatal(err) // otherwise the member has noticed it first
+	}
+	await("backup verify", true, `Good: cleat-\w+-chain1, revision 2, `)
+}

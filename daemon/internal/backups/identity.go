@@ -5,16 +5,14 @@ package backups
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"filippo.io/age"
 
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/internal/agefile"
+	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -22,7 +20,7 @@ import (
 const proofBucket = "backup"
 
 func proofKey(recipients []string) []byte {
-	return fmt.Appendf(nil, "identity/%x", sha256.Sum256([]byte(strings.Join(slices.Sorted(slices.Values(recipients)), " "))))
+	return fmt.Appendf(nil, "identity/%x", chain.Keys(recipients).Fingerprint())
 }
 
 func (s *Service) isUnproven(recipients []string) bool {

@@ -52,6 +52,9 @@ func (a *adminService) Verify(r *admin.VerifyBackupRequest, stream grpc.ServerSt
 		if err != nil {
 			return err
 		}
+		if current := v.ChainStatus().Chain; store != nil && current.Number > 0 {
+			all = append(all, current) // it may have been deleted, or not be the last
+		}
 		if !isChain && len(all) > 0 {
 			id = all[len(all)-1]
 		}
@@ -78,13 +81,9 @@ func (v *verification) Send(p *admin.BackupProgress) error {
 }
 
 func (v *verification) verifyChain(ctx context.Context, store objects.Store, id chain.ID, done, total *atomic.Int64) (*admin.SavedBackup, error) {
-	c, err := chain.Open(ctx, store, id)
-	if err != nil {
-		return nil, err
-	}
-	replayed, err := c.Verify(ctx, chain.Options{Dir: datadir.ScratchPath(v.dir), Identities: v.ids, Done: done, Total: total, Pause: v.pauseAboveReserve(ctx)})
-	if broken, ok := errors.AsType[*chain.BrokenError](err); ok && c.Newest() != nil && id == v.ChainStatus().Chain {
-		if broken.Latest == c.End() && filepath.Base(broken.Object) != c.Tip().Name() { // two objects may have one moment
+	c, replayed, err := verifyListed(ctx, store, id, chain.Options{Dir: datadir.ScratchPath(v.dir), Identities: v.ids, Done: done, Total: total, Pause: v.pauseAboveReserve(ctx)})
+	if broken, ok := errors.AsType[*chain.BrokenError](err); ok && id == v.ChainStatus().Chain {
+		if c.Newest() != nil && broken.Latest == c.End() && filepath.Base(broken.Object) != c.Tip().Name() { // two objects may have one moment
 			return nil, fmt.Errorf("%w; only earlier moments are affected, and continuous-backup-keep will expire them", err)
 		}
 		v.RenewBase()
@@ -99,6 +98,19 @@ func (v *verification) verifyChain(ctx context.Context, store objects.Store, id 
 	}
 	v.result.Decrypted = saved.Encrypted && replayed
 	return saved, nil
+}
+
+// verifyListed starts again if a member has pruned the chain meanwhile.
+func verifyListed(ctx context.Context, store objects.Store, id chain.ID, o chain.Options) (c *chain.Chain, replayed bool, err error) {
+	if c, err = chain.Open(ctx, store, id); err != nil {
+		return nil, false, err
+	}
+	if replayed, err = c.Verify(ctx, o); err != nil && c.Newest() != nil {
+		if now, failed := chain.Open(ctx, store, id); failed == nil && now.Newest() != nil && now.Ranges()[0].First != c.Ranges()[0].First {
+			return verifyListed(ctx, store, id, o)
+		}
+	}
+	return c, replayed, err
 }
 
 // fetchDecrypted opens a snapshot. An encrypted one has no hash that could be checked

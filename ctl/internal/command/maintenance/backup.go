@@ -111,7 +111,7 @@ func newBackupRange(r *admin.BackupRange) backupRange {
 func (r backupRange) cells() []string {
 	last, size := r.LastTime.Format(time.RFC3339), terminal.FormatBytes(r.Size)
 	if r.Broken {
-		return []string{r.Chain, "up to " + last, fmt.Sprint("up to ", r.LastRevision), "NOT RESTORABLE: run cleatctl backup verify " + r.Chain}
+		return []string{r.Chain, "up to " + last, fmt.Sprint("up to ", r.LastRevision), "NOT RESTORABLE: unless a base is being written, run cleatctl backup verify " + r.Chain}
 	}
 	if r.Encrypted {
 		size += ", encrypted"
