@@ -227,6 +227,10 @@ func TestReplay_DoesNotTrustTheTimeOfACutPiece(t *testing.T) {
 		s.wantReplay(Moment{Revision: revision}, revision)
 		s.wantReplay(Moment{Time: timeOf(revision)}, revision)
 	}
+	reached, err := s.open().Replay(t.Context(), Moment{Revision: 3}, s.options(), func(*state.Machine) error { return nil })
+	if err != nil || reached.Time.Before(timeOf(3)) {
+		t.Errorf("a replay to revision 3 has reached %v, %v", reached, err)
+	}
 }
 
 func TestChain_IgnoresAPieceThatLostARace(t *testing.T) {
@@ -241,6 +245,27 @@ func TestChain_IgnoresAPieceThatLostARace(t *testing.T) {
 	s.wantRanges(1, 3)
 	if _, err := s.open().Verify(t.Context(), s.options()); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestRefresh_FindsWhatASlowerWriterBuildsOn(t *testing.T) {
+	s := newSource(t)
+	s.base()
+	s.put(1)
+	tip, pending := s.tip, s.pending
+	slow, late := s.cut()
+	s.put(1)
+	slowTip, slowPending := s.tip, s.pending
+	s.tip, s.pending = tip, Piece{Before: pending.Before, Entries: slices.Concat(pending.Entries, slowPending.Entries)}
+	o, p := s.cut()
+	must(t, s.open().WritePiece(t.Context(), o, p, nil))
+	c := s.open()
+	must(t, c.WritePiece(t.Context(), slow, late, nil))
+	s.tip, s.pending = slowTip, slowPending
+	want := s.piece(1)
+	must(t, c.Refresh(t.Context()), c.Refresh(t.Context()))
+	if got := c.Newest(); got.To != want.To {
+		t.Errorf("the newest object ends at %v, want %v", got.To, want.To)
 	}
 }
 

@@ -141,6 +141,9 @@ func (r *replay) run(ctx context.Context, s *scratch, path []*Object, use func(*
 			break
 		}
 	}
+	if r.at.Revision != 0 { // a piece that was cut for its size has a time before the revision
+		last = path[len(path)-1]
+	}
 	return r.finish(last, use)
 }
 
