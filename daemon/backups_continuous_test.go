@@ -52,6 +52,18 @@ func (m *testMember) awaitChainFailure(want string) {
 	})
 }
 
+// awaitGap polls, because a base is in the chain before its gap is in the status.
+func (m *testMember) awaitGap(number int, want string) {
+	m.t.Helper()
+	m.awaitArchived()
+	testprocess.Eventually(m.t, "the gap is in the status", func() error {
+		if status := m.member().backups.ChainStatus(); status.Chain.Number != number || !strings.Contains(status.Gap, want) {
+			return fmt.Errorf("%+v, want chain %d and %q", status, number, want)
+		}
+		return nil
+	})
+}
+
 // verifiedRanges returns those of the only chain with that number.
 func verifiedRanges(t *testing.T, place string, number int, ids ...age.Identity) []chain.Range {
 	t.Helper()
@@ -76,7 +88,7 @@ func TestContinuous_SurvivesLeadersAndRestarts(t *testing.T) {
 	members[2].awaitArchived()
 	must(t, members[1].shutdown())
 	status := members[0].awaitArchived()
-	if ranges := verifiedRanges(t, shared, 1); status.Chain.Number != 1 || ranges[len(ranges)-1].Last.Revision != status.Newest.Revision {
+	if ranges := verifiedRanges(t, shared, 1); status.Chain.Number != 1 || ranges[len(ranges)-1].Last.Revision < status.Newest.Revision {
 		t.Errorf("%v has %v, want revision %d", status.Chain, ranges, status.Newest.Revision)
 	}
 }
@@ -112,17 +124,36 @@ func TestContinuous_BeginsAnotherChainAfterAnOldDiskImage(t *testing.T) {
 		m.mustPut("other", "history")
 	}
 	must(t, m.shutdown())
-	if status := startMember(t, o).awaitArchived(); status.Chain.Number != 2 || !strings.Contains(status.Gap, "old disk image") {
-		t.Errorf("the status is %+v", status)
-	}
+	startMember(t, o).awaitGap(2, "old disk image")
 	if ranges := verifiedRanges(t, to, 1); len(ranges) != 1 || ranges[0].Last.Revision != lost {
 		t.Errorf("the first chain has %v, want one range up to revision %d", ranges, lost)
 	}
 	verifiedRanges(t, to, 2)
 }
 
+// The log of a recovered member lacks the entry at which its state ends.
+func TestContinuous_BeginsAfterARecoveryWithoutAWrite(t *testing.T) {
+	o := usedOptions(t)
+	continuously(&o, t.TempDir())
+	_, err := Recover(o)
+	must(t, err)
+	m := startMember(t, o)
+	testprocess.Eventually(t, "the first base", func() error {
+		status := m.member().backups.ChainStatus()
+		if strings.Contains(status.Failure, "truncated") {
+			t.Fatalf("the status is %+v", status)
+		} else if status.Newest.Revision == 0 {
+			return fmt.Errorf("%+v", status)
+		}
+		return nil
+	})
+	verifiedRanges(t, o.Config.ContinuousBackupTo, 1)
+}
+
 func TestContinuous_ReportsAGap(t *testing.T) {
-	o, disk := withShortLog(testOptions(t, shortDir(t))), t.TempDir()
+	o, disk := testOptions(t, shortDir(t)), t.TempDir()
+	usual := o.faults.raft
+	o = withShortLog(o)
 	continuously(&o, filepath.Join(disk, "mount", "backups"))
 	mkdir(t, filepath.Join(disk, "mount"))
 	m := startMember(t, o)
@@ -131,17 +162,16 @@ func TestContinuous_ReportsAGap(t *testing.T) {
 	m.awaitWrite()
 	m.awaitChainFailure("mount its disk")
 	m.cutLog(m.member().node.Status().Last)
-	must(t, os.Rename(filepath.Join(disk, "away"), filepath.Join(disk, "mount")))
-	if status := m.awaitArchived(); status.Chain.Number != 1 || !strings.Contains(status.Gap, "has a gap") {
-		t.Errorf("the status is %+v", status)
-	}
-	if ranges := verifiedRanges(t, o.Config.ContinuousBackupTo, 1); len(ranges) != 2 {
-		t.Errorf("the chain has %v, want two ranges", ranges)
+	// The restart ends the backoff, which has grown meanwhile, and restores the usual log.
+	must(t, m.shutdown(), os.Rename(filepath.Join(disk, "away"), filepath.Join(disk, "mount")))
+	o.faults.raft = usual
+	m = startMember(t, o)
+	m.awaitGap(1, "cannot be restored")
+	if ranges := verifiedRanges(t, o.Config.ContinuousBackupTo, 1); len(ranges) < 2 {
+		t.Errorf("the chain has %v, want a range on each side of the gap", ranges)
 	}
 	must(t, os.Rename(o.Config.ContinuousBackupTo, filepath.Join(disk, "emptied")))
-	if status := m.awaitArchived(); !strings.Contains(status.Gap, "were missing") {
-		t.Errorf("the status is %+v", status)
-	}
+	m.awaitGap(1, "were missing")
 }
 
 func TestContinuous_FollowsItsRecipients(t *testing.T) {

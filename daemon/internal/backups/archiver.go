@@ -51,6 +51,7 @@ type archiver struct {
 	retry      backoff.Delay // of a job
 	jobAfter   time.Time     // when the job began, or when the next one may
 	pruned     time.Time
+	based      bool // the last job has written a base
 }
 
 const (
@@ -107,7 +108,7 @@ func (a *archiver) isDue() bool {
 		return a.writes && a.failure == nil && a.hasBacklog()
 	}
 	return a.isBehind() || a.failure != nil || time.Since(a.listed) > relistInterval ||
-		a.job == nil && (a.newest == nil || a.continuous.renewBase.Load() || a.writes && (a.jobFailure != nil || a.needsBase()))
+		a.job == nil && (a.newest == nil || a.newest.To != a.tip.To || a.continuous.renewBase.Load() || a.writes && (a.jobFailure != nil || a.needsBase()))
 }
 
 var errNoQuorum = errors.New("this member cannot catch up with the cluster")

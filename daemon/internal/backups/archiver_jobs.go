@@ -11,13 +11,14 @@ import (
 
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/internal/chain"
-	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
 )
 
 // Bases and pruning may take an hour, so they run beside the pieces, one at a time.
 
 // startJob starts the job that is due, if any. Only a member that a quorum confirms runs one.
-// A write that fails never keeps it from pruning, because the target may be full.
+// Pruning waits for no failing write, because the target may be full, and for at most one base,
+// because under heavy writes the next one is always due.
 func (a *archiver) startJob(ctx context.Context) error {
 	renew := a.continuous.renewBase.Load()
 	if a.needsBase() && time.Since(a.listed) > a.config.ContinuousBackupEvery { // another member may have written one
@@ -26,7 +27,7 @@ func (a *archiver) startJob(ctx context.Context) error {
 		}
 	}
 	prune := time.Since(a.pruned) >= relistInterval
-	base := (renew || a.needsBase()) && (!prune || a.failure == nil)
+	base := (renew || a.needsBase()) && (!prune || a.failure == nil && !a.based)
 	if !base && !prune {
 		return nil
 	}
@@ -65,7 +66,7 @@ func (a *archiver) finishJob(err error) {
 	default:
 		a.retry.Reset()
 	}
-	a.job, a.base, a.jobFailure = nil, nil, err
+	a.job, a.base, a.based, a.jobFailure = nil, nil, a.base != nil && err == nil, err
 }
 
 // prepareBase takes a checkpoint, and ends a piece there.
@@ -75,14 +76,10 @@ func (a *archiver) prepareBase(ctx context.Context) (job func(context.Context) e
 		return nil, err
 	}
 	o := chain.Object{Moment: chain.Moment{Revision: head.Revision, Time: a.now()}, Uptime: a.Machine.Uptime()}
-	term, err := a.termAt(head.Index)
-	if err == nil {
-		err = a.writePiecesTo(ctx, head, o.Time)
-	}
-	if err != nil {
+	if err := a.writePiecesTo(ctx, head, o.Time); err != nil {
 		return nil, errors.Join(err, checkpoint.Close())
 	}
-	o.To = a.position(head.Index, term, head.Digest)
+	o.To = a.positionOf(head)
 	o.Size, _ = a.Store.Size()
 	if a.tip == nil {
 		a.tip = new(o)
@@ -105,14 +102,20 @@ func (a *archiver) prepareBase(ctx context.Context) (job func(context.Context) e
 	}, nil
 }
 
-func (a *archiver) termAt(index uint64) (uint64, error) {
-	if last := a.Node.LastApplied(); last.Index == index {
-		return last.Term, nil
+// positionOf may give a later term if the log no longer has the entry, as after a recovery.
+// No piece can end there then.
+func (a *archiver) positionOf(head state.Head) chain.Position {
+	if a.tip != nil && a.tip.To.Index == head.Index {
+		return a.tip.To
 	}
-	for e, err := range a.Node.AppliedEntries(index - 1) {
-		return e.Term, err
+	term := a.Node.LastApplied().Term
+	for e, err := range a.Node.AppliedEntries(head.Index - 1) {
+		if err == nil {
+			term = e.Term
+		}
+		break
 	}
-	return 0, raft.ErrTruncated
+	return a.position(head.Index, term, head.Digest)
 }
 
 // basePause throttles a base. It ends one that takes the reserve, because a checkpoint keeps
