@@ -174,6 +174,24 @@ func TestContinuous_ReportsAGap(t *testing.T) {
 	m.awaitGap(1, "were missing")
 }
 
+func TestContinuous_FindsItsChainOnADiskThatIsMountedLate(t *testing.T) {
+	o, disk := withShortLog(testOptions(t, shortDir(t))), t.TempDir()
+	mount, away := filepath.Join(disk, "mount"), filepath.Join(disk, "away")
+	continuously(&o, filepath.Join(mount, "backups"))
+	mkdir(t, mount)
+	m := startMember(t, o)
+	first := filepath.Join(o.Config.ContinuousBackupTo, m.awaitArchived().Chain.String())
+	must(t, m.shutdown(), os.CopyFS(strings.TrimSuffix(first, "1")+"2", os.DirFS(first)), os.Rename(mount, away))
+	m = startMember(t, o)
+	m.awaitWrite()
+	m.awaitChainFailure("mount its disk")
+	m.cutLog(m.member().node.Status().Last)
+	must(t, os.Rename(away, mount))
+	if status := m.awaitArchived(); status.Chain.Number != 2 {
+		t.Errorf("it continues %v, which may have another history", status.Chain)
+	}
+}
+
 func TestContinuous_FollowsItsRecipients(t *testing.T) {
 	o, to := usedOptions(t), t.TempDir()
 	continuously(&o, to)

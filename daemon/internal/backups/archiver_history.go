@@ -38,8 +38,9 @@ func (a *archiver) look(ctx context.Context) (err error) {
 	if err := a.loadSalt(ctx); err != nil {
 		return err
 	}
+	// An empty first chain is chosen again: a disk that was not mounted may have later ones.
 	related := foreign
-	if a.chain != nil {
+	if a.chain != nil && (a.chain.Tip() != nil || a.base != nil || a.chain.Number > 1) {
 		if time.Since(a.listed) > relistInterval {
 			err = a.relist(ctx)
 		} else {
