@@ -37,7 +37,7 @@ func NewMachine(name string) *Machine {
 
 // SetClock sets the speed of the clock, and how far the time of day is wrong.
 func (m *Machine) SetClock(rate float64, offset time.Duration) {
-	m.rate, m.offset = rate, offset
+	m.rate, m.offset, clockWasWrong = rate, offset, clockWasWrong || rate != 1 || offset != 0
 	for _, p := range m.processes {
 		p.group.SetClock(rate, int64(offset))
 	}

@@ -46,6 +46,7 @@ type cluster struct {
 
 	firstCluster uint64 // the ID of the one that the workload knows
 	backups      *backups
+	chains       *chains  // nil: no continuous backup
 	spare        *machine // for copies of data directories
 	spareInUse   bool
 	witness      *witness // nil until the disasters begin
@@ -56,7 +57,9 @@ type cluster struct {
 }
 
 func newCluster(p *plan, log io.Writer) *cluster {
+	backups := drawBackups(p)
 	c := &cluster{
+		backups: backups, chains: drawChains(p, backups),
 		plan: p, journal: newJournal(log), certificates: map[string]*issuance{}, probes: map[*machine]*grpc.ClientConn{}, ended: make(chan struct{}),
 		report: result.Report{Seed: p.seed, Focus: p.focus.name, Plan: p.String(), Reached: map[string]int{}},
 		settings: map[string]string{
@@ -65,11 +68,10 @@ func newCluster(p *plan, log io.Writer) *cluster {
 		},
 	}
 	c.consensus = consensus.New(consensus.Config{Fail: c.fail, Reach: c.reach, Outside: host.Outside, Now: host.Now, Loyalty: p.timeout / 2})
-	c.backups = drawBackups(p)
 	if p.certificateLife > 0 {
 		c.settings["cert-ttl"] = p.certificateLife.String()
 	}
-	for _, state := range slices.Concat(rareStates, corruptionStates, spaceStates, backupStates, disasterStates, fleetStates, repairStates, consensus.States, workload.States) {
+	for _, state := range slices.Concat(rareStates, corruptionStates, spaceStates, backupStates, chainStates, disasterStates, fleetStates, repairStates, consensus.States, workload.States) {
 		c.report.Reached[state] = 0
 	}
 	p.space.configure(c.settings)
@@ -81,6 +83,7 @@ func newCluster(p *plan, log io.Writer) *cluster {
 func (c *cluster) run() {
 	defer c.end()
 	c.logf("%s", c.plan)
+	go c.watchChains()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	if err := c.form(ctx); err != nil {
@@ -100,10 +103,11 @@ func (c *cluster) run() {
 	c.finishClients()
 	c.checkBackups()
 	c.checkAgentFailover()
-	c.checkCorruptionAlarm()
 	if t := c.plan.tuning; t.hashInterval == 0 && t.retention == 0 { // disasters need writes, and the whole history
 		c.playDisasters()
 	}
+	c.checkChains(c.members())
+	c.checkCorruptionAlarm()
 }
 
 func (c *cluster) end() {

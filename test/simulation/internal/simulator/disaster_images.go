@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 )
@@ -43,6 +44,7 @@ func (a *aftermath) rollBack(members []*machine, beforeCrash func()) {
 		m.served = served{}
 		a.loseBackups(m.backupFolder(), lost.id, kept)
 	}
+	checkChains := a.forkChains(members, lost.id)
 	restart()
 	kept = a.found(members[0], kept).Header.Revision
 	a.insist(ruleOtherHistory, "the backups of the lost writes", func(context.Context) error {
@@ -56,4 +58,28 @@ func (a *aftermath) rollBack(members []*machine, beforeCrash func()) {
 	})
 	resume()
 	a.write(int(lost.revision()-kept) + 1)
+	checkChains(kept)
+}
+
+// forkChains is called while a cluster is stopped, and check when it has overtaken what it has
+// lost. The server may be away in between, unless the logs are too short to show the loss then.
+func (a *aftermath) forkChains(members []*machine, cluster uint64) (check func(kept int64)) {
+	s := a.chains
+	if s == nil {
+		return func(int64) {}
+	}
+	before, mount := chainEnds(cluster), nothing
+	if a.plan.sizes.snapshot >= 64<<10 && a.oneIn(2) {
+		mount = s.unmount()
+	}
+	return func(kept int64) {
+		mount()
+		a.awaitChains(members)
+		after := chainEnds(cluster)
+		for _, name := range slices.Sorted(maps.Keys(before)) {
+			if before[name] > kept && after[name] != before[name] {
+				a.failf(ruleLostChain, "%s ended with the lost revision %d, and now with %d", name, before[name], after[name])
+			}
+		}
+	}
 }

@@ -155,6 +155,10 @@ func (c *cluster) playFork() {
 	f.checkFollowers(term)
 	f.checkLoneCopy(late)
 	f.checkOutcome()
+	if c.chains != nil {
+		serving := sides(slices.Concat(f.originals, f.copies))
+		c.checkChains(slices.Concat(serving[originalSide], serving[copiedSide]))
+	}
 	f.rebootDiverged()
 }
 

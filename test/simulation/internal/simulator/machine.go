@@ -151,6 +151,7 @@ func (m *machine) options(p *host.Process) (daemon.Options, error) {
 	load := func() (settings.Config, error) {
 		config, err := settings.Load(os.DevNull, nil, m.flags(p))
 		m.scheduleBackups(&config)
+		m.archiveLog(&config)
 		return config, err
 	}
 	config, err := load()

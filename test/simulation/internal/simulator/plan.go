@@ -133,7 +133,7 @@ func (p *plan) wantsAny() bool {
 
 // features are what a run can be told to have, beside a focus, faults and disasters.
 var features = []string{
-	"automatic compaction", "corruption check", "forming", "lag", "lease checkpoints", "little memory", "long keys", "quota",
+	"automatic compaction", "continuous backup", "corruption check", "forming", "lag", "lease checkpoints", "little memory", "long keys", "quota",
 	"short certificates", "slow followers", "small disks", "tenants",
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
@@ -56,4 +57,16 @@ func (w *Workload) Locate(s Snapshot) (first, last int, err error) {
 		return 0, 0, fmt.Errorf("revision %d never had the auth revision %d with the leases %x", s.Revision, s.AuthRevision, s.Leases)
 	}
 	return first, last, nil
+}
+
+// Revision returns the newest one of the model.
+func (w *Workload) Revision() (revision int64) {
+	w.locked(func() { revision = w.revision() })
+	return revision
+}
+
+// MadeAt returns a time before which no member had a revision of the model.
+func (w *Workload) MadeAt(revision int64) (at time.Duration) {
+	w.locked(func() { at = w.madeAt[revision] })
+	return at
 }
