@@ -96,7 +96,7 @@ func (a *archiver) prepareBase(ctx context.Context) (job func(context.Context) e
 		if gap != "" {
 			a.log.Error(gap)
 			a.continuous.gaps.Add(1)
-			a.continuous.update(func() { a.continuous.status.Gap = gap })
+			a.continuous.update(func() { a.continuous.status.Gap, a.continuous.gapAt = gap, time.Now() })
 		}
 		return nil
 	}, nil

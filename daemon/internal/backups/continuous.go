@@ -43,7 +43,7 @@ type ChainStatus struct {
 	Exposure time.Duration // at most the changes of this time are not in the backup
 	Newest   chain.Moment  // that can be restored; zero if there is none
 	Failure  string
-	Gap      string // the last gap or fork that this process has found
+	Gap      string // the last gap or fork that this process has found, for a day
 }
 
 // continuous is the part of the Service that outlives an archiver.
@@ -52,7 +52,8 @@ type continuous struct {
 	gaps      atomic.Int64
 
 	mu      sync.Mutex
-	status  ChainStatus  // without Exposure
+	status  ChainStatus // without Exposure
+	gapAt   time.Time
 	covered time.Time    // all changes before it can be restored
 	index   uint64       // and all entries up to this one
 	changes []seenChange // after index, the oldest first
@@ -77,6 +78,9 @@ func (s *Service) ChainStatus() (status ChainStatus) {
 	s.continuous.update(func() {
 		if status = s.continuous.status; status.To != "" && s.Machine.LastChange() > s.continuous.index {
 			status.Exposure = time.Since(s.continuous.covered)
+		}
+		if time.Since(s.continuous.gapAt) > 24*time.Hour {
+			status.Gap = ""
 		}
 	})
 	return status
