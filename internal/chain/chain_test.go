@@ -340,6 +340,26 @@ func TestChain_HasRangesAroundAGap(t *testing.T) {
 	}
 }
 
+func TestVerify_TakesAnInterruptedBaseForAPartOfTheGap(t *testing.T) {
+	s := newSource(t)
+	s.base()
+	s.piece(1)
+	s.put(1)
+	interrupted, _ := s.cut()
+	s.put(1)
+	o, p := s.cut()
+	o.Early = true
+	must(t, s.open().WritePiece(t.Context(), o, p, nil))
+	_, err := s.replay(Moment{})
+	s.wantBroken(err, interrupted.To.String(), 2)
+	s.put(1)
+	s.base()
+	s.wantRanges(1, 2, 5, 5)
+	if _, err := s.open().Verify(t.Context(), s.options()); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestVerify_DecryptsWhatItCan(t *testing.T) {
 	s := newSource(t)
 	old := s.encrypt()

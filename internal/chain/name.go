@@ -54,7 +54,7 @@ func (m Moment) String() string {
 // Object is a piece or a base. These are the names, of which the first two end with .age if
 // the content is encrypted:
 //
-//	TO-rREVISION-TIME-FROM-HASH.piece.zst
+//	TO-rREVISION-TIME-FROM-HASH[.early].piece.zst
 //	TO-RANDOM.base.zst
 //	TO-rREVISION-TIME-uUPTIME-kKEYS-RANDOM-HASH.verified     empty; a base counts only with it
 type Object struct {
@@ -65,6 +65,7 @@ type Object struct {
 	Moment
 	Size      int64
 	Encrypted bool
+	Early     bool          // a piece that was written while From could not be restored, as during the base after a gap
 	Uptime    time.Duration // of the cluster, in whole seconds; only of a base
 	Keys      uint32        // see [Keys.Fingerprint]; only of a base
 
@@ -83,9 +84,12 @@ const (
 // Name is that of the content.
 func (o *Object) Name() string {
 	var name string
-	if o.Base {
+	switch {
+	case o.Base:
 		name = fmt.Sprintf("%v-%016x.base.zst", o.To, o.random)
-	} else {
+	case o.Early:
+		name = fmt.Sprintf("%s-%v-%x.early.piece.zst", o.stem(), o.From, o.hash[:])
+	default:
 		name = fmt.Sprintf("%s-%v-%x.piece.zst", o.stem(), o.From, o.hash[:])
 	}
 	if o.Encrypted {
@@ -123,7 +127,7 @@ func parseName(name string) *Object {
 		o.Uptime, o.Keys, o.random = time.Duration(number("u", 10))*time.Second, uint32(number("k", 16)), number("", 16)
 		o.From, o.Encrypted = o.To, o.Keys != 0
 	} else {
-		o.From, o.Encrypted = position(), strings.HasSuffix(suffix, ".age")
+		o.From, o.Early, o.Encrypted = position(), strings.HasPrefix(suffix, "early."), strings.HasSuffix(suffix, ".age")
 	}
 	hash, _ := hex.DecodeString(rest)
 	copy(o.hash[:], hash)

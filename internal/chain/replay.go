@@ -61,12 +61,14 @@ func (c *Chain) pathTo(at Moment) (path []*Object, before Moment, err error) {
 }
 
 // missingAfter names the object that is missing after the last one of a range, although others
-// build on it. It returns nil at the chain's end, and before a gap.
+// build on it. It returns nil at the chain's end, and before a gap, which includes the pieces of a
+// base that was never completed.
 func (c *Chain) missingAfter(last *Object) *BrokenError {
-	if next := c.search(last.To.Index + 1); next < len(c.objects) && c.objects[next].first == nil {
-		return &BrokenError{Object: c.path(c.objects[next].From.String() + "-*"), Latest: last.Moment, Err: errMissing}
+	rest := c.objects[c.search(last.To.Index+1):]
+	if len(rest) == 0 || rest[0].first != nil || rest[0].Early && last != c.Newest() {
+		return nil
 	}
-	return nil
+	return &BrokenError{Object: c.path(rest[0].From.String() + "-*"), Latest: last.Moment, Err: errMissing}
 }
 
 // Replay builds the state at a moment, and calls use with it. A time after the chain's end means

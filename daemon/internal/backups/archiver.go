@@ -188,6 +188,7 @@ func (a *archiver) writePiecesTo(ctx context.Context, head state.Head, now time.
 			continue
 		}
 		o := &chain.Object{From: a.tip.To, To: a.position(e.Index, e.Term, digest), Moment: a.tip.Moment}
+		o.Early = a.newest == nil || a.newest.To != o.From
 		if piece.After = digest; e.Index == head.Index {
 			if digest != head.Digest {
 				return fmt.Errorf("the log up to entry %d does not have the digest of the state", e.Index)
@@ -197,7 +198,7 @@ func (a *archiver) writePiecesTo(ctx context.Context, head state.Head, now time.
 		if err := a.chain.WritePiece(ctx, o, piece, a.keys); err != nil {
 			return err
 		}
-		if a.newest != nil && a.newest.To == o.From {
+		if !o.Early {
 			a.newest = o
 		}
 		if a.tip, a.written = o, o.To; e.Index == head.Index {
