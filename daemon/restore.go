@@ -40,7 +40,7 @@ type RestoreOptions struct {
 	BumpRevision  int64            // added to the snapshot's revision; all earlier revisions are compacted
 
 	// AtRevision or AtTime selects an earlier moment than the latest. Then, and for a chain,
-	// a BumpRevision of zero means a billion above all backups, unless KeepHistory is set.
+	// a BumpRevision of zero means far above all backups, unless KeepHistory is set.
 	AtRevision  int64
 	AtTime      time.Time
 	KeepHistory bool
@@ -63,8 +63,11 @@ type RestoreOptions struct {
 // which is read several times.
 type RestoreProgress struct{ Done, Total atomic.Int64 }
 
-// revisionMargin exceeds what a cluster can have written after its last backup.
-const revisionMargin = 1_000_000_000
+// revisionMargin exceeds what a cluster can have written after its last backup. It grows faster
+// than a cluster writes, so a restore also starts above an earlier one that saved no backup.
+func revisionMargin() int64 {
+	return max(1e9, int64(time.Since(time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC))/(10*time.Microsecond)))
+}
 
 // RestoreResult describes the restored cluster.
 type RestoreResult struct {
@@ -161,7 +164,7 @@ func (r *RestoreOptions) check(snapshot *source.Result) (backup.Contents, *pki.B
 		if snapshot.Highest > 1<<60 { // a file's name may have any number
 			return found, nil, fmt.Errorf("%w above %d", backup.ErrRevisionBump, snapshot.Highest)
 		}
-		r.BumpRevision = max(snapshot.Highest-found.Revision, 0) + revisionMargin
+		r.BumpRevision = max(snapshot.Highest-found.Revision, 0) + revisionMargin()
 	}
 	trust, err := checkCA(snapshot.Reader, *r)
 	return found, trust, err

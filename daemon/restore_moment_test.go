@@ -143,14 +143,31 @@ func (h mishap) checkBucket(t *testing.T) {
 	if done, err := Restore(o, r); err != nil || done.SourceRevision != h.last {
 		t.Errorf("%s: %+v, %v", r.File, done, err)
 	}
+
+	entries, err = os.ReadDir(h.snapshots)
+	must(t, err)
+	for _, e := range entries {
+		content, err := os.ReadFile(filepath.Join(h.snapshots, e.Name()))
+		must(t, errors.Join(err, bucket.Put(t.Context(), "snapshots/"+e.Name(), bytes.NewReader(content), int64(len(content)))))
+	}
+	r.File, r.AtRevision, o.Config.DataDir = place+"/snapshots", h.good, shortDir(t)
+	if _, err := Restore(o, RestoreOptions{File: r.File}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "--identity") {
+		t.Errorf("%s without an identity: %v", r.File, err)
+	}
+	if done, err := Restore(o, r); err != nil || done.SourceRevision != h.good || done.Warnings != nil {
+		t.Errorf("%s: %+v, %v", r.File, done, err)
+	}
 }
 
 func TestRestore_GoesBackWithoutRevivingCertificatesOrRevisions(t *testing.T) {
 	h := newMishap(t)
+	seen := h.last + 1e9
 	for _, from := range []string{h.chains, h.snapshots} {
-		if done := h.check(t, RestoreOptions{File: from, AtRevision: h.good}); done.Revision != h.last+revisionMargin || done.Warnings != nil {
-			t.Errorf("%+v", done)
+		done := h.check(t, RestoreOptions{File: from, AtRevision: h.good})
+		if done.Revision <= seen || done.Warnings != nil {
+			t.Errorf("after clients have seen revision %d: %+v", seen, done)
 		}
+		seen = done.Revision
 		if _, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: from}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "--identity") {
 			t.Errorf("without an identity: %v", err)
 		}
@@ -165,7 +182,7 @@ func TestRestore_GoesBackWithoutRevivingCertificatesOrRevisions(t *testing.T) {
 	}
 
 	latest := RestoreOptions{File: h.chains, Identity: []byte(h.identity.String())}
-	if done, err := Restore(testOptions(t, shortDir(t)), latest); err != nil || done.SourceRevision != h.last || done.Revision != h.last+revisionMargin {
+	if done, err := Restore(testOptions(t, shortDir(t)), latest); err != nil || done.SourceRevision != h.last || done.Revision < h.last+1e9 {
 		t.Errorf("the latest: %+v, %v", done, err)
 	}
 	h.checkBucket(t)
@@ -178,5 +195,16 @@ func TestRestore_GoesBackWithoutRevivingCertificatesOrRevisions(t *testing.T) {
 	done := h.check(t, RestoreOptions{File: filepath.Dir(h.lastPieces[0]), AtRevision: h.good, KeepHistory: true})
 	if done.Revision != h.good || !strings.Contains(fmt.Sprint(done.Warnings), piece) {
 		t.Errorf("before the corrupt piece: %+v", done)
+	}
+
+	must(t, os.CopyFS(h.chains, os.DirFS(h.snapshots)))
+	latest.File = filepath.Dir(h.lastPieces[0])
+	_, err = Restore(testOptions(t, shortDir(t)), latest)
+	_, advice, _ := strings.Cut(fmt.Sprint(err), "restore the later snapshot ")
+	if _, failed := fmt.Sscanf(advice, "%q with --at %d", &latest.File, &latest.AtRevision); failed != nil || !errors.Is(err, ErrConfig) {
+		t.Fatalf("a broken chain beside a later snapshot: %v", err)
+	}
+	if done, err := Restore(testOptions(t, shortDir(t)), latest); err != nil || done.SourceRevision != h.last || done.Revision < h.last+1e9 {
+		t.Errorf("as advised: %+v, %v", done, err)
 	}
 }

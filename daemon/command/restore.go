@@ -61,7 +61,7 @@ the newest backup, so revoked certificates stay revoked. --output writes the mom
 as an etcd snapshot instead, and touches no member.
 
 Clients that remember revisions, such as Kubernetes, must not see one twice. With --at
-or a continuous backup, the new cluster therefore starts a billion revisions above all
+or a continuous backup, the new cluster therefore starts far above the revisions of all
 backups, with the earlier ones compacted; --bump-revision 0 keeps the history instead.
 For a whole snapshot, use --bump-revision and --mark-compacted.
 
@@ -194,7 +194,7 @@ func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
 	end := reportProgress(c.Int(progressFlag), o.Progress)
 	r, err := source.Write(context.Background(), source.Request{
 		Name: o.File, At: source.Moment{Revision: o.AtRevision, Time: o.AtTime}, Identities: identities, SkipHashCheck: o.SkipHashCheck,
-		Config: &m.config, Done: &o.Progress.Done, Total: &o.Progress.Total,
+		Config: &m.config, Done: &o.Progress.Done, Total: &o.Progress.Total, KeysOnly: c.IsSet(progressFlag), // for cleatctl undo
 	}, path)
 	if end(); err != nil {
 		return source.Advise(err)

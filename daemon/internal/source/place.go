@@ -45,19 +45,19 @@ type place struct {
 // candidate is a snapshot or a chain. Of a snapshot with a name of the user's choice, only
 // the name is known.
 type candidate struct {
-	name                string
-	cluster             uint64
-	end                 Moment
-	size                int64
-	encrypted, diverged bool
-	chain               *chain.Chain
-	limit               Moment // up to which a broken chain is read
+	name     string
+	cluster  uint64
+	end      Moment
+	size     int64
+	diverged bool
+	chain    *chain.Chain
+	limit    Moment // up to which a broken chain is read
 }
 
 func (c *candidate) isChain() bool { return c.chain != nil }
 
 func snapshotCandidate(b archive.Backup) *candidate {
-	return &candidate{name: b.Name(), cluster: b.Cluster, end: Moment{Revision: b.Revision, Time: b.Time}, size: b.Size, encrypted: b.Encrypted, diverged: b.Diverged}
+	return &candidate{name: b.Name(), cluster: b.Cluster, end: Moment{Revision: b.Revision, Time: b.Time}, size: b.Size, diverged: b.Diverged}
 }
 
 // insert keeps candidates in the order of their revisions, and then of their times.

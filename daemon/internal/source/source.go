@@ -58,6 +58,7 @@ type Request struct {
 	At            Moment
 	Identities    []age.Identity
 	SkipHashCheck bool
+	KeysOnly      bool             // the result may have the CA of the moment, which saves a replay
 	Config        *settings.Config // for a bucket
 	Done, Total   *atomic.Int64    // bytes; Total includes two reads of the result
 
@@ -87,10 +88,6 @@ func Open(ctx context.Context, r Request) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if chosen.encrypted && len(r.Identities) == 0 {
-		_, err := agefile.Decrypt(nil, nil)
-		return nil, fmt.Errorf("%s: %w", p.path(chosen), err)
-	}
 	result := &Result{Name: p.path(chosen), Cluster: chosen.cluster, DatedLater: p.datedLater}
 	if r.At == (Moment{}) && !chosen.isChain() {
 		result.snapshot, err = p.open(ctx, chosen, 2)
@@ -117,29 +114,47 @@ func (p *place) convert(ctx context.Context, chosen *candidate, result *Result) 
 	if errors.Is(err, chain.ErrOutOfRange) {
 		return fmt.Errorf("%w%s", err, p.alternatives(chosen))
 	}
+	if broken, ok := errors.AsType[*chain.BrokenError](err); ok {
+		return p.adviseOnBroken(broken)
+	}
 	if err == nil && !p.At.Time.IsZero() && result.Reached.Revision >= p.last && (p.named != nil || chosen == p.all[len(p.all)-1]) {
 		p.warn("the backup has no change after %s, so its latest state was restored", result.Reached)
 	}
 	return err
 }
 
+// adviseOnBroken names the latest state that can be restored instead.
+func (p *place) adviseOnBroken(err *chain.BrokenError) error {
+	advice := "choose another moment or another backup"
+	if err.Latest.Revision != 0 {
+		advice = fmt.Sprintf("restore it with --at %d", err.Latest.Revision)
+	}
+	for _, c := range p.family {
+		if !c.isChain() && c.end.Revision > err.Latest.Revision { // --at raises the revision
+			advice = fmt.Sprintf("restore the later snapshot %q with --at %d, or an earlier moment", p.path(c), c.end.Revision)
+		}
+	}
+	return fmt.Errorf("%w: %w; %s", settings.ErrConfig, err, advice)
+}
+
 // newestLedger returns a snapshot with the ledger of the newest readable backup. It returns
-// none if that is the chosen backup as it is converted.
+// none if that is not newer than what the chosen backup has at the moment.
 func (p *place) newestLedger(ctx context.Context, chosen *candidate) (snapshot, error) {
-	for rest := slices.Clone(p.family); len(rest) > 0; {
+	for rest := slices.Clone(p.family); len(rest) > 0 && !p.KeysOnly; {
 		c := rest[len(rest)-1]
-		if rest = rest[:len(rest)-1]; c == chosen && (!c.isChain() || p.wantsEnd(c)) {
+		if c == chosen && (!c.isChain() || p.wantsEnd(c)) || !slices.Contains(rest, chosen) && before(c.end, p.At) {
 			break
 		}
+		rest = rest[:len(rest)-1]
 		s, err := p.ledgerOf(ctx, c)
 		broken, isBroken := errors.AsType[*chain.BrokenError](err)
-		switch {
-		case !isBroken && !errors.Is(err, file.ErrDamaged) && !errors.Is(err, file.ErrNoChecksum) && !errors.Is(err, file.ErrNotSnapshot):
-			return s, err
-		case isBroken && (c.limit != Moment{} || c == chosen && before(broken.Latest, p.At)):
-			return s, err
-		case isBroken && broken.Latest.Revision != 0: // by time, because a revocation raises no revision
+		switch locked := errors.Is(err, agefile.ErrIdentity); {
+		case locked && p.named == nil:
+			return s, fmt.Errorf("%w; if that key is lost, accept an older CA by restoring %q", err, p.path(chosen))
+		case isBroken && broken.Latest.Revision != 0 && c.limit == Moment{}: // by time, because a revocation raises no revision
 			rest = insert(rest, &candidate{name: c.name, chain: c.chain, end: broken.Latest, limit: Moment{Time: broken.Latest.Time}})
+		case !locked && !isBroken && !errors.Is(err, file.ErrDamaged) && !errors.Is(err, file.ErrNoChecksum) && !errors.Is(err, file.ErrNotSnapshot):
+			return s, err
 		}
 		p.warn("the CA may lack its last changes, so repeat recent revocations: %v", err)
 	}
@@ -208,11 +223,6 @@ func Advise(err error) error {
 	case errors.Is(err, context.Canceled):
 		return errors.New("interrupted; nothing was restored")
 	}
-	if broken, ok := errors.AsType[*chain.BrokenError](err); ok && broken.Latest.Revision != 0 {
-		return fmt.Errorf("%w: %w; restore it with --at %d", settings.ErrConfig, err, broken.Latest.Revision)
-	} else if ok {
-		return fmt.Errorf("%w: %w; choose another moment or another backup", settings.ErrConfig, err)
-	}
 	for _, known := range []struct {
 		err    error
 		advice string
@@ -223,7 +233,7 @@ func Advise(err error) error {
 		{backup.ErrNewerVersion, "; install a newer cleatd"},
 		{backup.ErrRevisionBump, "; use a smaller --bump-revision"},
 		{pki.ErrNoCA, ": it is from etcd or an old version of cleat; without --cluster-key the new cluster creates a new CA"},
-		{pki.ErrClusterKey, "; --cluster-key needs the key that was in use when the snapshot was saved"},
+		{pki.ErrClusterKey, "; --cluster-key needs the key that was in use when the snapshot was saved, or with --at, the newest backup"},
 		{pki.ErrSealed, "; copy it again, or use an older one"},
 		{pki.ErrFormat, "; install a newer cleatd"},
 		{ErrWhich, ""},

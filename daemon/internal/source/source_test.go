@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -166,7 +167,7 @@ func TestWrite_KeepsAnExistingFile(t *testing.T) {
 
 func TestWrite_LedgerOfAnEncryptedOrCorruptSnapshot(t *testing.T) {
 	dir := t.TempDir()
-	saveHistory(t, dir, 2, 4, true)
+	oldest := saveHistory(t, dir, 2, 4, true)
 	saveHistory(t, dir, 2, 6, true)
 	plain, err := os.ReadFile(saveHistory(t, t.TempDir(), 2, 8, true))
 	must(t, err)
@@ -183,6 +184,16 @@ func TestWrite_LedgerOfAnEncryptedOrCorruptSnapshot(t *testing.T) {
 		if _, err := write(t, r); !errors.Is(err, settings.ErrConfig) || !strings.Contains(err.Error(), "--identity") {
 			t.Errorf("%+v: %v", r, err)
 		}
+	}
+	_, err = write(t, Request{Name: dir, At: Moment{Revision: 3}})
+	if !strings.HasSuffix(err.Error(), strconv.Quote(oldest)) {
+		t.Errorf("no advice for a lost identity: %v", err)
+	}
+	if w, err := write(t, Request{Name: oldest, At: Moment{Revision: 3}}); err != nil || w.ledger != "6" || !strings.Contains(fmt.Sprint(w.Warnings), "--identity") {
+		t.Errorf("a named snapshot without the identity: %+v with ledger %s, %v", w.Result, w.ledger, err)
+	}
+	if w, err := write(t, Request{Name: dir, At: Moment{Revision: 3}, KeysOnly: true}); err != nil || w.ledger != "4" || w.Warnings != nil {
+		t.Errorf("only the keys: %+v with ledger %s, %v", w.Result, w.ledger, err)
 	}
 	r := Request{Name: dir, At: Moment{Revision: 3}, Identities: []age.Identity{right}}
 	if w, err := write(t, r); err != nil || w.ledger != "8" || w.Highest != 8 || w.Warnings != nil {
