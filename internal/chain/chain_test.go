@@ -360,6 +360,22 @@ func TestVerify_TakesAnInterruptedBaseForAPartOfTheGap(t *testing.T) {
 	}
 }
 
+func TestVerify_MissesACompletedBaseAfterAGap(t *testing.T) {
+	s := newSource(t)
+	s.base()
+	s.put(1)
+	lost := s.base()
+	s.put(1)
+	o, p := s.cut()
+	o.Early = true
+	must(t, s.open().WritePiece(t.Context(), o, p, nil))
+	s.piece(1)
+	s.base()
+	must(t, os.Remove(s.file(lost)))
+	_, err := s.open().Verify(t.Context(), s.options())
+	s.wantBroken(err, lost.To.String(), 4)
+}
+
 func TestVerify_DecryptsWhatItCan(t *testing.T) {
 	s := newSource(t)
 	old := s.encrypt()

@@ -65,7 +65,8 @@ func (c *Chain) pathTo(at Moment) (path []*Object, before Moment, err error) {
 // base that was never completed.
 func (c *Chain) missingAfter(last *Object) *BrokenError {
 	rest := c.objects[c.search(last.To.Index+1):]
-	if len(rest) == 0 || rest[0].first != nil || rest[0].Early && last != c.Newest() {
+	next := slices.IndexFunc(rest, func(o *Object) bool { return o.first != nil || !o.Early })
+	if len(rest) == 0 || next >= 0 && rest[next].first != nil {
 		return nil
 	}
 	return &BrokenError{Object: c.path(rest[0].From.String() + "-*"), Latest: last.Moment, Err: errMissing}
