@@ -91,7 +91,7 @@ func openPlace(ctx context.Context, r Request) (*place, error) {
 		p.named = p.all[i]
 	case isChain:
 		return nil, cmp.Or(err, fmt.Errorf("%w: %s is missing or empty; name the folder above it", ErrWhich, p.Name))
-	case err != nil:
+	case err != nil && !r.KeysOnly:
 		p.warn("cannot look for newer backups, so repeat the revocations since this one: %v", err)
 	}
 	return p, nil
@@ -202,7 +202,7 @@ func (p *place) findFamily() {
 	if !slices.Contains(p.family, p.named) || p.refuseMixture(p.family) != nil {
 		p.family = []*candidate{p.named}
 	}
-	if latest := latestDated(slices.Concat(p.family, p.all)); !slices.Contains(p.family, latest) {
+	if latest := latestDated(slices.Concat(p.family, p.all)); !p.KeysOnly && !slices.Contains(p.family, latest) {
 		p.warn("%s is dated later, but has another history: if it continues this CA, repeat its revocations", latest.name)
 	}
 }

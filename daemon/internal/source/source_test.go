@@ -149,6 +149,9 @@ func TestWrite_ConsidersTheNeighboursOfANamedSnapshot(t *testing.T) {
 	if w, err := write(t, Request{Name: named, At: Moment{Revision: 3}}); err != nil || w.Highest != 5000 || !strings.Contains(fmt.Sprint(w.Warnings), other) {
 		t.Errorf("%+v, %v", w.Result, err)
 	}
+	if w, err := write(t, Request{Name: named, At: Moment{Revision: 3}, KeysOnly: true}); err != nil || w.Warnings != nil {
+		t.Errorf("only the keys: %+v, %v", w.Result, err)
+	}
 }
 
 func TestWrite_RevivesTheLeasesOfLiveKeys(t *testing.T) {
