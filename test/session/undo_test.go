@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -229,12 +230,17 @@ func openTerminal(t *testing.T) (k keyboard) {
 // The backup arrives through a pipe that stays open, so cleatd runs until it is stopped.
 func TestUndoFrom_LeavesNoFileOrProcessAfterASignal(t *testing.T) {
 	t.Parallel()
-	u := startUndoer(t, "put k "+strings.Repeat("v", 100_000))
+	put := "put k " + strings.Repeat("v", 100_000)
+	u := startUndoer(t, put, put, put, put)
 	backup, err := os.ReadFile(u.save())
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, signal := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGKILL} {
+	signals := []syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM, syscall.SIGKILL}
+	if signal.Ignored(syscall.SIGHUP) { // as under nohup, which cleatctl inherits
+		signals = signals[1:]
+	}
+	for _, signal := range signals {
 		reading, writing, err := os.Pipe()
 		if err != nil {
 			t.Fatal(err)
@@ -244,7 +250,7 @@ func TestUndoFrom_LeavesNoFileOrProcessAfterASignal(t *testing.T) {
 		command.Stdin = reading
 		process := testprocess.Start(t, command)
 		_ = reading.Close()
-		if _, err := writing.Write(backup); err != nil { // it is larger than the pipe's buffer
+		if _, err := writing.Write(backup); err != nil { // it exceeds the buffers, so cleatd has unlinked its copy
 			t.Fatal(err)
 		}
 		process.Signal(t, signal)

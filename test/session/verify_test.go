@@ -51,14 +51,19 @@ func (m chainMember) expect(line string, succeeds bool, want string) string {
 	return out
 }
 
+func (m chainMember) await(line, want string) {
+	m.t.Helper()
+	testprocess.Eventually(m.t, line, func() error {
+		_, err := m.check(line, true, want)
+		return err
+	})
+}
+
 // putAndAwait returns when the put is restorable.
 func (m chainMember) putAndAwait(revision int) {
 	m.t.Helper()
 	m.expect("put foo bar", true, "OK")
-	testprocess.Eventually(m.t, "the put is in the backup", func() error {
-		_, err := m.check("backup list", true, fmt.Sprintf(`-chain\d+, \S+ to \S+, revision \d+ to %d, `, revision))
-		return err
-	})
+	m.await("backup list", fmt.Sprintf(`-chain\d+, \S+ to \S+, revision \d+ to %d, `, revision))
 }
 
 func newIdentityFile(t *testing.T) (*age.X25519Identity, string) {
@@ -82,7 +87,7 @@ func TestBackupVerify_ProvesOnlyTheRightIdentity(t *testing.T) {
 	m.expect("backup list", true, ", encrypted\n$")
 	m.expect("backup verify", true, "Hashes match: .*nothing was decrypted.*--identity FILE")
 	m.expect("backup verify --identity "+wrong, false, "encrypted for another key")
-	m.expect("status", true, "backups +continuous, every 1s.*no identity was tested.*was never exported: ")
+	m.await("status", "backups +continuous, every 1s.*would be lost now.*no identity was tested.*was never exported: ")
 
 	m.expect("backup verify --identity "+right, true, `Decrypted and good: cleat-\w+-chain\d+, revision 2, `)
 	if out := m.expect("status", true, "would be lost now"); strings.Contains(out, "identity") {
@@ -111,19 +116,19 @@ func TestBackupVerify_NamesACorruptPieceAndRenewsTheBase(t *testing.T) {
 	m := startChainMember(t)
 	m.putAndAwait(2)
 	m.putAndAwait(3)
-	m.expect("backup verify", true, `Good: cleat-\w+-chain\d+, revision 3, `)
+	m.putAndAwait(4) // so the member has read the pieces of revision 3 back
+	m.expect("backup verify", true, `Good: cleat-\w+-chain\d+, revision 4, `)
 	m.expect("backup verify --identity "+identity, false, "the identity was not tested")
 	m.expect("backup verify cleat-0000000000000001-chain1", false, "cleatctl backup list shows them")
 
-	pieces, err := filepath.Glob(filepath.Join(m.target, "*", "*piece*"))
+	pieces, err := filepath.Glob(filepath.Join(m.target, "*", "*-r3-*.piece.zst"))
 	if err != nil || len(pieces) == 0 {
 		t.Fatal(pieces, err)
 	}
-	last := pieces[len(pieces)-1]
-	if err := cmp.Or(os.Chmod(last, 0o600), os.WriteFile(last, []byte("corrupt"), 0o600)); err != nil {
+	if err := cmp.Or(os.Chmod(pieces[0], 0o600), os.WriteFile(pieces[0], []byte("corrupt"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	m.expect("backup verify", false, regexp.QuoteMeta(filepath.Base(last))+".*new base")
+	m.expect("backup verify", false, regexp.QuoteMeta(filepath.Base(pieces[0]))+".*new base")
 	testprocess.Eventually(t, "a new base makes the latest moment restorable", func() error {
 		if bases, _ := filepath.Glob(filepath.Join(m.target, "*", "*.verified")); len(bases) < 2 {
 			return fmt.Errorf("bases: %v", bases)
@@ -139,13 +144,7 @@ func TestBackupVerify_RenewsADeletedChain(t *testing.T) {
 	m := startChainMember(t)
 	m.putAndAwait(2)
 	m.expect("backup now", true, "Saved") // it must not be verified instead
-	await := func(line string, succeeds bool, want string) {
-		testprocess.Eventually(t, line, func() error {
-			_, err := m.check(line, succeeds, want)
-			return err
-		})
-	}
-	await("status", true, "; 0s of writes would be lost")
+	m.await("status", "; 0s of writes would be lost")
 	chains, err := filepath.Glob(filepath.Join(m.target, "*-chain1"))
 	if err != nil || len(chains) != 1 {
 		t.Fatal(chains, err)
@@ -156,5 +155,5 @@ func TestBackupVerify_RenewsADeletedChain(t *testing.T) {
 	if out, err := m.check("backup verify", false, "no complete base.*new base"); err != nil && !strings.Contains(out, "-chain1") {
 		t.Fatal(err) // otherwise the member has noticed it first
 	}
-	await("backup verify", true, `Good: cleat-\w+-chain1, revision 2, `)
+	m.await("backup verify", `Good: cleat-\w+-chain1, revision 2, `)
 }
