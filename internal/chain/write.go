@@ -52,14 +52,19 @@ func (k Keys) pack(o *Object, to io.Writer, content io.WriterTo) error {
 		}
 		to, finish = encrypted, encrypted.Close
 	}
-	compressed, err := zstd.NewWriter(to, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(windowBytes), zstd.WithEncoderConcurrency(1))
+	goroutines := 1
+	if o.Base { // it is compressed while the store is read
+		goroutines = 2
+	}
+	compressed, err := zstd.NewWriter(to, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(windowBytes), zstd.WithEncoderConcurrency(goroutines))
 	if err != nil {
 		return err
 	}
-	if _, err := content.WriteTo(compressed); err != nil {
+	_, err = content.WriteTo(compressed)
+	if err = cmp.Or(err, compressed.Close()); err != nil {
 		return err
 	}
-	err = cmp.Or(compressed.Close(), finish())
+	err = finish()
 	copy(o.hash[:], sum.Sum(nil))
 	return err
 }
