@@ -126,7 +126,7 @@ func (b Build) restore(c *cli.Context) error {
 	}
 	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted restore can be repeated
 	if options.Identity, err = readIdentity(c); err != nil {
-		return fmt.Errorf("%w: --%s: %w", daemon.ErrConfig, identityFlag, err)
+		return fmt.Errorf("%w: %w", daemon.ErrConfig, err)
 	}
 	if c.IsSet(outputFlag) {
 		return writeOutput(c, m, options)

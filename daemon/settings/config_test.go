@@ -140,6 +140,12 @@ func TestBackupSettings_AreChecked(t *testing.T) {
 	}
 }
 
+func TestBackupRecipients_EmptyOneDoesNotTurnEncryptionOff(t *testing.T) {
+	if _, err := Load(writeConfig(t, `backup-recipients = [""]`), nil, nil); err == nil || !strings.Contains(err.Error(), "element 1 is empty") {
+		t.Error(err)
+	}
+}
+
 func TestBackupRecipients_SecretKeyIsNotEchoed(t *testing.T) {
 	const secret = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX"
 	for _, value := range []string{

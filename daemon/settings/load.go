@@ -157,6 +157,10 @@ func (l *loader) setList(s Setting, values []any, source, name string) {
 			l.report(source, name, "element %d is not text without commas and spaces; use a list such as [\"a\", \"b\"]", i+1)
 			return
 		}
+		if strings.TrimSpace(text) == "" && s.Name == "backup-recipients" { // as from a template with an unset variable
+			l.report(source, name, "element %d is empty; use the line age1... that age-keygen -y prints, or [] for no encryption", i+1)
+			return
+		}
 		texts = append(texts, text)
 	}
 	l.set(s, strings.Join(texts, ","), source, name)
