@@ -78,7 +78,7 @@ func ParseIdentities(text []byte) (all []age.Identity, err error) {
 	case len(all) > 0:
 		return all, nil
 	case strings.Contains(decoded, "age1"):
-		return nil, errors.New("the identity file has only a public key, which cannot decrypt: use the file that age-keygen wrote, with a line " + secretPrefix + "...")
+		return nil, errors.New("the identity file has only a public key, which cannot decrypt: use the file that age-keygen wrote, with a line " + secretPrefix + "…")
 	}
 	return nil, errors.New("the identity file has no line " + secretPrefix + "...: use the file that age-keygen wrote")
 }
