@@ -95,7 +95,7 @@ func (m *Machine) applyBatchLocked(results [][]byte, entries []Entry) (_ [][]byt
 	if a.lastChange != 0 {
 		m.lastChange.Store(a.lastChange)
 	}
-	if a.clusterChanged {
+	if a.clusterChanged || a.changedBuckets[followBucket] && m.Loading() {
 		if err := m.reloadCluster(); err != nil {
 			_ = m.failLocked(err) // failLocked calls Fatal
 			return nil, nil

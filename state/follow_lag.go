@@ -51,3 +51,23 @@ func (m *Machine) FollowLag(now time.Time) (lag time.Duration, known bool) {
 	}
 	return now.Sub(time.UnixMilli(int64(binary.BigEndian.Uint64(at)))).Abs(), true
 }
+
+// Loading reports whether the cluster follows another one and has never had all of its
+// changes, so that keys, users and roles may be missing. The end of the first snapshot does
+// not settle that, because the snapshot may come from a member that lags or is empty; the
+// first [CaughtUpCommand] does. A take-over makes it false too.
+//
+// It costs one atomic load, and may be called concurrently.
+func (m *Machine) Loading() bool { return m.cluster.Load().loading }
+
+func readLoading(s scanner, source uint64) (bool, error) {
+	if source == 0 {
+		return false, nil
+	}
+	loading := true
+	err := s.Scan(tableLedger, ledgerKey(followBucket, sourceKey(source)), func(_, _ []byte) error {
+		loading = false
+		return nil
+	})
+	return loading, err
+}

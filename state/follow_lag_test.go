@@ -23,3 +23,27 @@ func TestFollowLag_IsKnownFromTheFirstReportUntilTheTakeOver(t *testing.T) {
 	mustFollow(t, m, TakeOverCommand())
 	check("after the take-over", time.Minute, 0, false)
 }
+
+func TestLoading_LastsUntilTheFirstReportOrTheTakeOver(t *testing.T) {
+	if newMachine(t).Loading() {
+		t.Error("a cluster without a source is loading")
+	}
+	at := time.UnixMilli(1_800_000_000_000)
+	for name, last := range map[string][]byte{"a report": CaughtUpCommand(42, at), "the take-over": TakeOverCommand()} {
+		m := newFollower(t)
+		check := func(when string, want bool) {
+			t.Helper()
+			applied := m.Loading()
+			if err := m.reload(); err != nil { // as after a restart or a checkpoint
+				t.Fatal(err)
+			}
+			if applied != want || m.Loading() != want {
+				t.Errorf("%s %s: Loading is %t, and %t after a reload, want %t", when, name, applied, m.Loading(), want)
+			}
+		}
+		mustFollow(t, m, CaughtUpCommand(8, at))
+		check("before", true)
+		mustFollow(t, m, last)
+		check("after", false)
+	}
+}

@@ -310,6 +310,7 @@ type cluster struct {
 	removed map[uint64]bool
 	format  uint32 // the cluster's format
 	source  uint64 // the cluster that this one follows, or zero
+	loading bool   // see Machine.Loading
 	alarms  []Alarm
 	changed chan struct{} // closed when a newer copy replaces this one
 }
@@ -326,6 +327,10 @@ func readCluster(s scanner) (*cluster, error) {
 		return nil, err
 	}
 	if c.source, err = readSource(s); err != nil {
+		return nil, err
+	}
+	c.loading, err = readLoading(s, c.source)
+	if err != nil {
 		return nil, err
 	}
 	if c.alarms, err = readAlarms(s); err != nil {
