@@ -4263,13 +4263,16 @@ type Raft struct {
 	LastTerm  uint64 `protobuf:"varint,6,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
 	LastIndex uint64 `protobuf:"varint,7,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	// replaying is true while the database may be older than what the member
-	// served before a crash.
+	// served before a crash, and while catching_up is true.
 	Replaying bool `protobuf:"varint,8,opt,name=replaying,proto3" json:"replaying,omitempty"`
 	// lag_report is set only by a member that has led for two election timeouts.
 	LagReport       *LagReport `protobuf:"bytes,9,opt,name=lag_report,json=lagReport,proto3" json:"lag_report,omitempty"`
 	CheckpointBytes int64      `protobuf:"varint,10,opt,name=checkpoint_bytes,json=checkpointBytes,proto3" json:"checkpoint_bytes,omitempty"` // how much of the last checkpoint has arrived at this member
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// catching_up is true while a member that has joined lacks the data that the
+	// cluster had at its admission.
+	CatchingUp    bool `protobuf:"varint,11,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Raft) Reset() {
@@ -4370,6 +4373,13 @@ func (x *Raft) GetCheckpointBytes() int64 {
 		return x.CheckpointBytes
 	}
 	return 0
+}
+
+func (x *Raft) GetCatchingUp() bool {
+	if x != nil {
+		return x.CatchingUp
+	}
+	return false
 }
 
 // LagReport lists the members that do not respond to the leader, or have not acknowledged
@@ -7204,7 +7214,7 @@ const file_admin_proto_rawDesc = "" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x129\n" +
 	"\n" +
 	"not_before\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tnotBefore\x12\x16\n" +
-	"\x06serial\x18\x04 \x01(\tR\x06serial\"\xbd\x02\n" +
+	"\x06serial\x18\x04 \x01(\tR\x06serial\"\xde\x02\n" +
 	"\x04Raft\x12\x16\n" +
 	"\x06leader\x18\x01 \x01(\x06R\x06leader\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x18\n" +
@@ -7218,7 +7228,9 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"lag_report\x18\t \x01(\v2\x19.cleat.admin.v1.LagReportR\tlagReport\x12)\n" +
 	"\x10checkpoint_bytes\x18\n" +
-	" \x01(\x03R\x0fcheckpointBytes\":\n" +
+	" \x01(\x03R\x0fcheckpointBytes\x12\x1f\n" +
+	"\vcatching_up\x18\v \x01(\bR\n" +
+	"catchingUp\":\n" +
 	"\tLagReport\x12-\n" +
 	"\amembers\x18\x01 \x03(\v2\x13.cleat.admin.v1.LagR\amembers\"}\n" +
 	"\x03Lag\x12\x16\n" +

@@ -3,6 +3,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -73,13 +74,16 @@ func (p *probes) healthProblem(ctx context.Context, excluded []string, serializa
 var errHangs = errors.New("cleat: this member hangs: restart it")
 
 // probeRead reads a key as a client would, except that a serializable read does not
-// wait for the replay: liveness probes use it, through /livez and
-// /health?serializable=true, and a restart would not help.
+// wait for the replay, and ignores that the data is withheld: liveness probes use it,
+// through /livez and /health?serializable=true, and a restart would not help.
 func (p *probes) probeRead(ctx context.Context, serializable bool) error {
 	if p.hangs != nil && p.hangs() {
 		return errHangs
 	}
 	if !serializable {
+		if err := p.withheld(false); err != nil {
+			return err
+		}
 		if err := p.sync(ctx, time.Now()); err != nil {
 			return clientError(p.log, "probe", err)
 		}
@@ -112,7 +116,7 @@ func (p *probes) addProbes(mux *http.ServeMux) {
 		return nil
 	}}
 	replayed := healthCheck{serializable.name, func(ctx context.Context) error {
-		if err := p.awaitReplay(ctx); err != nil {
+		if err := cmp.Or(p.withheld(false), p.awaitReplay(ctx)); err != nil {
 			return err
 		}
 		return serializable.run(ctx)

@@ -208,12 +208,12 @@ func (s *leaseServer) keepAlive(stream *rpcStream) error {
 			}
 			return stream.countFailure("receive", "lease-keepalive", err)
 		}
-		// The header is read before the renewal, so that its revision is never
-		// one at which the lease had already expired.
-		reply := &pb.LeaseKeepAliveResponse{Header: s.encode.Header(s.revision()), ID: r.ID}
 		if err := s.mayRenew(stream, r.ID); err != nil {
 			return err
 		}
+		// The header is read before the renewal, so that its revision is never
+		// one at which the lease had already expired.
+		reply := &pb.LeaseKeepAliveResponse{Header: s.encode.Header(s.revision()), ID: r.ID}
 		now := time.Now()
 		ttl, err := s.forwarder.askKeeper(s.deadlines.context(stream.ctx, now), forwardRenew, r.ID)
 		switch {
@@ -232,8 +232,14 @@ func (s *leaseServer) keepAlive(stream *rpcStream) error {
 }
 
 // mayRenew checks permissions on each renewal, since they may change while the
-// stream is open.
+// stream is open. The administrator needs none, but waits for the replay too, because
+// the response has this member's revision.
 func (s *leaseServer) mayRenew(stream *rpcStream, lease int64) error {
+	if s.replaying() {
+		if err := s.sync(stream.ctx, time.Now()); err != nil {
+			return err
+		}
+	}
 	id, err := stream.identity(stream.ctx)
 	if err != nil {
 		return err

@@ -65,8 +65,10 @@ func (s *maintenanceServer) status(ctx context.Context, c call, _ *pb.StatusRequ
 	if raft.Leader == 0 {
 		reply.Errors = append(reply.Errors, "etcdserver: no leader")
 	}
-	if raft.Replaying {
-		reply.Errors = append(reply.Errors, replayingText)
+	for _, err := range []error{replayError(raft), s.withheld(false)} {
+		if err != nil {
+			reply.Errors = append(reply.Errors, status.Convert(err).Message())
+		}
 	}
 	for _, a := range s.alarms.list() {
 		reply.Errors = append(reply.Errors, a.String())

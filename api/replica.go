@@ -10,8 +10,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.opentelemetry.io/otel/trace"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/fair"
@@ -28,6 +26,7 @@ type replica struct {
 	window    *fair.Window // of the proposals in flight
 	encode    wire.Encoder
 	deadlines *deadlines
+	withheld  func(localAdmin bool) error // Config.Withheld; never nil
 	tracer    trace.Tracer // may be nil
 	log       *slog.Logger
 
@@ -40,6 +39,10 @@ func newReplica(lifetime context.Context, c Config, a *admission.Controller, cor
 		node: c.Node, machine: c.Machine, admission: a, window: fair.NewWindow(cores), tracer: c.Tracer, log: c.Logger,
 		encode:    wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term }),
 		deadlines: &deadlines{lifetime: lifetime, timeout: c.RequestTimeout},
+	}
+	r.withheld = c.Withheld
+	if r.withheld == nil {
+		r.withheld = func(bool) error { return nil }
 	}
 	r.limits.Store(&c.Limits)
 	return r
@@ -94,51 +97,6 @@ func (r *replica) syncWith(ctx context.Context, start time.Time, translate func(
 	return r.traceStep(ctx, "sync", func(ctx context.Context) error {
 		return translate(ctx, r.node.AwaitReadIndex(r.deadlines.context(ctx, start)))
 	})
-}
-
-const replayingText = "cleat: this member has not replayed its log since a crash, so its data may be older than what it has served; " +
-	"it needs a quorum: use another member, or start those that are down"
-
-// errReplaying is Unavailable, so that clients try another member.
-var errReplaying = status.Error(codes.Unavailable, replayingText)
-
-// replayTimeout is how long a request waits for the replay. It is short, because
-// the client may know a member that can respond.
-const replayTimeout = time.Second
-
-// awaitReadable returns nil once a read may use the local state.
-func (r *replica) awaitReadable(ctx context.Context, start time.Time, serializable bool) error {
-	if serializable {
-		return r.awaitReplay(ctx)
-	}
-	return r.sync(ctx, start)
-}
-
-// awaitReplay returns nil once the local state includes everything that this
-// member served before it was started. Requests that read the state without a
-// read index call it first.
-func (r *replica) awaitReplay(ctx context.Context) error {
-	if !r.replaying() {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
-	defer cancel()
-	if r.node.AwaitReadIndex(ctx) != nil && r.replaying() {
-		return errReplaying
-	}
-	return nil
-}
-
-// replaying is the node's Status.Replaying, and cheap once that has finished.
-func (r *replica) replaying() bool {
-	if r.replayed.Load() {
-		return false
-	}
-	if r.node.Status().Replaying {
-		return true
-	}
-	r.replayed.Store(true)
-	return false
 }
 
 // reader waits until a read may use the local state, and returns the caller's identity

@@ -12,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -91,7 +92,7 @@ func TestReplay_WithoutAQuorumServesOnlyStatusAndLiveness(t *testing.T) {
 	s.setFaults(nodeFaults{replaying: true, leaderOff: true, sync: raft.ErrNoLeader})
 
 	for _, ctx := range []context.Context{t.Context(), user} {
-		if r, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}); err != nil || !strings.Contains(fmt.Sprint(r.Errors), replayingText) {
+		if r, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}); err != nil || !strings.Contains(fmt.Sprint(r.Errors), status.Convert(errReplaying).Message()) {
 			t.Errorf("Status: %v, %v", r, err)
 		}
 		wantStatus(t, "LeaseLeases", errorOf(pb.NewLeaseClient(conn).LeaseLeases(ctx, &pb.LeaseLeasesRequest{})), errReplaying)

@@ -88,7 +88,7 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 	latency := d.metrics.durations(name)
 	handle = traced(to, name, handle)
 	_, isTxn := any(P(nil)).(*pb.TxnRequest)
-	waits := waitsByDesign(service, name)
+	waits, exposed := waitsByDesign(service, name), exposureOf(name)
 	serve := func(_ any, ss grpc.ServerStream) error {
 		ctx, u := ss.Context(), new(unaryCall[R])
 		tracked := inflow.CallOf(ctx)
@@ -98,7 +98,7 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 		}
 		c := call{&u.caller, time.Now()}
 		m.started.Inc()
-		err := d.begin(ctx, c.caller, &d.metrics.unaryClients)
+		err := d.begin(ctx, c.caller, exposed, &d.metrics.unaryClients)
 		bytes, reserved := 0, int64(0)
 		defer func() { d.admission.Release(&c.Caller, reserved) }()
 		if arrival != nil {
@@ -168,7 +168,7 @@ func (d *description) stream(name, kind string, handle func(*rpcStream) error) {
 }
 
 func (d *description) serveStream(ctx context.Context, name string, stream *rpcStream, handle func(*rpcStream) error) error {
-	err := d.begin(ctx, stream.caller, &d.metrics.streamClients)
+	err := d.begin(ctx, stream.caller, toNobody, &d.metrics.streamClients)
 	if err != nil {
 		return err
 	}
@@ -243,6 +243,10 @@ func (r *rpcStream) receiveNext(m proto.Message) error {
 }
 
 func (r *rpcStream) send(m any) error {
+	if err := r.checkWithheld(toNobody); err != nil {
+		wire.Free(m)
+		return err
+	}
 	r.lastSent = wire.Size(m) // first: gRPC frees the buffers
 	r.meter.count(r.lastSent)
 	if err := r.ss.SendMsg(m); err != nil {
@@ -260,8 +264,9 @@ func (r *rpcStream) countFailure(act, name string, err error) error {
 	return err
 }
 
-// begin starts every call: it checks the peer and the metadata, and identifies the caller.
-func (d *dispatcher) begin(ctx context.Context, c *caller, count *clientVersions) error {
+// begin starts every call: it checks the peer and the metadata, identifies the caller, and
+// refuses it if the data is withheld.
+func (d *dispatcher) begin(ctx context.Context, c *caller, exposed exposure, count *clientVersions) error {
 	from, err := admission.PeerOf(ctx)
 	if err != nil {
 		return err
@@ -280,7 +285,7 @@ func (d *dispatcher) begin(ctx context.Context, c *caller, count *clientVersions
 	}
 	d.authorizer.identify(ctx, c, from)
 	d.window.Observe(c.User())
-	return nil
+	return c.checkWithheld(exposed)
 }
 
 // respondUncompressed keeps gRPC from compressing the responses to a compressed

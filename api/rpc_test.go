@@ -36,7 +36,7 @@ func TestRPC_ChecksMetadata(t *testing.T) {
 	// gRPC's client refuses to send this.
 	ctx := peer.NewContext(t.Context(), &peer.Peer{AuthInfo: &admission.Peer{}})
 	ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(rpctypes.MetadataClientAPIVersionKey, "\xff\xfe"))
-	if err := s.dispatcher.begin(ctx, new(caller), &s.dispatcher.metrics.unaryClients); err != rpctypes.ErrGRPCInvalidClientAPIVersion {
+	if err := s.dispatcher.begin(ctx, new(caller), toNobody, &s.dispatcher.metrics.unaryClients); err != rpctypes.ErrGRPCInvalidClientAPIVersion {
 		t.Errorf("got %v", err)
 	}
 }

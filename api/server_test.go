@@ -244,6 +244,7 @@ type soloNode struct {
 type nodeFaults struct {
 	leaderOff     bool
 	replaying     bool
+	catchingUp    bool
 	propose, sync error
 	hold          func(context.Context) error // called before anything else
 	onPropose     func(command []byte)
@@ -289,6 +290,9 @@ func (n *soloNode) Status() raft.Status {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	st := raft.Status{Member: 42, Leader: 42, Term: 3, Commit: n.index, Applied: n.index, Replaying: n.faults.replaying}
+	if n.faults.catchingUp {
+		st.Replaying, st.CatchingUp = true, true
+	}
 	if n.faults.leaderOff {
 		st.Leader = 0
 	}

@@ -33,6 +33,10 @@ func (m *member) openRaft() error {
 	m.incarnations = incarnation.NewTable(m.listeners.PeerAddress())
 	m.departure = membership.NewDeparture(m.dir, m.machine, m.settings, m.stopAfterRemoval, m.log)
 	c.MayVote = m.incarnations.MayVote()
+	if m.dir.Joined() != nil {
+		machine, self := m.machine, m.dir.MemberID()
+		c.CaughtUp = func() bool { return machine.KnowsMember(self) }
+	}
 	if address := m.listeners.PeerAddress(); address != "" && m.state.Replicates() {
 		m.peers = peer.New(m.log, m.registry)
 		c.Network, c.Address = m.peers, address

@@ -82,6 +82,10 @@ type Config struct {
 	// MayVote is closed once this member may vote and be elected; nil: at once.
 	// Until then it only receives entries.
 	MayVote <-chan struct{}
+	// CaughtUp is set for a member that has joined an existing cluster. It reports whether
+	// the machine has applied this member's admission, and then must stay true. It may be
+	// called concurrently, and must not block. See Status.CatchingUp.
+	CaughtUp func() bool
 
 	// DigestAt returns a hash of all commands up to an applied entry, which members
 	// compare (digest.go); zero if the machine keeps none there. It returns false if

@@ -25,6 +25,13 @@ import (
 // After a clean stop the log may end with entries that were never applied.
 // Shutdown records that in stoppedFile, and Open removes the file before
 // anything is applied.
+//
+// A member that has joined begins with an empty log, so by the rule above it has
+// nothing to replay. But the cluster has served its clients before, perhaps at this
+// very address, and an empty machine would tell them that their keys, users and
+// revocations are gone. So a joiner also counts as replaying until its machine has
+// applied its own admission, which the log orders after everything that the cluster had
+// acknowledged when it joined. A read index proves at least as much.
 const stoppedFile = "stopped"
 
 func stoppedPath(c *Config) string { return filepath.Join(c.Dir, stoppedFile) }
@@ -33,6 +40,7 @@ func stoppedPath(c *Config) string { return filepath.Join(c.Dir, stoppedFile) }
 type replay struct {
 	*core
 	replayTo atomic.Uint64 // zero: nothing to replay
+	synced   atomic.Bool   // this member has applied a read index
 }
 
 // beginReplay sets replayTo, unless the machine has all that was served.
@@ -56,13 +64,20 @@ func (r *replay) beginReplay() error {
 }
 
 // replaying reports whether the machine may be behind what this member served
-// before it was started.
-func (r *replay) replaying() bool { return r.progress.applied.Load() < r.replayTo.Load() }
+// before it was started, or behind its admission.
+func (r *replay) replaying() bool {
+	return r.catchingUp() || !r.synced.Load() && r.progress.applied.Load() < r.replayTo.Load()
+}
+
+// catchingUp reports whether the machine may be behind this member's admission.
+func (r *replay) catchingUp() bool {
+	return !r.synced.Load() && r.config.CaughtUp != nil && !r.config.CaughtUp()
+}
 
 // endReplay is called when this member has applied a read index.
 func (r *replay) endReplay() {
-	if r.replayTo.Load() != 0 { // every read comes here, and a load is cheaper than a store
-		r.replayTo.Store(0)
+	if !r.synced.Load() { // every read comes here, and a load is cheaper than a store
+		r.synced.Store(true)
 	}
 }
 

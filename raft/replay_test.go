@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cleatd/cleat/raft/logstore"
@@ -65,5 +66,24 @@ func TestReplay_EndsWithAReadIndexIfTheLogWasTruncated(t *testing.T) {
 	}
 	if m.sync(t); m.Status().Replaying {
 		t.Error("the member is replaying after a read index")
+	}
+}
+
+func TestReplay_LastsUntilAJoinerHasCaughtUp(t *testing.T) {
+	c := threeVoters(t)
+	var admitted atomic.Bool
+	c.kill(3)
+	m := c.start(3, func(config *Config) { config.CaughtUp = admitted.Load })
+	if s := m.Status(); !s.CatchingUp || !s.Replaying {
+		t.Errorf("before its admission is applied: %+v", s)
+	}
+	admitted.Store(true)
+	if s := m.Status(); s.CatchingUp {
+		t.Errorf("after its admission is applied: %+v", s)
+	}
+	admitted.Store(false)
+	m.sync(t)
+	if s := m.Status(); s.CatchingUp || s.Replaying {
+		t.Errorf("after a read index: %+v", s)
 	}
 }

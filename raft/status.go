@@ -17,9 +17,13 @@ type Status struct {
 	Learner         bool   // has no vote, or none yet
 
 	// Replaying: the machine may lack entries that this member had applied before
-	// it was started. It becomes false, and stays so, once the member has applied those
-	// entries again or AwaitReadIndex has succeeded. Neither happens without a leader.
+	// it was started, or that precede its admission. It becomes false, and stays so, once
+	// the member has applied those entries or AwaitReadIndex has succeeded. Neither
+	// happens without a leader.
 	Replaying bool
+	// CatchingUp is the second of these reasons: the member has joined, and its machine
+	// may still be empty. It implies Replaying.
+	CatchingUp bool
 	// CheckpointBytes is how much of the last checkpoint has arrived at this member.
 	CheckpointBytes int64
 }
@@ -27,11 +31,13 @@ type Status struct {
 // Status returns this member's view of the cluster. It never waits.
 func (n *Node) Status() Status {
 	s := n.status()
-	s.Replaying, s.CheckpointBytes = n.replay.replaying(), n.snapshots.received.Load()
+	s.CatchingUp = n.replay.catchingUp()
+	s.Replaying = s.CatchingUp || n.replay.replaying()
+	s.CheckpointBytes = n.snapshots.received.Load()
 	return s
 }
 
-// status returns every field except the last two.
+// status returns every field except the last three.
 func (c *core) status() Status {
 	s := Status{
 		Member: c.config.Member, Leader: c.leader(), Term: c.raft.CurrentTerm(),

@@ -433,6 +433,14 @@ func (m *Machine) Member(id uint64) (Member, bool) {
 	return row, known
 }
 
+// KnowsMember reports whether the state has a member's started record or its removal. The
+// state of a member that has joined lacks both until it has caught up with its admission.
+func (m *Machine) KnowsMember(id uint64) bool {
+	c := m.cluster.Load()
+	row, listed := c.members[id]
+	return listed && !row.Unstarted || c.removed[id]
+}
+
 // Removed reports whether a member was removed, from memory.
 func (m *Machine) Removed(id uint64) bool { return m.cluster.Load().removed[id] }
 

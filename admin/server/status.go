@@ -68,7 +68,7 @@ func (s *Server) OwnStatus(metrics []string) (*admin.StatusResponse, error) {
 		Certificates: certificates(c.Authority),
 		Raft: &admin.Raft{
 			Leader: agreed.Leader, Term: agreed.Term, Applied: agreed.Applied, Commit: agreed.Commit, Learner: agreed.Learner,
-			Replaying: agreed.Replaying, CheckpointBytes: agreed.CheckpointBytes,
+			Replaying: agreed.Replaying, CatchingUp: agreed.CatchingUp, CheckpointBytes: agreed.CheckpointBytes,
 		},
 		Database: &admin.Database{
 			Size: total, SizeInUse: inUse, Revision: c.Store.Revision(), Compacted: c.Store.Compacted(),

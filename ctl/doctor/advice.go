@@ -138,7 +138,10 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 	}
 	own := m.GetStatus()
 	f.lag(s, name, own)
-	if own.GetRaft().GetReplaying() {
+	if own.GetRaft().GetCatchingUp() {
+		f.add(Warning, "replay", "it gets the data from the leader; do not recover the cluster from it",
+			"%s has joined and has not caught up yet, and refuses reads, watches and backups", name)
+	} else if own.GetRaft().GetReplaying() {
 		f.add(Warning, "replay", "it catches up once there is a leader; to choose a member to recover, compare logs, not revisions",
 			"%s has not replayed its log since a crash, and refuses reads, watches and backups", name)
 	}

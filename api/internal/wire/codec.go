@@ -33,6 +33,13 @@ func Size(response any) int {
 	return 0
 }
 
+// Free releases the buffers of a response that is not going to be sent.
+func Free(response any) {
+	if buffers, ok := response.(Buffers); ok {
+		mem.BufferSlice(buffers).Free()
+	}
+}
+
 // Codec is protobuf, and passes encoded messages through. Only our servers use
 // it; it is not registered, so clients in this process keep gRPC's codec.
 type Codec struct {

@@ -175,7 +175,11 @@ func askOutage(ctx context.Context, conn grpc.ClientConnInterface) string {
 		if len(reasons) == 0 {
 			until = "when it has caught up: try again, or use another member"
 		}
-		reasons = append(reasons, cluster.Name(s, s.GetMemberId())+" has not replayed its log since a crash, and serves data again "+until)
+		why := " has not replayed its log since a crash, and serves data again "
+		if s.GetRaft().GetCatchingUp() {
+			why = " has joined and lacks the cluster's data, and serves it "
+		}
+		reasons = append(reasons, cluster.Name(s, s.GetMemberId())+why+until)
 	}
 	return strings.Join(reasons, "; ")
 }

@@ -64,6 +64,10 @@ func (s *Service) TakeSnapshot(ctx context.Context) (_ *PacedSnapshot, revision 
 }
 
 func (s *Service) errNotReplayed() error {
+	if s.Node.Status().CatchingUp {
+		return status.Error(codes.FailedPrecondition,
+			"cleat: this member has joined and has not caught up yet, so it lacks the cluster's data: use another member, or try again later")
+	}
 	return status.Errorf(codes.FailedPrecondition,
 		"cleat: this member has not replayed its log since a crash, so revision %d may be older than what it has served: "+
 			"use another member, or start those that are down; if most members are lost for good, run cleatctl recover first", s.Store.Revision())

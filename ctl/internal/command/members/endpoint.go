@@ -345,6 +345,8 @@ func indirectHealth(ctx context.Context, m *connect.IndirectMember, c *cli.Conte
 		return verdict.failed(errors.New("it is unreachable from this member: " + m.GetUnreached()))
 	case own.GetRaft().GetLeader() == 0:
 		return verdict.failed(rpctypes.ErrNoLeader)
+	case own.GetRaft().GetCatchingUp():
+		return verdict.failed(errors.New("it has joined and has not caught up yet"))
 	case own.GetRaft().GetReplaying():
 		return verdict.failed(errors.New("it has not replayed its log since a crash"))
 	case own.GetSpace().GetStalled():
@@ -372,7 +374,9 @@ func indirectStatus(m *connect.IndirectMember, local *pb.StatusResponse) (*pb.St
 	if s.Leader == 0 {
 		s.Errors = append(s.Errors, rpctypes.ErrNoLeader.Error())
 	}
-	if r.GetReplaying() {
+	if r.GetCatchingUp() {
+		s.Errors = append(s.Errors, "cleat: this member has joined and has not caught up yet")
+	} else if r.GetReplaying() {
 		s.Errors = append(s.Errors, "cleat: this member has not replayed its log since a crash")
 	}
 	for _, a := range own.GetAlarms() {

@@ -139,7 +139,9 @@ func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time)
 	if d.GetCompacted() >= 0 {
 		compacted = fmt.Sprintf("compacted up to %d", d.GetCompacted())
 	}
-	if s.GetRaft().GetReplaying() {
+	if s.GetRaft().GetCatchingUp() {
+		compacted += "; INCOMPLETE: this member has not caught up yet"
+	} else if s.GetRaft().GetReplaying() {
 		compacted += "; MAY BE OUTDATED: the log is not replayed yet"
 	}
 	p.Linef("revision      %d, %s", d.GetRevision(), compacted)

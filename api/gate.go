@@ -1,0 +1,113 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/raft"
+)
+
+// A member serves data only from a store that it can vouch for. It may have two kinds of
+// doubt:
+//
+//   - The store is behind: the member replays its log after a crash, or has joined and is
+//     catching up. A read index removes that doubt, so requests wait for one. Those that
+//     need none otherwise call awaitReplay.
+//   - The store may not be the one that clients mean, or is only partly loaded. Consensus
+//     cannot tell, so Config.Withheld decides, and the dispatcher refuses the call at once.
+//
+// Status requests are served in both cases, because they tell the operator the reason.
+
+// These errors are Unavailable, so that clients try another member.
+var (
+	errReplaying = status.Error(codes.Unavailable,
+		"cleat: this member has not replayed its log since a crash, so its data may be older than what it has served; "+
+			"it needs a quorum: use another member, or start those that are down")
+	errCatchingUp = status.Error(codes.Unavailable,
+		"cleat: this member has joined and has not caught up yet, so it lacks the cluster's data: use another member, or try again later")
+)
+
+// exposure says to whom a method is served while the data is withheld.
+type exposure int
+
+const (
+	toNobody exposure = iota
+	toLocalAdmin
+	toEverybody
+)
+
+// exposureOf returns the exposure of a method. Clients must not get the list of members,
+// because they would replace their endpoints with it.
+func exposureOf(method string) exposure {
+	switch method {
+	case "Status":
+		return toEverybody
+	case "MemberList", "Alarm":
+		return toLocalAdmin
+	}
+	return toNobody
+}
+
+// checkWithheld returns the error of Config.Withheld, unless the method is exposed to the caller.
+func (c *caller) checkWithheld(e exposure) error {
+	localAdmin := c.Peer.Identity.Root
+	if e == toEverybody || e == toLocalAdmin && localAdmin {
+		return nil
+	}
+	return c.authorizer.withheld(localAdmin)
+}
+
+// replayTimeout is how long a request waits for the replay. It is short, because
+// the client may know a member that can respond.
+const replayTimeout = time.Second
+
+// awaitReadable returns nil once a read may use the local state.
+func (r *replica) awaitReadable(ctx context.Context, start time.Time, serializable bool) error {
+	if serializable {
+		return r.awaitReplay(ctx)
+	}
+	return r.sync(ctx, start)
+}
+
+// awaitReplay returns nil once the local state includes everything that this
+// member served before it was started, and its own admission. Requests that read
+// the state without a read index call it first.
+func (r *replica) awaitReplay(ctx context.Context) error {
+	if !r.replaying() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
+	defer cancel()
+	if r.node.AwaitReadIndex(ctx) == nil {
+		return nil
+	}
+	return replayError(r.node.Status())
+}
+
+// replayError returns why a member in that status serves no data, or nil.
+func replayError(s raft.Status) error {
+	switch {
+	case s.CatchingUp:
+		return errCatchingUp
+	case s.Replaying:
+		return errReplaying
+	}
+	return nil
+}
+
+// replaying is the node's Status.Replaying, and cheap once that has finished.
+func (r *replica) replaying() bool {
+	if r.replayed.Load() {
+		return false
+	}
+	if r.node.Status().Replaying {
+		return true
+	}
+	r.replayed.Store(true)
+	return false
+}

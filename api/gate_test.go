@@ -1,0 +1,148 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+)
+
+// validRequests has the methods that refuse an empty request before they look at the state.
+var validRequests = map[string]proto.Message{
+	"Range":       &pb.RangeRequest{Key: []byte("k"), Serializable: true},
+	"RangeStream": &pb.RangeRequest{Key: []byte("k"), Serializable: true},
+	"Put":         &pb.PutRequest{Key: []byte("k")},
+	"DeleteRange": &pb.DeleteRangeRequest{Key: []byte("k")},
+	"MemberAdd":   &pb.MemberAddRequest{PeerURLs: []string{"https://localhost:1"}},
+	"Changes":     &admin.ChangesRequest{Key: []byte("k")},
+}
+
+// callEveryMethod sends one request to each method of the API, and returns the errors by
+// the methods' names.
+func (s *testServer) callEveryMethod(ctx context.Context, conn *grpc.ClientConn) map[string]error {
+	results := map[string]error{}
+	for _, service := range s.services.describe(s.dispatcher) {
+		for _, m := range service.Streams {
+			request := validRequests[m.StreamName]
+			if request == nil {
+				request = new(emptypb.Empty)
+			}
+			results[m.StreamName] = firstResponse(ctx, conn, "/"+service.ServiceName+"/"+m.StreamName, request)
+		}
+	}
+	return results
+}
+
+func firstResponse(ctx context.Context, conn *grpc.ClientConn, method string, request proto.Message) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
+	if err != nil {
+		return err
+	}
+	_ = stream.SendMsg(request) // RecvMsg returns the error
+	_ = stream.CloseSend()      // never fails
+	return stream.RecvMsg(new(emptypb.Empty))
+}
+
+func asUser(c *Config) {
+	c.AuthorizeSocketUser = func(uint32, []uint32) (state.Identity, error) { return state.Identity{Name: "alice"}, nil }
+}
+
+func TestGate_JoinerServesOnlyStatus(t *testing.T) {
+	for _, c := range []struct {
+		caller string
+		change func(*Config)
+		served []string
+	}{
+		{"a user", asUser, []string{"Status"}},
+		{"the administrator", nil, []string{
+			"Status", "MemberList", "MemberAdd", "Defragment", "Report",
+		}},
+	} {
+		s := startServer(t, c.change)
+		s.setFaults(nodeFaults{catchingUp: true, sync: raft.ErrNoLeader, propose: raft.ErrNoLeader})
+		for method, err := range s.callEveryMethod(t.Context(), s.dial(t)) {
+			if (err == nil) != slices.Contains(c.served, method) {
+				t.Errorf("%s by %s: %v", method, c.caller, err)
+			}
+		}
+		wantStatus(t, "a serializable read", firstResponse(t.Context(), s.dial(t), pb.KV_Range_FullMethodName, validRequests["Range"]), errCatchingUp)
+	}
+}
+
+var errTestWithheld = status.Error(codes.Unavailable, "withheld by the test")
+
+func TestGate_WithheldDataLeavesStatusAndLiveness(t *testing.T) {
+	for _, c := range []struct {
+		caller string
+		change func(*Config)
+		open   []string
+	}{
+		{"a user", asUser, []string{"Status"}},
+		{"the administrator", func(*Config) {}, []string{"Status", "MemberList", "Alarm"}},
+	} {
+		s := startServer(t, func(config *Config) {
+			c.change(config)
+			config.Withheld = func(bool) error { return errTestWithheld }
+		})
+		for method, err := range s.callEveryMethod(t.Context(), s.dial(t)) {
+			want := errTestWithheld
+			if slices.Contains(c.open, method) {
+				want = nil
+			}
+			wantStatus(t, fmt.Sprint(method, " by ", c.caller), err, want)
+		}
+		for path, want := range map[string]int{
+			"/livez": http.StatusOK, "/health?serializable=true": http.StatusOK,
+			"/health": http.StatusServiceUnavailable, "/readyz": http.StatusServiceUnavailable,
+		} {
+			if code, body := s.get(t, path); code != want {
+				t.Errorf("%s: %d %s", path, code, body)
+			}
+		}
+		if code, body := s.post(t, "/v3/kv/range", `{"key":"aw=="}`); !strings.Contains(body, "withheld by the test") {
+			t.Errorf("the gateway: %d %s", code, body)
+		}
+	}
+}
+
+func TestGate_WithheldDataStopsARunningWatch(t *testing.T) {
+	var withheld atomic.Bool
+	s := startServer(t, func(c *Config) {
+		c.Withheld = func(bool) error {
+			if withheld.Load() {
+				return errTestWithheld
+			}
+			return nil
+		}
+	})
+	watch, err := pb.NewWatchClient(s.dial(t)).Watch(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}}
+	if err := watch.Send(&pb.WatchRequest{RequestUnion: create}); err != nil {
+		t.Fatal(err)
+	}
+	wantStatus(t, "the creation", errorOf(watch.Recv()), nil)
+	withheld.Store(true)
+	s.apply(t, state.PutCommand(state.Identity{Root: true}, &pb.PutRequest{Key: []byte("k")}))
+	wantStatus(t, "the event", errorOf(watch.Recv()), errTestWithheld)
+}
