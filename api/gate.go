@@ -18,8 +18,9 @@ import (
 //   - The store is behind: the member replays its log after a crash, or has joined and is
 //     catching up. A read index removes that doubt, so requests wait for one. Those that
 //     need none otherwise call awaitReplay.
-//   - The store may not be the one that clients mean, or is only partly loaded. Consensus
-//     cannot tell, so Config.Withheld decides, and the dispatcher refuses the call at once.
+//   - The store may not be the one that clients mean, or is only partly loaded from another
+//     cluster. Waiting for consensus does not help, so the data is withheld: the dispatcher
+//     refuses the call at once.
 //
 // Status requests are served in both cases, because they tell the operator the reason.
 
@@ -30,6 +31,8 @@ var (
 			"it needs a quorum: use another member, or start those that are down")
 	errCatchingUp = status.Error(codes.Unavailable,
 		"cleat: this member has joined and has not caught up yet, so it lacks the cluster's data: use another member, or try again later")
+	errLoading = status.Error(codes.Unavailable,
+		"cleat: this cluster follows another one, and its first load is not complete: use the other cluster, or try again later")
 )
 
 // exposure says to whom a method is served while the data is withheld.
@@ -53,7 +56,19 @@ func exposureOf(method string) exposure {
 	return toNobody
 }
 
-// checkWithheld returns the error of Config.Withheld, unless the method is exposed to the caller.
+// withheld returns why the data is withheld, or nil. The local administrator may read a
+// second site during its first load, because cleatctl follow does.
+func (r *replica) withheld(localAdmin bool) error {
+	if !localAdmin && r.machine.Loading() {
+		return errLoading
+	}
+	if r.withhold == nil {
+		return nil
+	}
+	return r.withhold(localAdmin)
+}
+
+// checkWithheld returns why the data is withheld, unless the method is exposed to the caller.
 func (c *caller) checkWithheld(e exposure) error {
 	localAdmin := c.Peer.Identity.Root
 	if e == toEverybody || e == toLocalAdmin && localAdmin {

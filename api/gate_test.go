@@ -146,3 +146,18 @@ func TestGate_WithheldDataStopsARunningWatch(t *testing.T) {
 	s.apply(t, state.PutCommand(state.Identity{Root: true}, &pb.PutRequest{Key: []byte("k")}))
 	wantStatus(t, "the event", errorOf(watch.Recv()), errTestWithheld)
 }
+
+func TestGate_SecondSiteServesNoClientDuringItsFirstLoad(t *testing.T) {
+	s := startServer(t, asUser)
+	root := state.Identity{Root: true}
+	s.apply(t, state.MemberSetCommand(root, state.Member{ID: 42, Name: "one", Format: state.Format}))
+	s.apply(t, state.FormatCommand(state.Format))
+	s.apply(t, state.FollowCommand(7))
+	read := func() error {
+		return firstResponse(t.Context(), s.dial(t), pb.KV_Range_FullMethodName, validRequests["Range"])
+	}
+	wantStatus(t, "a read during the load", read(), errLoading)
+	wantStatus(t, "the administrator", s.replica.withheld(true), nil)
+	s.apply(t, state.TakeOverCommand())
+	wantStatus(t, "a read after a take-over", read(), nil)
+}

@@ -26,8 +26,8 @@ type replica struct {
 	window    *fair.Window // of the proposals in flight
 	encode    wire.Encoder
 	deadlines *deadlines
-	withheld  func(localAdmin bool) error // Config.Withheld; never nil
-	tracer    trace.Tracer // may be nil
+	withhold  func(localAdmin bool) error // Config.Withheld; may be nil
+	tracer    trace.Tracer                // may be nil
 	log       *slog.Logger
 
 	limits   atomic.Pointer[Limits] // written by Server.SetLimits
@@ -37,12 +37,9 @@ type replica struct {
 func newReplica(lifetime context.Context, c Config, a *admission.Controller, cores int) *replica {
 	r := &replica{
 		node: c.Node, machine: c.Machine, admission: a, window: fair.NewWindow(cores), tracer: c.Tracer, log: c.Logger,
+		withhold:  c.Withheld,
 		encode:    wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term }),
 		deadlines: &deadlines{lifetime: lifetime, timeout: c.RequestTimeout},
-	}
-	r.withheld = c.Withheld
-	if r.withheld == nil {
-		r.withheld = func(bool) error { return nil }
 	}
 	r.limits.Store(&c.Limits)
 	return r
