@@ -193,7 +193,7 @@ setting overrides the current context. Contexts are saved in
 $XDG_CONFIG_HOME/cleat/contexts or ~/.config/cleat/contexts.`
 
 	toolExit = `0: success. 1: failure; standard error explains it and suggests what to try next. 2: invalid
-command line; no request was sent.`
+command line; no request was sent. 3: render has stopped because an unrelated cluster responds.`
 
 	toolExamples = `  cleatctl put foo bar
   cleatctl get foo

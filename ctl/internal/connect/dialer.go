@@ -42,6 +42,8 @@ type Dialer struct {
 	Identity    *Identity // nil: from the global flags
 	Context     string    // which files and endpoints come from; empty: from the command line
 	MaxAttempts uint      // of a call; 0: the default of etcd's client
+
+	Pin *onecluster.Pin // keeps the connection with its cluster; may be nil
 }
 
 // Choose selects the member by the flag with the highest precedence: command line,
@@ -235,6 +237,9 @@ func (d Dialer) config(c *cli.Context) (clientv3.Config, error) {
 	// MaxCallRecvMsgSize does not cover the admin services, whose lists can be long.
 	receive := grpc.MaxCallRecvMsgSize(cmp.Or(config.MaxCallRecvMsgSize, math.MaxInt32))
 	config.DialOptions = append(config.DialOptions, grpc.WithDefaultCallOptions(receive), grpc.WithChainStreamInterceptor(withoutRetry))
+	if d.Pin != nil {
+		config.DialOptions = append(config.DialOptions, d.Pin.DialOptions()...)
+	}
 	if d.Socket != "" {
 		if cmdline.SourceOf(c, "dial-timeout") == cmdline.FromDefault {
 			config.DialTimeout = socketTimeout

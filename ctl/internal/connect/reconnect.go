@@ -16,15 +16,23 @@ import (
 
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/internal/onecluster"
 )
 
+// Lasting is the session of a command that outlasts a member, but stays with its cluster.
+type Lasting struct {
+	*Session
+	pin *onecluster.Pin
+}
+
 // OpenLater returns a session that connects when it is used, and again whenever the
-// connection is lost. It is for commands that outlast a member. The caller closes it.
-func OpenLater(c *cli.Context) (*Session, error) {
+// connection is lost. The caller closes it.
+func OpenLater(c *cli.Context) (*Lasting, error) {
 	out, d, err := Prepare(c, output.AdminFormats, Choose)
 	if err != nil {
 		return nil, err
 	}
+	d.Pin = onecluster.NewPin()
 	config, err := d.config(c)
 	if err != nil {
 		return nil, err
@@ -40,7 +48,26 @@ func OpenLater(c *cli.Context) (*Session, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect: %w", err)
 	}
-	return &Session{Client: opened, Out: out, CLI: c}, nil
+	return &Lasting{&Session{Client: opened, Out: out, CLI: c}, d.Pin}, nil
+}
+
+// Stay calls work, and calls it again after the cluster was restored or recovered, or another
+// has taken over from it. If an unrelated cluster responds, it cancels work and returns a
+// [onecluster.ChangedError].
+func (s *Lasting) Stay(ctx context.Context, work func(context.Context) error) error {
+	resumed := false
+	err := s.pin.Run(ctx, s.ActiveConnection(), s.pin.SharesHistory, func(ctx context.Context) error {
+		if resumed {
+			terminal.Note(s.CLI, "the cluster has another ID, as after a restore, a recovery or a take-over: resuming there")
+		}
+		resumed = true
+		return work(ctx)
+	})
+	if errors.As(err, new(onecluster.ChangedError)) {
+		return fmt.Errorf("%w, and has none of the data that this command has seen: "+
+			"check with cleatctl status whether it is the right cluster, and then start the command again", err)
+	}
+	return err
 }
 
 // ReportConnection reports when there is no connection for longer than a request may take,

@@ -26,11 +26,13 @@ import (
 )
 
 // Exit codes, the same for every command. Only lock and exec exit with that of the
-// command they have run, and diff --exit-code with 2 after any error.
+// command they have run, and diff --exit-code with 2 after any error. Only render
+// exits with ExitPermanent.
 const (
-	ExitOK     = 0
-	ExitFailed = 1
-	ExitUsage  = 2
+	ExitOK        = 0
+	ExitFailed    = 1
+	ExitUsage     = 2
+	ExitPermanent = 3
 )
 
 // Print prints each error with a hint on its own line and returns the exit
@@ -51,6 +53,9 @@ func Print(stderr io.Writer, err error) int {
 	}
 	if ended := (ChildFailed{}); errors.As(err, &ended) {
 		return ended.code()
+	}
+	if errors.As(err, new(Permanent)) {
+		return ExitPermanent
 	}
 	if errors.As(err, new(cmdline.Error)) || errors.As(err, new(Comparison)) {
 		return ExitUsage
@@ -266,6 +271,14 @@ func (e ChildFailed) Error() string { return fmt.Sprintf("%s: %s", e.Command, e.
 
 // code is 255 for a command that was killed by a signal, as in etcdctl.
 func (e ChildFailed) code() int { return e.State.ExitCode() & 0xff }
+
+// Permanent is a failure after which a service manager must not start the command again,
+// because the next one would not know the reason, and would do harm.
+type Permanent struct{ Err error }
+
+func (e Permanent) Error() string { return e.Err.Error() }
+
+func (e Permanent) Unwrap() error { return e.Err }
 
 // Comparison is a failure of diff --exit-code. It has another exit code than a
 // difference, as in diff(1).

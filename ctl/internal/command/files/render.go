@@ -40,7 +40,7 @@ haproxy, word, raw for output; json, join, split, add, seq, env and others of co
 
 With --dir, renders what each file DIR/*.toml describes with the settings source, file,
 check, run, owner and mode, and reads them again on SIGHUP. cleatctl-render.service does
-so for /etc/cleat/render.d.
+so for /etc/cleat/render.d. The exit code is 3 if an unrelated cluster replaces this one.
 
 Examples:
   cleatctl render haproxy.tmpl /etc/haproxy/haproxy.cfg \
@@ -180,19 +180,25 @@ func renderAlways(c *cli.Context, files []render.File, read func() ([]render.Fil
 	signal.Notify(hangup, syscall.SIGHUP)
 	defer signal.Stop(hangup)
 	defer connect.InBackground(ctx, func(ctx context.Context) { connect.ReportConnection(ctx, c, s.ActiveConnection()) })()
-	r := newRenderer(s)
-	for ctx.Err() == nil {
-		current := files
-		stopRendering := connect.InBackground(ctx, func(ctx context.Context) {
-			r.Run(ctx, current, func() { notifySystemd(c, daemon.SdNotifyReady) })
-		})
-		select {
-		case <-ctx.Done():
-		case <-hangup:
-			notifySystemd(c, daemon.SdNotifyReloading)
-			files = reread(c, files, read)
+	r := newRenderer(s.Session)
+	err = s.Stay(ctx, func(ctx context.Context) error {
+		for ctx.Err() == nil {
+			current := files
+			stopRendering := connect.InBackground(ctx, func(ctx context.Context) {
+				r.Run(ctx, current, func() { notifySystemd(c, daemon.SdNotifyReady) })
+			})
+			select {
+			case <-ctx.Done():
+			case <-hangup:
+				notifySystemd(c, daemon.SdNotifyReloading)
+				files = reread(c, files, read)
+			}
+			stopRendering()
 		}
-		stopRendering()
+		return nil
+	})
+	if err != nil { // the next process would render the files from the other cluster
+		return failure.Permanent{Err: err}
 	}
 	return nil
 }

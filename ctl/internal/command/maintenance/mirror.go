@@ -9,20 +9,25 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/urfave/cli/v2"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/onecluster"
 	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
@@ -34,7 +39,8 @@ func makeMirrorCommand() *cli.Command {
 		Description: `Runs until it is stopped, and prints the number of mirrored changes every 30
 seconds. Leases are not mirrored, and keys that exist only at the destination are
 kept. The changes of one revision appear at the destination together, unless they exceed
---max-txn-ops or the destination's max-request-bytes.
+--max-txn-ops or the destination's max-request-bytes. It exits if the source or the
+destination becomes another cluster, unless the new source has the last mirrored change.
 
 Examples:
   cleatctl make-mirror 10.1.0.1:2379 --dest-cacert=ca.crt --dest-cert=a.crt --dest-key=a.key
@@ -84,6 +90,10 @@ type mirrorJob struct {
 
 	total atomic.Int64 // keys put and deleted so far
 	done  int64        // the last revision of the source that is complete at the destination
+
+	next    int64           // the revision from which to watch; zero until the keys are copied
+	newest  *clientv3.Event // the newest change that the destination may have
+	running sync.WaitGroup  // run, which alone writes done, next and newest
 }
 
 func makeMirror(c *cli.Context) error {
@@ -100,6 +110,7 @@ func makeMirror(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	here.Pin, destination.Pin = onecluster.NewPin(), onecluster.NewPin()
 	here.Remember(c)
 	destination.RememberAs(c, "destination")
 	if m.to, err = destination.Connect(c); err != nil {
@@ -111,7 +122,14 @@ func makeMirror(c *cli.Context) error {
 	}
 	defer m.from.Close()
 	defer connect.InBackground(c.Context, func(ctx context.Context) { m.printTotals(ctx, c) })()
-	err = m.run(c.Context, c.Int64("rev"))
+	if c.Int64("rev") > 1 {
+		m.next = c.Int64("rev")
+	}
+	err = here.Pin.Run(c.Context, m.from.ActiveConnection(), m.hasNewest, m.run)
+	if errors.As(err, new(onecluster.ChangedError)) {
+		return fmt.Errorf("%w: the mirror cannot resume, and the destination may have the last copy of lost keys; "+
+			"check both clusters before you mirror again, without --rev", err)
+	}
 	if m.done > 0 {
 		err = fmt.Errorf("%w; the mirror is complete up to revision %d: continue with --rev %d", err, m.done, m.done+1)
 	}
@@ -142,17 +160,22 @@ func (m *mirrorJob) printTotals(ctx context.Context, c *cli.Context) {
 	}
 }
 
-// run copies the existing keys, unless rev says where to start, and then
-// follows the changes until an error.
-func (m *mirrorJob) run(ctx context.Context, rev int64) error {
-	if rev <= 1 {
+// run copies the existing keys, unless it is known where to start, and then follows the
+// changes until an error. It is called again for a source that hasNewest has accepted.
+func (m *mirrorJob) run(ctx context.Context) error {
+	m.running.Add(1)
+	defer m.running.Done()
+	if m.newest != nil { // the histories may differ from there on
+		m.next = min(m.next, m.newest.Kv.ModRevision+1)
+	}
+	if m.next == 0 {
 		copied, err := m.copy(ctx)
 		if err != nil {
 			return err
 		}
-		rev = copied + 1
+		m.next = copied + 1
 	}
-	for r := range m.from.Watch(ctx, m.prefix, clientv3.WithPrefix(), clientv3.WithRev(rev)) {
+	for r := range m.from.Watch(ctx, m.prefix, clientv3.WithPrefix(), clientv3.WithRev(m.next)) {
 		if err := r.Err(); err != nil {
 			return fmt.Errorf("watch the source: %w", err)
 		}
@@ -161,6 +184,33 @@ func (m *mirrorJob) run(ctx context.Context, rev int64) error {
 		}
 	}
 	return errors.New("the source closed the watch")
+}
+
+// hasNewest is the proof that another source continues the mirror: it has made the newest
+// mirrored change at the same revision. A source that has lost that change would skip others
+// that reuse its revision, and would overwrite what may be the last copy.
+func (m *mirrorJob) hasNewest(ctx context.Context, source grpc.ClientConnInterface) (bool, error) {
+	m.running.Wait() // it mirrors what the former source has sent, and then fails
+	newest := m.newest
+	if newest == nil {
+		return false, nil
+	}
+	read := func(revision int64) ([]*mvccpb.KeyValue, error) {
+		r, err := pb.NewKVClient(source).Range(ctx, &pb.RangeRequest{Key: newest.Kv.Key, Revision: revision})
+		return r.GetKvs(), err
+	}
+	after, err := read(newest.Kv.ModRevision)
+	if errors.Is(rpctypes.Error(err), rpctypes.ErrFutureRev) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	if newest.Type == mvccpb.Event_PUT {
+		return len(after) == 1 && proto.Equal(after[0], newest.Kv), nil
+	}
+	before, err := read(newest.Kv.ModRevision - 1)
+	return len(before) == 1 && len(after) == 0, err
 }
 
 // do sends one request. Its deadline starts when there is a connection: a mirror outlasts
@@ -179,6 +229,7 @@ const mirrorPageKeys = 1000
 // of its own, because a value may be as large as a request allows.
 func (m *mirrorJob) copy(ctx context.Context) (revision int64, err error) {
 	from, end := cmp.Or(m.prefix, "\x00"), clientv3.GetPrefixRangeEnd(m.prefix)
+	var newest *mvccpb.KeyValue
 	for keys := int64(mirrorPageKeys); ; {
 		reply, err := m.do(ctx, m.from, clientv3.OpGet(from, clientv3.WithRange(end), clientv3.WithRev(revision), clientv3.WithLimit(keys)))
 		if status.Code(err) == codes.ResourceExhausted && keys > 1 {
@@ -196,8 +247,14 @@ func (m *mirrorJob) copy(ctx context.Context) (revision int64, err error) {
 			}
 			m.total.Add(1)
 			from = string(record.GetKey()) + "\x00"
+			if record.GetModRevision() > newest.GetModRevision() {
+				newest = record
+			}
 		}
 		if !page.More {
+			if newest != nil {
+				m.newest = &clientv3.Event{Type: mvccpb.Event_PUT, Kv: newest}
+			}
 			return revision, nil
 		}
 		keys = min(2*keys, mirrorPageKeys)
@@ -237,12 +294,13 @@ func (m *mirrorJob) apply(ctx context.Context, events []*clientv3.Event) error {
 		if !whole && len(ops) < m.maxOps {
 			continue
 		}
+		m.newest = event
 		if err := m.commit(ctx, ops); err != nil {
 			return err
 		}
 		ops = nil
 		if whole {
-			m.done = rev
+			m.done, m.next = rev, rev+1
 		}
 	}
 	return nil

@@ -1,0 +1,198 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package session
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+// place is a socket at which one cluster replaces another.
+type place struct {
+	member
+	dir  string
+	data int // the number of its data directory
+}
+
+func startPlace(t testing.TB, lines ...string) *place {
+	t.Helper()
+	p := &place{dir: testprocess.TempDir(t)}
+	p.start(t)
+	for _, line := range lines {
+		p.must(t, line)
+	}
+	return p
+}
+
+func (p *place) dataDir() string {
+	return "--data-dir=" + filepath.Join(p.dir, fmt.Sprint("data", p.data))
+}
+
+func (p *place) start(t testing.TB) {
+	t.Helper()
+	p.member = startCleatd(t, p.dataDir(), "--socket="+filepath.Join(p.dir, "s"))
+}
+
+// replace starts a new cluster, which has run the lines before it takes the socket.
+func (p *place) replace(t testing.TB, lines ...string) {
+	t.Helper()
+	p.data++
+	next := startCleatd(t, p.dataDir())
+	for _, line := range lines {
+		next.must(t, line)
+	}
+	next.process.Stop()
+	p.kill(t)
+	p.start(t)
+}
+
+func (p *place) kill(t testing.TB) {
+	t.Helper()
+	p.process.Signal(t, syscall.SIGKILL)
+	p.process.Wait()
+}
+
+func (p *place) recover(t testing.TB) {
+	t.Helper()
+	p.process.Stop()
+	mustRun(t, cleatd, "recover", "--force-new-cluster", p.dataDir(), "--socket="+p.socket)
+	p.start(t)
+}
+
+// backUp returns the function that restores the present state.
+func (p *place) backUp(t testing.TB) (restore func()) {
+	t.Helper()
+	snapshot := filepath.Join(p.dir, "snapshot.db")
+	p.must(t, "snapshot save "+snapshot)
+	return func() {
+		t.Helper()
+		p.kill(t)
+		p.data++
+		mustRun(t, cleatd, "restore", p.dataDir(), "--socket="+p.socket, snapshot)
+		p.start(t)
+	}
+}
+
+func (m member) background(t testing.TB, args ...string) *testprocess.Process {
+	t.Helper()
+	return testprocess.Start(t, exec.Command(program(t, cleatctl), append([]string{"--socket=" + m.socket}, args...)...))
+}
+
+func (m member) awaitValue(t testing.TB, key, want string) {
+	t.Helper()
+	testprocess.Eventually(t, key+" is "+want, func() error {
+		if got, stderr, _ := m.ctl(t, "get --print-value-only "+key); got != want+"\n" {
+			return fmt.Errorf("it is %q %s", got, stderr)
+		}
+		return nil
+	})
+}
+
+func awaitExit(t testing.TB, p *testprocess.Process, code int, reason string) {
+	t.Helper()
+	awaitOutput(t, p, reason)
+	if got := p.Wait(); got != code {
+		t.Fatalf("exit code %d, want %d: %s", got, code, p)
+	}
+}
+
+const otherCluster = "responds in place of cluster"
+
+func TestMakeMirror_StaysWithItsSource(t *testing.T) {
+	t.Parallel()
+	for name, lose := range map[string]func(t *testing.T, source *place, restore func()){
+		"a new cluster": func(t *testing.T, source *place, _ func()) {
+			source.replace(t, "put x 1", "put x 2", "put x 3", "put x 4", "put x 5", "del x", "put k other")
+		},
+		"an older backup": func(_ *testing.T, _ *place, restore func()) { restore() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			source, copy := startPlace(t, "put gone 1", "put k 1"), startCleatd(t)
+			restore := source.backUp(t)
+			mirror := source.background(t, "make-mirror", "unix://"+copy.socket)
+			copy.awaitValue(t, "k", "1")
+			source.recover(t)
+			source.must(t, "del gone")
+			source.must(t, "put k 2")
+			copy.awaitValue(t, "k", "2")
+			lose(t, source, restore)
+			awaitExit(t, mirror, 1, otherCluster)
+			if got := copy.must(t, "get k --from-key"); got != "k\n2\n" || strings.Contains(mirror.String(), "continue with") {
+				t.Errorf("the copy has %q, and the mirror has printed %s", got, mirror)
+			}
+		})
+	}
+}
+
+func TestMakeMirror_StaysWithItsDestination(t *testing.T) {
+	t.Parallel()
+	source, copy := startPlace(t, "put k 1"), startPlace(t)
+	mirror := source.background(t, "make-mirror", "unix://"+copy.socket)
+	copy.awaitValue(t, "k", "1")
+	source.must(t, "put k 2") // so the first put has had its response
+	copy.awaitValue(t, "k", "2")
+	copy.replace(t)
+	source.must(t, "put later 1")
+	awaitOutput(t, mirror, "cleatctl: write to the destination") // a put in flight may fail for the restart
+	if code := mirror.Wait(); code != 1 {
+		t.Errorf("exit code %d", code)
+	}
+}
+
+func TestRender_StaysWithItsCluster(t *testing.T) {
+	t.Parallel()
+	p := startPlace(t)
+	file := filepath.Join(p.dir, "out")
+	save(t, p.dir, "t", `={{getv "/a" "none"}}`)
+	renderer := p.background(t, "render", filepath.Join(p.dir, "t"), file)
+	awaitContent(t, file, "=none")
+	p.replace(t, "put /a 1") // as when a new machine joins
+	awaitContent(t, file, "=1")
+	restore := p.backUp(t)
+	p.recover(t)
+	p.must(t, "put /a 2")
+	awaitContent(t, file, "=2")
+	restore()
+	awaitContent(t, file, "=1")
+	p.replace(t, "put /a other")
+	awaitExit(t, renderer, 3, otherCluster)
+	if got, err := os.ReadFile(file); string(got) != "=1" {
+		t.Errorf("the file has %q, %v", got, err)
+	}
+}
+
+func TestRegister_StaysWithItsCluster(t *testing.T) {
+	t.Parallel()
+	p := startPlace(t, "put other 1")
+	restore := p.backUp(t)
+	register := p.background(t, "register", "web", "10.0.0.1:80", "--check=true", "--interval=1s")
+	awaitRecord := func(times int) {
+		t.Helper()
+		testprocess.Eventually(t, "the service is registered", func() error {
+			if strings.Count(register.String(), "Registered") < times || p.must(t, "get /skydns --prefix") == "" {
+				return fmt.Errorf("register has printed %s", register)
+			}
+			return nil
+		})
+	}
+	awaitRecord(1)
+	p.recover(t)
+	awaitRecord(2)
+	restore()
+	awaitRecord(3)
+	p.replace(t)
+	awaitExit(t, register, 1, otherCluster)
+	if got := p.must(t, "get /skydns --prefix"); got != "" {
+		t.Errorf("the new cluster has %q", got)
+	}
+}
