@@ -24,6 +24,104 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type SourceRevocationsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// known is the digest of an earlier response, or empty.
+	Known         []byte `protobuf:"bytes,1,opt,name=known,proto3" json:"known,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SourceRevocationsRequest) Reset() {
+	*x = SourceRevocationsRequest{}
+	mi := &file_follow_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SourceRevocationsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SourceRevocationsRequest) ProtoMessage() {}
+
+func (x *SourceRevocationsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_follow_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SourceRevocationsRequest.ProtoReflect.Descriptor instead.
+func (*SourceRevocationsRequest) Descriptor() ([]byte, []int) {
+	return file_follow_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *SourceRevocationsRequest) GetKnown() []byte {
+	if x != nil {
+		return x.Known
+	}
+	return nil
+}
+
+type SourceRevocationsResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Digest []byte                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	// records are for ReplayRequest.revocations. They are omitted if the digest is the known one.
+	Records       [][]byte `protobuf:"bytes,2,rep,name=records,proto3" json:"records,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SourceRevocationsResponse) Reset() {
+	*x = SourceRevocationsResponse{}
+	mi := &file_follow_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SourceRevocationsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SourceRevocationsResponse) ProtoMessage() {}
+
+func (x *SourceRevocationsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_follow_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SourceRevocationsResponse.ProtoReflect.Descriptor instead.
+func (*SourceRevocationsResponse) Descriptor() ([]byte, []int) {
+	return file_follow_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *SourceRevocationsResponse) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
+func (x *SourceRevocationsResponse) GetRecords() [][]byte {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
 type FollowStateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -32,7 +130,7 @@ type FollowStateRequest struct {
 
 func (x *FollowStateRequest) Reset() {
 	*x = FollowStateRequest{}
-	mi := &file_follow_proto_msgTypes[0]
+	mi := &file_follow_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -44,7 +142,7 @@ func (x *FollowStateRequest) String() string {
 func (*FollowStateRequest) ProtoMessage() {}
 
 func (x *FollowStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[0]
+	mi := &file_follow_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -57,7 +155,7 @@ func (x *FollowStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowStateRequest.ProtoReflect.Descriptor instead.
 func (*FollowStateRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{0}
+	return file_follow_proto_rawDescGZIP(), []int{2}
 }
 
 type FollowState struct {
@@ -71,14 +169,18 @@ type FollowState struct {
 	// lag is the time since this cluster last had all changes of the source; absent: unknown.
 	Lag *durationpb.Duration `protobuf:"bytes,4,opt,name=lag,proto3" json:"lag,omitempty"`
 	// diverged: a follower has found that the source has lost changes, and has reported no lag since.
-	Diverged      bool `protobuf:"varint,5,opt,name=diverged,proto3" json:"diverged,omitempty"`
+	Diverged bool `protobuf:"varint,5,opt,name=diverged,proto3" json:"diverged,omitempty"`
+	// loading: this cluster has never had all changes of the source, and serves no clients.
+	Loading bool `protobuf:"varint,6,opt,name=loading,proto3" json:"loading,omitempty"`
+	// successor is the ID of the cluster that continues the source's history; 0: the source itself.
+	Successor     uint64 `protobuf:"fixed64,7,opt,name=successor,proto3" json:"successor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FollowState) Reset() {
 	*x = FollowState{}
-	mi := &file_follow_proto_msgTypes[1]
+	mi := &file_follow_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -90,7 +192,7 @@ func (x *FollowState) String() string {
 func (*FollowState) ProtoMessage() {}
 
 func (x *FollowState) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[1]
+	mi := &file_follow_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -103,7 +205,7 @@ func (x *FollowState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowState.ProtoReflect.Descriptor instead.
 func (*FollowState) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{1}
+	return file_follow_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *FollowState) GetSource() uint64 {
@@ -141,6 +243,20 @@ func (x *FollowState) GetDiverged() bool {
 	return false
 }
 
+func (x *FollowState) GetLoading() bool {
+	if x != nil {
+		return x.Loading
+	}
+	return false
+}
+
+func (x *FollowState) GetSuccessor() uint64 {
+	if x != nil {
+		return x.Successor
+	}
+	return 0
+}
+
 type LoadRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// source is the ID of the cluster that the snapshot comes from. It is in the first
@@ -154,7 +270,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_follow_proto_msgTypes[2]
+	mi := &file_follow_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -166,7 +282,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[2]
+	mi := &file_follow_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -179,7 +295,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{2}
+	return file_follow_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *LoadRequest) GetSource() uint64 {
@@ -212,14 +328,18 @@ type ReplayRequest struct {
 	// lag says that this cluster has all changes that the source had this long ago.
 	Lag *durationpb.Duration `protobuf:"bytes,6,opt,name=lag,proto3" json:"lag,omitempty"`
 	// diverged says that the source has lost changes that this cluster has.
-	Diverged      bool `protobuf:"varint,7,opt,name=diverged,proto3" json:"diverged,omitempty"`
+	Diverged bool `protobuf:"varint,7,opt,name=diverged,proto3" json:"diverged,omitempty"`
+	// revocations are records of Source.Revocations. This cluster adds those that it lacks.
+	Revocations [][]byte `protobuf:"bytes,8,rep,name=revocations,proto3" json:"revocations,omitempty"`
+	// successor says that the source has another cluster ID now, with the same history.
+	Successor     uint64 `protobuf:"fixed64,9,opt,name=successor,proto3" json:"successor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReplayRequest) Reset() {
 	*x = ReplayRequest{}
-	mi := &file_follow_proto_msgTypes[3]
+	mi := &file_follow_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -231,7 +351,7 @@ func (x *ReplayRequest) String() string {
 func (*ReplayRequest) ProtoMessage() {}
 
 func (x *ReplayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[3]
+	mi := &file_follow_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -244,7 +364,7 @@ func (x *ReplayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRequest.ProtoReflect.Descriptor instead.
 func (*ReplayRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{3}
+	return file_follow_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ReplayRequest) GetAfter() int64 {
@@ -296,6 +416,20 @@ func (x *ReplayRequest) GetDiverged() bool {
 	return false
 }
 
+func (x *ReplayRequest) GetRevocations() [][]byte {
+	if x != nil {
+		return x.Revocations
+	}
+	return nil
+}
+
+func (x *ReplayRequest) GetSuccessor() uint64 {
+	if x != nil {
+		return x.Successor
+	}
+	return 0
+}
+
 type ReplayPart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// data is the next part of an encoded ReplayRequest.
@@ -306,7 +440,7 @@ type ReplayPart struct {
 
 func (x *ReplayPart) Reset() {
 	*x = ReplayPart{}
-	mi := &file_follow_proto_msgTypes[4]
+	mi := &file_follow_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -318,7 +452,7 @@ func (x *ReplayPart) String() string {
 func (*ReplayPart) ProtoMessage() {}
 
 func (x *ReplayPart) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[4]
+	mi := &file_follow_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -331,7 +465,7 @@ func (x *ReplayPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayPart.ProtoReflect.Descriptor instead.
 func (*ReplayPart) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{4}
+	return file_follow_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReplayPart) GetData() []byte {
@@ -352,7 +486,7 @@ type SourceLease struct {
 
 func (x *SourceLease) Reset() {
 	*x = SourceLease{}
-	mi := &file_follow_proto_msgTypes[5]
+	mi := &file_follow_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -364,7 +498,7 @@ func (x *SourceLease) String() string {
 func (*SourceLease) ProtoMessage() {}
 
 func (x *SourceLease) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[5]
+	mi := &file_follow_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -377,7 +511,7 @@ func (x *SourceLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceLease.ProtoReflect.Descriptor instead.
 func (*SourceLease) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{5}
+	return file_follow_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *SourceLease) GetId() int64 {
@@ -409,7 +543,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_follow_proto_msgTypes[6]
+	mi := &file_follow_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -421,7 +555,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[6]
+	mi := &file_follow_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -434,24 +568,31 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{6}
+	return file_follow_proto_rawDescGZIP(), []int{8}
 }
 
 var File_follow_proto protoreflect.FileDescriptor
 
 const file_follow_proto_rawDesc = "" +
 	"\n" +
-	"\ffollow.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\"\x14\n" +
-	"\x12FollowStateRequest\"\xa8\x01\n" +
+	"\ffollow.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\"0\n" +
+	"\x18SourceRevocationsRequest\x12\x14\n" +
+	"\x05known\x18\x01 \x01(\fR\x05known\"M\n" +
+	"\x19SourceRevocationsResponse\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\fR\x06digest\x12\x18\n" +
+	"\arecords\x18\x02 \x03(\fR\arecords\"\x14\n" +
+	"\x12FollowStateRequest\"\xe0\x01\n" +
 	"\vFollowState\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x1c\n" +
 	"\tcompacted\x18\x03 \x01(\x03R\tcompacted\x12+\n" +
 	"\x03lag\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x1a\n" +
-	"\bdiverged\x18\x05 \x01(\bR\bdiverged\"9\n" +
+	"\bdiverged\x18\x05 \x01(\bR\bdiverged\x12\x18\n" +
+	"\aloading\x18\x06 \x01(\bR\aloading\x12\x1c\n" +
+	"\tsuccessor\x18\a \x01(\x06R\tsuccessor\"9\n" +
 	"\vLoadRequest\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\"\x80\x02\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\"\xc0\x02\n" +
 	"\rReplayRequest\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x03R\x05after\x12\x16\n" +
 	"\x06events\x18\x02 \x03(\fR\x06events\x12\x1c\n" +
@@ -459,7 +600,9 @@ const file_follow_proto_rawDesc = "" +
 	"\x06leases\x18\x04 \x03(\v2\x1b.cleat.admin.v1.SourceLeaseR\x06leases\x12%\n" +
 	"\x0eremoved_leases\x18\x05 \x03(\x03R\rremovedLeases\x12+\n" +
 	"\x03lag\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x1a\n" +
-	"\bdiverged\x18\a \x01(\bR\bdiverged\" \n" +
+	"\bdiverged\x18\a \x01(\bR\bdiverged\x12 \n" +
+	"\vrevocations\x18\b \x03(\fR\vrevocations\x12\x1c\n" +
+	"\tsuccessor\x18\t \x01(\x06R\tsuccessor\" \n" +
 	"\n" +
 	"ReplayPart\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"M\n" +
@@ -473,7 +616,9 @@ const file_follow_proto_rawDesc = "" +
 	"\x04Load\x12\x1b.cleat.admin.v1.LoadRequest\x1a\x1b.cleat.admin.v1.FollowState(\x01\x12D\n" +
 	"\x06Replay\x12\x1d.cleat.admin.v1.ReplayRequest\x1a\x1b.cleat.admin.v1.FollowState\x12H\n" +
 	"\vReplayParts\x12\x1a.cleat.admin.v1.ReplayPart\x1a\x1b.cleat.admin.v1.FollowState(\x01\x12H\n" +
-	"\bTakeOver\x12\x1f.cleat.admin.v1.TakeOverRequest\x1a\x1b.cleat.admin.v1.FollowStateB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
+	"\bTakeOver\x12\x1f.cleat.admin.v1.TakeOverRequest\x1a\x1b.cleat.admin.v1.FollowState2l\n" +
+	"\x06Source\x12b\n" +
+	"\vRevocations\x12(.cleat.admin.v1.SourceRevocationsRequest\x1a).cleat.admin.v1.SourceRevocationsResponseB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
 
 var (
 	file_follow_proto_rawDescOnce sync.Once
@@ -487,33 +632,37 @@ func file_follow_proto_rawDescGZIP() []byte {
 	return file_follow_proto_rawDescData
 }
 
-var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_follow_proto_goTypes = []any{
-	(*FollowStateRequest)(nil),  // 0: cleat.admin.v1.FollowStateRequest
-	(*FollowState)(nil),         // 1: cleat.admin.v1.FollowState
-	(*LoadRequest)(nil),         // 2: cleat.admin.v1.LoadRequest
-	(*ReplayRequest)(nil),       // 3: cleat.admin.v1.ReplayRequest
-	(*ReplayPart)(nil),          // 4: cleat.admin.v1.ReplayPart
-	(*SourceLease)(nil),         // 5: cleat.admin.v1.SourceLease
-	(*TakeOverRequest)(nil),     // 6: cleat.admin.v1.TakeOverRequest
-	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
+	(*SourceRevocationsRequest)(nil),  // 0: cleat.admin.v1.SourceRevocationsRequest
+	(*SourceRevocationsResponse)(nil), // 1: cleat.admin.v1.SourceRevocationsResponse
+	(*FollowStateRequest)(nil),        // 2: cleat.admin.v1.FollowStateRequest
+	(*FollowState)(nil),               // 3: cleat.admin.v1.FollowState
+	(*LoadRequest)(nil),               // 4: cleat.admin.v1.LoadRequest
+	(*ReplayRequest)(nil),             // 5: cleat.admin.v1.ReplayRequest
+	(*ReplayPart)(nil),                // 6: cleat.admin.v1.ReplayPart
+	(*SourceLease)(nil),               // 7: cleat.admin.v1.SourceLease
+	(*TakeOverRequest)(nil),           // 8: cleat.admin.v1.TakeOverRequest
+	(*durationpb.Duration)(nil),       // 9: google.protobuf.Duration
 }
 var file_follow_proto_depIdxs = []int32{
-	7, // 0: cleat.admin.v1.FollowState.lag:type_name -> google.protobuf.Duration
-	5, // 1: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
-	7, // 2: cleat.admin.v1.ReplayRequest.lag:type_name -> google.protobuf.Duration
-	0, // 3: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
-	2, // 4: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
-	3, // 5: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
-	4, // 6: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
-	6, // 7: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
-	1, // 8: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
-	1, // 9: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
-	1, // 10: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
-	1, // 11: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
-	1, // 12: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
-	8, // [8:13] is the sub-list for method output_type
-	3, // [3:8] is the sub-list for method input_type
+	9, // 0: cleat.admin.v1.FollowState.lag:type_name -> google.protobuf.Duration
+	7, // 1: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
+	9, // 2: cleat.admin.v1.ReplayRequest.lag:type_name -> google.protobuf.Duration
+	2, // 3: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
+	4, // 4: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
+	5, // 5: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
+	6, // 6: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
+	8, // 7: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
+	0, // 8: cleat.admin.v1.Source.Revocations:input_type -> cleat.admin.v1.SourceRevocationsRequest
+	3, // 9: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
+	3, // 10: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
+	3, // 11: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
+	3, // 12: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
+	3, // 13: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
+	1, // 14: cleat.admin.v1.Source.Revocations:output_type -> cleat.admin.v1.SourceRevocationsResponse
+	9, // [9:15] is the sub-list for method output_type
+	3, // [3:9] is the sub-list for method input_type
 	3, // [3:3] is the sub-list for extension type_name
 	3, // [3:3] is the sub-list for extension extendee
 	0, // [0:3] is the sub-list for field type_name
@@ -530,9 +679,9 @@ func file_follow_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_follow_proto_rawDesc), len(file_follow_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   9,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_follow_proto_goTypes,
 		DependencyIndexes: file_follow_proto_depIdxs,

@@ -40,7 +40,8 @@ type FollowClient interface {
 	State(ctx context.Context, in *FollowStateRequest, opts ...grpc.CallOption) (*FollowState, error)
 	// Load takes over what a snapshot of the source has. The first one fills this cluster,
 	// which must be empty. Later ones are for users and roles, and for changes that the
-	// source has compacted.
+	// source has compacted. A snapshot with older users and roles than this cluster has is
+	// refused with Aborted.
 	Load(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[LoadRequest, FollowState], error)
 	// Replay repeats changes of the source.
 	Replay(ctx context.Context, in *ReplayRequest, opts ...grpc.CallOption) (*FollowState, error)
@@ -126,7 +127,8 @@ type FollowServer interface {
 	State(context.Context, *FollowStateRequest) (*FollowState, error)
 	// Load takes over what a snapshot of the source has. The first one fills this cluster,
 	// which must be empty. Later ones are for users and roles, and for changes that the
-	// source has compacted.
+	// source has compacted. A snapshot with older users and roles than this cluster has is
+	// refused with Aborted.
 	Load(grpc.ClientStreamingServer[LoadRequest, FollowState]) error
 	// Replay repeats changes of the source.
 	Replay(context.Context, *ReplayRequest) (*FollowState, error)
@@ -280,5 +282,115 @@ var Follow_ServiceDesc = grpc.ServiceDesc{
 			ClientStreams: true,
 		},
 	},
+	Metadata: "follow.proto",
+}
+
+const (
+	Source_Revocations_FullMethodName = "/cleat.admin.v1.Source/Revocations"
+)
+
+// SourceClient is the client API for Source service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Source has what a follower needs of a cleat cluster beside etcd's API. It is available on
+// the client port and the Unix socket, to those who may save a snapshot.
+type SourceClient interface {
+	// Revocations returns the revocations of outside CAs' certificates. It is linearizable.
+	Revocations(ctx context.Context, in *SourceRevocationsRequest, opts ...grpc.CallOption) (*SourceRevocationsResponse, error)
+}
+
+type sourceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewSourceClient(cc grpc.ClientConnInterface) SourceClient {
+	return &sourceClient{cc}
+}
+
+func (c *sourceClient) Revocations(ctx context.Context, in *SourceRevocationsRequest, opts ...grpc.CallOption) (*SourceRevocationsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SourceRevocationsResponse)
+	err := c.cc.Invoke(ctx, Source_Revocations_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// SourceServer is the server API for Source service.
+// All implementations must embed UnimplementedSourceServer
+// for forward compatibility.
+//
+// Source has what a follower needs of a cleat cluster beside etcd's API. It is available on
+// the client port and the Unix socket, to those who may save a snapshot.
+type SourceServer interface {
+	// Revocations returns the revocations of outside CAs' certificates. It is linearizable.
+	Revocations(context.Context, *SourceRevocationsRequest) (*SourceRevocationsResponse, error)
+	mustEmbedUnimplementedSourceServer()
+}
+
+// UnimplementedSourceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedSourceServer struct{}
+
+func (UnimplementedSourceServer) Revocations(context.Context, *SourceRevocationsRequest) (*SourceRevocationsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Revocations not implemented")
+}
+func (UnimplementedSourceServer) mustEmbedUnimplementedSourceServer() {}
+func (UnimplementedSourceServer) testEmbeddedByValue()                {}
+
+// UnsafeSourceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to SourceServer will
+// result in compilation errors.
+type UnsafeSourceServer interface {
+	mustEmbedUnimplementedSourceServer()
+}
+
+func RegisterSourceServer(s grpc.ServiceRegistrar, srv SourceServer) {
+	// If the following call panics, it indicates UnimplementedSourceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Source_ServiceDesc, srv)
+}
+
+func _Source_Revocations_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SourceRevocationsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SourceServer).Revocations(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Source_Revocations_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SourceServer).Revocations(ctx, req.(*SourceRevocationsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Source_ServiceDesc is the grpc.ServiceDesc for Source service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Source_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "cleat.admin.v1.Source",
+	HandlerType: (*SourceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Revocations",
+			Handler:    _Source_Revocations_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
 	Metadata: "follow.proto",
 }

@@ -21,6 +21,7 @@ type services struct {
 	recipe      *recipeServer
 	history     *historyServer
 	browse      *browseServer
+	source      *sourceServer
 	activity    *activityServer
 }
 
@@ -50,6 +51,7 @@ func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 		recipe:      &recipeServer{replica: r, writer: w, leases: leases, hub: c.Hub, streams: &s.streams},
 		history:     &historyServer{r},
 		browse:      &browseServer{r},
+		source:      &sourceServer{r},
 	}
 }
 
@@ -65,6 +67,7 @@ func (s services) describe(d *dispatcher) []*grpc.ServiceDesc {
 		d.describe(electionService, s.recipe.describeElection),
 		d.describe(historyService, s.history.describe),
 		d.describe(browseService, s.browse.describe),
+		d.describe(sourceService, s.source.describe),
 		d.describe(activityService, s.activity.describe),
 	}
 }

@@ -44,6 +44,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
 			s.Trust, s.Notices = m.port.Digest(), append(m.port.Notices(time.Now()), m.addressNotices.list()...)
 			s.Notices = append(s.Notices, m.salvageNotices()...)
+			s.Notices = append(s.Notices, m.loadingNotices()...)
 			m.repairs.CompleteStatus(s)
 			if lag, known := m.machine.FollowLag(time.Now()); known {
 				s.Database.SourceLag = durationpb.New(lag)
@@ -55,10 +56,23 @@ func (m *member) newAdminServer() *adminserver.Server {
 	})
 }
 
+func (m *member) loadingNotices() []*admin.Notice {
+	if !m.machine.Loading() {
+		return nil
+	}
+	return []*admin.Notice{{
+		Check:  "follow",
+		What:   "this cluster serves no clients, because the first load from its source is not complete",
+		Advice: "wait for cleatctl follow, or start it again",
+	}}
+}
+
 // registerAdmin adds the services of the Unix socket that are for root only.
 func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 	m.adminServer.Register(r)
-	f := &adminserver.Follower{Machine: m.machine, Propose: m.node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve}
+	f := &adminserver.Follower{
+		Machine: m.machine, Authority: m.pki, Propose: m.node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve,
+	}
 	f.Register(r)
 	m.backups.Register(r)
 	admin.RegisterTrustServer(r, outside.Service{Port: m.port})

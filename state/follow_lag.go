@@ -11,11 +11,13 @@ import (
 // The record is an item of the ledger, so it survives restarts, and older versions store it
 // like any other. The source's clock has no part in it.
 //
-//	followBucket   <ID of the source> -> Unix milliseconds
-//	divergedBucket <ID of the source> -> 1, if the source has lost changes since
+//	followBucket    <ID of the source> -> Unix milliseconds
+//	divergedBucket  <ID of the source> -> 1, if the source has lost changes since
+//	successorBucket <ID of the source> -> the ID under which its history continues
 const (
-	followBucket   = "follow"
-	divergedBucket = "follow-diverged"
+	followBucket    = "follow"
+	divergedBucket  = "follow-diverged"
+	successorBucket = "follow-successor"
 )
 
 func sourceKey(source uint64) []byte { return binary.BigEndian.AppendUint64(nil, source) }
@@ -39,6 +41,21 @@ func DivergedCommand(source uint64) []byte {
 func (m *Machine) SourceDiverged() (bool, error) {
 	record, err := m.LedgerGet(time.Time{}, divergedBucket, sourceKey(m.Source()))
 	return record != nil, err
+}
+
+// SuccessorCommand returns the command which records that the source has another cluster ID
+// now, as after a recovery. [Machine.Source] stays the same.
+func SuccessorCommand(source, successor uint64) []byte {
+	return LedgerCommand(time.Time{}, []Op{{Bucket: successorBucket, Key: sourceKey(source), Value: sourceKey(successor)}})
+}
+
+// SourceSuccessor returns the ID of the last [SuccessorCommand], or zero.
+func (m *Machine) SourceSuccessor() (uint64, error) {
+	id, err := m.LedgerGet(time.Time{}, successorBucket, sourceKey(m.Source()))
+	if len(id) != 8 {
+		return 0, err
+	}
+	return binary.BigEndian.Uint64(id), nil
 }
 
 // FollowLag returns the age of the last [CaughtUpCommand]'s time. It is unknown without

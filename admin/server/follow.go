@@ -4,6 +4,7 @@ package server
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,7 @@ import (
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/lease"
+	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
@@ -30,7 +32,8 @@ import (
 type Follower struct {
 	admin.UnimplementedFollowServer
 
-	Machine *state.Machine
+	Machine   *state.Machine
+	Authority *pki.Authority
 	// Propose replicates a command and returns its result.
 	Propose func(ctx context.Context, command []byte) (result []byte, err error)
 	// Dir is where a snapshot is stored while it is loaded. Free returns how many
@@ -48,8 +51,15 @@ func (f *Follower) State(context.Context, *admin.FollowStateRequest) (*admin.Fol
 	if err != nil {
 		return nil, err
 	}
+	successor, err := f.Machine.SourceSuccessor()
+	if err != nil {
+		return nil, err
+	}
 	store := f.Machine.Store()
-	reached := &admin.FollowState{Source: f.Machine.Source(), Revision: store.Revision(), Compacted: store.Compacted(), Diverged: diverged}
+	reached := &admin.FollowState{
+		Source: f.Machine.Source(), Successor: successor, Loading: f.Machine.Loading(), Diverged: diverged,
+		Revision: store.Revision(), Compacted: store.Compacted(),
+	}
 	if lag, known := f.Machine.FollowLag(time.Now()); known {
 		reached.Lag = durationpb.New(lag)
 	}
@@ -58,6 +68,9 @@ func (f *Follower) State(context.Context, *admin.FollowStateRequest) (*admin.Fol
 
 // Replay repeats changes of the source: first leases, which the keys name.
 func (f *Follower) Replay(ctx context.Context, r *admin.ReplayRequest) (*admin.FollowState, error) {
+	if err := f.copyRevocations(ctx, r.Revocations); err != nil {
+		return nil, err
+	}
 	var leases []lease.Lease
 	for _, l := range r.Leases {
 		leases = append(leases, lease.Lease{ID: l.Id, TTL: l.Ttl, Remaining: l.Remaining})
@@ -80,6 +93,8 @@ func (f *Follower) Replay(ctx context.Context, r *admin.ReplayRequest) (*admin.F
 	case source == 0:
 	case r.Diverged:
 		commands = append(commands, state.DivergedCommand(source))
+	case r.Successor != 0:
+		commands = append(commands, state.SuccessorCommand(source, r.Successor))
 	case r.Lag != nil:
 		commands = append(commands, state.CaughtUpCommand(source, time.Now().Add(-r.Lag.AsDuration())))
 	}
@@ -139,11 +154,7 @@ func (f *Follower) Load(stream grpc.ClientStreamingServer[admin.LoadRequest, adm
 		return err
 	}
 	defer snapshot.Close() // it was only read
-	found, err := backup.Check(snapshot.Reader, 0)
-	if err != nil {
-		return status.Error(codes.InvalidArgument, err.Error())
-	}
-	err = backup.Replay(snapshot.Reader, found, f.Machine.Store(), func(command []byte) error { return f.propose(ctx, command) })
+	err = f.replaySnapshot(ctx, snapshot.Reader)
 	if errors.Is(err, backup.ErrOtherHistory) {
 		if err := f.propose(ctx, state.DivergedCommand(first.Source)); err != nil {
 			return err
@@ -159,6 +170,41 @@ func (f *Follower) Load(stream grpc.ClientStreamingServer[admin.LoadRequest, adm
 		return err
 	}
 	return stream.SendAndClose(reached)
+}
+
+func (f *Follower) replaySnapshot(ctx context.Context, snapshot *file.Reader) error {
+	found, err := backup.Check(snapshot, 0)
+	if err != nil {
+		return status.Error(codes.InvalidArgument, err.Error())
+	}
+	if f.Machine.WouldRevertRules(found.Auth) {
+		return status.Error(codes.Aborted, "the snapshot has older users and roles than this cluster: "+
+			"it comes from a member of the source that lags or is empty")
+	}
+	err = backup.Replay(snapshot, found, f.Machine.Store(), func(command []byte) error { return f.propose(ctx, command) })
+	if err != nil {
+		return err
+	}
+	var revocations [][]byte
+	err = backup.WalkLedger(snapshot, func(item state.LedgerItem) error {
+		if pki.RestorableWithoutCA(item.Bucket) {
+			revocations = append(revocations, bytes.Clone(item.Value))
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return f.copyRevocations(ctx, revocations)
+}
+
+// copyRevocations adds the source's revocations of outside certificates, which both clusters
+// may trust. It never removes one, because a revocation is final.
+func (f *Follower) copyRevocations(ctx context.Context, records [][]byte) error {
+	if len(records) == 0 {
+		return nil
+	}
+	return f.Authority.CopyRevokedOutside(ctx, records, fmt.Sprintf("cluster %x", f.Machine.Source()))
 }
 
 // receive writes a snapshot to a file, which is unlinked when it returns.

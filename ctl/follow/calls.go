@@ -33,15 +33,19 @@ func (f *Follower) slowTimeout() time.Duration { return slowFactor * f.timeout()
 
 // limitCalls sets up the clients that all unary calls use.
 func (f *Follower) limitCalls() {
-	here := limitedConn{f.Here.ActiveConnection(), f.timeout(), 0}
+	here := f.hereConn()
 	f.here, f.calls = here.client(f.Here), admin.NewFollowClient(here)
 	if f.Source != nil {
 		f.source = f.sourceConn().client(f.Source)
 	}
 }
 
+func (f *Follower) hereConn() limitedConn {
+	return limitedConn{ClientConnInterface: f.Here.ActiveConnection(), timeout: f.timeout()}
+}
+
 func (f *Follower) sourceConn() limitedConn {
-	return limitedConn{f.Source.ActiveConnection(), f.timeout(), len(f.Source.Endpoints())}
+	return limitedConn{f.Source.ActiveConnection(), f.timeout(), len(f.Source.Endpoints()), f.checkSource}
 }
 
 // limitedConn puts a deadline on every unary call. gRPC sends each call to the next
@@ -49,7 +53,8 @@ func (f *Follower) sourceConn() limitedConn {
 type limitedConn struct {
 	grpc.ClientConnInterface
 	timeout time.Duration
-	members int // to try; zero if calls are not idempotent
+	members int                      // to try; zero if calls are not idempotent
+	check   func(response any) error // may be nil
 }
 
 // client returns a client with the call options of like, for unary calls only.
@@ -77,6 +82,9 @@ func (c limitedConn) Invoke(ctx context.Context, method string, request, reply a
 		limited, cancel := context.WithTimeout(ctx, limit)
 		err := c.ClientConnInterface.Invoke(limited, method, request, reply, options...)
 		cancel()
+		if err == nil && c.check != nil {
+			return c.check(reply)
+		}
 		if c.members == 0 || !isMemberFailure(err) || ctx.Err() != nil || attempt >= c.members && time.Since(began) >= c.timeout {
 			return err
 		}

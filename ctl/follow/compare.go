@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
@@ -32,10 +33,14 @@ var errTakenOver = errors.New("this cluster has taken over")
 var errDiffers = divergence{errors.New("the hash of the keys differs from the source's: if the source has lost changes, this cluster may have the last copy; " +
 	"save a snapshot of it, then follow again with an empty cluster")}
 
-// compare copies what a watch does not report: users, leases without keys, and
+// compare copies what a watch does not report: revocations, users, leases without keys, and
 // compactions.
-func (f *Follower) compare(ctx context.Context) error {
+func (f *Follower) compare(ctx context.Context) (err error) {
 	if err := f.checkNotBehind(ctx); err != nil {
+		return err
+	}
+	f.revocations, err = f.copyRevocations(ctx, f.revocations)
+	if err != nil {
 		return err
 	}
 	if err := f.compareUsers(ctx); err != nil {
@@ -63,7 +68,11 @@ func (f *Follower) compareCompaction(ctx context.Context) error {
 	}
 	watching, cancel := context.WithTimeout(ctx, f.timeout())
 	defer cancel()
-	compacted := (<-f.Source.Watch(watching, "\x00", last)).CompactRevision
+	canceled := <-f.Source.Watch(watching, "\x00", last)
+	if err := f.checkSource(&pb.WatchResponse{Header: canceled.Header}); err != nil {
+		return err
+	}
+	compacted := canceled.CompactRevision
 	if compacted == 0 || compacted > state.Revision { // the changes up to there come first
 		return nil
 	}
@@ -85,16 +94,35 @@ func (f *Follower) compareUsers(ctx context.Context) error {
 	return errNeedsSnapshot
 }
 
+// usersDiffer refuses a source that has lost changes of its users and roles. Both reads are
+// linearizable and this cluster is asked first, so neither a member that lags nor another
+// follower can make the source look older.
 func (f *Follower) usersDiffer(ctx context.Context) (bool, error) {
-	there, err := f.source.AuthStatus(ctx)
-	if err != nil {
-		return false, fmt.Errorf("ask the source for its users: %w", err)
-	}
 	here, err := f.here.AuthStatus(ctx)
 	if err != nil {
 		return false, err
 	}
-	return there.Enabled != here.Enabled || there.AuthRevision != here.AuthRevision, nil
+	there, err := f.source.AuthStatus(ctx)
+	if err != nil {
+		return false, fmt.Errorf("ask the source for its users: %w", err)
+	}
+	if there.AuthRevision > here.AuthRevision {
+		return true, nil
+	}
+	if there.AuthRevision == here.AuthRevision && (there.Enabled || !here.Enabled) { // enabling does not raise the revision
+		return there.Enabled != here.Enabled, nil
+	}
+	state, err := f.confirmedState(ctx)
+	switch {
+	case err != nil:
+		return false, err
+	case state.Source == 0:
+		return false, errTakenOver
+	case state.Loading && state.Revision == 1: // the auth revision may be this cluster's own
+		return true, nil
+	}
+	return false, divergence{errors.New("the source has older users and roles than this cluster, which may have the last copy of the lost changes: " +
+		"save a snapshot of this cluster, then follow again with an empty one; or take over with cleatctl follow --take-over --force")}
 }
 
 // compareLeases adds leases that are new at the source, and removes those that are gone

@@ -7,6 +7,7 @@
 //	source ── snapshot, at the beginning ──────────► admin.Follow.Load
 //	       ── watch of all keys ───────────────────► admin.Follow.Replay
 //	       ── leases, users, compactions, HashKV ──► compared every few seconds
+//	       ── revocations of outside certificates ─► copied as often
 //	       ── its revision, as often ──────────────► the cluster's lag
 //
 // The cluster stores its position, so a follower can exit at any time, and the next one
@@ -24,6 +25,7 @@ import (
 	"io"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -62,9 +64,12 @@ type Follower struct {
 
 	source, here *clientv3.Client // Source and Here, with a deadline on each call
 	calls        admin.FollowClient
-	id           uint64 // of the source
+	id           uint64 // of the source when this cluster began to follow it
 	leases       map[int64]bool
-	loaded       bool // a snapshot, since follow last began
+	loaded       bool   // a snapshot, since follow last began
+	revocations  []byte // the digest of those that were copied since follow last began
+
+	sourceID, hereID atomic.Uint64 // the present cluster IDs; zero until connect has them
 }
 
 // errNeedsSnapshot means that the source has changes that a watch does not report.
@@ -88,20 +93,6 @@ type exhaustion struct{ error }
 // IsExhaustion reports whether this cluster had no room for a snapshot.
 func IsExhaustion(err error) bool { return errors.As(err, new(exhaustion)) }
 
-func (f *Follower) connect(ctx context.Context) (*admin.FollowState, error) {
-	f.limitCalls()
-	members, err := f.source.MemberList(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("ask the source for its ID: %w", err)
-	}
-	f.id = members.Header.ClusterId
-	state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
-	if err == nil && state.Source != 0 && state.Source != f.id {
-		return nil, refusal{fmt.Errorf("this cluster follows cluster %x, and the source is cluster %x: check --from or --context", state.Source, f.id)}
-	}
-	return state, err
-}
-
 // Run follows the source until ctx is done, or until somebody else makes the cluster take
 // over. Once it follows, it returns only a refusal or an exhaustion.
 func (f *Follower) Run(ctx context.Context) error {
@@ -114,10 +105,22 @@ func (f *Follower) Run(ctx context.Context) error {
 			return err
 		}
 	}
-	f.Report("Following cluster %x from revision %d on", f.id, state.Revision)
-	err = f.run(ctx, state, math.MaxInt)
-	f.recordDivergence(ctx, err)
-	return err
+	f.Report("Following cluster %x from revision %d on", f.sourceID.Load(), state.Revision)
+	for {
+		err := f.run(ctx, state, math.MaxInt)
+		var changed changedSource
+		if !errors.As(err, &changed) {
+			f.recordDivergence(ctx, err)
+			return err
+		}
+		if err := f.followSuccessor(ctx, changed); err != nil {
+			return err
+		}
+		now, err := f.confirmedState(ctx)
+		if err == nil { // otherwise run fails once, and asks again
+			state = now
+		}
+	}
 }
 
 // run follows until ctx is done. It gives up after maxFailures failures at one revision.
@@ -133,7 +136,11 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState, maxFailure
 		case IsRefusal(err), IsExhaustion(err):
 			return err
 		}
-		if next, failed := f.calls.State(ctx, &admin.FollowStateRequest{}); failed == nil {
+		next, failed := f.confirmedState(ctx)
+		if IsRefusal(failed) {
+			return failed
+		}
+		if failed == nil {
 			if next.Revision != state.Revision {
 				failures = 0
 			}
@@ -178,7 +185,7 @@ func (f *Follower) follow(ctx context.Context, after int64) (err error) {
 	}()
 	events := watcher.Watch(clientv3.WithRequireLeader(ctx), "", clientv3.WithPrefix(), clientv3.WithRev(after+1), clientv3.WithProgressNotify())
 	loaded := f.loaded
-	f.loaded = false
+	f.loaded, f.revocations = false, nil
 	switch err := f.checkSameHistory(ctx, after); {
 	case errors.Is(err, errSourceCompacted) && loaded: // the source might compact each snapshot's revision in turn
 	case errors.Is(err, errSourceCompacted):
@@ -301,7 +308,10 @@ func (f *Follower) load(ctx context.Context) (_ *admin.FollowState, err error) {
 		stalled.Reset(f.slowTimeout())
 		_, _ = count.Write(part[:n]) // cannot fail
 	}
-	stalled.Stop() // the member now applies all of it
+	stalled.Stop()                                   // the member now applies all of it
+	if _, err := f.sourceRevision(ctx); err != nil { // a snapshot does not name its cluster, but this response does
+		return nil, err
+	}
 	state, err := to.CloseAndRecv()
 	f.loaded = err == nil
 	switch status.Code(err) {

@@ -31,7 +31,7 @@ var errSourceCompacted = errors.New("the source has compacted this cluster's rev
 // checkNotBehind refuses a source that has lost changes, as after a start from an old disk
 // image. Following it would overwrite what may be their last copy.
 func (f *Follower) checkNotBehind(ctx context.Context) error {
-	state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
+	state, err := f.confirmedState(ctx)
 	if err != nil {
 		return err
 	}

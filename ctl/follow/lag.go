@@ -14,7 +14,8 @@ import (
 
 // reportLag tells the cluster at intervals how long ago the source had a revision that the
 // cluster has now, until ctx is done. The read is linearizable: an idle source confirms its
-// revision, and a member that is cut off from its cluster does not.
+// revision, and a member that is cut off from its cluster does not. The first report
+// completes the first load, so the caller must have compared the users and the leases.
 func (f *Follower) reportLag(ctx context.Context) {
 	for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, compareInterval) {
 		asked := time.Now()
@@ -33,13 +34,17 @@ func (f *Follower) reportLag(ctx context.Context) {
 
 // confirmLoss says what a take-over without the source loses, and lets the user decline.
 func (f *Follower) confirmLoss(ctx context.Context) error {
-	state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
+	state, err := f.confirmedState(ctx)
 	if err != nil || state.Source == 0 { // which the take-over reports
 		return err
 	}
-	if state.Lag == nil {
+	switch {
+	case state.Loading:
+		f.Report("This cluster is at revision %d, and its first load is not complete: keys, leases, users and roles may be missing, "+
+			"and authentication may be off", state.Revision)
+	case state.Lag == nil:
 		f.Report("This cluster is at revision %d, and its lag is unknown", state.Revision)
-	} else {
+	default:
 		f.Report("This cluster is at revision %d, and may lack the source's changes of the last %s", state.Revision, state.Lag.AsDuration().Round(time.Second))
 	}
 	if f.Confirm == nil {

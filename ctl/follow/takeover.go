@@ -82,7 +82,8 @@ func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.Fol
 	if err := fence.find(ctx); err != nil {
 		return nil, err
 	}
-	if err = f.checkBeforeLoad(ctx, state); errors.Is(err, errSourceCompacted) {
+	err = f.checkBeforeLoad(ctx, state)
+	if errors.Is(err, errSourceCompacted) || err == nil && f.revocationsNeedSnapshot(ctx) {
 		state, err = f.load(ctx)
 	}
 	if err != nil {
@@ -175,6 +176,9 @@ func (f *Follower) compareAll(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if _, err := f.copyRevocations(ctx, nil); err != nil {
+		return err
+	}
 	if err := f.compareLeases(ctx, true); err != nil {
 		return err
 	}
@@ -234,12 +238,4 @@ func (f *Follower) acceptWrites(ctx context.Context) (*admin.FollowState, error)
 		return state, nil
 	}
 	return nil, fmt.Errorf("%w (%v): run the command again until it succeeds, or says that this cluster follows no other one", errMaybeTakenOver, status.Convert(err).Message())
-}
-
-// confirmedState is the state of this cluster after a linearizable read, which needs a quorum.
-func (f *Follower) confirmedState(ctx context.Context) (*admin.FollowState, error) {
-	if _, err := f.here.Get(ctx, "\x00", clientv3.WithCountOnly()); err != nil {
-		return nil, fmt.Errorf("read from this cluster: %w", err)
-	}
-	return f.calls.State(ctx, &admin.FollowStateRequest{})
 }

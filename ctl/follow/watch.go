@@ -12,13 +12,15 @@ import (
 )
 
 // newWatcher returns a watcher of the source that calls broken when its stream fails,
-// before clientv3 resumes it: the source may return with another history.
+// before clientv3 resumes it: the source may return with another history. A response
+// of another cluster is such a failure.
 func (f *Follower) newWatcher(broken func(error)) clientv3.Watcher {
-	return clientv3.NewWatchFromWatchClient(watchClient{pb.NewWatchClient(f.Source.ActiveConnection()), broken}, f.Source)
+	return clientv3.NewWatchFromWatchClient(watchClient{pb.NewWatchClient(f.Source.ActiveConnection()), f.checkSource, broken}, f.Source)
 }
 
 type watchClient struct {
 	pb.WatchClient
+	check  func(response any) error
 	broken func(error)
 }
 
@@ -27,7 +29,7 @@ func (c watchClient) Watch(ctx context.Context, options ...grpc.CallOption) (pb.
 	if err != nil {
 		return nil, err
 	}
-	return watchStream{stream, func(err error) {
+	return watchStream{stream, c.check, func(err error) {
 		if ctx.Err() == nil { // otherwise clientv3 has closed the stream after its last watch
 			c.broken(fmt.Errorf("watch the source: %w", err))
 		}
@@ -36,11 +38,15 @@ func (c watchClient) Watch(ctx context.Context, options ...grpc.CallOption) (pb.
 
 type watchStream struct {
 	pb.Watch_WatchClient
+	check  func(response any) error
 	broken func(error)
 }
 
 func (s watchStream) Recv() (*pb.WatchResponse, error) {
 	r, err := s.Watch_WatchClient.Recv()
+	if err == nil {
+		err = s.check(r)
+	}
 	if err != nil {
 		s.broken(err)
 	}

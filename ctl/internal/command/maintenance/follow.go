@@ -34,7 +34,8 @@ func followCommand() *cli.Command {
 		ArgsUsage: " ",
 		Description: `Fills this machine's cluster, which must be empty, with everything that the other
 cluster has, and repeats each change with the same revision: keys, leases, users and
-roles. Until it takes over, this cluster serves reads and watches, and refuses writes.
+roles. It also copies the revocations of outside certificates. From the end of its first
+load until it takes over, this cluster serves reads and watches, and refuses writes.
 
 The command runs until it is stopped, and the next one goes on where it stopped. Once a
 minute it compares the hashes of both clusters. --cacert, --cert, --key and --user are

@@ -1,0 +1,123 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package follow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/onecluster"
+)
+
+// An address can pass to another cluster while a follower runs, at either end. So every
+// response of the source is checked for its cluster ID, and so is this cluster before a
+// follower believes that it has taken over.
+
+// changedSource is the refusal of a response that comes from another cluster than the source.
+type changedSource onecluster.ChangedError
+
+func (c changedSource) Error() string { return "at the source, " + onecluster.ChangedError(c).Error() }
+
+func (c changedSource) Unwrap() error { return refusal{onecluster.ChangedError(c)} }
+
+// checkSource refuses a response that comes from another cluster than the source.
+func (f *Follower) checkSource(response any) error {
+	want, got := f.sourceID.Load(), onecluster.ClusterOf(response)
+	if want == 0 || got == 0 || got == want {
+		return nil
+	}
+	return changedSource{From: want, To: got}
+}
+
+// connect learns the IDs of both clusters. It refuses another source than the recorded one,
+// even with the same history: that may be a copy, such as a drill of a restore, and a
+// take-over would fence it in place of the cluster that accepts the writes.
+func (f *Follower) connect(ctx context.Context) (*admin.FollowState, error) {
+	f.limitCalls()
+	f.sourceID.Store(0)
+	members, err := f.source.MemberList(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("ask the source for its ID: %w", err)
+	}
+	id := members.Header.ClusterId
+	f.sourceID.Store(id)
+	state, err := f.confirmedState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if recorded := cmp.Or(state.Successor, state.Source); recorded != 0 && recorded != id {
+		return nil, refusal{fmt.Errorf("this cluster follows cluster %x, and the source is cluster %x: check --from or --context", recorded, id)}
+	}
+	f.id = cmp.Or(state.Source, id)
+	return state, nil
+}
+
+// followSuccessor accepts the cluster that has replaced the source, if it has this cluster's
+// keys at this cluster's revision: it was then recovered or restored without a loss, or has
+// taken over. Anything less is a refusal, because this cluster may have the last copy. After
+// any other failure the source stays the same, and the next response brings the follower here again.
+func (f *Follower) followSuccessor(ctx context.Context, changed changedSource) error {
+	f.sourceID.Store(changed.To)
+	err := f.checkContinues(ctx)
+	if IsRefusal(err) || errors.Is(err, errSourceCompacted) {
+		// The cause is only text: a divergence would be recorded against the former source.
+		return refusal{fmt.Errorf("%v, and this cluster cannot resume from it: %v", changed, err)}
+	}
+	if err == nil {
+		_, err = f.send(ctx, &admin.ReplayRequest{Successor: changed.To})
+	}
+	if err != nil {
+		f.sourceID.Store(changed.From)
+		f.Report("Interrupted, trying again: %v", err)
+		_ = backoff.Sleep(ctx, retryDelay) // the caller checks ctx
+		return nil
+	}
+	f.Report("Cluster %x continues the history of cluster %x; following it", changed.To, changed.From)
+	return nil
+}
+
+func (f *Follower) checkContinues(ctx context.Context) error {
+	if err := f.checkNotBehind(ctx); err != nil {
+		return err
+	}
+	state, err := f.confirmedState(ctx)
+	if err != nil {
+		return err
+	}
+	if state.Revision <= 1 {
+		return refusal{errors.New("there are no keys to compare: follow again with an empty cluster")}
+	}
+	return f.compareKeys(ctx, state.Revision)
+}
+
+// confirmedState is the state of this cluster after a linearizable read, which needs a quorum.
+//
+// Only such a state shows a take-over. A member that repairs itself is empty until it has
+// caught up, and one that has lost its data directory founds another cluster; neither follows
+// a source. A recovered cluster has another ID too, but still follows.
+func (f *Follower) confirmedState(ctx context.Context) (*admin.FollowState, error) {
+	read, err := f.here.Get(ctx, "\x00", clientv3.WithCountOnly())
+	if err != nil {
+		return nil, fmt.Errorf("read from this cluster: %w", err)
+	}
+	state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
+	if err != nil {
+		return nil, err
+	}
+	if state.Revision < read.Header.Revision {
+		return nil, errors.New("the member on this machine has restarted with an older state")
+	}
+	before, now := f.hereID.Load(), read.Header.ClusterId
+	if before != 0 && before != now && state.Source != f.id {
+		return nil, refusal{fmt.Errorf("the member on this machine has left cluster %x, and its cluster %x does not follow the source: "+
+			"let it join the second site again, or run the command again to fill its cluster", before, now)}
+	}
+	f.hereID.Store(now)
+	return state, nil
+}

@@ -1,0 +1,214 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package session
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+func (m member) followCalls(t testing.TB) admin.FollowClient {
+	t.Helper()
+	return admin.NewFollowClient(faultyClient(t, nil, "unix://"+m.socket).ActiveConnection())
+}
+
+func (m member) saveSnapshot(t testing.TB) []byte {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "snapshot.db")
+	m.must(t, "snapshot save "+path)
+	snapshot, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return snapshot
+}
+
+// load does what a follower does with a snapshot of cluster 42.
+func (m member) load(t testing.TB, snapshot []byte) error {
+	t.Helper()
+	stream, err := m.followCalls(t).Load(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for part := range slices.Chunk(snapshot, 100<<10) {
+		_ = stream.Send(&admin.LoadRequest{Source: 42, Data: part}) // CloseAndRecv returns why
+	}
+	_, err = stream.CloseAndRecv()
+	return err
+}
+
+// mustLoad waits for a new cluster's format.
+func (m member) mustLoad(t testing.TB, snapshot []byte) {
+	t.Helper()
+	testprocess.Eventually(t, "the snapshot is loaded", func() error { return m.load(t, snapshot) })
+}
+
+func TestFollow_RefusesASnapshotWithOlderUsers(t *testing.T) {
+	t.Parallel()
+	first, second := startCleatd(t), startCleatd(t)
+	var older [][]byte
+	for _, line := range []string{"put k v", "user add root --no-password", "role add root", "user grant-role root root", "auth enable"} {
+		older = append(older, first.saveSnapshot(t))
+		first.must(t, line)
+	}
+	second.mustLoad(t, first.saveSnapshot(t))
+	want := second.must(t, "auth status")
+	for i, snapshot := range older {
+		err := second.load(t, snapshot)
+		if got := second.must(t, "auth status"); status.Code(err) != codes.Aborted || got != want {
+			t.Fatalf("snapshot %d: %v; the second site has %q, want %q", i, err, got, want)
+		}
+	}
+}
+
+func TestFollow_RefusesASourceThatHasLostOnlyUsers(t *testing.T) {
+	t.Parallel()
+	s := startSites(t, "put k v")
+	s.first.must(t, "role add lost")
+	s.second.followOnce(t, s.from)
+	s.revertFirst(t)
+	awaitExit(t, s.second.startFollow(t, s.from), 1, "older users and roles")
+	if got := s.second.must(t, "role list"); got != "lost\n" {
+		t.Errorf("the second site has the roles %q", got)
+	}
+}
+
+func TestFollow_SaysThatTheFirstLoadIsNotComplete(t *testing.T) {
+	t.Parallel()
+	first, second := startCleatd(t), startCleatd(t)
+	second.mustLoad(t, first.saveSnapshot(t)) // it may be that of an empty member
+	if out, _, _ := second.ctl(t, "status"); !strings.Contains(out, "the first load from its source is not complete") {
+		t.Errorf("the status is\n%s", out)
+	}
+	if out := second.must(t, "follow --take-over --force"); !strings.Contains(out, "its first load is not complete") {
+		t.Errorf("the take-over printed %s", out)
+	}
+}
+
+// A member that repairs itself serves no linearizable read, and its state is empty.
+func TestFollow_TakesNoRepairForATakeOver(t *testing.T) {
+	t.Parallel()
+	first, second := startCleatd(t), startCleatd(t)
+	first.must(t, "put k 1")
+	var repairing atomic.Bool
+	var refused atomic.Int32
+	here := faultyClient(t, func(method string, _ any, call func() error) error {
+		switch {
+		case !repairing.Load():
+			return call()
+		case method == "State":
+			return nil
+		case refused.Add(1) == 4:
+			repairing.Store(false)
+		}
+		return status.Error(codes.Unavailable, "catching up")
+	}, "unix://"+second.socket)
+	f := newFollower(t, faultyClient(t, nil, "unix://"+first.socket), here)
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	f.Report = func(format string, args ...any) {
+		switch text := fmt.Sprintf(format, args...); {
+		case strings.HasPrefix(text, "Following"):
+			repairing.Store(true)
+		case strings.Contains(text, "taken over"):
+			t.Error(text)
+		case !repairing.Load():
+			stop()
+		}
+	}
+	if err := f.Run(ctx); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestFollow_CopiesRevocationsOfOutsideCertificates(t *testing.T) {
+	t.Parallel()
+	p := newOutsidePKI(t)
+	first, second := startCleatd(t, p.settings()...), startCleatd(t, p.settings()...)
+	from := "unix://" + first.socket
+	revoke := func(at member, name string) (awaitRefused func()) {
+		c := p.Client(t, name)
+		at.must(t, "cert revoke "+p.file(t, c))
+		return func() {
+			t.Helper()
+			testprocess.Eventually(t, "the second site refuses "+name, func() error {
+				if _, err := hold(t, second.client, p.tls(c)); err == nil {
+					return errors.New("it is accepted")
+				}
+				return nil
+			})
+		}
+	}
+	own, before := revoke(second, "own"), revoke(first, "before")
+	follower := second.startFollow(t, from)
+	second.awaitOutput(t, "status", "with a lag of at most") // it serves clients
+	before()
+	revoke(first, "meanwhile")()
+	follower.Stop()
+	if strings.Contains(follower.String(), "loading a snapshot") {
+		t.Errorf("follow printed %s", follower)
+	}
+
+	last := revoke(first, "last")
+	older := faultyClient(t, func(method string, _ any, call func() error) error {
+		if method == "Revocations" {
+			return status.Error(codes.Unimplemented, "unknown service")
+		}
+		return call()
+	}, from)
+	if err := newFollower(t, older, faultyClient(t, nil, "unix://"+second.socket)).TakeOver(t.Context(), true); err != nil {
+		t.Fatal(err)
+	}
+	last()
+	own()
+	mustHold(t, second.client, p.tls(p.Client(t, "other")))
+}
+
+func TestFollow_StaysWithItsSource(t *testing.T) {
+	t.Parallel()
+	first, second := startPlace(t, "put k 1"), startCleatd(t)
+	from := "unix://" + first.socket
+	follower := second.startFollow(t, from)
+	second.awaitValue(t, "k", "1")
+	follower.Await(t, "Following cluster", 1)
+	first.recover(t)
+	first.must(t, "put k 2")
+	second.awaitValue(t, "k", "2")
+	follower.Stop()
+
+	follower = second.startFollow(t, from) // the second site has recorded the new ID
+	follower.Await(t, "Following cluster", 1)
+	// The compaction leaves nothing to compare, as if the source had deleted k.
+	first.replace(t, "put x 1", "put x 2", "put x 3", "put x 4", "compaction 5")
+	awaitExit(t, follower, 1, otherCluster)
+	if got := second.must(t, "get k --from-key"); got != "k\n2\n" {
+		t.Errorf("the second site has %q", got)
+	}
+}
+
+func TestFollow_StaysWithItsSecondSite(t *testing.T) {
+	t.Parallel()
+	first, second := startPlace(t, "put k 1"), startPlace(t)
+	follower := second.startFollow(t, "unix://"+first.socket)
+	follower.Await(t, "Following cluster", 1)
+	second.recover(t)
+	first.must(t, "put k 2")
+	second.awaitValue(t, "k", "2")
+	second.replace(t)
+	awaitExit(t, follower, 1, "does not follow the source")
+}
