@@ -61,13 +61,16 @@ type Options struct {
 	faults       faults
 }
 
-// faults lets tests inject faults into the disk, and ignore a removal.
+// faults lets tests inject faults into the disk, ignore a removal, and shorten waits.
 type faults struct {
 	state         vfs.FS
 	kv            func(*kv.Options)
 	raft          func(*raft.Config)
 	diskSpace     func(path string) (free, total int64, err error)
 	ignoreRemoval bool
+
+	skipListening  bool          // see checkStrayDials
+	foundingPeriod time.Duration // zero: the constant
 }
 
 // Daemon is one running member, or the agent of a machine without a member.
@@ -172,10 +175,10 @@ func (d *Daemon) start(ctx context.Context, mayJoin bool) error {
 		d.role = a
 		return a.start(ctx, run)
 	}
-	m := &member{tasks: tasks, facts: facts, mayJoin: mayJoin}
+	m := &member{tasks: tasks, facts: facts, mayJoin: mayJoin, strayDials: make(chan string, 1)}
 	d.role = m
 	if err = m.start(ctx, run); d.mayRepair(err) {
 		return d.repairInstead(ctx, err)
 	}
-	return d.restartIfYielded(ctx, err)
+	return d.restartIfWithdrawn(ctx, err)
 }

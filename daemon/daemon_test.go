@@ -63,6 +63,7 @@ func testOptions(t *testing.T, dir string) Options {
 	})
 	return Options{
 		Config: c, Level: new(slog.LevelVar), Logger: slog.New(slog.NewTextHandler(log, nil)), stopTimeout: testTimeout,
+		faults: faults{skipListening: true},
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/api"
@@ -40,6 +41,9 @@ type member struct {
 	*tasks
 	facts   lifecycle.Facts
 	mayJoin bool // see checkInUse
+
+	strayDials      chan string // holds the remote address of one; see noteStrayDial
+	admitsDiscovery atomic.Bool // checkStrayDials has passed
 
 	// openState
 	storage
@@ -105,6 +109,7 @@ func (m *member) start(ctx, run context.Context) error {
 		{"create the certificates", func() error { return m.cancelOnFatal(ctx, m.openCertificates) }},
 		{"check whether to join a cluster", func() error { return m.checkInUse(ctx) }}, // before anybody can connect to a member that is alone
 		{"accept other members", m.acceptPeers},
+		{"check for a former cluster", func() error { return m.checkStrayDials(ctx, run) }},
 		{"look for other restored members", func() error { return m.checkSiblings(ctx, run) }},
 		{"start background tasks", func() error { return m.startOutwardTasks(run) }},
 		{"start tracing", func() error { return m.openTracing(run) }},

@@ -49,6 +49,7 @@ func (m *member) openPeers() {
 		},
 		RegisterJoin:        func(r grpc.ServiceRegistrar) { join.Register(r); m.detector.Register(r) },
 		OnRefusedConnection: auditRefused(m.pki, listen.Peer),
+		OnStrayDial:         m.noteStrayDial,
 		OnRemoved:           func() { m.onRemoved(nil) },
 		Supersedes:          m.detector.Supersedes,
 	}, m.listeners.Borrow(listen.Peer)...)

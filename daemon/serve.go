@@ -39,6 +39,7 @@ func (m *member) serve(run context.Context) error {
 		ReserveSpace: m.guard.AdmitWrite, DiskHasSpace: m.reserve.Enough, ShortMembers: m.guard.Blocking, Deletes: m.guard.Deletes(),
 		AuthorizeSocketUser: listen.AuthorizeSocketUser(m.listeners.SocketPath(), os.Getuid()),
 		Hangs:               m.liveness.hangs,
+		Withheld:            func(bool) error { return m.refuseIfWiped() },
 		PartialStatus:       m.adminServer.PartialStatus,
 		RegisterAdmin:       api.LogAdministration(m.log, m.registerAdmin),
 		Tracer:              m.tracing.Tracer(),
@@ -97,7 +98,7 @@ func parseAuthToken(c *settings.Config) (*auth.JWT, error) {
 }
 
 func (m *member) serveOn(run context.Context, name string, l *listen.Listener) {
-	if m.yielded() && name != listen.Metrics {
+	if m.shunsNetwork() && name != listen.Metrics {
 		m.refuseConnections(run, name, l)
 		return
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/internal/backoff"
@@ -29,9 +30,12 @@ var errYielded = errors.New("this member yields to another restored one")
 
 func (m *member) yielded() bool { return splitbrain.IsYield(m.facts.Superseded) }
 
+// shunsNetwork reports whether the member serves only its Unix socket and its metrics.
+func (m *member) shunsNetwork() bool { return m.yielded() || m.state == lifecycle.Wiped }
+
 // checkSiblings is the last step of the start before the member saves backups or serves.
 func (m *member) checkSiblings(ctx, run context.Context) error {
-	if m.yielded() {
+	if m.shunsNetwork() {
 		m.serveListener = func(name string, l *listen.Listener) { m.refuseConnections(run, name, l) }
 		m.serveNamed(listen.Peer)
 	}
@@ -47,12 +51,13 @@ func (m *member) checkSiblings(ctx, run context.Context) error {
 	})
 }
 
-// restartIfYielded takes the result of a member's start.
-func (d *Daemon) restartIfYielded(ctx context.Context, err error) error {
-	if !errors.Is(err, errYielded) {
+// restartIfWithdrawn takes the result of a member's start, which may have found that another
+// cluster has the better claim to its clients.
+func (d *Daemon) restartIfWithdrawn(ctx context.Context, err error) error {
+	if !errors.Is(err, errYielded) && !errors.Is(err, errWiped) {
 		return err
 	}
-	if err := d.shutdownToRestart(ctx, "yielding to another restored member"); err != nil {
+	if err := d.shutdownToRestart(ctx, "yielding to another cluster"); err != nil {
 		return err
 	}
 	return d.start(ctx, false)
@@ -62,6 +67,9 @@ func (d *Daemon) restartIfYielded(ctx context.Context, err error) error {
 func (m *member) checkDiscovery(ctx context.Context, r *admin.DiscoverRequest) error {
 	if m.detector.Undecided() {
 		return status.Error(codes.Unavailable, "it was restored, and is checking whether another machine was restored too")
+	}
+	if !m.admitsDiscovery.Load() && !m.hasPeers(m.view.Node) {
+		return status.Error(codes.Unavailable, "it is new, and is checking whether another cluster expects a member at its address")
 	}
 	return m.joins.CheckDiscovery(ctx, r)
 }

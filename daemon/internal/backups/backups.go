@@ -31,6 +31,7 @@ import (
 	"github.com/cleatd/cleat/backup/s3"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/disk"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/live"
 	"github.com/cleatd/cleat/daemon/settings"
 )
@@ -174,6 +175,10 @@ func (s *Service) Save(ctx context.Context, c *settings.Config, done, total *ato
 func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual bool, done, total *atomic.Int64) (_ archive.Backup, err error) {
 	if s.State.Salvages() { // its state may have entries that were never committed
 		return archive.Backup{}, status.Error(codes.FailedPrecondition, "cleat: a member that is being salvaged saves no backups: use cleatctl snapshot save")
+	}
+	if s.State == lifecycle.Wiped { // a restore would take it for the latest backup of the lost cluster
+		return archive.Backup{}, status.Error(codes.FailedPrecondition,
+			"cleat: this machine has probably lost its data, and saves no backups: see cleatctl status")
 	}
 	keep, err := archive.ParseKeep(c.BackupKeep)
 	if err != nil {

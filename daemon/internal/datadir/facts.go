@@ -32,6 +32,10 @@ func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
 	if f.WhyOutdated, f.Outdated, err = d.ReadNote(OutdatedNote); err != nil || f.State() == lifecycle.Outdated {
 		return f, err
 	}
+	f.Wiped, _, err = d.ReadNote(WipedNote)
+	if err != nil {
+		return f, err
+	}
 	if f.Superseded, _, err = d.ReadNote(SupersededNote); err != nil || raft.HasFiles(log) { // raft checks those files
 		return f, err
 	}

@@ -182,6 +182,7 @@ func samples() map[lifecycle.State]files {
 		lifecycle.LogMissing:          {"member.json": founderJSON, "state/": "", StartedNote: ownNote},
 		lifecycle.Yielded:             member(files{SupersededNote: ownNote + "yield"}),
 		lifecycle.Superseded:          member(files{SupersededNote: why}),
+		lifecycle.Wiped:               member(files{WipedNote: why}),
 		lifecycle.SupersededAlone:     member(files{SupersededNote: why}),
 		lifecycle.SupersededSalvaging: member(files{SupersededNote: why, "state/SALVAGE": ""}),
 	}
@@ -241,6 +242,8 @@ func cause(t *testing.T, path string, from, to lifecycle.State) error {
 		return d.WriteNote(OutdatedNote, "why")
 	case lifecycle.Superseded:
 		return d.WriteNote(SupersededNote, "why")
+	case lifecycle.Wiped:
+		return d.WriteNote(WipedNote, "why")
 	case lifecycle.Yielded:
 		return d.WriteNote(SupersededNote, "yield")
 	case lifecycle.Corrupt:

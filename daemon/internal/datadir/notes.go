@@ -26,13 +26,14 @@ const (
 	RemovedNote    = "removed"    // the cluster has removed it; see Removal
 	OutdatedNote   = "outdated"   // it has newer data elsewhere, or has diverged; the text says why
 	SupersededNote = "superseded" // another member was recovered without it; the text says which
+	WipedNote      = "wiped"      // it is a new founder, and another cluster expects a member here; the text says which
 	RecoveredNote  = "recovered"  // it has been recovered; see Recovery
 	NamesakeNote   = "namesake"   // a running member had its name, which is the text
 	AwaitedNote    = "awaited"    // it is an unused founder and has seen clusters, whose addresses are the text
 	RepairNote     = "repair"     // it has found corruption; see Repair
 )
 
-var notes = []string{StartedNote, RemovedNote, OutdatedNote, SupersededNote, RecoveredNote, NamesakeNote, AwaitedNote, RepairNote}
+var notes = []string{StartedNote, RemovedNote, OutdatedNote, SupersededNote, WipedNote, RecoveredNote, NamesakeNote, AwaitedNote, RepairNote}
 
 func (d *Dir) noteHeading(name string) string {
 	if name == RecoveredNote {

@@ -44,6 +44,7 @@ const (
 	SupersededSalvaging
 	Salvaging
 	Superseded
+	Wiped
 	New
 	Active
 )
@@ -65,6 +66,7 @@ type Facts struct {
 	WhyOutdated      string
 	LogMissing       bool
 	Superseded       string // names the recovered member; empty: there is none
+	Wiped            string // names the cluster that expects its member here; empty: there is none
 
 	// Salvage is known once the store is open. Package kv alone decides whether its
 	// marker file still applies.

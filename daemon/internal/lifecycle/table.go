@@ -132,6 +132,12 @@ var Table = [...]Row{
 		Serves: "serializable reads, but no writes: it connects to no other member",
 		WayOut: "Join the new cluster with `--discard`, which keeps the data in `kept/`.",
 	},
+	Wiped: {
+		Name: "wiped", mode: isolate, status: "another cluster expects its member here, see cleatctl status", holds: func(f Facts) bool { return f.Wiped != "" },
+		When:   "`wiped` exists: the machine had just founded a cluster when [another one dialed it](../operate/members.md#a-machine-that-has-lost-its-data) for one of its members.",
+		Serves: "no data; status and administration on its Unix socket, and metrics",
+		WayOut: "[Join](../operate/recover.md#replace-a-member) that cluster, or [restore](../operate/restore.md) its backup. `cleatctl recover --force-new-cluster` keeps the new cluster instead.",
+	},
 	New: {
 		Name: "new", mode: replicate, holds: func(f Facts) bool { return f.Blank },
 		When:   "The directory is missing or empty, or nothing has run in it yet.",
@@ -154,10 +160,10 @@ type Transition struct {
 // Transitions has the changes that cleatd makes, and those by hand that earlier manuals asked for.
 var Transitions = []Transition{
 	{"the first start founds a cluster", []State{New}, Active},
-	{"a cluster admits the machine", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Yielded, Removed, Repairing, Agent, LoggedOut}, Joining},
+	{"a cluster admits the machine", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Yielded, Wiped, Removed, Repairing, Agent, LoggedOut}, Joining},
 	{"`cleatd join`", []State{Removed, Outdated, LogMissing, Corrupt, SupersededAlone}, Joining},
 	{"cleatd moves the new identity into place", []State{Joining}, Active},
-	{"`cleatctl login --agent`", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Yielded, LoggedOut}, Agent},
+	{"`cleatctl login --agent`", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Yielded, Wiped, LoggedOut}, Agent},
 	{"`cleatctl logout --agent`", []State{Agent}, LoggedOut},
 	{"`cleatctl logout --agent --new-cluster`", []State{Agent, LoggedOut}, New},
 	{"the cluster removes the member", []State{Active}, Removed},
@@ -165,10 +171,11 @@ var Transitions = []Transition{
 	{"the member finds that it is a copy, or has diverged", []State{Active}, Outdated},
 	{"the member finds one that was recovered without it", []State{Active}, Superseded},
 	{"a restored member finds another restore of its cluster", []State{Active}, Yielded},
+	{"another cluster dials a member that has just founded its own", []State{Active}, Wiped},
 	{"an administrator deletes `superseded`, to keep the old cluster", []State{Superseded}, Active},
 	{"the store finds a corrupt block", []State{Active, Superseded}, Corrupt},
 	{"an administrator renames `state/CORRUPT` to `state/SALVAGE`", []State{Corrupt}, Salvaging},
-	{"a recovery begins", []State{Active, Superseded, SupersededAlone}, Recovering},
+	{"a recovery begins", []State{Active, Superseded, SupersededAlone, Wiped}, Recovering},
 	{"a recovery begins", []State{Removed}, RemovedRecovering},
 	{"a recovery finishes", []State{Recovering, RemovedRecovering}, Active},
 	{"`cleatd recover --force-new-cluster`; the state holds until it finishes", []State{Outdated}, Active},
