@@ -214,3 +214,33 @@ func TestCorruption_IsForgottenWithItsFile(t *testing.T) {
 		t.Errorf("the note is still there: %v", err)
 	}
 }
+
+func TestOpen_RefusesAStoreThatLacksAFile(t *testing.T) {
+	for _, kind := range []string{".sst", ".blob"} {
+		fs := storedFiles(t)
+		file := damageOnly(t, fs, kind, 100)
+		if err := fs.Remove("db/" + file); err != nil {
+			t.Fatal(err)
+		}
+		_, err := Open(Options{Dir: "db", FS: fs})
+		if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), strings.TrimSuffix(file, ".sst")) {
+			t.Errorf("without %s: %v", file, err)
+		}
+	}
+}
+
+func TestCorruption_IncludesABlobFileThatDisappears(t *testing.T) {
+	fs := storedFiles(t)
+	file := damageOnly(t, fs, ".blob", 100)
+	s, err := Open(Options{Dir: "db", FS: fs})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if err := fs.Remove("db/" + file); err != nil {
+		t.Fatal(err)
+	}
+	if err := readEverything(s); !errors.Is(err, ErrCorruptFile) || !strings.Contains(err.Error(), file) {
+		t.Errorf("without %s: %v", file, err)
+	}
+}

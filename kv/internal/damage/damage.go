@@ -12,6 +12,7 @@ package damage
 
 import (
 	"errors"
+	"fmt"
 	"syscall"
 )
 
@@ -50,3 +51,6 @@ func MarkFile(err error) error {
 	}
 	return damagedError{err, ErrCorruptFile}
 }
+
+// Missing returns the ErrCorruptFile of a file that the manifest lists and the disk lacks.
+func Missing(path string) error { return MarkFile(fmt.Errorf("%s is missing", path)) }

@@ -20,6 +20,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -121,6 +122,9 @@ func (d *DB) openPebble(o Options) (*pebble.DB, error) {
 		release := d.Scheduler.holdWhileOpening()
 		db, err := pebble.Open(o.Dir, d.Options)
 		if err == nil {
+			err = d.closeUnlessComplete(db)
+		}
+		if err == nil {
 			release()
 		}
 		opened <- result{db, err}
@@ -131,6 +135,23 @@ func (d *DB) openPebble(o Options) (*pebble.DB, error) {
 	case <-d.failed:
 		return nil, d.Err()
 	}
+}
+
+// closeUnlessComplete fails if a blob file is missing. Pebble checks only its tables when it
+// opens, and panics at the first read of a blob file that it has not seen then. No compaction
+// may have started.
+func (d *DB) closeUnlessComplete(db *pebble.DB) error {
+	for blob := range db.DebugCurrentVersion().BlobFiles.All() {
+		path := d.Path(blob.Physical.FileNum.String() + ".blob")
+		_, err := d.FS.Stat(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			err = damage.Missing(path)
+		}
+		if err != nil {
+			return errors.Join(err, db.Close())
+		}
+	}
+	return nil
 }
 
 // withFileNames adds the names of the files that Pebble reads first, because

@@ -37,9 +37,9 @@ import (
 // of errors in blob files, which hold the separated records, and in the store's
 // directory.
 //
-// Pebble panics without naming the file if the footer of a blob file is
+// Pebble panics without naming the file if a blob file is missing or its footer is
 // corrupt, if a write fails, or if a block is unreadable while the file is
-// rewritten. FS reports a corrupt footer as a disk error. In the other two
+// rewritten. FS reports the first two as a disk error. In the other two
 // cases it calls halt, and Pebble never sees the error. It does the same if the
 // directory cannot be synced, which makes Pebble panic, too.
 type FS struct {
@@ -78,15 +78,24 @@ func (r *FS) Open(name string, o ...vfs.OpenOption) (vfs.File, error) {
 	if err := r.check(name); err != nil {
 		return nil, err
 	}
-	f, err := r.FS.Open(name)
+	f, err := r.openBlob(name)
 	if err != nil {
 		return nil, err
 	}
 	return blobReader{f, name, r}, nil
 }
 
-func (r *FS) check(name string) error {
+// openBlob hides fs.ErrNotExist from Pebble, which would panic.
+func (r *FS) openBlob(name string) (vfs.File, error) {
 	f, err := r.FS.Open(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, damage.Missing(name)
+	}
+	return f, err
+}
+
+func (r *FS) check(name string) error {
+	f, err := r.openBlob(name)
 	if err != nil {
 		return err
 	}
