@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatd/cleat/internal/testprocess"
@@ -97,3 +98,18 @@ func damageBlobFiles(t *testing.T, fs vfs.FS) {
 }
 
 func isBlob(name string) bool { return path.Ext(name) == ".blob" }
+
+// Pebble searches a block that fails its own check for a flipped bit. For a large value that
+// takes longer than a member may take to stop.
+func TestBlobRead_FindsAMismatchBeforePebbleDoes(t *testing.T) {
+	fs := storedFiles(t)
+	damageOnly(t, fs, ".blob", 100)
+	s, err := Open(Options{Dir: "db", FS: fs})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if err := readEverything(s); !errors.Is(err, ErrCorruptFile) || pebble.IsCorruptionError(err) {
+		t.Errorf("Pebble has seen the block, or nobody has: %v", err)
+	}
+}

@@ -40,28 +40,28 @@ func (n *Node) stop(ctx context.Context) error {
 	// first.
 	n.queue.abort(n.stoppedError())
 	if err := withTimeout(stopTimeout, func() error { n.calls.Wait(); return nil }); err != nil {
-		return fmt.Errorf("raft: stop: %w", err)
+		return fmt.Errorf("raft: stop: wait for calls to other members: %w", err)
 	}
 	// hraft's messages to other members would only delay its shutdown.
 	if err := withTimeout(stopTimeout, func() error { n.disconnect(); return nil }); err != nil {
-		return fmt.Errorf("raft: stop: %w", err)
+		return fmt.Errorf("raft: stop: wait for calls from other members: %w", err)
 	}
 	if err := withTimeout(stopTimeout, func() error { return n.raft.Shutdown().Error() }); err != nil {
-		return fmt.Errorf("raft: stop: %w", err)
+		return fmt.Errorf("raft: stop: shut down hashicorp/raft: %w", err)
 	}
 	if err := n.store.Installation.Discard(); err != nil {
 		n.config.Logger.Warn("raft: files of a received checkpoint not removed", "err", err)
 	}
 	close(n.raftStopped)
 	if err := withTimeout(stopTimeout, func() error { n.work.Wait(); return nil }); err != nil {
-		return fmt.Errorf("raft: stop: %w", err)
+		return fmt.Errorf("raft: stop: wait for background work: %w", err)
 	}
 	if err := n.replay.noteCleanStop(); err != nil {
 		n.config.Logger.Warn("raft: clean stop not recorded", "err", err)
 	}
 	n.metrics.unregister()
 	if err := withTimeout(stopTimeout, n.store.Close); err != nil {
-		return fmt.Errorf("raft: stop: %w", err)
+		return fmt.Errorf("raft: stop: close the log: %w", err)
 	}
 	return nil
 }

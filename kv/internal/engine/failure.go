@@ -82,7 +82,7 @@ const CorruptionBackoff = 50 * time.Millisecond
 
 func (d *DB) noteBackgroundError(err error) {
 	_ = d.FailRead(fmt.Errorf("background: %w", d.nameDamagedBlob(err)))
-	if pebble.IsCorruptionError(err) {
+	if pebble.IsCorruptionError(err) || errors.Is(err, damage.ErrCorruptFile) {
 		time.Sleep(CorruptionBackoff)
 	}
 }

@@ -27,7 +27,6 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/sstable/blob"
-	blocks "github.com/cockroachdb/pebble/v2/sstable/block"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatd/cleat/kv/internal/damage"
@@ -73,7 +72,11 @@ func isBlob(name string) bool { return path.Ext(name) == ".blob" }
 // Pebble's own readahead follows only five blob files, and a scan alternates between all.
 func (r *FS) Open(name string, o ...vfs.OpenOption) (vfs.File, error) {
 	if !isBlob(name) {
-		return r.FS.Open(name, o...)
+		f, err := r.FS.Open(name, o...)
+		if err != nil || path.Ext(name) != ".sst" {
+			return f, err
+		}
+		return tableReader{f, name}, nil
 	}
 	if err := r.check(name); err != nil {
 		return nil, err
@@ -145,24 +148,48 @@ type blobReader struct {
 
 func (f blobReader) ReadAt(p []byte, at int64) (int, error) {
 	n, err := f.File.ReadAt(p, at)
-	if _, rewriting := f.fs.rewriting.Load(path.Base(f.name)); !rewriting {
-		return n, err
+	if err == nil {
+		err = verifyBlock(f.File, f.name, p, at)
 	}
 	if err == nil {
-		err = f.verifyBlock(p, at)
+		return n, nil
 	}
-	if err != nil {
+	if _, rewriting := f.fs.rewriting.Load(path.Base(f.name)); rewriting {
 		f.fs.halt(damage.MarkFile(fmt.Errorf("rewrite %s: %w", f.name, err)))
 	}
 	return n, err
 }
 
-func (f blobReader) verifyBlock(p []byte, at int64) error {
+// tableReader reads a table. Most of its blocks are small, but an index or a filter is not.
+type tableReader struct {
+	vfs.File
+	name string
+}
+
+// smallBlock is the size up to which Pebble's search for a flipped bit takes a fraction of a second.
+const smallBlock = 16 << 10
+
+func (f tableReader) ReadAt(p []byte, at int64) (int, error) {
+	n, err := f.File.ReadAt(p, at)
+	if err == nil && len(p) > smallBlock {
+		err = verifyBlock(f.File, f.name, p, at)
+	}
+	return n, err
+}
+
+// verifyBlock finds a mismatch before Pebble does, which would search the block for a flipped
+// bit. That takes up to 327,680 checksums of the block. For a value of a megabyte, the reader is
+// busy for many seconds and cannot be canceled, so a member that stops would give up waiting for
+// it. Pebble reads one block with its trailer, or the footer.
+func verifyBlock(f vfs.File, name string, p []byte, at int64) error {
+	if len(p) >= 4 && matches(p[:len(p)-4], p[len(p)-4:]) {
+		return nil
+	}
 	info, err := f.Stat()
 	if err != nil || at+int64(len(p)) == info.Size() {
 		return err
 	}
-	return blocks.ValidateChecksum(blocks.ChecksumTypeCRC32c, p, blocks.Handle{Offset: uint64(at), Length: uint64(len(p) - blocks.TrailerLen)})
+	return damage.MarkFile(fmt.Errorf("corrupt file %s: the block at byte %d does not match its checksum", name, at))
 }
 
 // haltingFile is a file whose failed writes stop the store.

@@ -3,11 +3,15 @@
 package pebblefs
 
 import (
+	"errors"
+	"os"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable/blob"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/kv/internal/damage"
 )
 
 // appliedOption counts the files that it is applied to.
@@ -35,5 +39,21 @@ func TestOpen_KeepsTheKernelsReadaheadForBlobFiles(t *testing.T) {
 		if err := f.Close(); err != nil || randomReads.files != want {
 			t.Errorf("%s: the option was applied %d times, want %d: %v", name, randomReads.files, want, err)
 		}
+	}
+}
+
+func TestOpen_VerifiesTheLargeBlocksOfATable(t *testing.T) {
+	fs := &FS{FS: vfs.Default}
+	path, block := fs.PathJoin(t.TempDir(), "000001.sst"), make([]byte, smallBlock+1)
+	if err := os.WriteFile(path, make([]byte, 2*len(block)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f, err := fs.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if _, err := f.ReadAt(block, 0); !errors.Is(err, damage.ErrCorruptFile) {
+		t.Errorf("a block without its checksum reads with %v", err)
 	}
 }
