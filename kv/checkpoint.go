@@ -47,9 +47,10 @@ type Checkpoint struct {
 	applied uint64
 }
 
-// Checkpoint returns a view of the store after the newest commit.
+// Checkpoint returns a view of the store after the newest commit. Its reads are
+// background reads: see ErrUnreadable.
 func (s *Store) Checkpoint() (*Checkpoint, error) {
-	it, err := s.source().newIter(nil)
+	it, err := s.backgroundSource().newIter(nil)
 	if err != nil {
 		return nil, err
 	}
@@ -79,13 +80,13 @@ func (c *Checkpoint) WriteTo(to io.Writer) (int64, error) {
 	for ok := c.it.First(); ok && w.err == nil; ok = c.it.Next() {
 		v, err := c.it.ValueAndErr()
 		if err != nil {
-			return w.written, c.store.db.ReadFailed(err)
+			return w.written, c.it.db.ReadFailed(err)
 		}
 		w.add(c.it.Key(), v)
 		pairs++
 	}
 	if err := c.it.Error(); err != nil {
-		return w.written, c.store.db.ReadFailed(err)
+		return w.written, c.it.db.ReadFailed(err)
 	}
 	w.flush()
 	w.block = binary.BigEndian.AppendUint64(w.block, pairs)

@@ -46,12 +46,16 @@ func (c *compactor) hashBeforeDeleting(next *compaction, removed int64) error {
 			return err
 		}
 	}
-	select {
-	case <-next.hashed: // by a compactor that was stopped; a restore may have replaced its checksum
-	default:
-		close(next.hashed)
-	}
+	next.markHashed()
 	return nil
+}
+
+func (c *compaction) markHashed() {
+	select {
+	case <-c.hashed: // by a compactor that was stopped; a restore may have replaced its checksum
+	default:
+		close(c.hashed)
+	}
 }
 
 func (c *compactor) hash(next *compaction) error {
@@ -67,7 +71,7 @@ func (c *compactor) hash(next *compaction) error {
 		default:
 		}
 		var err error
-		if from, err = s.changes.hashEntries(&h.sum, from, next.rev); err != nil {
+		if from, err = s.backgroundChanges().hashEntries(&h.sum, from, next.rev); err != nil {
 			return err
 		}
 	}

@@ -38,7 +38,7 @@ type compaction struct {
 	rev      int64
 	previous int64         // the compact revision before, or unknownRevision
 	hashed   chan struct{} // closed when HashKV has what it needs at rev
-	done     chan struct{} // closed when all versions discarded by rev are deleted
+	done     chan struct{} // closed when all versions discarded by rev are deleted, or one is unreadable
 }
 
 func newCompaction(rev, previous int64) *compaction {
@@ -95,13 +95,20 @@ func (c *compactor) run() {
 		}
 		for next := c.first(); next != nil; next = c.first() {
 			start := time.Now()
-			if err := c.compact(next); err != nil {
-				if !errors.Is(err, errCompactorStopped) {
-					_ = c.store.db.Fail(err) // only a disk error makes a compaction fail
-				}
+			switch err := c.compact(next); {
+			case err == nil:
+				c.store.metrics.compaction.Observe(float64(time.Since(start).Milliseconds()))
+				c.store.metrics.compacted.SetToCurrentTime()
+			case errors.Is(err, ErrUnreadable):
+				// No read sees the versions that stay, and the next compaction continues from
+				// the recorded progress. Nobody may wait for this one forever.
+				next.markHashed()
+			case errors.Is(err, errCompactorStopped):
+				return
+			default:
+				_ = c.store.db.Fail(err) // only a disk error makes a compaction fail
 				return
 			}
-			c.store.metrics.compaction.Observe(float64(time.Since(start).Milliseconds()))
 			c.finish(next)
 		}
 	}
@@ -122,7 +129,6 @@ func (c *compactor) finish(first *compaction) {
 	c.mu.Lock()
 	c.queue = c.queue[1:]
 	c.mu.Unlock()
-	c.store.metrics.compacted.SetToCurrentTime()
 	close(first.done)
 }
 
@@ -217,13 +223,13 @@ func (c *compactor) awaitMerges() error {
 // where the next step begins.
 func (c *compactor) step(from revision, rev int64) (next revision, err error) {
 	s := c.store
-	changes, next, err := s.changes.readHistoryStep(from, rev)
+	changes, next, err := s.backgroundChanges().readHistoryStep(from, rev)
 	if err != nil {
 		return next, err
 	}
 	b := s.db.NewBatch()
 	defer func() { err = errors.Join(err, b.Close()) }()
-	previous, err := s.changes.previousVersions(changes)
+	previous, err := s.backgroundChanges().previousVersions(changes)
 	if err != nil {
 		return next, err
 	}

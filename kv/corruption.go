@@ -25,9 +25,41 @@ const (
 // readable: see SalvageFile.
 var ErrCorruptFile = damage.ErrCorruptFile
 
-// ErrUnreadable is the ErrCorruptFile of a store that is being salvaged. Unlike
-// ErrFailed, it leaves the store usable.
+// ErrUnreadable is the error of a read that leaves the store usable, unlike ErrFailed. That is
+// a background read, or one of a corrupt block in a store that is being salvaged.
+//
+// A read stops the store only if a request or the state machine depends on its result. All others
+// are background reads: the comparison's hashes, [Store.BackgroundView], checkpoints, history
+// compaction, and Pebble's compactions and statistics. Every block is verified when it is read, so
+// the store serves nothing wrong meanwhile, and its member may be needed for the quorum.
+// [Store.Corruption] and [Store.FailedReads] tell what they have found.
 var ErrUnreadable = engine.ErrUnreadable
 
 // Salvaging reports whether the store was opened with SalvageFile.
 func (s *Store) Salvaging() bool { return s.db.Corruption.Salvaging }
+
+// Corruption returns the first corruption that a background read has found since Open, or nil.
+// It is not recorded on the disk, so that the store opens again.
+func (s *Store) Corruption() error { return s.db.Finding() }
+
+// FailedReads counts the background reads that have failed, also those with an I/O error,
+// which may be transient.
+func (s *Store) FailedReads() uint64 { return s.db.FailedReads() }
+
+// database is the engine as one kind of reader sees it.
+type database struct {
+	*engine.DB
+	background bool // see ErrUnreadable
+}
+
+// ReadFailed handles the error of a read, and returns the error for its caller.
+func (d database) ReadFailed(cause error) error {
+	if d.background {
+		return d.BackgroundReadFailed(cause)
+	}
+	return d.DB.ReadFailed(cause)
+}
+
+func (s *Store) backgroundSource() source { return source{db: database{s.db.DB, true}} }
+
+func (s *Store) backgroundChanges() changeLog { return changeLog{s.backgroundSource(), &s.compacted} }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -18,6 +19,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/kv/internal/engine"
 )
@@ -47,27 +49,128 @@ func TestCorruption_IsRecordedBeforeItIsReported(t *testing.T) {
 	for name, find := range map[string]func(*Store) error{
 		"a read": readEverything,
 		"a hash": func(s *Store) error { _, err := s.HashKV(0); return err },
-		"a checkpoint": func(s *Store) error {
-			c, err := s.Checkpoint()
-			if err != nil {
-				return err
-			}
-			_, err = c.WriteTo(io.Discard)
-			return errors.Join(err, c.Close())
-		},
 	} {
 		for _, kind := range []string{".sst", ".blob"} {
 			t.Run(name+" of "+kind, func(t *testing.T) { checkRecorded(t, kind, find) })
 		}
 	}
-	t.Run("a Pebble compaction", func(t *testing.T) {
-		checkRecorded(t, ".sst", func(s *Store) error {
-			if err := s.db.DeleteRange([]byte{spaceKeys, 0}, []byte{spaceKeys, 1, 0}, pebble.NoSync); err != nil {
-				return err
+}
+
+// backgroundReaders read all tables, and those with records also all blob files.
+var backgroundReaders = map[string]struct {
+	records bool
+	read    func(*Store) error
+}{
+	"a comparison": {true, func(s *Store) error {
+		_, _, err := s.HashSlice(Slice{From: Cursor{Stage: StageKeys}, Revision: s.Revision(), Horizon: s.Revision(), Cost: 1 << 30})
+		return err
+	}},
+	"a comparison of histories": {true, func(s *Store) error {
+		_, err := s.ContinueHash(s.Revision(), HashProgress{})
+		return err
+	}},
+	"a backup": {true, func(s *Store) error {
+		v, err := s.BackgroundView()
+		if err != nil {
+			return err
+		}
+		return errors.Join(v.Changes(func(Change) error { return nil }), v.Close())
+	}},
+	"a checkpoint": {true, func(s *Store) error {
+		c, err := s.Checkpoint()
+		if err != nil {
+			return err
+		}
+		_, err = c.WriteTo(io.Discard)
+		return errors.Join(err, c.Close())
+	}},
+	"a Pebble compaction": {false, func(s *Store) error {
+		if err := s.db.DeleteRange([]byte{spaceKeys, 0}, []byte{spaceKeys, 1, 0}, pebble.NoSync); err != nil {
+			return err
+		}
+		return s.db.Compact(context.Background(), []byte{0, 0}, []byte{0xff, 0}, false)
+	}},
+}
+
+func TestCorruption_InABackgroundReadLeavesTheStoreUsable(t *testing.T) {
+	for name, reader := range backgroundReaders {
+		for _, kind := range []string{".sst", ".blob"} {
+			if kind == ".blob" && !reader.records {
+				continue
 			}
-			return s.db.Compact(context.Background(), []byte{0, 0}, []byte{0xff, 0}, false)
-		})
+			t.Run(name+" of "+kind, func(t *testing.T) {
+				fs := storedFiles(t)
+				file := damageOnly(t, fs, kind, 100)
+				s := open(t, fs)
+				if reader.read(s) == nil {
+					t.Fatal("the corruption was not found")
+				}
+				checkFinding(t, s, fs, file)
+			})
+		}
+	}
+}
+
+// checkFinding requires that a store names its corrupt file, accepts a write, and opens again.
+func checkFinding(t *testing.T, s *Store, fs vfs.FS, file string) {
+	t.Helper()
+	testprocess.Eventually(t, "the finding", func() error {
+		if err := s.Corruption(); !errors.Is(err, ErrCorruptFile) || !strings.Contains(err.Error(), file) {
+			return fmt.Errorf("it is %v, want %s", err, file)
+		}
+		return nil
 	})
+	put(t, s, s.AppliedIndex()+1, "later", "value")
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := open(t, fs).Close(); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestCorruption_AbandonsAHistoryCompaction(t *testing.T) {
+	fs := storedFiles(t)
+	s := open(t, fs)
+	put(t, s, storedKeys+1, "key0000", "again") // its previous version is in the first block
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	names, err := fs.List("db")
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := slices.Min(slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".sst") }))
+	flip(t, fs, "db/"+file, 100)
+	s = open(t, fs)
+	b := s.NewBatch()
+	done, err := b.Compact(s.Revision())
+	if err := errors.Join(err, b.Commit(storedKeys+2)); err != nil {
+		t.Fatal(err)
+	}
+	b.Close()
+	<-done
+	checkFinding(t, s, fs, file)
+}
+
+func TestBackgroundRead_SurvivesAnIOError(t *testing.T) {
+	var broken atomic.Bool
+	s := open(t, errorfs.Wrap(storedFiles(t), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if broken.Load() && op.Kind == errorfs.OpFileReadAt && isBlob(op.Path) {
+			return syscall.EIO
+		}
+		return nil
+	})))
+	defer s.Close()
+	compare := backgroundReaders["a comparison"].read
+	broken.Store(true)
+	if err := compare(s); !errors.Is(err, ErrUnreadable) || s.Corruption() != nil || s.FailedReads() == 0 {
+		t.Errorf("error %v, finding %v, %d failed reads", err, s.Corruption(), s.FailedReads())
+	}
+	broken.Store(false)
+	if err := compare(s); err != nil {
+		t.Error(err)
+	}
 }
 
 // checkRecorded cuts the power when Fatal is called.

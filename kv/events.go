@@ -7,7 +7,6 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/cleatd/cleat/kv/internal/engine"
 	"github.com/cleatd/cleat/kv/internal/eventcache"
 )
 
@@ -109,7 +108,7 @@ func (s *Store) RetainEvents(from int64) { s.events.Retain(from) }
 
 // yieldEvents decompresses the records of events, one at a time. It replaces a large delete by
 // one event for each of its keys within r. It returns errEnough if yield stops it.
-func yieldEvents(db *engine.DB, stored []eventcache.Event, r Range, yield func(Event) bool) error {
+func yieldEvents(db database, stored []eventcache.Event, r Range, yield func(Event) bool) error {
 	for _, e := range stored {
 		if e.Large != nil {
 			main := e.Record.Head().ModRevision()
@@ -132,7 +131,7 @@ func yieldEvents(db *engine.DB, stored []eventcache.Event, r Range, yield func(E
 }
 
 // expandEvents collects the events of yieldEvents.
-func expandEvents(db *engine.DB, stored []eventcache.Event, r Range) ([]Event, error) {
+func expandEvents(db database, stored []eventcache.Event, r Range) ([]Event, error) {
 	events := slices.Grow([]Event(nil), len(stored))
 	collect := func(e Event) bool {
 		events = append(events, e)

@@ -3,6 +3,7 @@
 package kv
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"sort"
@@ -60,7 +61,7 @@ func (s *Store) hashHistory(rev int64) (Hash, error) {
 	var p HashProgress
 	for !p.Done {
 		var err error
-		if p, err = s.ContinueHash(rev, p); err != nil {
+		if p, err = s.continueHash(s.changes, rev, p); err != nil {
 			return h, err
 		}
 	}
@@ -80,8 +81,12 @@ type HashProgress struct {
 // ContinueHash computes the next part of HashKV's checksum, a few MiB of
 // history, for callers that want to pause in between. It starts again if the
 // store was compacted since the last call, because the compact revision affects
-// the checksum.
+// the checksum. It reads the history in the background: see ErrUnreadable.
 func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
+	return s.continueHash(s.backgroundChanges(), rev, p)
+}
+
+func (s *Store) continueHash(changes changeLog, rev int64, p HashProgress) (HashProgress, error) {
 	compacted := s.Compacted()
 	switch {
 	case rev > 0 && rev < compacted:
@@ -95,7 +100,7 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 		p.Done = true
 		return p, nil
 	}
-	live, err := s.Range(everythingAndEmptyKey, ReadOptions{Revision: rev, Limit: 1, KeysOnly: true})
+	live, err := changes.hasKeysAt(rev)
 	if err != nil {
 		return p, err
 	}
@@ -103,11 +108,11 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 	// newest of their key at rev. If no key exists at rev, etcd hashes all that
 	// its compaction has left: the newest versions at the compact revision.
 	keep := rev
-	if len(live.Records) == 0 {
+	if !live {
 		keep = compacted
 	}
 	sum := codec.Checksum{CRC: p.Hash}
-	p.Next, err = s.changes.hashChunk(&sum, p.Next, rev, compacted, keep)
+	p.Next, err = changes.hashChunk(&sum, p.Next, rev, compacted, keep)
 	if compacted != s.Compacted() && (err == nil || errors.Is(err, ErrCompacted)) { // it may have deleted versions of the chunk
 		return HashProgress{}, nil
 	}
@@ -116,6 +121,26 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 	}
 	p.Hash, p.Done = sum.CRC, p.Next > rev
 	return p, nil
+}
+
+// hasKeysAt reports whether any key exists at a revision. The result means nothing if that
+// revision is compacted by the time it returns.
+func (src source) hasKeysAt(rev int64) (found bool, err error) {
+	it, err := src.keysIter(everythingAndEmptyKey)
+	if err != nil {
+		return false, err
+	}
+	defer func() { err = cmp.Or(err, it.Close()) }()
+	err = it.walkVersions(everythingAndEmptyKey, rev, nil, func(_ []byte, _ int64, exists bool) error {
+		if exists {
+			return errEnough
+		}
+		return nil
+	})
+	if errors.Is(err, errEnough) {
+		return true, nil
+	}
+	return false, err
 }
 
 // hashChunk adds a chunk of the history up to rev, starting at revision from. Of

@@ -66,9 +66,9 @@ const (
 // HashSlice returns the checksum of a slice, and where the next slice begins. Both
 // are the same on every member with the same data. It fails with ErrCompacted or
 // ErrFuture if the store does not have the slice's revisions. It reads one view of
-// the store and does not block writers.
+// the store and does not block writers. It is a background read: see ErrUnreadable.
 func (s *Store) HashSlice(slice Slice) (hash uint32, next Cursor, err error) {
-	v, err := s.View()
+	v, err := s.BackgroundView()
 	if err != nil {
 		return 0, next, err
 	}
@@ -90,7 +90,7 @@ func (s *Store) HashSlice(slice Slice) (hash uint32, next Cursor, err error) {
 	}
 	next, err = walk(it.Iterator)
 	if err = cmp.Or(err, it.Close()); err != nil {
-		return 0, next, s.db.ReadFailed(err)
+		return 0, next, it.db.ReadFailed(err)
 	}
 	// Members that differ in the next entry would otherwise agree, and one of them
 	// would skip that entry.

@@ -94,7 +94,7 @@ func TestHashSlice_FindsEveryDifference(t *testing.T) {
 				compact(t, s, 6, 3)
 				<-s.newestCompaction.Load().done
 			}
-			if err := corrupt(bad.db.DB); err != nil {
+			if err := corrupt(bad.db.DB.DB); err != nil {
 				t.Fatal(err)
 			}
 			for _, cost := range []int64{1, 2, 10, 1000} {

@@ -64,7 +64,7 @@ func measureLayout(b *testing.B, l layout) {
 		b.Fatal(err)
 	}
 	defer s.Close()
-	db := s.db.DB
+	db := s.db.DB.DB
 
 	spent := cpu()
 	fillLayout(b, db, l)
@@ -162,7 +162,7 @@ func (byKey) put(b *pebble.Batch, key []byte, main int64, record Record) {
 func (byKey) get(it *pebble.Iterator, _ *pebble.DB, key []byte) []byte { return newest(it, key) }
 
 func (l byKey) walk(db *pebble.DB, fn func([]byte)) {
-	s := &Store{db: &engine.DB{DB: db}}
+	s := &Store{db: database{DB: &engine.DB{DB: db}}}
 	s.changes.db = s.db
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceHistory, 0}, UpperBound: []byte{spaceHistory + 1, 0}})
 	if err != nil {

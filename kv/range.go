@@ -15,7 +15,6 @@ import (
 	"github.com/cleatd/cleat/internal/keyrange"
 	"github.com/cleatd/cleat/kv/internal/codec"
 	"github.com/cleatd/cleat/kv/internal/countcache"
-	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 // Range selects keys like etcd's requests. An empty End selects only Key. An
@@ -118,7 +117,7 @@ func (o ReadOptions) inBounds(r Record) bool {
 
 // collector collects the records of a read, which come in key order.
 type collector struct {
-	db         *engine.DB
+	db         database
 	options    ReadOptions
 	limit      int64 // options.readLimit()
 	bounded    bool  // options.bounded()
@@ -137,7 +136,7 @@ type collector struct {
 	counter *countcache.Counter // nil: every key is counted
 }
 
-func newCollector(db *engine.DB, o ReadOptions) *collector {
+func newCollector(db database, o ReadOptions) *collector {
 	return &collector{db: db, options: o, limit: o.readLimit(), bounded: o.bounded(), framesOnly: o.framesSuffice()}
 }
 

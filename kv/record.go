@@ -4,7 +4,6 @@ package kv
 
 import (
 	"github.com/cleatd/cleat/kv/internal/codec"
-	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 // Record is an encoded mvccpb.KeyValue with its fields in order and zero fields
@@ -20,13 +19,13 @@ func NewRecord(key, value []byte, create, mod, version, lease int64) Record {
 }
 
 // expand returns the record in r's memory if it is not compressed, and otherwise in new memory.
-func expand(db *engine.DB, r codec.Stored) (Record, error) {
+func expand(db database, r codec.Stored) (Record, error) {
 	var buffer []byte
 	return expandIn(db, &buffer, r)
 }
 
 // expandIn is expand for a caller that reads one record at a time into the same buffer.
-func expandIn(db *engine.DB, buffer *[]byte, r codec.Stored) (Record, error) {
+func expandIn(db database, buffer *[]byte, r codec.Stored) (Record, error) {
 	if !r.IsCompressed() {
 		return Record(r), nil
 	}

@@ -62,7 +62,7 @@ func (s *Store) SalvageView(ctx context.Context, lost func(Range)) (v *View, who
 	if err != nil {
 		return nil, false, err
 	}
-	v = &View{store: s, it: it, revision: s.Revision(), compacted: s.Compacted(), applied: s.AppliedIndex(), salvaged: true}
+	v = &View{it: it, revision: s.Revision(), compacted: s.Compacted(), applied: s.AppliedIndex(), salvaged: true}
 	if s.metaError != nil || v.PackedChanges(func(Change, PackedRecord) error { return ctx.Err() }) != nil {
 		v.lost, v.compacted = &lost, v.revision
 	}

@@ -9,12 +9,11 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/cleatd/cleat/kv/internal/codec"
-	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 // source is the data that a read sees. With only db set, that is the newest commit.
 type source struct {
-	db     *engine.DB
+	db     database
 	view   *pebble.Iterator // if set, the read sees what this iterator sees
 	tables *pebble.Batch    // if set, the read includes this batch's writes
 	direct bool             // the read takes no lock; only for a batch, which never overlaps an installation
@@ -52,10 +51,10 @@ func (src source) keysIter(r Range) (diskIter, error) {
 }
 
 // diskIter is a Pebble iterator that decodes the store's keys and values. Its unexported
-// methods pass their errors through engine.DB.ReadFailed, which may stop the store.
+// methods pass their errors through database.ReadFailed, which may stop the store.
 type diskIter struct {
 	*pebble.Iterator
-	db *engine.DB
+	db database
 }
 
 func (it diskIter) err() error {

@@ -56,8 +56,8 @@ type Options struct {
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer // nil: no metrics
 
-	// Fatal is called once, after the first failed write, flush or background
-	// job. Later writes fail with ErrFailed.
+	// Fatal is called once, after the first failed write, or read that is not in the
+	// background (see ErrUnreadable). Later writes fail with ErrFailed.
 	Fatal func(error)
 
 	// OpenFiles limits the files that the store keeps open. The default and maximum is 1000.
@@ -83,7 +83,7 @@ const (
 // Store is a multi-version store. Its methods may be called concurrently;
 // batches come from one goroutine.
 type Store struct {
-	db          *engine.DB
+	db          database
 	metrics     *metrics
 	batchReader *batchReader
 	changes     changeLog
@@ -164,7 +164,8 @@ func (s *Store) open(o Options) error {
 	if err != nil {
 		return err
 	}
-	s.db, s.changes = db, changeLog{source{db: db}, &s.compacted}
+	s.db = database{DB: db}
+	s.changes = changeLog{s.source(), &s.compacted}
 	if err = s.loadMeta(); o.overlay && errors.Is(err, ErrUnreadable) {
 		s.metaError, err = err, nil
 		s.revision.Store(1)

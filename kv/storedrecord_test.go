@@ -122,8 +122,12 @@ func TestCompressedRecord_StopsTheStoreIfItIsCorrupt(t *testing.T) {
 	value := compressed.Compress(compressible(rand.New(rand.NewPCG(1, 1)), compressed.MinLen))
 	value[len(value)/2]++
 	for name := range readers {
-		if _, err := readAfter(t, name, func(txn *Txn) { txn.PutCompressed([]byte("k"), value, 0) }); !errors.Is(err, ErrFailed) {
-			t.Errorf("%s: %v, want ErrFailed", name, err)
+		want := ErrFailed
+		if name == "slice" { // a background read
+			want = ErrUnreadable
+		}
+		if _, err := readAfter(t, name, func(txn *Txn) { txn.PutCompressed([]byte("k"), value, 0) }); !errors.Is(err, want) {
+			t.Errorf("%s: %v, want %v", name, err, want)
 		}
 	}
 }

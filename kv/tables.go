@@ -79,6 +79,9 @@ func (src source) around(table byte, key []byte) (before, from Item, err error) 
 			return Item{}, Item{}, src.db.ReadFailed(err)
 		}
 	}
+	if err := it.err(); err != nil {
+		return Item{}, Item{}, err
+	}
 	if it.Next() { // from before the first item, too
 		if from, err = itemAt(it); err != nil {
 			return Item{}, Item{}, src.db.ReadFailed(err)

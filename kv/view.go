@@ -16,7 +16,6 @@ import (
 // It keeps Pebble's files of that moment on the disk until Close, and does not
 // block writers. One goroutine uses it at a time.
 type View struct {
-	store     *Store
 	it        diskIter // only cloned, never moved, after View
 	revision  int64
 	compacted int64
@@ -28,15 +27,21 @@ type View struct {
 }
 
 // View returns a view of the store after the newest commit.
-func (s *Store) View() (*View, error) {
+func (s *Store) View() (*View, error) { return s.view(s.source()) }
+
+// BackgroundView is View for a reader that can give up, such as a backup. Its reads fail with
+// ErrUnreadable instead of stopping the store.
+func (s *Store) BackgroundView() (*View, error) { return s.view(s.backgroundSource()) }
+
+func (s *Store) view(src source) (*View, error) {
 	if err := s.db.Err(); err != nil {
 		return nil, err
 	}
-	it, err := s.source().newIter(nil)
+	it, err := src.newIter(nil)
 	if err != nil {
 		return nil, err
 	}
-	v := &View{store: s, it: it}
+	v := &View{it: it}
 	v.revision, err = it.number(metaRevision, 1)
 	if err == nil {
 		v.compacted, err = it.number(metaCompacted, -1)
@@ -82,14 +87,14 @@ func (v *View) Range(r Range, o ReadOptions) (_ Result, err error) {
 		return Result{Revision: v.revision}, err
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
-	c := newCollector(v.store.db, o)
+	c := newCollector(v.it.db, o)
 	if err := c.collect(it, r, main); err != nil {
 		return Result{Revision: v.revision}, err
 	}
 	return c.result(v.revision), nil
 }
 
-func (v *View) source() source { return source{db: v.store.db, view: v.it.Iterator} }
+func (v *View) source() source { return source{db: v.it.db, view: v.it.Iterator} }
 
 // MaxSize returns an upper bound for the bytes of all keys and values, from
 // Pebble's statistics. It includes compacted versions that are not deleted yet.
@@ -100,12 +105,12 @@ func (v *View) MaxSize() (int64, error) {
 
 // MaxPackedSize is [View.MaxSize] for values that stay compressed.
 func (v *View) MaxPackedSize() (int64, error) {
-	levels, err := v.store.db.SSTables(pebble.WithProperties())
+	levels, err := v.it.db.SSTables(pebble.WithProperties())
 	if err != nil && v.salvaged {
 		return 0, nil // unknown
 	}
 	if err != nil {
-		return 0, v.store.db.ReadFailed(err)
+		return 0, v.it.db.ReadFailed(err)
 	}
 	size := uint64(0)
 	for _, tables := range levels {
@@ -113,7 +118,7 @@ func (v *View) MaxPackedSize() (int64, error) {
 			size += t.Properties.RawKeySize + t.Properties.RawValueSize
 		}
 	}
-	m := v.store.db.Metrics()
+	m := v.it.db.Metrics()
 	return int64(size + m.BlobFiles.ValueSize + m.MemTable.Size), nil
 }
 
@@ -133,7 +138,7 @@ type Change struct {
 func (v *View) Changes(fn func(Change) error) error {
 	var buffer []byte
 	return v.PackedChanges(func(c Change, r PackedRecord) (err error) {
-		if c.Record, err = expandIn(v.store.db, &buffer, codec.Stored(r)); err != nil {
+		if c.Record, err = expandIn(v.it.db, &buffer, codec.Stored(r)); err != nil {
 			return err
 		}
 		return fn(c)
@@ -163,7 +168,6 @@ func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
 	if v.lost != nil {
 		return v.newestChanges(fn)
 	}
-	s := v.store
 	it, err := v.source().spaceIter(spaceKeys)
 	if err != nil {
 		return err
@@ -174,7 +178,7 @@ func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
 	for ok := it.First(); ok; ok = it.Next() {
 		key, main, deleted, err := decodeVersionedKey(it.Key())
 		if err != nil {
-			return s.db.ReadFailed(err)
+			return it.db.ReadFailed(err)
 		}
 		if !bytes.Equal(key, last) {
 			last, compacted = append(last[:0], key...), false

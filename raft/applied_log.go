@@ -13,7 +13,8 @@ import (
 var ErrTruncated = errors.New("raft: the log was truncated")
 
 // AppliedEntries returns the entries after an index, up to the last one that is applied now.
-// It does not keep them from being truncated.
+// It does not keep them from being truncated. A corrupt entry is an error that leaves the member
+// running, and counts in [Node.FailedReads].
 func (n *Node) AppliedEntries(after uint64) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		n.applier.mu.Lock()
@@ -24,7 +25,7 @@ func (n *Node) AppliedEntries(after uint64) iter.Seq2[Entry, error] {
 			return
 		}
 		for index := after + 1; index <= last; index++ {
-			e, err := readEntry(n.store.Log, index)
+			e, err := readWith(n.store.Log.GetInBackground, index)
 			if errors.Is(err, hraft.ErrLogNotFound) {
 				err = ErrTruncated
 			}

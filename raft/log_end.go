@@ -41,7 +41,7 @@ func (n *Node) LastApplied() LogEnd {
 // TermAt returns the term of an entry in this member's log, or 0 if it cannot be read.
 func (n *Node) TermAt(index uint64) uint64 {
 	var entry hraft.Log
-	if n.store.Log.GetLog(index, &entry) != nil {
+	if n.store.Log.GetInBackground(index, &entry) != nil {
 		return 0
 	}
 	return entry.Term

@@ -128,9 +128,11 @@ func applyLog(log *storage.Log, machine Machine, first, last uint64) error {
 
 // readEntry reads an entry of the log. Barriers and configurations have no
 // commands.
-func readEntry(log *storage.Log, index uint64) (Entry, error) {
+func readEntry(log *storage.Log, index uint64) (Entry, error) { return readWith(log.GetLog, index) }
+
+func readWith(get func(uint64, *hraft.Log) error, index uint64) (Entry, error) {
 	var l hraft.Log
-	err := log.GetLog(index, &l)
+	err := get(index, &l)
 	if err != nil {
 		return Entry{}, fmt.Errorf("raft: %w", err)
 	}

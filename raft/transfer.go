@@ -189,9 +189,9 @@ func (m *membership) awaitSuccessor(ctx context.Context, term, from, want uint64
 	}
 }
 
-// StepDown transfers leadership before a planned stop, if this member leads and
-// another voter can take over. A failure is only logged, because the member
-// stops in any case.
+// StepDown transfers leadership, as before a planned stop, if this member leads and
+// another voter can take over. A failure is only logged, because the caller
+// continues in any case.
 func (n *Node) StepDown(ctx context.Context) {
 	if l, _ := n.leadership.current(); n.config.Network == nil || n.failed() != nil || !l.isReady() || n.isSoleVoter() {
 		return

@@ -27,6 +27,12 @@ func (m *Machine) View() (View, error) {
 	return View{View: v}, err
 }
 
+// BackgroundView is View for a reader that can give up: see [kv.Store.BackgroundView].
+func (m *Machine) BackgroundView() (View, error) {
+	v, err := m.store.BackgroundView()
+	return View{View: v}, err
+}
+
 // LeaseReader returns a reader of the leases as they are in the view.
 func (v View) LeaseReader() lease.Reader { return leaseReader{v} }
 

@@ -42,7 +42,7 @@ func (s *Service) TakeSnapshot(ctx context.Context) (_ *PacedSnapshot, revision 
 	case <-ctx.Done():
 		return nil, 0, context.Cause(ctx)
 	}
-	view, err := s.Machine.View()
+	view, err := s.Machine.BackgroundView()
 	if err != nil {
 		return nil, 0, err
 	}

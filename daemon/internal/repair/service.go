@@ -3,6 +3,7 @@
 package repair
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"log/slog"
@@ -62,7 +63,7 @@ const AskTimeout = 30 * time.Second
 
 // cause describes this member's corruption; "" if none is known.
 func (s *Service) cause() string {
-	if err := s.Scrubber.Finding(); err != nil {
+	if err := cmp.Or(s.Scrubber.Finding(), s.Store.Corruption()); err != nil {
 		return err.Error()
 	}
 	return s.Recorded
@@ -82,9 +83,14 @@ func (s *Service) Probe(ctx context.Context, p Probe) (Health, error) {
 // until its removal, because every read verifies its checksum, and the quorum may need it.
 func (s *Service) Run(ctx context.Context) error {
 	pause := backoff.Delay{Min: time.Second, Max: 5 * time.Second}
+	var failedReads uint64
 	for pause.Wait(ctx) == nil {
 		if s.cause() == "" {
 			continue
+		}
+		if now := s.Store.FailedReads() + s.Node.FailedReads(); now != failedReads {
+			failedReads = now
+			s.stepDown(ctx)
 		}
 		response, err := s.ask(ctx)
 		if err != nil {
@@ -98,6 +104,15 @@ func (s *Service) Run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// stepDown transfers the leadership of a corrupt member whose background reads fail. Only the
+// leader sends checkpoints, compares the members and writes the continuous backup. A voter that
+// needs a checkpoint would otherwise never get one, and the repair would wait for that voter forever.
+func (s *Service) stepDown(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, s.Settings.Config().RequestTimeout())
+	defer cancel()
+	s.Node.StepDown(ctx)
 }
 
 func (s *Service) ask(ctx context.Context) (Response, error) {

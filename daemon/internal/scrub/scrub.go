@@ -9,6 +9,8 @@
 // is still live after both; after EIO they are a minute apart. The scrub writes nothing and
 // stops nothing; its caller decides.
 //
+// A failed background read of the store or the log begins a pass early.
+//
 // It stores no position. The first pass begins soon after the start, and each pass has a
 // random order, so a member that restarts often still has all its files verified.
 package scrub
@@ -59,21 +61,26 @@ type Scrubber struct {
 	corrupt  prometheus.Gauge
 	requests chan request
 
+	failedReads func() uint64 // of the member's background readers
+
 	mu       sync.Mutex
 	findings map[string]error // by path; guarded by mu
 }
 
 // New returns a scrubber for the store and the raft directory of v.
 func New(v cluster.View, s *live.Settings, r prometheus.Registerer, log *slog.Logger) *Scrubber {
-	return newScrubber(func() ([]ondisk.File, error) {
+	scrubber := newScrubber(func() ([]ondisk.File, error) {
 		files, err := v.Store.LiveFiles()
 		return append(files, v.Node.LiveFiles()...), err
 	}, s, r, log)
+	scrubber.failedReads = func() uint64 { return v.Store.FailedReads() + v.Node.FailedReads() }
+	return scrubber
 }
 
 func newScrubber(list func() ([]ondisk.File, error), config *live.Settings, r prometheus.Registerer, log *slog.Logger) *Scrubber {
 	s := &Scrubber{
 		list: list, settings: config, log: log, findings: map[string]error{}, requests: make(chan request),
+		failedReads: func() uint64 { return 0 },
 		bytes: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "cleat_scrub_bytes_total", Help: "Bytes that the scrub has read from the disk to verify them.",
 		}),
@@ -99,12 +106,13 @@ func (s *Scrubber) Run(ctx context.Context) error {
 			period = 0
 		}
 		var due time.Time
+		var failedReads uint64 // when the last pass began
 		for backoff.Sleep(ctx, min(max(c.HashInterval, time.Second), time.Minute)) == nil {
 			// Between passes, a finding clears if the disk recovers or the bytes are overwritten.
 			start := time.Now()
-			whole := !start.Before(due)
+			whole := !start.Before(due) || s.failedReads() != failedReads && s.Finding() == nil
 			if whole {
-				due = start.Add(period)
+				due, failedReads = start.Add(period), s.failedReads()
 			}
 			if err := s.pass(ctx, whole, time.Second/(bytesPerSecond>>10), map[string]bool{}); err != nil && whole && ctx.Err() == nil {
 				s.log.Warn("the scrub could not verify all files, and will try again", "cause", err)

@@ -212,3 +212,22 @@ func TestRun_ClearsAFindingBeforeTheNextPass(t *testing.T) {
 		}
 	})
 }
+
+func TestRun_MakesAPassAfterAFailedBackgroundRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var failed atomic.Uint64
+		s, _ := oneFile(time.Minute, func(ondisk.Throttle) error {
+			if failed.Load() == 0 {
+				return nil
+			}
+			return syscall.EIO
+		})
+		s.failedReads = failed.Load
+		go func() { _ = s.Run(t.Context()) }()
+		time.Sleep(time.Hour)
+		failed.Add(1)
+		if time.Sleep(3 * time.Minute); s.Finding() == nil {
+			t.Error("the bad sector waits for the daily pass")
+		}
+	})
+}

@@ -10,9 +10,9 @@
 //	     ├ BloomFilters  decides whether look-ups read the filters of the last level
 //	     └ TableWriter   writes tables that bypass the memtable
 //
-// The invariant: after the first error of the disk, Options.Fatal is called once and [DB.Err]
-// returns that error. Where Pebble would panic, its goroutine is blocked forever instead;
-// the database is then halted, and cannot be closed.
+// The invariant: after the first error of the disk, except in a background read, Options.Fatal
+// is called once and [DB.Err] returns that error. Where Pebble would panic, its goroutine is
+// blocked forever instead; the database is then halted, and cannot be closed.
 package engine
 
 import (
@@ -54,7 +54,8 @@ type Options struct {
 }
 
 // DB is an open Pebble database. Its methods may be called concurrently. Pebble's own
-// methods do not report their errors to Fatal; the caller passes those to Fail or ReadFailed.
+// methods do not report their errors to Fatal; the caller passes those to Fail, ReadFailed or
+// BackgroundReadFailed.
 type DB struct {
 	*pebble.DB
 	Options    *pebble.Options
@@ -81,6 +82,9 @@ type DB struct {
 	failed  chan struct{} // closed by Fail
 	halted  chan struct{} // closed after a failure: Pebble is blocked or still in use, and cannot be closed
 	halting sync.Once
+
+	finding     atomic.Pointer[error] // see Finding
+	failedReads atomic.Uint64
 
 	// installing is held while TableWriter.Replace replaces the content: an iterator created
 	// meanwhile would see neither the old nor the new content. See also TableWriter.Ingest.

@@ -20,16 +20,14 @@ import (
 var (
 	ErrClosed     = errors.New("kv: closed")
 	ErrFailed     = errors.New("kv: failed")
-	ErrUnreadable = errors.New("kv: cannot salvage this data")
+	ErrUnreadable = errors.New("kv: unreadable data")
 )
 
 // Fail reports the first failure to Fatal and makes all later writes fail. It
 // records a corrupt file first. A value that cannot be decoded counts as one, or the next
 // start would succeed, and the next read would stop the member again.
 func (d *DB) Fail(cause error) error {
-	if errors.Is(cause, codec.ErrCorrupt) || errors.Is(cause, compressed.ErrCorrupt) {
-		cause = damage.MarkFile(cause)
-	}
+	cause = d.markCorrupt(cause)
 	if errors.Is(cause, damage.ErrCorruptFile) {
 		if err := d.Corruption.Record(cause); err != nil {
 			d.log.Error("cannot record the corruption; the next start will not know of it", "cause", err)
@@ -64,6 +62,42 @@ func (d *DB) ReadFailed(cause error) error {
 	return d.FailRead(fmt.Errorf("read: %w", d.nameDamagedBlob(cause)))
 }
 
+// BackgroundReadFailed is ReadFailed for a reader that can give up. The store stays usable, and
+// the result is ErrUnreadable.
+func (d *DB) BackgroundReadFailed(cause error) error {
+	switch {
+	case errors.Is(cause, pebble.ErrClosed):
+		return ErrClosed
+	case errors.Is(cause, ErrUnreadable):
+		return cause
+	}
+	cause = d.markCorrupt(cause)
+	if errors.Is(cause, damage.ErrCorruptFile) && !d.Corruption.Salvaging && d.finding.CompareAndSwap(nil, &cause) {
+		d.log.Error("a background read has found a corrupt file; check the disk", "cause", cause)
+	}
+	d.failedReads.Add(1)
+	return fmt.Errorf("%w: %w", ErrUnreadable, cause)
+}
+
+// Finding returns the first corruption that BackgroundReadFailed has got, or nil.
+func (d *DB) Finding() error {
+	if p := d.finding.Load(); p != nil {
+		return *p
+	}
+	return nil
+}
+
+// FailedReads counts the errors that BackgroundReadFailed has got.
+func (d *DB) FailedReads() uint64 { return d.failedReads.Load() }
+
+// markCorrupt turns each kind of corruption into an ErrCorruptFile.
+func (d *DB) markCorrupt(cause error) error {
+	if errors.Is(cause, codec.ErrCorrupt) || errors.Is(cause, compressed.ErrCorrupt) {
+		return damage.MarkFile(cause)
+	}
+	return d.nameDamagedBlob(cause)
+}
+
 // FailRead is Fail for the error of a read. A store that is being salvaged survives a corrupt
 // file or value, and the result is then ErrUnreadable.
 func (d *DB) FailRead(cause error) error {
@@ -80,11 +114,16 @@ func (d *DB) FailRead(cause error) error {
 // again at once, for as long as the store is open.
 const CorruptionBackoff = 50 * time.Millisecond
 
+// noteBackgroundError gets the errors of Pebble's flushes, compactions and statistics. Only
+// corruption is known to come from a read. Any other error may be that of a write.
 func (d *DB) noteBackgroundError(err error) {
-	_ = d.FailRead(fmt.Errorf("background: %w", d.nameDamagedBlob(err)))
-	if pebble.IsCorruptionError(err) || errors.Is(err, damage.ErrCorruptFile) {
-		time.Sleep(CorruptionBackoff)
+	err = fmt.Errorf("background: %w", d.nameDamagedBlob(err))
+	if !errors.Is(err, damage.ErrCorruptFile) {
+		_ = d.Fail(err)
+		return
 	}
+	_ = d.BackgroundReadFailed(err)
+	time.Sleep(CorruptionBackoff)
 }
 
 var numberInError = regexp.MustCompile(`pebble: file (\d+)`)
@@ -92,7 +131,7 @@ var numberInError = regexp.MustCompile(`pebble: file (\d+)`)
 // nameDamagedBlob turns Pebble's corruption error into an ErrCorruptFile. It adds
 // the path of a blob file, for which Pebble gives only the number.
 func (d *DB) nameDamagedBlob(err error) error {
-	if !pebble.IsCorruptionError(err) {
+	if !pebble.IsCorruptionError(err) || errors.Is(err, damage.ErrCorruptFile) {
 		return err
 	}
 	if info := pebble.ExtractDataCorruptionInfo(err); info != nil {

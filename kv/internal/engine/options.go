@@ -91,10 +91,10 @@ func (d *DB) pebbleOptions(o Options) *pebble.Options {
 func (d *DB) eventListener(memtableBytes int) *pebble.EventListener {
 	return &pebble.EventListener{
 		BackgroundError: d.noteBackgroundError,
-		DataCorruption: func(i pebble.DataCorruptionInfo) {
-			_ = d.FailRead(damage.MarkFile(fmt.Errorf("corrupt file %s: %w", i.Path, i.Details)))
-		},
-		FlushBegin: func(i pebble.FlushInfo) { d.noteFlush(i, memtableBytes) },
+		// Pebble also returns the error to the reader, which alone knows whether it can give up.
+		// Without a listener, Pebble would call Fatalf.
+		DataCorruption: func(pebble.DataCorruptionInfo) {},
+		FlushBegin:     func(i pebble.FlushInfo) { d.noteFlush(i, memtableBytes) },
 		FlushEnd: func(i pebble.FlushInfo) {
 			d.log.Debug(fmt.Sprintf("pebble: %s", i))
 			if i.Err == nil {
@@ -126,6 +126,9 @@ func (d *DB) noteCompactionEnd(i pebble.CompactionInfo) {
 	d.noteFilesChanged()
 	d.Space.End()
 	d.pauseIfTooLarge(i.Err)
+	if errors.Is(d.nameDamagedBlob(i.Err), damage.ErrCorruptFile) {
+		d.Scheduler.backOff()
+	}
 }
 
 func (d *DB) pauseIfTooLarge(err error) {
@@ -179,6 +182,9 @@ func (d *DB) valueSeparation(bytes int) func() pebble.ValueSeparationPolicy {
 		garbage := 0.2 // of all records; above it Pebble rewrites the blob files with the most garbage
 		if d.Space.Short() {
 			garbage = 0.01
+		}
+		if d.Finding() != nil {
+			garbage = 1 // no rewrites: Pebble cannot abandon one that meets a corrupt block, and halts
 		}
 		return pebble.ValueSeparationPolicy{
 			Enabled:               true,

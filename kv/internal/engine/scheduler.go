@@ -34,6 +34,7 @@ type Scheduler struct {
 
 	pauses      backoff.Delay
 	pausedUntil time.Time // zero unless there was a pause since the last resume
+	retryAt     time.Time // see backOff
 }
 
 // IdleCheckInterval is how often an idle database is asked for a waiting compaction.
@@ -90,7 +91,18 @@ func (s *Scheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 }
 
 func (s *Scheduler) mayStartLocked() bool {
-	return !s.opening && !s.closed && !time.Now().Before(s.pausedUntil) && s.running < s.db.GetAllowedWithoutPermission()
+	now := time.Now()
+	waits := now.Before(s.pausedUntil) || now.Before(s.retryAt)
+	return !s.opening && !s.closed && !waits && s.running < s.db.GetAllowedWithoutPermission()
+}
+
+// backOff delays the next compaction after one has met a corrupt block. Pebble avoids those
+// files for a while, except in L0, where it would retry at once. Unlike a pause, this says
+// nothing about disk space.
+func (s *Scheduler) backOff() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.retryAt = time.Now().Add(IdleCheckInterval)
 }
 
 // Pause starts no compactions for a time, which it returns. Pebble would retry a

@@ -41,6 +41,8 @@ type Log struct {
 
 	KeepFrom atomic.Uint64 // the first entry that a snapshot must not truncate; zero: none
 
+	FailedReads atomic.Uint64 // see GetInBackground
+
 	writeError   atomic.Pointer[error] // of the first failed write; later writes fail with it
 	latency      writeLatency
 	space        logSpace
@@ -200,7 +202,15 @@ func (r *Log) FailWrite(err error) error {
 
 // GetLog reads and verifies an entry. A corrupt one after the snapshot is fatal,
 // because it may have been committed.
-func (r *Log) GetLog(index uint64, l *hraft.Log) error {
+func (r *Log) GetLog(index uint64, l *hraft.Log) error { return r.read(index, l, r.fail) }
+
+// GetInBackground is GetLog for a reader that can give up. An unreadable entry does not stop the
+// member, which may never need it again, and counts in FailedReads.
+func (r *Log) GetInBackground(index uint64, l *hraft.Log) error {
+	return r.read(index, l, func(error) { r.FailedReads.Add(1) })
+}
+
+func (r *Log) read(index uint64, l *hraft.Log, fail func(error)) error {
 	if index >= r.FirstUnsynced() && !r.async() { // a former leader may tell the new one that it has this entry
 		if err := r.Sync(); err != nil {
 			return err
@@ -213,7 +223,7 @@ func (r *Log) GetLog(index uint64, l *hraft.Log) error {
 	if err == nil {
 		want := l.Extensions
 		l.Extensions = nil
-		return r.handleUnreadable(index, r.verify(index, l, want))
+		return r.handleUnreadable(index, r.verify(index, l, want), fail)
 	}
 	first, closed := r.store.FirstIndex()
 	missing := errors.Is(err, hraft.ErrLogNotFound)
@@ -224,12 +234,12 @@ func (r *Log) GetLog(index uint64, l *hraft.Log) error {
 	if closed != nil || missing && !r.isSnapshotted(index) {
 		return err
 	}
-	return r.handleUnreadable(index, err)
+	return r.handleUnreadable(index, err, fail)
 }
 
-// handleUnreadable stops the member because of an entry's error, if there is one. An entry
+// handleUnreadable passes an entry's error to fail, if there is one. An entry
 // that the snapshot covers is reported as missing instead, and a checkpoint replaces it.
-func (r *Log) handleUnreadable(index uint64, err error) error {
+func (r *Log) handleUnreadable(index uint64, err error, fail func(error)) error {
 	switch {
 	case err == nil:
 		return nil
@@ -238,7 +248,7 @@ func (r *Log) handleUnreadable(index uint64, err error) error {
 		return hraft.ErrLogNotFound
 	}
 	err = Damaged(r.locate(index, err))
-	r.fail(err)
+	fail(err)
 	return err
 }
 

@@ -91,3 +91,18 @@ func TestGuardedLog_ForgetsTheHeaderOfACorruptEntry(t *testing.T) {
 		t.Errorf("GetLog: %v, want %v", err, ErrDamaged)
 	}
 }
+
+func TestLog_SurvivesACorruptEntryInABackgroundRead(t *testing.T) {
+	g, store := appliedLog(t)
+	stopped := false
+	g.fail = func(error) { stopped = true }
+	if err := store.StoreLog(&hraft.Log{Index: 2, Term: 7, Data: []byte("without its checksum")}); err != nil {
+		t.Fatal(err)
+	}
+	if err := g.GetInBackground(2, new(hraft.Log)); err == nil || stopped || g.FailedReads.Load() != 1 {
+		t.Errorf("error %v, stopped %v, %d failed reads", err, stopped, g.FailedReads.Load())
+	}
+	if err := g.Log.GetLog(2, new(hraft.Log)); err == nil || !stopped {
+		t.Errorf("a read for raft: error %v, stopped %v", err, stopped)
+	}
+}
