@@ -145,10 +145,19 @@ func (m *member) noteWiped(remote string) error {
 
 // refuseIfWiped returns the response of a wiped member to a request for data or an invitation.
 func (m *member) refuseIfWiped() error {
-	if m.state != lifecycle.Wiped {
+	if !m.state.Withholds() {
 		return nil
 	}
-	return status.Errorf(codes.Unavailable, "%s: %s", m.facts.Wiped, wipedAdvice)
+	return status.Errorf(codes.Unavailable, "cleat: %s: %s", m.facts.Wiped, wipedAdvice)
+}
+
+// proposeUnlessWiped keeps cleatctl follow from loading, and then fencing, its source for a
+// member that serves nothing.
+func (m *member) proposeUnlessWiped(ctx context.Context, command []byte) ([]byte, error) {
+	if err := m.refuseIfWiped(); err != nil {
+		return nil, err
+	}
+	return m.view.Node.Propose(ctx, command)
 }
 
 // recoverRunning also accepts a wiped member, although its cluster of one has a quorum.

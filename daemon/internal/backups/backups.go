@@ -31,7 +31,6 @@ import (
 	"github.com/cleatd/cleat/backup/s3"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/disk"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/live"
 	"github.com/cleatd/cleat/daemon/settings"
 )
@@ -176,7 +175,7 @@ func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual boo
 	if s.State.Salvages() { // its state may have entries that were never committed
 		return archive.Backup{}, status.Error(codes.FailedPrecondition, "cleat: a member that is being salvaged saves no backups: use cleatctl snapshot save")
 	}
-	if s.State == lifecycle.Wiped { // a restore would take it for the latest backup of the lost cluster
+	if s.State.Withholds() { // a restore would take it for the latest backup of the lost cluster
 		return archive.Backup{}, status.Error(codes.FailedPrecondition,
 			"cleat: this machine has probably lost its data, and saves no backups: see cleatctl status")
 	}

@@ -93,6 +93,10 @@ func (s State) Replicates() bool { return Table[s].mode == replicate }
 // Its data may contain entries that were never committed.
 func (s State) Salvages() bool { return Table[s].mode == salvage }
 
+// Withholds reports whether the member's cluster may not be the one that its clients mean, so
+// that no data may leave it, not even as a backup.
+func (s State) Withholds() bool { return s == Wiped }
+
 // Refuses reports whether cleatd does not start, and exits with code 2.
 func (s State) Refuses() bool { return Table[s].mode == refuse }
 
