@@ -6,6 +6,7 @@ package ondisk
 
 import (
 	"cmp"
+	"errors"
 	"io"
 	"unsafe"
 
@@ -32,23 +33,24 @@ func Read(f io.ReaderAt, throttle Throttle, check func(io.ReaderAt) error) error
 			_ = unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED) // a file in memory has no cache
 		}
 	}
-	r := &reader{file: f, throttle: throttle}
+	r := &reader{file: f, throttle: throttle, alignment: minAlignment}
 	err := check(r)
 	return cmp.Or(r.err, err)
 }
 
 const (
-	alignment    = 4 << 10 // of the address, offset and length of a direct read
+	minAlignment = 4 << 10
 	maxReadahead = 512 << 10
 )
 
 // reader aligns reads, and doubles their size while they are sequential.
 type reader struct {
-	file     io.ReaderAt
-	throttle Throttle
-	start    int64 // of window in the file
-	window   []byte
-	err      error
+	file      io.ReaderAt
+	throttle  Throttle
+	alignment int   // of the address, offset and length of a direct read
+	start     int64 // of window in the file
+	window    []byte
+	err       error
 }
 
 func (r *reader) ReadAt(p []byte, at int64) (n int, err error) {
@@ -69,15 +71,25 @@ func (r *reader) fill(at int64, size int) {
 	if at == r.start+int64(len(r.window)) {
 		size = max(size, 2*len(r.window))
 	}
-	r.start = at &^ (alignment - 1)
-	size = min(int(at-r.start)+size+alignment-1, maxReadahead) &^ (alignment - 1)
-	if cap(r.window) < size {
-		b := make([]byte, size+alignment)
-		r.window = b[-uintptr(unsafe.Pointer(&b[0]))%alignment:]
-	}
-	n, err := r.file.ReadAt(r.window[:size], r.start)
-	if err == io.EOF || n%alignment != 0 { // after the end of the file, ReadAt tries an unaligned read
-		err = nil
+	n, err := r.readAligned(at, size)
+	for errors.Is(err, unix.EINVAL) && r.alignment < maxReadahead { // the disk has larger sectors
+		r.alignment, r.window = 2*r.alignment, nil
+		n, err = r.readAligned(at, size)
 	}
 	r.window, r.err = r.window[:n], cmp.Or(err, r.throttle(n))
+}
+
+// readAligned moves the window over at, and reads into it.
+func (r *reader) readAligned(at int64, size int) (int, error) {
+	r.start = at &^ int64(r.alignment-1)
+	size = min(int(at-r.start)+size+r.alignment-1, maxReadahead) &^ (r.alignment - 1)
+	if cap(r.window) < size {
+		b := make([]byte, size+r.alignment)
+		r.window = b[-uintptr(unsafe.Pointer(&b[0]))%uintptr(r.alignment):]
+	}
+	n, err := r.file.ReadAt(r.window[:size], r.start)
+	if err == io.EOF || n%r.alignment != 0 { // after the end of the file, ReadAt tries an unaligned read
+		err = nil
+	}
+	return n, err
 }

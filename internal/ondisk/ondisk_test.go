@@ -11,13 +11,14 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+	"unsafe"
 )
 
 func unthrottled(int) error { return nil }
 
 func TestRead_ReturnsTheBytesAtAnyOffset(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
-	for _, size := range []int{0, 1, alignment, 3*maxReadahead + 77} {
+	for _, size := range []int{0, 1, minAlignment, 3*maxReadahead + 77} {
 		data, path := make([]byte, size), filepath.Join(t.TempDir(), "file")
 		_, _ = rand.NewChaCha8([32]byte{}).Read(data) // never fails
 		if err := os.WriteFile(path, data, 0o600); err != nil {
@@ -56,5 +57,39 @@ func TestRead_PrefersTheErrorOfTheDisk(t *testing.T) {
 	})
 	if !errors.Is(err, syscall.ENOMEM) {
 		t.Errorf("got %v", err)
+	}
+}
+
+// largeSectors is a file with O_DIRECT on a disk that refuses unaligned reads.
+type largeSectors struct {
+	data   []byte
+	sector int
+}
+
+func (f largeSectors) ReadAt(p []byte, at int64) (int, error) {
+	if (uintptr(unsafe.Pointer(&p[0]))|uintptr(len(p))|uintptr(at))%uintptr(f.sector) != 0 {
+		return 0, syscall.EINVAL
+	}
+	n, err := bytes.NewReader(f.data).ReadAt(p, at)
+	if n%f.sector != 0 { // os.File continues after a short read
+		err = syscall.EINVAL
+	}
+	return n, err
+}
+
+func TestRead_FindsTheAlignmentOfLargeSectors(t *testing.T) {
+	for _, sector := range []int{16 << 10, 64 << 10} {
+		for _, size := range []int{100, minAlignment, sector, maxReadahead + 3*minAlignment} {
+			want, got := make([]byte, size), make([]byte, size)
+			_, _ = rand.NewChaCha8([32]byte{}).Read(want) // never fails
+			err := Read(largeSectors{want, sector}, unthrottled, func(r io.ReaderAt) error {
+				_, tailErr := r.ReadAt(got[size/2:], int64(size/2))
+				_, headErr := r.ReadAt(got[:size/2], 0)
+				return errors.Join(tailErr, headErr)
+			})
+			if err != nil || !bytes.Equal(got, want) {
+				t.Errorf("%d bytes in sectors of %d: %v, or the data differs", size, sector, err)
+			}
+		}
 	}
 }
