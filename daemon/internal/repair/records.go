@@ -122,6 +122,10 @@ func (s *Service) CompleteStatus(own *admin.StatusResponse) {
 	} else if cause != "" {
 		notify(true, nothingToDo, "it has a corrupt file (%s)", cause)
 	}
+	if err := s.Scrubber.Failure(); err != nil {
+		notify(false, "remove the cause: until then corruption may go unnoticed, and the repair of another member may wait",
+			"its scrub cannot verify all files: %v", err)
+	}
 	if why := s.crowded.Load(); why != nil && s.LacksSpace() {
 		notify(true, why.Advice, "its disk has no room for the data of both the corrupt member and the new one, and the old data stays: %s", why.Reason)
 	}

@@ -65,6 +65,7 @@ type Scrubber struct {
 
 	mu       sync.Mutex
 	findings map[string]error // by path; guarded by mu
+	failure  error            // see Failure; guarded by mu
 }
 
 // New returns a scrubber for the store and the raft directory of v.
@@ -105,7 +106,10 @@ func (s *Scrubber) Run(ctx context.Context) error {
 		if c.HashInterval < eagerInterval {
 			period = 0
 		}
+		defer s.setFailure(nil) // the next settings may turn the scrub off
+		retry := backoff.Delay{Min: time.Minute, Max: time.Hour}
 		var due time.Time
+		var failed bool        // the last pass
 		var failedReads uint64 // when the last pass began
 		for backoff.Sleep(ctx, min(max(c.HashInterval, time.Second), time.Minute)) == nil {
 			// Between passes, a finding clears if the disk recovers or the bytes are overwritten.
@@ -114,13 +118,39 @@ func (s *Scrubber) Run(ctx context.Context) error {
 			if whole {
 				due, failedReads = start.Add(period), s.failedReads()
 			}
-			if err := s.pass(ctx, whole, time.Second/(bytesPerSecond>>10), map[string]bool{}); err != nil && whole && ctx.Err() == nil {
-				s.log.Warn("the scrub could not verify all files, and will try again", "cause", err)
-				due = time.Now().Add(min(period, time.Hour))
+			err := s.pass(ctx, whole, time.Second/(bytesPerSecond>>10), map[string]bool{})
+			if !whole || ctx.Err() != nil {
+				continue
 			}
+			failedBefore := failed
+			failed = err != nil
+			if !failed {
+				retry.Reset()
+				s.setFailure(nil)
+				continue
+			}
+			s.log.Warn("the scrub could not verify all files, and will try again", "cause", err)
+			if failedBefore {
+				s.setFailure(err)
+			}
+			due = time.Now().Add(min(period, retry.Next()))
 		}
 		return nil
 	})
+}
+
+// Failure returns why the last two passes of Run could not verify all files, or nil. A single
+// failure says little: a listing can miss a file that is being replaced.
+func (s *Scrubber) Failure() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.failure
+}
+
+func (s *Scrubber) setFailure(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.failure = err
 }
 
 // Verify makes one unthrottled pass. It returns nil only if it has verified every file that

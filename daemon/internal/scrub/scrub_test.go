@@ -231,3 +231,26 @@ func TestRun_MakesAPassAfterAFailedBackgroundRead(t *testing.T) {
 		}
 	})
 }
+
+func TestRun_ReportsThatItCannotRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var readable atomic.Bool
+		s, _ := oneFile(time.Minute, func(ondisk.Throttle) error {
+			if readable.Load() {
+				return nil
+			}
+			return syscall.EINVAL
+		})
+		go func() { _ = s.Run(t.Context()) }()
+		if time.Sleep(90 * time.Second); s.Failure() != nil {
+			t.Errorf("after one pass: %v", s.Failure())
+		}
+		if time.Sleep(5 * time.Minute); !errors.Is(s.Failure(), syscall.EINVAL) || s.Finding() != nil {
+			t.Errorf("failure %v, finding %v", s.Failure(), s.Finding())
+		}
+		readable.Store(true)
+		if time.Sleep(2 * time.Hour); s.Failure() != nil {
+			t.Errorf("after a complete pass: %v", s.Failure())
+		}
+	})
+}
