@@ -235,7 +235,7 @@ func (r *repairRole) requestAdmission(ctx context.Context, token pki.Token) (don
 		return false, nil // an administrator makes the machine join
 	}
 	defer r.joinLock.Unlock()
-	reason := "no other member is known"
+	why := repair.Response{Reason: "no other member is known", Advice: repair.AskOthers}
 	for _, address := range r.repairAddresses() {
 		attempt, cancel := context.WithTimeout(ctx, repair.AskTimeout)
 		m, err := r.joiner.RequestAdmission(attempt, token, address, r.dir.Advertise())
@@ -252,10 +252,15 @@ func (r *repairRole) requestAdmission(ctx context.Context, token pki.Token) (don
 				return false, err
 			}
 			return false, fmt.Errorf("%s: %w", status.Convert(err).Message(), r.dir.RemovedError())
+		case errors.Is(err, pki.ErrTokenDigest): // not final: another address may still have a member with that root
+			why.Reason = "the member at " + address + " lacks the root that its token names, as after a rotation of the root"
+			why.Advice = repair.JoinAgain
+		case why.Advice != repair.JoinAgain:
+			why.Reason = status.Convert(err).Message()
 		}
-		reason = status.Convert(err).Message()
 	}
-	r.wait(repair.Response{Reason: "it was removed, and is not admitted again yet: " + reason, Advice: repair.AskOthers})
+	why.Reason = "it was removed, and is not admitted again yet: " + why.Reason
+	r.wait(why)
 	return false, nil
 }
 

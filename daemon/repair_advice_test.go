@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/doctor"
 	"github.com/cleatd/cleat/daemon/internal/repair"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/testprocess"
@@ -141,4 +142,24 @@ func TestRepair_TellsTheOnlyVoterToSalvage(t *testing.T) {
 	one = startMember(t, o)
 	one.awaitWaiting("it is the only voter")
 	one.awaitWaiting("cleatd salvage")
+}
+
+// The rotation does not wait for a removed member, and voids its token.
+func TestRepair_AsksForAnInvitationAfterARootRotation(t *testing.T) {
+	c := startRepairCluster(t, func(*Options) {})
+	old := c.interrupt()
+	authority := c.members[0].member().pki
+	must(t, authority.Rotate(testContext(t), pki.RotateRoot, ""))
+	testprocess.Eventually(t, "the end of the rotation", func() error {
+		return errors.Join(want(authority.RotationStep(), ""), want(c.members[1].member().pki.RotationStep(), ""))
+	})
+	m := c.start(2)
+	m.awaitWaiting(repair.JoinAgain)
+	c.members[0].awaitFinding(doctor.Fault, "as after a rotation of the root, run cleatctl invite")
+	invitation := c.members[0].invite(&admin.InviteRequest{})
+	testprocess.Eventually(t, "the join", func() error { // it is refused during an attempt of the repair
+		request := &admin.JoinRequest{Address: c.options[0].Config.ListenPeer, Token: invitation.Token, Discard: true}
+		return second(m.adminClient().Join(testContext(t), request))
+	})
+	c.awaitRepaired(2, old)
 }

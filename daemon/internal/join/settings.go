@@ -170,6 +170,8 @@ func (j *Joiner) joinOneOf(ctx context.Context, token pki.Token, addresses []str
 // be one that is being replaced.
 type outsiderError struct{ error }
 
+func (e outsiderError) Unwrap() error { return e.error }
+
 func (e outsiderError) GRPCStatus() *status.Status {
 	return status.New(codes.FailedPrecondition, e.Error())
 }

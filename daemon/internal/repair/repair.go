@@ -82,6 +82,9 @@ type Response struct {
 // AskOthers is the advice for a repair that depends on other members.
 const AskOthers = "run cleatctl status on another member, and fix what it reports: the repair then continues"
 
+// JoinAgain is the advice for a removed member whose token no longer admits it.
+const JoinAgain = "run cleatctl invite on a member, and the printed command on this machine with --discard, which moves the corrupt data aside"
+
 func waitf(format string, args ...any) Response {
 	return Response{Reason: fmt.Sprintf(format, args...), Advice: AskOthers}
 }
