@@ -36,9 +36,9 @@ type RecoverResult struct {
 
 // Recover turns a stopped member into a new cluster of one, after the majority
 // of its cluster is permanently lost. Writes that the member has not received
-// are lost. Recover can be interrupted and repeated; a member that it has begun
-// to change does not start until then. Errors that the administrator can fix
-// wrap ErrConfig.
+// are lost; one that has not caught up since it joined is refused. Recover can be
+// interrupted and repeated; a member that it has begun to change does not start
+// until then. Errors that the administrator can fix wrap ErrConfig.
 func Recover(o Options) (r RecoverResult, err error) {
 	file := filepath.Join(o.Config.DataDir, "member.json")
 	if _, err := os.Stat(file); err != nil {
@@ -98,7 +98,27 @@ func (m *offline) recoverDir(r *RecoverResult) error {
 	})
 }
 
+// incompleteMember is the refusal of a member that is membership.Service.Incomplete. Its
+// recovery would pass a cluster without the keys, users and revocations for the old one.
+const incompleteMember = "this member has joined, but has not got its cluster's data yet, so its recovery would lose acknowledged writes: " +
+	"recover another member; if none is left, restore a backup, or what cleatd salvage saves of a directory in kept/"
+
+// checkComplete refuses a member whose state, with its log applied, lacks its own admission.
+func (m *offline) checkComplete() error {
+	if m.dir.Joined() == nil || m.machine.KnowsMember(m.dir.MemberID()) {
+		return nil
+	}
+	added, err := raft.LogAdds(m.raftConfig(), replica.Machine{Machine: m.machine})
+	if added || err != nil {
+		return err
+	}
+	return fmt.Errorf("%w: data directory %s: %s", ErrConfig, m.dir.Path(), incompleteMember)
+}
+
 func (m *offline) forceNewCluster(r *RecoverResult) error {
+	if err := m.checkComplete(); err != nil {
+		return err
+	}
 	if err := m.dir.SuspendRemoval(); err != nil {
 		return err
 	}
@@ -154,6 +174,12 @@ func (h handover) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (
 	if commits {
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"the cluster has a leader, member %s, commits writes and needs no recovery; remove lost members with cleatctl member remove", hexid.Padded(s.Leader))
+	}
+	switch incomplete, err := h.members.Incomplete(); {
+	case err != nil:
+		return nil, err
+	case incomplete:
+		return nil, status.Error(codes.FailedPrecondition, incompleteMember)
 	}
 	end, err := h.Node.LogEnd()
 	if err != nil {
@@ -231,24 +257,31 @@ func (h handover) canCommit(ctx context.Context) (bool, error) {
 }
 
 // checkNewestLog refuses a recovery from a log that ends at own if another member
-// reports a newer one.
+// reports a newer one, even one that waits for its repair.
 func checkNewestLog(own raft.LogEnd, members []*admin.MemberStatus) error {
 	var best *admin.MemberStatus
 	var newest raft.LogEnd
 	for _, m := range members {
 		r := m.GetStatus().GetRaft()
 		end := raft.LogEnd{Term: r.GetLastTerm(), Index: r.GetLastIndex()}
-		if end.Compare(own) > 0 && end.Compare(newest) > 0 {
+		if c := m.GetCorrupt(); c != nil {
+			end = raft.LogEnd{Term: c.GetLastTerm(), Index: c.GetLastIndex()}
+		}
+		if end.Compare(own) > 0 && (end.Compare(newest) > 0 || end == newest && best.GetCorrupt() != nil) {
 			best, newest = m, end
 		}
 	}
 	if best == nil {
 		return nil
 	}
+	keep := "recover that member"
+	if best.GetCorrupt() != nil {
+		keep = "that member is corrupt, so stop it, save its data with cleatd salvage and restore that file"
+	}
 	return status.Errorf(codes.FailedPrecondition,
 		"member %s (%s) has a newer log, up to term %d, index %d; this member's ends at term %d, index %d: "+
-			"recover that member, or stop it to recover this one and lose the difference",
-		best.Name, hexid.Padded(best.Id), newest.Term, newest.Index, own.Term, own.Index)
+			"%s; or stop it to recover this one and lose the difference",
+		best.Name, hexid.Padded(best.Id), newest.Term, newest.Index, own.Term, own.Index, keep)
 }
 
 // checkUnreportedLogs is checkNewestLog for reachable members whose status lacks

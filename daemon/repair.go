@@ -41,6 +41,7 @@ const repairing = "repairing this member"
 type repairRole struct {
 	*tasks
 	request repair.Request
+	logEnd  raft.LogEnd                     // or the last applied entry, if the log is corrupt; zero if unknown
 	waiting atomic.Pointer[repair.Response] // never nil after start
 	peers   *peer.Transport                 // nil if the member was removed before this run
 	removed context.Context                 // is canceled once the member is removed
@@ -135,10 +136,14 @@ func (r *repairRole) prepare(cause error) error {
 	if r.request.Cause == "" {
 		r.request.Cause = diagnosis.OneLine(cause)
 	}
-	if !r.request.Committed && !errors.Is(cause, raft.ErrDamaged) { // a corrupt log may end too early
+	r.logEnd = note.Applied
+	if !errors.Is(cause, raft.ErrDamaged) { // a corrupt log may end too early
 		if end, err := raft.ReadLogEnd(r.raftConfig()); err == nil {
-			r.request.Position = end
+			r.logEnd = end
 		}
+	}
+	if !r.request.Committed {
+		r.request.Position = r.logEnd
 	}
 	r.log.Error("this member is corrupt: it serves nothing, and asks its cluster for a repair", "member", hexid.Padded(r.dir.MemberID()), "cause", r.request.Cause)
 	return nil

@@ -20,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/repair"
+	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/pki"
@@ -70,6 +71,7 @@ func (r *repairRole) openPeers(ctx context.Context) error {
 		},
 		RegisterJoin: func(to grpc.ServiceRegistrar) {
 			registerExplained(to, admin.Entry_ServiceDesc, admin.UnimplementedEntryServer{}, unavailable)
+			splitbrain.RegisterCorrupt(to)
 		},
 		OnRemoved: r.remove,
 	}, r.listeners.Borrow(listen.Peer)...)
@@ -175,6 +177,18 @@ type repairPeer struct {
 func (s repairPeer) Dismiss(context.Context, *admin.DismissRequest) (*admin.DismissResponse, error) {
 	s.role.remove()
 	return new(admin.DismissResponse), nil
+}
+
+// Status fails, because other members count one that has a status as running. The error says
+// where the log ends, so that no member with an older one is recovered unawares.
+func (s repairPeer) Status(context.Context, *admin.StatusRequest) (*admin.StatusResponse, error) {
+	end := s.role.logEnd
+	refusal, err := status.New(codes.Unavailable, "this member is "+s.role.statusText()).
+		WithDetails(&admin.CorruptMember{LastTerm: end.Term, LastIndex: end.Index})
+	if err != nil {
+		return nil, err
+	}
+	return nil, refusal.Err()
 }
 
 // Probe tells the leader which process is at this address.

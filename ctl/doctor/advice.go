@@ -139,7 +139,11 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 	own := m.GetStatus()
 	f.lag(s, name, own)
 	if own.GetRaft().GetCatchingUp() {
-		f.add(Warning, "replay", "it gets the data from the leader; do not recover the cluster from it",
+		advice := "it catches up once there is a leader"
+		if own.GetRaft().GetIncomplete() { // otherwise its log has the data, as after a crash
+			advice = "it gets the data from the leader; the cluster cannot be recovered from it"
+		}
+		f.add(Warning, "replay", advice,
 			"%s has joined and has not caught up yet, and refuses reads, watches and backups", name)
 	} else if own.GetRaft().GetReplaying() {
 		f.add(Warning, "replay", "it catches up once there is a leader; to choose a member to recover, compare logs, not revisions",

@@ -31,6 +31,10 @@ func (f *Findings) otherClusters(s *admin.StatusResponse) {
 			case "superseded":
 				f.add(Warning, "cluster", "it may have writes that this cluster lacks; unless it has joined since, cleatctl status on its machine says how to go on",
 					"member %x of cluster %x from before the recovery returned at %s within the last day, and was told to refuse writes", o.GetMemberId(), o.GetClusterId(), o.GetAddress())
+			case "corrupt":
+				f.add(Warning, "cluster", "if it has writes that this cluster lacks, stop it and run cleatd salvage there; "+
+					"to add its machine, run cleatctl invite, and the printed command there with --discard",
+					"member %x of the former cluster %x is corrupt, and waits at %s for a repair that cannot happen", o.GetMemberId(), o.GetClusterId(), o.GetAddress())
 			case "former":
 				f.add(Fault, "cluster", advice, "a second cluster, %x, runs at %s: member %x was in one cluster with this one before a recovery",
 					o.GetClusterId(), o.GetAddress(), o.GetMemberId())

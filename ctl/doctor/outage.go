@@ -3,7 +3,6 @@
 package doctor
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 
@@ -44,6 +43,9 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 	case leader != 0:
 		f.What = fmt.Sprintf("%s has no leader, but other members follow %s", self, cluster.Name(s, leader))
 		f.Mend = "check that these two can connect to each other's peer listeners"
+	case s.GetRaft().GetIncomplete() && len(missing) == 0: // it does not know the members yet
+		f.What = self + " has joined, and no leader has sent it the cluster's data yet"
+		f.Mend = "run cleatctl status on another member, and fix what it reports"
 	case len(missing) == 0 || reached >= quorum:
 		f.Mend = "wait for the election; if no leader is elected, check that the members can connect to each other's peer listeners"
 	default:
@@ -51,7 +53,7 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 		if second := secondCluster(s); second != nil { // a reinstalled machine founds one, and this member may be the last copy
 			f.Mend = fmt.Sprintf("start them with their data, and do not discard this member's: the second cluster at %s may be empty or outdated", second.GetAddress())
 		}
-		lastResort = fmt.Sprintf("if they are lost for good, use cleatctl recover on %s, unless another member was recovered already: a second recovery splits the cluster", newestLog(s))
+		lastResort = "if they are lost for good, " + lastResortOf(s)
 	}
 	return f, lastResort
 }
@@ -69,7 +71,7 @@ func Recovered(s *admin.StatusResponse) *admin.OtherCluster {
 // secondCluster returns a member of another cluster that accepts writes, or nil.
 func secondCluster(s *admin.StatusResponse) *admin.OtherCluster {
 	for _, o := range sightings(s) {
-		if o.GetRelation() != "superseded" {
+		if o.GetRelation() != "superseded" && o.GetRelation() != "corrupt" {
 			return o
 		}
 	}
@@ -108,13 +110,34 @@ func leaderOfOthers(s *admin.StatusResponse) uint64 {
 	return 0
 }
 
-// newestLog names the reachable member whose recovery loses the fewest writes.
-func newestLog(s *admin.StatusResponse) string {
-	return cluster.Name(s, slices.MaxFunc(s.GetMembers(), func(a, b *admin.MemberStatus) int {
-		x, y := a.GetStatus().GetRaft(), b.GetStatus().GetRaft()
-		if x == nil || y == nil {
-			return cmp.Compare(x.GetTerm(), y.GetTerm()) // 0 without a status
+// lastResortOf says how to get a new cluster with the fewest lost writes.
+func lastResortOf(s *admin.StatusResponse) string {
+	var newest *admin.MemberStatus
+	for _, m := range s.GetMembers() {
+		hasData := m.GetCorrupt() != nil || m.GetStatus() != nil && !m.GetStatus().GetRaft().GetIncomplete()
+		if hasData && (newest == nil || compareLogs(m, newest) > 0) {
+			newest = m
 		}
-		return cmp.Or(cmp.Compare(x.GetLastTerm(), y.GetLastTerm()), cmp.Compare(x.GetLastIndex(), y.GetLastIndex()))
-	}).GetId())
+	}
+	switch {
+	case newest == nil:
+		return "restore a backup, because no member that responds has the cluster's data"
+	case newest.GetCorrupt() != nil:
+		return fmt.Sprintf("stop cleatd on %s, which is corrupt but has the newest log, save its data with cleatd salvage, and restore that file",
+			cluster.Name(s, newest.GetId()))
+	}
+	return fmt.Sprintf("use cleatctl recover on %s, unless another member was recovered already: a second recovery splits the cluster",
+		cluster.Name(s, newest.GetId()))
+}
+
+// compareLogs orders members by their logs. Of two equal logs, that of a corrupt member is less.
+func compareLogs(a, b *admin.MemberStatus) int {
+	rank := func(m *admin.MemberStatus) []uint64 {
+		if c := m.GetCorrupt(); c != nil {
+			return []uint64{c.GetLastTerm(), c.GetLastIndex(), 0}
+		}
+		r := m.GetStatus().GetRaft()
+		return []uint64{r.GetLastTerm(), r.GetLastIndex(), 1}
+	}
+	return slices.Compare(rank(a), rank(b))
 }

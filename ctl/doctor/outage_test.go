@@ -26,6 +26,15 @@ func TestOutage_AdvisesOnlyWhatCanWork(t *testing.T) {
 		"a learner has the newest log": {func(s *admin.StatusResponse) {
 			s.Members = append(s.Members, &admin.MemberStatus{Id: 4, Learner: true, Status: &admin.StatusResponse{Raft: &admin.Raft{Term: 4, LastTerm: 4, LastIndex: 9}}})
 		}, "cleatctl recover on member 4", true},
+		"a corrupt member has the newest log": {func(s *admin.StatusResponse) {
+			cluster.Member(s, 2).Corrupt = &admin.CorruptMember{LastTerm: 4, LastIndex: 9}
+		}, "stop cleatd on two (2), which is corrupt but has the newest log", false},
+		"a corrupt member has no newer log": {func(s *admin.StatusResponse) {
+			cluster.Member(s, 2).Corrupt = new(admin.CorruptMember)
+		}, "cleatctl recover on one (1)", true},
+		"this member has not got its data": {func(s *admin.StatusResponse) {
+			s.Raft.Incomplete, cluster.Member(s, 1).Status.Raft.Incomplete = true, true
+		}, "no member that responds has the cluster's data", false},
 		"two voters and an announced member": {func(s *admin.StatusResponse) { cluster.Member(s, 3).Announced = true }, "1 of 2 voters and needs 2; two (2) is missing", true},
 		"a member was recovered":             {sees("former", 2), "two (2) was recovered as cluster c2, so do not recover this member too: run cleatctl invite at b:2380", false},
 		"a machine was reinstalled":          {sees("member", 9), "do not discard this member's: the second cluster at b:2380 may be empty", true},

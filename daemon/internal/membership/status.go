@@ -82,6 +82,7 @@ func (s *Service) fetchMemberStatus(ctx context.Context, at raft.Member, metrics
 	case err != nil && ctx.Err() != nil:
 		entry.Unreached = "no response from " + at.Address + " within " + roundTrip.Round(100*time.Millisecond).String()
 	case err != nil:
+		entry.Corrupt = corruptMemberIn(err)
 		causes := strings.Split(status.Convert(err).Message(), raft.ErrUnreachable.Error()+": ")
 		if entry.Unreached = causes[len(causes)-1]; strings.Count(entry.Unreached, `"`) == 1 { // gRPC quotes the dialer's error
 			entry.Unreached = strings.TrimSuffix(entry.Unreached, `"`)
@@ -91,4 +92,14 @@ func (s *Service) fetchMemberStatus(ctx context.Context, at raft.Member, metrics
 		entry.RoundTrip = durationpb.New(roundTrip)
 		entry.Ahead = durationpb.New(reply.Time.AsTime().Sub(sent.Add(roundTrip / 2)))
 	}
+}
+
+// corruptMemberIn returns what a member that waits for its repair has said of itself, or nil.
+func corruptMemberIn(err error) *admin.CorruptMember {
+	for _, detail := range status.Convert(err).Details() {
+		if corrupt, ok := detail.(*admin.CorruptMember); ok {
+			return corrupt
+		}
+	}
+	return nil
 }

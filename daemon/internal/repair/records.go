@@ -111,12 +111,13 @@ func (s *Service) Retire(ctx context.Context, member uint64) (bool, error) {
 
 const nothingToDo = "nothing is to be done: the repair continues by itself"
 
-// CompleteStatus adds this member's corruption and kept data. The leader also reports the
-// repairs of the cluster.
+// CompleteStatus adds this member's corruption and kept data, and whether it still lacks its
+// data, as a successor does at first. The leader also reports the repairs of the cluster.
 func (s *Service) CompleteStatus(own *admin.StatusResponse) {
 	notify := func(fault bool, advice, format string, args ...any) {
 		own.Notices = append(own.Notices, &admin.Notice{Check: "repair", Fault: fault, Advice: advice, What: fmt.Sprintf(format, args...)})
 	}
+	own.Raft.Incomplete, _ = s.Members.Incomplete() // a recovery checks again
 	if cause, waiting := s.cause(), s.waiting.Load(); cause != "" && waiting != nil {
 		notify(true, waiting.Advice, "it has a corrupt file (%s), and is not repaired yet: %s", cause, waiting.Reason)
 	} else if cause != "" {

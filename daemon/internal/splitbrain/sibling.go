@@ -23,7 +23,8 @@ import (
 )
 
 // Siblings call one method, with JSON in both directions, over a connection with
-// pki.JoinProtocol. A caller that knows no member ID of the snapshot learns nothing.
+// pki.JoinProtocol. A caller that knows no member ID of the snapshot learns only whether
+// the machine waits for a repair.
 const siblingService = "cleat.restore.v1.Sibling"
 
 type siblingRequest struct {
@@ -35,6 +36,7 @@ type siblingRequest struct {
 type sibling struct {
 	Phase     phase `json:"phase,omitempty"`      // empty: it is no sibling
 	HasCaller bool  `json:"has_caller,omitempty"` // one of its members has the caller's address
+	Corrupt   bool  `json:"corrupt,omitempty"`    // it serves nothing, and waits for a repair
 
 	address string
 	cluster uint64
@@ -43,7 +45,15 @@ type sibling struct {
 func (s sibling) serves() bool { return s.Phase == serving }
 
 // Register adds the service for siblings to the server for machines that are no members.
-func (d *Detector) Register(r grpc.ServiceRegistrar) {
+func (d *Detector) Register(r grpc.ServiceRegistrar) { register(r, d.describe) }
+
+// RegisterCorrupt is Register for a member that waits for its repair. It shows its cluster's
+// certificate, and would be taken for a second cluster after a recovery or a restore.
+func RegisterCorrupt(r grpc.ServiceRegistrar) {
+	register(r, func(siblingRequest) sibling { return sibling{Corrupt: true} })
+}
+
+func register(r grpc.ServiceRegistrar, describe func(siblingRequest) sibling) {
 	handle := func(_ any, _ context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
 		raw, request := new(wrapperspb.BytesValue), siblingRequest{}
 		if err := decode(raw); err != nil {
@@ -52,12 +62,12 @@ func (d *Detector) Register(r grpc.ServiceRegistrar) {
 		if err := json.Unmarshal(raw.Value, &request); err != nil {
 			return nil, status.Error(codes.InvalidArgument, err.Error())
 		}
-		text, err := json.Marshal(d.describe(request))
+		text, err := json.Marshal(describe(request))
 		return wrapperspb.Bytes(text), err
 	}
 	r.RegisterService(&grpc.ServiceDesc{
 		ServiceName: siblingService, HandlerType: (*any)(nil), Methods: []grpc.MethodDesc{{MethodName: "Describe", Handler: handle}},
-	}, d)
+	}, describe)
 }
 
 func (d *Detector) describe(r siblingRequest) sibling {
@@ -100,6 +110,12 @@ func (d *Detector) askSibling(ctx context.Context, address string) (sibling, err
 	}
 	err = json.Unmarshal(response.Value, &s)
 	return s, err
+}
+
+// isCorrupt reports whether the machine at an address waits for a repair.
+func (d *Detector) isCorrupt(ctx context.Context, address string) bool {
+	s, _ := d.askSibling(ctx, address) // one that does not say so may serve clients
+	return s.Corrupt
 }
 
 // unreachable reports whether a dial has failed without showing that nothing listens there.

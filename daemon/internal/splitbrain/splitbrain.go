@@ -46,6 +46,7 @@ const (
 	atMemberAddress = "member"
 	formerMember    = "former"
 	stoppedMember   = "superseded"
+	corruptMember   = "corrupt"
 	copiedMember    = "copy"
 	inSnapshot      = "snapshot"
 )
@@ -86,9 +87,10 @@ func New(v cluster.View, c Config) *Detector {
 // List returns the other clusters, for the status.
 func (d *Detector) List() []*admin.OtherCluster { return d.others.list() }
 
-// Running counts those of List that have not been told to refuse writes.
+// Running counts those of List that may accept writes.
 func (d *Detector) Running() int {
-	return len(slices.DeleteFunc(d.List(), func(o *admin.OtherCluster) bool { return o.Relation == stoppedMember }))
+	refusesWrites := func(o *admin.OtherCluster) bool { return o.Relation == stoppedMember || o.Relation == corruptMember }
+	return len(slices.DeleteFunc(d.List(), refusesWrites))
 }
 
 // NoteCopy records a caller that has this cluster's ID but was never in it. It reports
@@ -262,6 +264,10 @@ func (p *prober) probe(ctx context.Context, address, relation string) {
 	}
 	if relation == "" {
 		p.others.set(address, nil)
+		return
+	}
+	if (relation == formerMember && !isMember || relation == inSnapshot) && p.isCorrupt(attempt, address) {
+		p.others.set(address, &admin.OtherCluster{Address: address, ClusterId: cluster, MemberId: member, Relation: corruptMember})
 		return
 	}
 	if p.others.set(address, &admin.OtherCluster{Address: address, ClusterId: cluster, MemberId: member, Relation: relation}) {

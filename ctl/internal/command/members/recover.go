@@ -30,8 +30,9 @@ and keeps all of its data.
 
 If several members are left, choose the one with the newest log, which "cleatctl status"
 shows: the highest term, then the highest index. The command refuses if it reaches a
-member with a newer log, knows that another member was recovered already, or finds the CA
-locked. Writes that only the other members have stored are lost.
+member with a newer log, even a corrupt one, knows that another member was recovered
+already, or finds the CA locked. It also refuses a member that has joined and has not
+got the cluster's data yet. Writes that only the other members have stored are lost.
 
 Members of the old cluster must join again with "cleatctl join --discard". If cleatd
 does not run, use "cleatd recover" instead.
@@ -82,6 +83,11 @@ func forceNewCluster(ctx context.Context, s *connect.Session) error {
 		}
 		for _, m := range reply.GetRemoved() {
 			p.Linef("Member %x (%s) was removed; writes that only removed members have stored are lost", m.GetId(), m.GetName())
+		}
+		for _, m := range before.GetMembers() {
+			if m.GetCorrupt() != nil { // its log may be unreadable, so that it could not be compared
+				p.Linef("Member %x (%s) is corrupt; if writes are missing, stop it and run cleatd salvage there", m.GetId(), m.GetName())
+			}
 		}
 	}})
 }

@@ -118,7 +118,7 @@ func printMemberTable(p *output.Printer, s *admin.StatusResponse, width int) {
 				humanize.Bytes(uint64(own.GetDatabase().GetSize())), humanize.Bytes(own.GetSpace().GetFree()))
 		}
 		if leaderless {
-			row = append(row, logEnd(m.GetStatus().GetRaft()))
+			row = append(row, memberLogEnd(m))
 		}
 		rows = append(rows, row)
 	}
@@ -259,6 +259,13 @@ func raftRole(s *admin.StatusResponse) string {
 		role = "learner"
 	}
 	return fmt.Sprintf("%s of %x", role, s.GetRaft().GetLeader())
+}
+
+func memberLogEnd(m *admin.MemberStatus) string {
+	if c := m.GetCorrupt(); c != nil {
+		return logEnd(&admin.Raft{LastTerm: c.GetLastTerm(), LastIndex: c.GetLastIndex()}) + " (corrupt)"
+	}
+	return logEnd(m.GetStatus().GetRaft())
 }
 
 func logEnd(r *admin.Raft) string {
