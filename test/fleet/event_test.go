@@ -324,7 +324,7 @@ func (m *machine) restore(flags ...string) error {
 }
 
 // repair acts as an operator would: it recovers a founder if no machine has a quorum,
-// replaces the founders that have exited, and invites those without a leader.
+// replaces the founders that have exited or are wiped, and invites those without a leader.
 func (f *fleet) repair() {
 	healthy := f.healthyOrRecovered()
 	if healthy == nil {
@@ -334,6 +334,8 @@ func (f *fleet) repair() {
 		switch m := f.machine(label); {
 		case !m.runs():
 			f.note("replacing %s: %v", m, m.replaceAt(healthy))
+		case m.isWiped():
+			f.note("replacing %s: %v", m, errors.Join(m.removeAt(healthy), m.inviteBy(healthy)))
 		case m.isLeaderless():
 			f.note("inviting %s: %v", m, m.inviteBy(healthy))
 		}
@@ -368,6 +370,8 @@ func (m *machine) replaceAt(at *machine) error {
 	}
 	return errors.Join(err, m.awaitSocket(), m.inviteBy(at))
 }
+
+func (m *machine) isWiped() bool { return exists(filepath.Join(m.dataDir(), "wiped")) }
 
 func (m *machine) isLeaderless() bool {
 	s, err := m.status()
