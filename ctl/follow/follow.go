@@ -28,6 +28,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
@@ -272,6 +273,11 @@ func (f *Follower) reload(ctx context.Context) error {
 // load imports a snapshot of the source. Its size is unknown, so the deadline is for
 // each part.
 func (f *Follower) load(ctx context.Context) (_ *admin.FollowState, err error) {
+	member, err := f.dialCurrentMember(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer member.Close() // it was only read
 	ctx, stop := context.WithCancelCause(ctx)
 	stalled := time.AfterFunc(f.slowTimeout(), func() { stop(fmt.Errorf("the snapshot has stalled for %v", f.slowTimeout())) })
 	defer func() {
@@ -281,7 +287,7 @@ func (f *Follower) load(ctx context.Context) (_ *admin.FollowState, err error) {
 		stalled.Stop()
 		stop(nil)
 	}()
-	from, err := f.Source.Snapshot(ctx)
+	from, err := clientv3.NewMaintenanceFromMaintenanceClient(pb.NewMaintenanceClient(member), f.Source).Snapshot(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("get a snapshot of the source: %w", err)
 	}
@@ -308,10 +314,7 @@ func (f *Follower) load(ctx context.Context) (_ *admin.FollowState, err error) {
 		stalled.Reset(f.slowTimeout())
 		_, _ = count.Write(part[:n]) // cannot fail
 	}
-	stalled.Stop()                                   // the member now applies all of it
-	if _, err := f.sourceRevision(ctx); err != nil { // a snapshot does not name its cluster, but this response does
-		return nil, err
-	}
+	stalled.Stop() // the member now applies all of it
 	state, err := to.CloseAndRecv()
 	f.loaded = err == nil
 	switch status.Code(err) {

@@ -15,10 +15,14 @@ import (
 	"sync/atomic"
 	"testing"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/onecluster"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -211,4 +215,47 @@ func TestFollow_StaysWithItsSecondSite(t *testing.T) {
 	second.awaitValue(t, "k", "2")
 	second.replace(t)
 	awaitExit(t, follower, 1, "does not follow the source")
+}
+
+// The other endpoint stands for a member that is empty: it serves a snapshot, but no
+// linearizable read.
+func TestFollow_LoadsOnlyFromAMemberThatHasCaughtUp(t *testing.T) {
+	t.Parallel()
+	first, empty := startCleatd(t), startCleatd(t)
+	first.must(t, "put k v")
+	emptyID := clusterID(t, empty)
+	config := clientv3.Config{Endpoints: []string{"unix://" + empty.socket, "unix://" + first.socket}, Logger: zap.NewNop()}
+	config.DialOptions = []grpc.DialOption{grpc.WithChainUnaryInterceptor(
+		func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+			err := invoke(ctx, method, request, reply, conn, options...)
+			if onecluster.ClusterOf(reply) == emptyID {
+				return status.Error(codes.Unavailable, "catching up")
+			}
+			return err
+		})}
+	source, err := clientv3.New(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer source.Close()
+	for range 3 {
+		second := startCleatd(t)
+		f := newFollower(t, source, faultyClient(t, nil, "unix://"+second.socket))
+		ctx, stop := context.WithCancel(t.Context())
+		f.Report = func(string, ...any) { stop() } // the first report follows the load
+		err := f.Run(ctx)
+		stop()
+		if got := second.must(t, "get k"); err != nil || got != "k\nv\n" {
+			t.Fatalf("the second site has %q, %v", got, err)
+		}
+	}
+}
+
+func clusterID(t testing.TB, m member) uint64 {
+	t.Helper()
+	read, err := faultyClient(t, nil, "unix://"+m.socket).Get(t.Context(), "k")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return read.Header.ClusterId
 }
