@@ -137,7 +137,8 @@ func (a *authorizer) tokenIdentity(token string, rules *auth.Rules) (state.Ident
 	return state.Identity{}, auth.ErrInvalidToken
 }
 
-// identity returns the identity to check permissions for, or the error of a bad token.
+// identity returns the identity to check permissions for, or the error of a bad token
+// or a revoked certificate.
 // Before the replay, the rules may grant permissions that this member had already
 // withdrawn. So identity waits for the replay as long as a write waits for a leader.
 func (c *caller) identity(ctx context.Context) (state.Identity, error) {
@@ -170,9 +171,16 @@ func (c *caller) localIdentity(ctx context.Context) (state.Identity, error) {
 	if c.err != nil {
 		return state.Identity{}, c.err
 	}
-	id := c.id
-	if c.authorizer.machine.Format() < state.IssuerFormat {
+	revocations, err := c.authorizer.verifier.verify(c.Certificate)
+	if err != nil {
+		return state.Identity{}, err
+	}
+	id, format := c.id, c.authorizer.machine.Format()
+	if format < state.IssuerFormat {
 		id.Issuer = "" // commands cannot have one yet
+	}
+	if revocations != nil && format >= state.RevocationFormat {
+		id.Revocations = revocations.Version
 	}
 	return id, nil
 }

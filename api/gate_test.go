@@ -19,17 +19,19 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
 
-// validRequests has the methods that refuse an empty request before they look at the state.
+// validRequests has the methods that refuse or ignore an empty request.
 var validRequests = map[string]proto.Message{
 	"Range":       &pb.RangeRequest{Key: []byte("k"), Serializable: true},
 	"RangeStream": &pb.RangeRequest{Key: []byte("k"), Serializable: true},
 	"Put":         &pb.PutRequest{Key: []byte("k")},
 	"DeleteRange": &pb.DeleteRangeRequest{Key: []byte("k")},
 	"MemberAdd":   &pb.MemberAddRequest{PeerURLs: []string{"https://localhost:1"}},
+	"Watch":       &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: new(pb.WatchCreateRequest)}},
 	"Changes":     &admin.ChangesRequest{Key: []byte("k")},
 }
 
@@ -50,7 +52,7 @@ func (s *testServer) callEveryMethod(ctx context.Context, conn *grpc.ClientConn)
 }
 
 func firstResponse(ctx context.Context, conn *grpc.ClientConn, method string, request proto.Message) error {
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithTimeout(ctx, testprocess.Timeout)
 	defer cancel()
 	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
 	if err != nil {

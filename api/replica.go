@@ -26,6 +26,7 @@ type replica struct {
 	window    *fair.Window // of the proposals in flight
 	encode    wire.Encoder
 	deadlines *deadlines
+	verifier  *verifier
 	withhold  func(localAdmin bool) error // Config.Withheld; may be nil
 	tracer    trace.Tracer                // may be nil
 	log       *slog.Logger
@@ -37,7 +38,7 @@ type replica struct {
 func newReplica(lifetime context.Context, c Config, a *admission.Controller, cores int) *replica {
 	r := &replica{
 		node: c.Node, machine: c.Machine, admission: a, window: fair.NewWindow(cores), tracer: c.Tracer, log: c.Logger,
-		withhold:  c.Withheld,
+		withhold: c.Withheld, verifier: &verifier{machine: c.Machine, load: c.LoadRevocations},
 		encode:    wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term }),
 		deadlines: &deadlines{lifetime: lifetime, timeout: c.RequestTimeout},
 	}
@@ -59,9 +60,14 @@ func (r *replica) propose(ctx context.Context, c call, command []byte) (state.Re
 	if len(command) > r.limits.Load().MaxRequestBytes {
 		return state.Reply{}, rpctypes.ErrGRPCRequestTooLarge
 	}
+	return r.proposeVerified(ctx, c, r.machine.Compress(command))
+}
+
+// agree proposes a command once, and decodes its result.
+func (r *replica) agree(ctx context.Context, c call, command []byte) (state.Reply, error) {
 	var reply state.Reply
 	err := r.traceStep(ctx, "agree", func(ctx context.Context) error {
-		result, err := r.proposeInTurn(r.deadlines.context(ctx, c.start), c, r.machine.Compress(command))
+		result, err := r.proposeInTurn(r.deadlines.context(ctx, c.start), c, command)
 		if err != nil {
 			return r.deadlines.waitError(ctx, err)
 		}

@@ -32,7 +32,7 @@ import (
 
 // dispatcher does what all calls share, and calls their handlers:
 //
-//	begin (peer, metadata, caller) ── admission ── handler ── report (activity, access log)
+//	begin (peer, metadata, caller) ── admission ── handler ── report (activity, access log) ── checkResponse
 type dispatcher struct {
 	*replica
 	authorizer *authorizer
@@ -125,6 +125,9 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 		latency.observe(took, err)
 		err = clientError(d.log, name, err)
 		d.reportUnary(c, &finishedCall{name: name, request: P(&u.message), waits: waits, took: took, received: bytes, err: err}, reply)
+		if err == nil { // after the report, because a write was executed
+			err = clientError(d.log, name, c.checkResponse(exposed, reply))
+		}
 		m.done(status.Code(err))
 		if err != nil {
 			return err
@@ -243,8 +246,7 @@ func (r *rpcStream) receiveNext(m proto.Message) error {
 }
 
 func (r *rpcStream) send(m any) error {
-	if err := r.checkWithheld(toNobody); err != nil {
-		wire.Free(m)
+	if err := r.checkResponse(toNobody, m); err != nil {
 		return err
 	}
 	r.lastSent = wire.Size(m) // first: gRPC frees the buffers
@@ -286,6 +288,16 @@ func (d *dispatcher) begin(ctx context.Context, c *caller, exposed exposure, cou
 	d.authorizer.identify(ctx, c, from)
 	d.window.Observe(c.User())
 	return c.checkWithheld(exposed)
+}
+
+// checkResponse is the last step before a response is sent. It frees the response if the
+// caller must not get it.
+func (c *caller) checkResponse(exposed exposure, response any) error {
+	err := cmp.Or(c.checkWithheld(exposed), c.checkCertificate())
+	if err != nil {
+		wire.Free(response)
+	}
+	return err
 }
 
 // respondUncompressed keeps gRPC from compressing the responses to a compressed

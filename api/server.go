@@ -111,6 +111,9 @@ type Config struct {
 	// CertificateRevoked reports whether a client certificate was revoked after
 	// its handshake. If nil, none ever is. See CloseRevoked.
 	CertificateRevoked func(*x509.Certificate) bool
+	// LoadRevocations makes CertificateRevoked, and the checks of the clients that AdmitOutside
+	// has returned, reflect all revocations that the Machine has now. It may be nil.
+	LoadRevocations func() error
 	// AdmitOutside gets the certificates that VerifyConnection of a TLS listener has
 	// refused, and its error. It returns the client if an outside CA vouches for it, or
 	// else the error of the handshake. May be nil.

@@ -265,13 +265,18 @@ func (n *soloNode) Propose(ctx context.Context, command []byte) ([]byte, error) 
 	if f.propose != nil {
 		return nil, f.propose
 	}
+	return n.commit(command), nil
+}
+
+// commit applies a command, and returns its result.
+func (n *soloNode) commit(command []byte) []byte {
 	n.applying.Lock()
 	defer n.applying.Unlock()
 	n.mu.Lock()
 	n.index++
 	entry := state.Entry{Index: n.index, Commands: [][]byte{command}}
 	n.mu.Unlock()
-	return n.machine.Apply([]state.Entry{entry})[0], nil
+	return n.machine.Apply([]state.Entry{entry})[0]
 }
 
 func (n *soloNode) AwaitReadIndex(ctx context.Context) error {

@@ -38,12 +38,14 @@ type Permission struct {
 
 // Caller is the caller of a request. Root may do anything. Revision is the auth
 // revision at which Name was authenticated; it is zero if the caller is not
-// authenticated. Issuer is only recorded: it has no effect on permissions.
+// authenticated. Issuer and Revocations belong to the caller's certificate, and have
+// no effect on permissions.
 type Caller struct {
-	Root     bool
-	Name     string
-	Revision uint64
-	Issuer   string
+	Root        bool
+	Name        string
+	Revision    uint64
+	Issuer      string
+	Revocations uint64
 }
 
 // Rules contain all users and roles at one auth revision. They are immutable

@@ -80,6 +80,7 @@ func (m *member) openPKI(ctx context.Context, offline bool) error {
 	c.Offline, c.Ledger, c.Replica = offline, ledger{m}, localLedger{m.machine}
 	c.Removed, c.RemovedChanged, c.ConfirmedTime = m.machine.Removed, m.machine.MembersChanged, m.machine.ConfirmedTime
 	c.Members = func() []uint64 { return m.view.MemberIDs() } // m.view is set later
+	c.Replaying = func() bool { return m.view.Node.Status().Replaying }
 	c.FetchClusterKey = func(ctx context.Context, r pki.ClusterKeyRequest) ([]byte, error) { return fetchKey(ctx, m.view, r) }
 	m.pki, err = pki.Open(ctx, c)
 	if diagnosis.IsAny(err, pki.ErrClusterKey, pki.ErrLocked, pki.ErrName, pki.ErrTTL, pki.ErrFormat) {

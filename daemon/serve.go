@@ -45,6 +45,7 @@ func (m *member) serve(run context.Context) error {
 		Tracer:              m.tracing.Tracer(),
 		Logger:              m.log, Registerer: m.registry, Gatherer: m.registry,
 		Snapshot:           m.backups.Snapshot,
+		LoadRevocations:    m.pki.LoadRevocations,
 		CertificateRevoked: m.pki.Revoked, AdmitOutside: m.port.Admit, OnRefusedConnection: auditRefused(m.pki, listen.Client),
 	})
 	if err != nil {

@@ -49,6 +49,10 @@ type Config struct {
 	// changed. If it is nil, PublishCRLs looks for removed members only at its start.
 	RemovedChanged func() <-chan struct{}
 
+	// Replaying reports whether Replica may be older than what this member has served, or
+	// than its admission. CRL fails meanwhile. Nil: it never is.
+	Replaying func() bool
+
 	// Offline makes Open work without the ledger if Dir has what it needs, which is
 	// so once this member has opened or joined the CA: the members of a cluster must
 	// connect to each other before there is a quorum. Run records the certificate

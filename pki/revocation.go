@@ -103,10 +103,17 @@ func (a *Authority) FollowRevocations(ctx context.Context) error {
 	return a.revoked.Follow(ctx, a.own.renewIfRevoked)
 }
 
-// CRL returns the newest revocation list of an issuer, in DER, from memory. The
+// LoadRevocations makes Revoked and RevokedOutside reflect this member's present state, without
+// the delay of FollowRevocations. Its error is the state's.
+func (a *Authority) LoadRevocations() error { return a.revoked.Load() }
+
+// CRL returns the newest revocation list of an issuer, in DER, from this member's state. The
 // issuer is its key id in hexadecimal, as in the authority key id of the
-// certificates; "" is the current issuer. The error is ErrNoCRL.
+// certificates; "" is the current issuer. The error is ErrNoCRL, or the state's.
 func (a *Authority) CRL(issuer string) ([]byte, error) {
+	if a.config.Replaying != nil && a.config.Replaying() {
+		return nil, fmt.Errorf("%w: this member has not caught up with its cluster, so its list may lack revocations; use another member", ErrNoCRL)
+	}
 	if issuer == "" {
 		issuer = revocation.KeyID(a.ca().intermediate)
 	}

@@ -51,10 +51,11 @@ func (m *Machine) Apply(entries []Entry) [][]byte {
 // applyBatchLocked applies the first entries in one batch, appends their results
 // and returns the other entries. After an error it returns nothing.
 func (m *Machine) applyBatchLocked(results [][]byte, entries []Entry) (_ [][]byte, rest []Entry) {
-	cluster := m.cluster.Load()
+	cluster, active := m.cluster.Load(), m.rules.Load()
 	a := applier{
 		machine: m, batch: m.store.NewBatch(),
-		format: cluster.format, source: cluster.source, alarms: newAlarmState(cluster.alarms), rules: m.rules.Load().Rules,
+		format: cluster.format, source: cluster.source, alarms: newAlarmState(cluster.alarms),
+		rules: active.Rules, revocations: active.revocations,
 	}
 	defer a.batch.Close()
 	applied := m.store.AppliedIndex()
@@ -122,8 +123,9 @@ type applier struct {
 	source         uint64          // the cluster that this one follows, or zero
 	alarms         alarmState
 	caller         auth.Caller
-	rules          *auth.Rules // including the changes by the batch's commands so far
-	scratch        [4]byte     // of digestCommand
+	rules          *auth.Rules  // including the changes by the batch's commands so far
+	revocations    *Revocations // likewise
+	scratch        [4]byte      // of digestCommand
 
 	command     []byte                    // the current one
 	compressed  compressedPuts            // of the current command
@@ -133,15 +135,16 @@ type applier struct {
 	resultBytes int                       // of this call of Apply
 }
 
-// commit commits the batch, and makes its changes of users and roles visible at
-// the same moment.
+// commit commits the batch, and makes its changes of users, roles and revocations
+// visible at the same moment.
 func (a *applier) commit(applied uint64) error {
-	if a.rules == a.machine.rules.Load().Rules {
+	active := a.machine.rules.Load()
+	if a.rules == active.Rules && a.revocations == active.revocations {
 		return a.batch.Commit(applied)
 	}
 	finish := a.machine.beginRulesChange()
 	err := a.batch.Commit(applied)
-	finish(a.rules)
+	finish(&activeRules{Rules: a.rules, revocations: a.revocations})
 	return err
 }
 
@@ -165,7 +168,10 @@ func (a *applier) apply(command []byte) (result []byte, err error) {
 		a.lastChange = a.index
 	}
 	var reply Reply
-	err = a.alarms.forbids(k, body)
+	err = a.checkRevocations(id)
+	if err == nil {
+		err = a.alarms.forbids(k, body)
+	}
 	if err == nil {
 		err = a.checkSource(k)
 	}

@@ -22,11 +22,14 @@ import (
 // at which the name was checked; it is zero while authentication is disabled or
 // if the caller has no name. Issuer names the outside CA whose certificate gave the
 // name; it is empty for all other callers, and has no effect on permissions.
+// Revocations is the version of the [Revocations] that the caller's certificate was
+// verified against; it is zero if there is no certificate, and before [RevocationFormat].
 type Identity struct {
-	Root     bool
-	Name     string
-	Revision uint64
-	Issuer   string
+	Root        bool
+	Name        string
+	Revision    uint64
+	Issuer      string
+	Revocations uint64
 }
 
 // commandVersion is the first byte of every command: the format that it
@@ -99,17 +102,18 @@ const (
 func (k kind) isClientWrite() bool { return k >= kindPut && k <= kindLeaseRevoke }
 
 const (
-	flagRoot     = 1
-	flagRevision = 2 // the auth revision follows the name
-	flagTagged   = 4 // values may be compressed (see compress.go)
-	flagIssuer   = 8 // the issuer precedes the body
+	flagRoot        = 1
+	flagRevision    = 2  // the auth revision follows the name
+	flagTagged      = 4  // values may be compressed (see compress.go)
+	flagIssuer      = 8  // the issuer follows the auth revision
+	flagRevocations = 16 // the version of the revocations precedes the body
 )
 
 // ErrCommand: the bytes are not a command of this format.
 var ErrCommand = errors.New("state: malformed command")
 
 // appendPrefix encodes the beginning of a command: version, kind, flags, name,
-// and the auth revision and the issuer if there are any.
+// and the auth revision, the issuer and the version of the revocations if there are any.
 func appendPrefix(b []byte, k kind, id Identity) []byte {
 	var version, flags byte = commandVersion, 0
 	if id.Root {
@@ -121,6 +125,9 @@ func appendPrefix(b []byte, k kind, id Identity) []byte {
 	if id.Issuer != "" {
 		version, flags = IssuerFormat, flags|flagIssuer
 	}
+	if id.Revocations != 0 {
+		version, flags = RevocationFormat, flags|flagRevocations
+	}
 	b = append(b, version, byte(k), flags)
 	b = binary.AppendUvarint(b, uint64(len(id.Name)))
 	b = append(b, id.Name...)
@@ -129,6 +136,9 @@ func appendPrefix(b []byte, k kind, id Identity) []byte {
 	}
 	if id.Issuer != "" {
 		b = append(binary.AppendUvarint(b, uint64(len(id.Issuer))), id.Issuer...)
+	}
+	if id.Revocations != 0 {
+		b = binary.AppendUvarint(b, id.Revocations)
 	}
 	return b
 }
@@ -141,14 +151,13 @@ func splitCommand(c []byte) (k kind, id Identity, body []byte, err error) {
 	f := fieldReader{rest: c[3:]}
 	id = Identity{Root: c[2]&flagRoot != 0, Name: string(f.bytes())}
 	if c[2]&flagRevision != 0 {
-		var size int
-		if id.Revision, size = binary.Uvarint(f.rest); size <= 0 {
-			return 0, Identity{}, nil, fmt.Errorf("%w: truncated auth revision", ErrCommand)
-		}
-		f.rest = f.rest[size:]
+		id.Revision = f.uvarint()
 	}
 	if c[2]&flagIssuer != 0 {
 		id.Issuer = string(f.bytes())
+	}
+	if c[2]&flagRevocations != 0 {
+		id.Revocations = f.uvarint()
 	}
 	if f.err != nil {
 		return 0, Identity{}, nil, fmt.Errorf("%w: truncated identity", ErrCommand)
@@ -158,7 +167,7 @@ func splitCommand(c []byte) (k kind, id Identity, body []byte, err error) {
 
 func requestCommand(k kind, id Identity, m proto.Message) []byte {
 	options := proto.MarshalOptions{}
-	b := make([]byte, 0, 8+binary.MaxVarintLen64+len(id.Name)+len(id.Issuer)+options.Size(m))
+	b := make([]byte, 0, 8+2*binary.MaxVarintLen64+len(id.Name)+len(id.Issuer)+options.Size(m))
 	b, err := options.MarshalAppend(appendPrefix(b, k, id), m)
 	if err != nil {
 		// Marshal fails only for strings that are not UTF-8, and decoded

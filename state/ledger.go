@@ -121,6 +121,16 @@ func (f *fieldReader) varint() int64 {
 	return v
 }
 
+func (f *fieldReader) uvarint() uint64 {
+	v, size := binary.Uvarint(f.rest)
+	if f.err != nil || size <= 0 {
+		f.cut()
+		return 0
+	}
+	f.rest = f.rest[size:]
+	return v
+}
+
 func (f *fieldReader) flags() byte {
 	if f.err != nil || len(f.rest) == 0 {
 		f.cut()
@@ -231,6 +241,7 @@ func (a *applier) ledgerSet(op Op) error {
 		return nil
 	}
 	setItem(a.batch, item, op.Value, unixOrZero(op.Expires))
+	a.countRevocation(op.Bucket)
 	return nil
 }
 

@@ -16,7 +16,7 @@ import (
 
 // The side tables beside the keys. Their letters are on disk.
 const (
-	tableMeta    = 'M' // the cluster's ID and format, and the digest
+	tableMeta    = 'M' // the cluster's ID and format, the digest, and the version of the revocations
 	tableLease   = 'l' // leases and their attached keys
 	tableLedger  = 'c' // the ledger: buckets of items that may expire
 	tableExpiry  = 'x' // the ledger's items by expiry
@@ -121,7 +121,7 @@ func New(c Config) *Machine {
 	}
 	m.clock.start()
 	m.cluster.Store(&cluster{format: firstFormat, changed: make(chan struct{})})
-	m.rules.Store(&activeRules{Rules: auth.NewRules()})
+	m.rules.Store(&activeRules{Rules: auth.NewRules(), revocations: &Revocations{Version: firstRevocations}})
 	m.recordRules(m.Rules())
 	if err := m.reload(); err != nil {
 		_ = m.failLocked(err) // failLocked calls Fatal; nobody else has the machine yet

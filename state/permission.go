@@ -28,7 +28,8 @@ const tokenTTL = 5 * time.Minute
 
 type activeRules struct {
 	*auth.Rules
-	replaced chan struct{} // closed when new rules apply; nil unless a commit replaces these
+	revocations *Revocations  // of certificates; they become visible in the same way
+	replaced    chan struct{} // closed when new rules apply; nil unless a commit replaces these
 }
 
 // currentRules returns the current rules and waits for a running change.
@@ -47,16 +48,16 @@ func (m *Machine) rulesUnchanged(rules *activeRules) bool { return m.rules.Load(
 // beginRulesChange makes readers wait until finish is called, once, with the
 // new rules. nil means the rules that were loaded meanwhile, or else the old
 // ones. The caller holds mu.
-func (m *Machine) beginRulesChange() (finish func(*auth.Rules)) {
+func (m *Machine) beginRulesChange() (finish func(*activeRules)) {
 	old := m.rules.Load()
-	changing := &activeRules{Rules: old.Rules, replaced: make(chan struct{})}
+	changing := &activeRules{Rules: old.Rules, revocations: old.revocations, replaced: make(chan struct{})}
 	m.rules.Store(changing)
-	return func(next *auth.Rules) {
+	return func(next *activeRules) {
 		if m.rules.Load() == changing {
 			if next == nil {
-				next = old.Rules
+				next = &activeRules{Rules: old.Rules, revocations: old.revocations}
 			}
-			m.rules.Store(&activeRules{Rules: next})
+			m.rules.Store(next)
 		}
 		close(changing.replaced)
 	}
@@ -67,8 +68,12 @@ func (m *Machine) reloadRules() error {
 	if err != nil {
 		return fmt.Errorf("read users and roles: %w", err)
 	}
+	revocations, err := readRevocations(m.store)
+	if err != nil {
+		return err
+	}
 	m.recordRules(r)
-	m.rules.Store(&activeRules{Rules: r})
+	m.rules.Store(&activeRules{Rules: r, revocations: revocations})
 	return nil
 }
 

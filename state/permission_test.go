@@ -88,7 +88,7 @@ func TestPermission_ReadersWaitForARulesChange(t *testing.T) {
 		t.Errorf("returned %v before the new rules", err)
 	default:
 	}
-	settle(next)
+	settle(&activeRules{Rules: next, revocations: m.rules.Load().revocations})
 	if err := <-answer; !errors.Is(err, auth.ErrOldRevision) {
 		t.Errorf("returned %v", err)
 	}

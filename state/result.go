@@ -58,6 +58,7 @@ var resultErrors = []error{
 	ErrEntryFull,
 	ErrNoResponse,
 	errCorruptValue,
+	ErrRevocationsChanged,
 
 	40: auth.ErrRootUserNotExist,
 	auth.ErrRootRoleNotExist,

@@ -42,6 +42,8 @@ type Controller struct {
 	writes          writeAdmission
 	shed            *loadShedding
 	conns           atomic.Int64 // how many are open
+
+	forwarded forwardedPeers
 }
 
 // New returns a controller for gRPC servers that accept messages of up to

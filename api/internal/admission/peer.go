@@ -6,6 +6,7 @@ import (
 	"context"
 	"net"
 	"strconv"
+	"sync"
 	"sync/atomic"
 
 	"google.golang.org/grpc/codes"
@@ -18,18 +19,30 @@ import (
 )
 
 // Peer is who opened a connection. The listener that accepted the connection decides
-// this before it reads a request. A peer is immutable.
+// this before it reads a request. Its fields do not change.
 type Peer struct {
 	Identity state.Identity
 	Remote   string // address and port on the network; empty at the Unix socket
 	UID      int64  // of the process at the Unix socket; otherwise -1
 	Host     string // an IP address, or "uid N"; empty for a peer in this process
 
+	// Certificate is nil at the Unix socket.
+	Certificate *Certificate
+
 	// refusal is the response to every request of this peer. The listener accepts
 	// a refused peer so that the refusal arrives in the protocol that the peer speaks.
 	refusal error
 	usage   *connUsage
 	gateway bool
+}
+
+// Certificate is the client certificate of a TLS connection.
+type Certificate struct {
+	// Revoked reports whether the revocations that are loaded now include it. It is too
+	// slow to be called for each request.
+	Revoked func() bool
+	// Verified are revocations that do not include it; nil before its first request.
+	Verified atomic.Pointer[state.Revocations]
 }
 
 // Caller is who makes one call: a peer, and the user of the call's token if it has a
@@ -98,13 +111,13 @@ func (*Peer) AuthType() string { return "cleat" }
 var errNoPeer = status.Error(codes.Unauthenticated, "cleat: this connection has no caller")
 
 // PeerOf returns the peer of a gRPC call, or its refusal. For a call from the gateway,
-// the peer has the address of the HTTP request.
+// the peer has the address and the certificate of the HTTP request.
 func PeerOf(ctx context.Context) (*Peer, error) {
 	from, err := connPeer(ctx)
 	if err != nil || !from.gateway {
 		return from, err
 	}
-	return from.forwarded(ctx), nil
+	return from.forwarded(ctx)
 }
 
 func connPeer(ctx context.Context) (*Peer, error) {
@@ -136,33 +149,45 @@ func HTTPPeerOf(ctx context.Context) (*Peer, error) {
 	return from, from.refusal
 }
 
-// The gateway's requests come over connections of its own. The gateway appends their
-// origin to the metadata, after any values that the client has put there.
-const (
-	forwardedRemote = "cleat-forwarded-remote"
-	forwardedUID    = "cleat-forwarded-uid"
-)
+// The gateway's requests come over connections of its own. The gateway registers the peer of
+// each HTTP request, and appends its key to the metadata, after any values that the client has
+// put there.
+const forwardedKey = "cleat-forwarded-peer"
 
-// WithForwardedPeer adds the origin of an HTTP request to its gRPC call.
-func WithForwardedPeer(ctx context.Context, from *Peer) context.Context {
-	return metadata.AppendToOutgoingContext(ctx, forwardedRemote, from.Remote, forwardedUID, strconv.FormatInt(from.UID, 10))
+// forwardedPeers are the peers of the HTTP requests that the gateway is serving.
+type forwardedPeers struct {
+	last  atomic.Uint64
+	byKey sync.Map // string to *Peer
 }
 
-// forwarded returns a copy of the gateway's peer with what WithForwardedPeer has added.
-func (p Peer) forwarded(ctx context.Context) *Peer {
-	last := func(key string) string {
-		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) > 0 {
-			return values[len(values)-1]
-		}
-		return ""
+// Forward registers the peer of an HTTP request until done is called. The request's gRPC calls
+// pass the key to WithForwardedPeer.
+func (a *Controller) Forward(from *Peer) (key string, done func()) {
+	key = strconv.FormatUint(a.forwarded.last.Add(1), 10)
+	a.forwarded.byKey.Store(key, from)
+	return key, func() { a.forwarded.byKey.Delete(key) }
+}
+
+// WithForwardedPeer adds the origin of an HTTP request to its gRPC call.
+func WithForwardedPeer(ctx context.Context, key string) context.Context {
+	return metadata.AppendToOutgoingContext(ctx, forwardedKey, key)
+}
+
+var errRequestGone = status.Error(codes.Canceled, "cleat: the HTTP request was canceled")
+
+// forwarded returns a copy of the gateway's peer with the origin that WithForwardedPeer has added.
+func (p Peer) forwarded(ctx context.Context) (*Peer, error) {
+	keys := metadata.ValueFromIncomingContext(ctx, forwardedKey)
+	if len(keys) == 0 {
+		return nil, errNoPeer
 	}
-	uid, err := strconv.ParseInt(last(forwardedUID), 10, 64)
-	if err != nil {
-		uid = -1
+	found, running := p.usage.admission.forwarded.byKey.Load(keys[len(keys)-1])
+	if !running {
+		return nil, errRequestGone
 	}
-	p.Remote, p.UID = last(forwardedRemote), uid
-	p.Host = hostOf(p.Remote, uid)
-	return &p
+	origin := found.(*Peer)
+	p.Remote, p.UID, p.Host, p.Certificate = origin.Remote, origin.UID, origin.Host, origin.Certificate
+	return &p, nil
 }
 
 func hostOf(remote string, uid int64) string {

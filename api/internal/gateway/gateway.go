@@ -130,7 +130,9 @@ func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, from *admissio
 	}
 	r, memory := admission.MeterBody(r, from)
 	defer memory.Close()
-	g.mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), routeKey{}, &route{from, c, memory})))
+	peerKey, done := g.admission.Forward(from)
+	defer done()
+	g.mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), routeKey{}, &route{peerKey, c, memory})))
 }
 
 // countedStream counts a large response like one of a watch, until the next one is
@@ -247,9 +249,9 @@ func (g *Gateway) cutOff() {
 // route is what the gRPC calls of one HTTP request need. The generated handlers pass on
 // only the request's context, so forward puts it there.
 type route struct {
-	from   *admission.Peer
-	conn   *identityConn
-	memory *admission.Holding
+	peerKey string // of admission.Controller.Forward
+	conn    *identityConn
+	memory  *admission.Holding
 }
 
 type routeKey struct{}
@@ -259,7 +261,7 @@ type router struct{}
 
 func (router) Invoke(ctx context.Context, method string, request, reply any, opts ...grpc.CallOption) error {
 	r := ctx.Value(routeKey{}).(*route)
-	err := r.conn.Invoke(admission.WithForwardedPeer(ctx, r.from), method, request, reply, opts...)
+	err := r.conn.Invoke(admission.WithForwardedPeer(ctx, r.peerKey), method, request, reply, opts...)
 	if message, ok := reply.(proto.Message); ok && err == nil {
 		r.memory.CountJSON(proto.Size(message))
 	}
@@ -268,7 +270,7 @@ func (router) Invoke(ctx context.Context, method string, request, reply any, opt
 
 func (router) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	r := ctx.Value(routeKey{}).(*route)
-	stream, err := r.conn.NewStream(admission.WithForwardedPeer(ctx, r.from), desc, method, opts...)
+	stream, err := r.conn.NewStream(admission.WithForwardedPeer(ctx, r.peerKey), desc, method, opts...)
 	if err != nil {
 		return nil, err
 	}

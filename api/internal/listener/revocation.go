@@ -36,8 +36,8 @@ type revokedError struct{}
 func (revokedError) Error() string  { return "tls: the client certificate was revoked" }
 func (revokedError) Reason() string { return "revoked" }
 
-// trackTLS registers a connection. It returns false if the certificate was
-// revoked since it was checked: CloseRevoked may have run before the connection
+// trackTLS registers a connection, and gives its peer the certificate. It returns false if
+// that was revoked since it was checked: CloseRevoked may have run before the connection
 // was registered.
 func (g *Group) trackTLS(c *admission.Conn, open tlsConn, leaf *x509.Certificate) bool {
 	if open.outside == nil {
@@ -46,6 +46,7 @@ func (g *Group) trackTLS(c *admission.Conn, open tlsConn, leaf *x509.Certificate
 		}
 		open.certificate = unique.Make(string(leaf.Raw))
 	}
+	c.Peer.Certificate = &admission.Certificate{Revoked: func() bool { return open.revoked(g.config.CertificateRevoked) }}
 	c.OnClose = func() { g.tlsConns.Delete(c) }
 	g.tlsConns.Store(c, open)
 	if open.outside != nil {
@@ -53,6 +54,17 @@ func (g *Group) trackTLS(c *admission.Conn, open tlsConn, leaf *x509.Certificate
 		return trusted
 	}
 	return !g.config.CertificateRevoked(leaf)
+}
+
+// revoked reports whether the connection's certificate is revoked. check decides that for
+// those of the cluster CA.
+func (c tlsConn) revoked(check func(*x509.Certificate) bool) bool {
+	if c.outside != nil {
+		_, revoked := c.outside.Check()
+		return revoked
+	}
+	leaf, err := x509.ParseCertificate([]byte(c.certificate.Value())) // as the handshake did
+	return err != nil || check(leaf)
 }
 
 // CloseRevoked closes the TLS connections whose certificates were revoked, and those of
@@ -67,8 +79,7 @@ func (g *Group) CloseRevoked(revoked func(*x509.Certificate) bool) {
 		}
 	}
 	for encoded, conns := range byCertificate {
-		leaf, err := x509.ParseCertificate([]byte(encoded.Value())) // as the handshake did
-		if err == nil && !revoked(leaf) {
+		if !(tlsConn{certificate: encoded}).revoked(revoked) {
 			continue
 		}
 		for _, raw := range conns {

@@ -14,6 +14,7 @@ import (
 	"math/big"
 	"os"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -32,9 +33,10 @@ import (
 // A listener first registers an accepted connection and then calls Revoked. After
 // the set has changed, the goroutine that waits for Changed checks the
 // registered connections. One of the two therefore sees a connection that is made at
-// the same moment.
+// the same moment. Follow runs a little after the state has changed, so a request that must
+// not miss a revocation calls Load.
 
-// Set is this member's copy of the revocations and revocation lists. It is safe for
+// Set is this member's copy of the revocations. It is safe for
 // concurrent use. The zero Set has no revocations.
 type Set struct {
 	path    string         // of revoked.json
@@ -42,8 +44,12 @@ type Set struct {
 	log     *slog.Logger
 	saved   map[string]int64 // from the file when this member started
 
-	set  atomic.Pointer[serialSet]
-	crls atomic.Pointer[crlSet] // nil: none yet
+	written map[string]int64 // what the file has; only OpenSet and Follow use it
+
+	set atomic.Pointer[serialSet]
+
+	loading sync.Mutex            // held by Load, so that an older set never replaces a newer one
+	records map[recordKey]*record // of the last Load; under loading
 }
 
 // serialSet is a set of serial numbers. It never changes.
@@ -57,9 +63,10 @@ type serialSet struct {
 // before any listener opens.
 func OpenSet(dir string, replica ledger.Replica, log *slog.Logger) (*Set, error) {
 	s := &Set{path: filepath.Join(dir, revokedFile), replica: replica, log: log}
-	s.saved = s.load()
+	s.saved = s.readFile()
+	s.written = s.saved
 	s.set.Store(&serialSet{all: s.saved, changed: make(chan struct{})})
-	return s, s.read()
+	return s, s.loadAndSave()
 }
 
 // Has reports whether the serial number is revoked.
@@ -79,33 +86,20 @@ func (s *Set) HasExpiredOfName(leaf *x509.Certificate) bool {
 	return serials != nil && time.Now().After(leaf.NotAfter) && serials.names[profile.Name(leaf)] >= leaf.NotBefore.Unix()
 }
 
-func (s *Set) readRevocations() error {
-	items, err := s.replica.List(stepdb.RevokedBucket, nil)
-	if err != nil {
-		return fmt.Errorf("read which certificates are revoked: %w", err)
+// Load makes the set include all revocations that the replica has now.
+func (s *Set) Load() error {
+	if s.replica == nil {
+		return nil
 	}
-	updated := &serialSet{all: make(map[string]int64, len(items)), names: map[string]int64{}, changed: make(chan struct{})}
-	for _, item := range items {
-		serial, ok := new(big.Int).SetString(string(item.Key), 10)
-		if !ok {
-			return fmt.Errorf("%w: the revocation of %q, which is not a serial number", ledger.ErrFormat, item.Key)
-		}
-		updated.all[string(serial.Bytes())] = revocationExpiry(item.Value)
-		der, _ := s.replica.Get(stepdb.CertificatesBucket, item.Key) // a failure must not delay the revocation
-		if leaf, err := x509.ParseCertificate(der); err == nil {     // otherwise it was signed elsewhere
-			name := profile.Name(leaf)
-			updated.names[name] = max(updated.names[name], leaf.NotBefore.Unix())
-			// After a rotation it counts as an outside certificate, if its root is trusted as such.
-			updated.all[string(issuedID(leaf).Bytes())] = revocationExpiry(item.Value)
-		}
-	}
-	outside, err := decodeOutside(s.replica.List(OutsideBucket, nil))
+	s.loading.Lock()
+	defer s.loading.Unlock()
+	records, err := s.readRecordsLocked()
 	if err != nil {
 		return err
 	}
-	for _, c := range outside {
-		id, name := string(issuedID(c.Certificate).Bytes()), outsideName(c.Certificate)
-		updated.all[id], updated.names[name] = max(updated.all[id], c.Revoked.expires.Unix()), max(updated.names[name], c.NotBefore.Unix())
+	updated := &serialSet{all: make(map[string]int64, 2*len(records)), names: map[string]int64{}, changed: make(chan struct{})}
+	for _, r := range records {
+		updated.add(r)
 	}
 	now := time.Now()
 	for serial, until := range s.saved {
@@ -117,8 +111,19 @@ func (s *Set) readRevocations() error {
 		return nil
 	}
 	close(s.set.Swap(updated).changed) // with Swap each channel is closed once, also beside Notify
-	s.save(updated)
 	return nil
+}
+
+func (s *serialSet) add(r *record) {
+	for _, id := range r.ids {
+		until, has := s.all[id]
+		if !has || until != 0 && (r.until == 0 || r.until > until) {
+			s.all[id] = r.until
+		}
+	}
+	if r.parsed {
+		s.names[r.name] = max(s.names[r.name], r.notBefore)
+	}
 }
 
 // Notify wakes those who wait for a change though the set is the same: the trusted
@@ -152,8 +157,8 @@ func (s *Set) Follow(ctx context.Context, updated func()) error {
 		return nil
 	}
 	for {
-		revoked, outside, crls := s.replica.Changed(stepdb.RevokedBucket), s.replica.Changed(OutsideBucket), s.replica.Changed(crlBucket)
-		if err := s.read(); err != nil {
+		revoked, outside := s.replica.Changed(stepdb.RevokedBucket), s.replica.Changed(OutsideBucket)
+		if err := s.loadAndSave(); err != nil {
 			return err
 		}
 		updated()
@@ -162,42 +167,30 @@ func (s *Set) Follow(ctx context.Context, updated func()) error {
 			return nil
 		case <-revoked:
 		case <-outside:
-		case <-crls:
 		}
 	}
 }
 
-func (s *Set) read() error {
-	if s.replica == nil {
-		return nil
-	}
-	if err := s.readRevocations(); err != nil {
+// loadAndSave also writes the file, for which requests that call Load do not wait.
+func (s *Set) loadAndSave() error {
+	if err := s.Load(); err != nil {
 		return err
 	}
-	return s.readCRLs()
-}
-
-// crlSet is the lists by the issuer's key id. It never changes.
-type crlSet map[string][]byte
-
-func (s *Set) readCRLs() error {
-	items, err := s.replica.List(crlBucket, nil)
-	if err != nil {
-		return fmt.Errorf("read the revocation lists: %w", err)
+	if current := s.set.Load(); !maps.Equal(current.all, s.written) {
+		s.save(current)
+		s.written = current.all
 	}
-	next := make(crlSet, len(items))
-	for _, item := range items {
-		next[string(item.Key)] = item.Value
-	}
-	s.crls.Store(&next)
 	return nil
 }
 
 // CRL returns the newest list of the issuer with that KeyID, in DER. The error is
-// ErrNoCRL.
+// ErrNoCRL, or the replica's.
 func (s *Set) CRL(issuer string) ([]byte, error) {
-	if known := s.crls.Load(); known != nil && (*known)[issuer] != nil {
-		return (*known)[issuer], nil
+	if s.replica != nil {
+		list, err := s.replica.Get(crlBucket, []byte(issuer))
+		if err != nil || list != nil {
+			return list, err
+		}
 	}
 	return nil, fmt.Errorf("%w of issuer %s: the leader publishes one when there is a quorum", ErrNoCRL, profile.QuoteName(issuer))
 }
@@ -220,9 +213,9 @@ type savedRevocations struct {
 	Revoked map[string]int64 `json:"revoked"`
 }
 
-// load reads the file. If that fails it logs a warning and returns
+// readFile reads the file. If that fails it logs a warning and returns
 // nothing: the state has all revocations once it has caught up.
-func (s *Set) load() map[string]int64 {
+func (s *Set) readFile() map[string]int64 {
 	out := map[string]int64{}
 	text, err := os.ReadFile(s.path)
 	if errors.Is(err, fs.ErrNotExist) {
