@@ -35,7 +35,8 @@ func (m *member) newAdminServer() *adminserver.Server {
 		TrustsOutside: func() bool { return m.port.Digest() != "" },
 		Join:          m.handover().join,
 		LogInAgent:    m.handover().becomeAgent,
-		Recover:       m.handover().recoverRunning,
+		Recover:       m.recoverRunning,
+		CheckInvite:   m.refuseIfWiped,
 		Reload:        m.requestReload,
 		DeleteKept:    m.deleteKept,
 		CompleteStatus: func(s *admin.StatusResponse) {
@@ -49,6 +50,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 			if lag, known := m.machine.FollowLag(time.Now()); known {
 				s.Database.SourceLag = durationpb.New(lag)
 			}
+			s.Notices = append(s.Notices, m.wipeNotices()...)
 		},
 		PeerAddress: m.listeners.PeerAddress, LoginAddress: m.listeners.LoginAddress,
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(),
@@ -71,7 +73,7 @@ func (m *member) loadingNotices() []*admin.Notice {
 func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 	m.adminServer.Register(r)
 	f := &adminserver.Follower{
-		Machine: m.machine, Authority: m.pki, Propose: m.node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve,
+		Machine: m.machine, Authority: m.pki, Propose: m.proposeUnlessWiped, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve,
 	}
 	f.Register(r)
 	m.backups.Register(r)

@@ -1,0 +1,213 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package daemon
+
+import (
+	"errors"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/testca"
+)
+
+const wipedFault = "the machine has probably lost its data"
+
+// wipe stops a member, deletes its data, and returns its settings.
+func (m *testMember) wipe() Options {
+	m.t.Helper()
+	o := m.restartOptions()
+	must(m.t, m.shutdown(), os.RemoveAll(o.Config.DataDir))
+	return o
+}
+
+// startWiped returns a member of a cluster with the key k, and a wiped machine that it dials.
+func startWiped(t *testing.T) (intact, wiped *testMember, lost uint64) {
+	t.Helper()
+	members := startThree(t)
+	members[0].mustPut("k", "v")
+	lost = members[2].d.dir.MemberID()
+	wiped = startMember(t, members[2].wipe())
+	wiped.awaitFinding(doctor.Fault, wipedFault)
+	return members[0], wiped, lost
+}
+
+// servesNoData checks the entry points of a wiped member. It uses no etcd client, which retries.
+func (m *testMember) servesNoData() {
+	m.t.Helper()
+	ctx, conn := testContext(m.t), m.grpcConn()
+	_, read := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte("k"), Serializable: true})
+	_, write := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte("k")})
+	_, invite := m.adminClient().Invite(ctx, &admin.InviteRequest{})
+	stream, snapshot := pb.NewMaintenanceClient(conn).Snapshot(ctx, &pb.SnapshotRequest{})
+	if snapshot == nil {
+		_, snapshot = stream.Recv()
+	}
+	_, follow := m.member().proposeUnlessWiped(ctx, nil)
+	for name, err := range map[string]error{"read": read, "write": write, "invite": invite, "snapshot": snapshot, "follow": follow} {
+		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), wipedFault) {
+			m.t.Errorf("%s: %v", name, err)
+		}
+	}
+	for _, address := range []string{m.d.config().ListenClient, m.d.config().ListenPeer} {
+		conn, err := net.Dial("tcp", address)
+		must(m.t, err)
+		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
+			m.t.Errorf("a connection to %s is not closed: %v", address, err)
+		}
+		must(m.t, conn.Close())
+	}
+}
+
+func TestWiped_ServesNoDataUntilItJoins(t *testing.T) {
+	intact, wiped, lost := startWiped(t)
+	wiped.servesNoData()
+
+	intact.removeID(lost) // so that nobody dials any more
+	o := wiped.restartOptions()
+	o.Config.BackupTo = filepath.Join(shortDir(t), "backups")
+	must(t, wiped.shutdown())
+	wiped = startMember(t, o)
+	wiped.servesNoData()
+	save, err := admin.NewBackupClient(wiped.grpcConn()).Save(testContext(t), &admin.SaveBackupRequest{})
+	for err == nil {
+		_, err = save.Recv()
+	}
+	if status.Code(err) != codes.FailedPrecondition {
+		t.Errorf("a backup: %v", err)
+	}
+
+	wiped.join(intact.invite(&admin.InviteRequest{}))
+	wiped.awaitVoter()
+	wiped.has("k")
+	wiped.awaitKept(0)
+}
+
+func TestWiped_JoinsAsItsSettingsSay(t *testing.T) {
+	members := startRejoining(t, equalOptions(t, "one", "two", "three"))
+	members[0].mustPut("k", "v")
+	o := members[2].wipe()
+	alone := o
+	alone.Config.Join = nil
+	wiped := startMember(t, alone)
+	wiped.awaitFinding(doctor.Fault, wipedFault)
+	must(t, wiped.shutdown())
+	startMember(t, o).has("k")
+}
+
+func TestWiped_BecomesAnAgent(t *testing.T) {
+	intact, wiped, _ := startWiped(t)
+	wiped.becomeAgent(intact, "app")
+	wiped.has("k")
+}
+
+func TestWiped_KeepsEarlierWritesAndServesThemAfterARecovery(t *testing.T) {
+	members := startThree(t)
+	others := []Options{members[0].restartOptions(), members[1].restartOptions()}
+	o := members[2].wipe()
+	stopAll(members[:2])
+	wiped := startMember(t, o)
+	wiped.mustPut("early", "v")
+	intact := startTogether(t, others)[0]
+	wiped.awaitFinding(doctor.Fault, wipedFault)
+	wiped.servesNoData()
+	intact.awaitWrite()
+	by := intact.invite(&admin.InviteRequest{})
+	_, err := wiped.adminClient().Join(testContext(t), &admin.JoinRequest{Token: by.Token, Address: by.Address})
+	if err == nil || !strings.Contains(err.Error(), "--discard") {
+		t.Errorf("a join that gives up the write: %v", err)
+	}
+
+	wiped.keepNewCluster()
+	wiped.has("early")
+}
+
+// keepNewCluster does what cleatctl recover --force-new-cluster does.
+func (m *testMember) keepNewCluster() {
+	m.t.Helper()
+	before := m.d.dir.ClusterID()
+	_, err := m.adminClient().Recover(testContext(m.t), &admin.RecoverRequest{ForceNewCluster: true})
+	must(m.t, err)
+	m.awaitStatus(func(s *admin.StatusResponse) error { return want(s.ClusterId != before, true) })
+}
+
+func TestWiped_StaysDecidedWhileItIsEmptyAndDialed(t *testing.T) {
+	_, wiped, _ := startWiped(t)
+	wiped.keepNewCluster()
+	if exposed, err := wiped.member().mayBeWiped(testContext(t)); exposed || err != nil {
+		t.Errorf("the next dial would undo the decision: %v", err)
+	}
+	wiped.mustPut("new", "v")
+}
+
+func TestWiped_StartEndsInThatStateAfterAnEarlyDial(t *testing.T) {
+	m := startMember(t, advertisedOptions(t, "one"))
+	r := m.member() // a copy has no task that could receive the dial first
+	starting := &member{
+		tasks: r.tasks, view: r.view, node: r.node, peers: r.peers, pki: r.pki, detector: r.detector, strayDials: make(chan string, 1),
+	}
+	starting.noteStrayDial("127.0.0.2:1")
+	if err := starting.checkStrayDials(testContext(t), testContext(t)); !errors.Is(err, errWiped) {
+		t.Errorf("the start goes on: %v", err)
+	}
+	if err := starting.checkDiscovery(testContext(t), &admin.DiscoverRequest{}); status.Code(err) != codes.Unavailable {
+		t.Errorf("a machine may join it: %v", err)
+	}
+}
+
+func TestWiped_NoDialStopsAnEstablishedMember(t *testing.T) {
+	o := advertisedOptions(t, "one")
+	o.faults.foundingPeriod = time.Nanosecond
+	old := startMember(t, o)
+	old.mustPut("k", "v")
+	for range 2 { // for its own task, and for the call below
+		old.member().strayDials <- "127.0.0.2:1"
+	}
+	grown := startMember(t, advertisedOptions(t, "two"))
+	startMember(t, advertisedOptions(t, "three")).join(grown.invite(&admin.InviteRequest{}))
+	grown.member().noteStrayDial("127.0.0.2:1")
+	for _, m := range []*testMember{old, grown} {
+		must(t, m.member().awaitStrayDial(testContext(t)))
+		if exists(filepath.Join(m.d.dir.Path(), datadir.WipedNote)) {
+			t.Fatalf("%s stops", m.d.config().Name)
+		}
+	}
+
+	o = old.restartOptions()
+	must(t, old.shutdown())
+	if exposed, err := startMember(t, o).member().mayBeWiped(testContext(t)); exposed || err != nil {
+		t.Errorf("a member that starts with data heeds dials: %v", err)
+	}
+}
+
+func TestStatus_WarnsOfACertFileWithoutJoin(t *testing.T) {
+	o := advertisedOptions(t, "one")
+	server := testca.Root(t, "corp").Server(t, "etcd.corp")
+	o.Config.CertFile = testca.Write(t, filepath.Join(shortDir(t), "server.pem"), server.WithKey(t))
+	one := startMember(t, o)
+	if notices := one.member().wipeNotices(); notices != nil {
+		t.Errorf("a single member has nobody to join, but reports %v", notices)
+	}
+	two := startMember(t, advertisedOptions(t, "two"))
+	two.join(one.invite(&admin.InviteRequest{}))
+	one.awaitFinding(doctor.Warning, "cert-file is set and join is not")
+	next := *one.d.config()
+	next.Join = []string{two.d.config().ListenPeer}
+	must(t, one.member().reload(next).err)
+	if notices := one.member().wipeNotices(); notices != nil {
+		t.Errorf("with join it reports %v", notices)
+	}
+}
