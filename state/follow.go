@@ -151,7 +151,8 @@ func ReplayLeasesCommand(set []lease.Lease, removed []int64) []byte {
 	return b
 }
 
-// ReplayRulesCommand returns the command that replaces all users and roles.
+// ReplayRulesCommand returns the command that replaces all users and roles. From format 9
+// on, the result is ErrConflict if they are older than those of the cluster.
 func ReplayRulesCommand(c auth.Content) []byte {
 	b := fieldWriter(followCommand(kindReplayRules))
 	c.Write(&b)
@@ -360,21 +361,6 @@ func (a *applier) removeReplayedLease(id int64) error {
 		return err
 	}
 	return nil
-}
-
-func (a *applier) replayRules(body []byte) (Reply, error) {
-	if err := a.deleteAll(tableAuth, nil); err != nil {
-		return Reply{}, err
-	}
-	for f := (fieldReader{rest: body}); len(f.rest) > 0; {
-		key, value := f.bytes(), f.bytes()
-		if f.err != nil {
-			return Reply{}, f.err
-		}
-		a.batch.Set(tableAuth, key, value)
-	}
-	a.machine.tokens.Clear() // they may be of users who are gone
-	return a.changedRules(auth.Load(authReader{a.batch}))
 }
 
 // forbiddenWhileFollowing reports whether a command is a change that only the source
