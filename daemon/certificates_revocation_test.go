@@ -22,6 +22,9 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/state"
 )
 
 // watchingClient is a client over TLS with an open watch, and another one
@@ -150,6 +153,21 @@ func (m *testMember) awaitRevoked(serial string) {
 		}
 		return fmt.Errorf("list %v has %d entries, without %s", list.Number, len(list.RevokedCertificateEntries), serial)
 	})
+}
+
+// The state recognizes a revocation by the name of its bucket, which package pki chooses.
+func TestRevocation_IsCountedByTheState(t *testing.T) {
+	m := startMember(t, testOptions(t, shortDir(t)))
+	m.awaitStatus(func(*admin.StatusResponse) error { return want(m.member().machine.Format(), state.Format) })
+	version := func() uint64 { return m.member().machine.Revocations().Version }
+	before := version()
+	alice := m.issue()
+	must(t, want(version(), before))
+	m.revoke(serialOf(alice))
+	must(t, want(version(), before+1))
+	outside := testca.Root(t, "corp").Client(t, "bob")
+	_, err := m.member().pki.Revoke(testContext(t), pki.RevokeRequest{DER: outside.Raw, Outside: true})
+	must(t, err, want(version(), before+2))
 }
 
 func TestRevocation_ClosesClientConnections(t *testing.T) {

@@ -1,0 +1,294 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package daemon
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+)
+
+// entryPoints are the ways in which data leaves a machine, in the order of the columns in
+// servingTable. Package api tests that all methods of a listener obey the same gate.
+var entryPoints = []entryPoint{
+	{"socket", "Socket", (*site).readAtSocket},
+	{"client port", "Client", (*site).readAtClientPort},
+	{"gateway", "Client", (*site).readThroughGateway},
+	{"snapshot", "Socket", (*site).saveSnapshot},
+	{"CRL", "CA", (*site).fetchCRL},
+	{"agent port", "Agent", (*site).readAtAgentPort},
+	{"peers", "Peer", (*site).connectAsPeer},
+	{"liveness", "Metrics", (*site).checkLiveness},
+	{"recover", "", (*site).recoverCopy},
+}
+
+type entryPoint struct {
+	name     string
+	listener string // the name of its constant in package listen
+	use      func(*site, context.Context) error
+}
+
+// servingTable says what each state serves (x) and refuses (-). A read counts as served only
+// if it returns the cluster's key, and as refused only if it gets no response from the store.
+var servingTable = []servingRow{
+	// socket, client port, gateway, snapshot, CRL, agent port, peers, liveness, recover
+	{lifecycle.Foreign, "", "- - - - - - - - -", fromNothing("member/wal")},
+	{lifecycle.LoggedOut, "", "- - - - - - - - -", (*origins).loggedOutAgent},
+	{lifecycle.Agent, "", "x - - x - x - - -", (*origins).agent},
+	{lifecycle.Joining, "", "- - - - - - x x -", (*origins).interruptedJoin},
+	{lifecycle.Restoring, "", "- - - - - - - - -", fromNothing("restoring")},
+	{lifecycle.Orphaned, "", "- - - - - - - - -", fromFollower(without("member.json"))},
+	{lifecycle.TooNew, "", "- - - - - - - - -", fromFollower(withNewerFormat)},
+	{lifecycle.RemovedRecovering, "", "- - - - - - - - x", fromFollower(marked(datadir.RemovedNote, "raft/recovering"))},
+	{lifecycle.Repairing, "", "- - - - - - x x -", fromFollower(marked(noLog), withRepairs)},
+	{lifecycle.Removed, "", "- - - - - - - - x", fromFollower(marked(datadir.RemovedNote))},
+	{lifecycle.Outdated, "", "- - - - - - - - x", fromFollower(marked(datadir.OutdatedNote))},
+	{lifecycle.LogMissing, "", "- - - - - - - - -", fromFollower(marked(noLog))},
+	{lifecycle.Corrupt, "", "- - - - - - - - -", fromFollower(marked("state/CORRUPT"))},
+	{lifecycle.Recovering, "", "- - - - - - - - x", fromFollower(marked("raft/recovering"))},
+	{lifecycle.SupersededAlone, "", "- - - - - - - - x", fromFounder(marked(datadir.SupersededNote))},
+	{lifecycle.Yielded, "", "x - - x - - - x x", fromFounder(withYield)},
+	{lifecycle.SupersededSalvaging, "", "x x x x x - - x x", fromFollower(marked(datadir.SupersededNote, "state/SALVAGE"))},
+	{lifecycle.Salvaging, "", "x x x x x - - x x", fromFollower(marked("state/SALVAGE"))},
+	{lifecycle.Superseded, "", "x x x x x - - x x", fromFollower(marked(datadir.SupersededNote))},
+	{lifecycle.Wiped, "", "- - - - - - - x x", fromFounder(marked(datadir.WipedNote))},
+	{lifecycle.New, "", "x x x x x - x x x", (*origins).newCluster},
+	{lifecycle.Active, "", "x x x x x - x x x", fromFounder()},
+	{lifecycle.Active, "without a quorum", "x x x x x - x x x", fromFollower()},
+	{lifecycle.Active, "joined, and without data", "- - - - - - x x -", (*origins).emptyJoiner},
+	{lifecycle.Active, "after a crash", "- - - - - - x x x", (*origins).crashedFollower},
+}
+
+type servingRow struct {
+	state     lifecycle.State
+	condition string
+	serves    string
+	prepare   func(*origins, *testing.T) *site
+}
+
+func TestStates_HaveARowForEachEntryPoint(t *testing.T) {
+	for s := range lifecycle.Table {
+		state := lifecycle.State(s)
+		if !slices.ContainsFunc(servingTable, func(r servingRow) bool { return r.state == state }) {
+			t.Errorf("servingTable has no row for the state %q", state)
+		}
+	}
+	for _, row := range servingTable {
+		if n := len(strings.Fields(row.serves)); n != len(entryPoints) {
+			t.Errorf("the state %q has %d columns for %d entry points", row.state, n, len(entryPoints))
+		}
+	}
+	for _, name := range listenerConstants(t) {
+		if !slices.ContainsFunc(entryPoints, func(e entryPoint) bool { return e.listener == name }) {
+			t.Errorf("entryPoints lacks listen.%s", name)
+		}
+	}
+}
+
+// listenerConstants returns the exported constants that are declared together with listen.Socket.
+func listenerConstants(t *testing.T) []string {
+	t.Helper()
+	file, err := parser.ParseFile(token.NewFileSet(), "internal/listen/listen.go", nil, 0)
+	must(t, err)
+	for _, declaration := range file.Decls {
+		var names []string
+		if block, ok := declaration.(*ast.GenDecl); ok && block.Tok == token.CONST {
+			for _, spec := range block.Specs {
+				names = append(names, spec.(*ast.ValueSpec).Names[0].Name)
+			}
+		}
+		if slices.Contains(names, "Socket") {
+			return slices.DeleteFunc(names, func(name string) bool { return !ast.IsExported(name) })
+		}
+	}
+	t.Fatal("listen.Socket has moved")
+	return nil
+}
+
+// refusalTimeout ends a request that must not be served, at a port where nothing responds.
+const refusalTimeout = 4 * time.Second
+
+func TestStates_ServeWhatTheTableSays(t *testing.T) {
+	o := newOrigins(t)
+	var checks sync.WaitGroup
+	for _, row := range servingTable {
+		s := row.prepare(o, t)
+		checks.Go(func() { // most of the time goes to waiting for refusals
+			t.Run(strings.TrimSpace(fmt.Sprint(row.state, " ", row.condition)), func(t *testing.T) { s.check(t, row) })
+		})
+	}
+	checks.Wait()
+}
+
+func (s *site) check(t *testing.T, row servingRow) {
+	s.stopped = copyOptions(t, s.Options)
+	s.stopped.Config.RaftLog = s.Config.RaftLog
+	d, err := Open(t.Context(), s.Options)
+	if row.state.Refuses() != errors.Is(err, ErrConfig) || err != nil && !row.state.Refuses() {
+		t.Fatalf("the start returned %v", err)
+	}
+	if err == nil {
+		runMember(t, s.Options, d)
+	}
+	var uses sync.WaitGroup
+	for i, column := range strings.Fields(row.serves) {
+		uses.Go(func() {
+			if err := s.checkEntryPoint(t.Context(), entryPoints[i], column == "x"); err != nil {
+				t.Errorf("%s: %v", entryPoints[i].name, err)
+			}
+		})
+	}
+	uses.Wait()
+}
+
+func (s *site) checkEntryPoint(ctx context.Context, e entryPoint, served bool) error {
+	timeout := refusalTimeout
+	if served {
+		timeout = testTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	err := e.use(s, ctx)
+	switch {
+	case served:
+		return err
+	case err == nil:
+		return errors.New("it is served")
+	case errors.Is(err, errEmptyStore):
+		return err
+	}
+	return nil
+}
+
+// site is a machine with a data directory in some state.
+type site struct {
+	Options
+	stopped Options     // a copy from before the start
+	client  *tls.Config // of the cluster that the directory is from
+	empty   bool        // the cluster has no key
+}
+
+var errEmptyStore = errors.New("the response comes from an empty store")
+
+func (s *site) wantKey(found bool) error {
+	if found || s.empty {
+		return nil
+	}
+	return errEmptyStore
+}
+
+func (s *site) read(ctx context.Context, target string, security credentials.TransportCredentials) error {
+	conn, err := grpc.NewClient(target, grpc.WithTransportCredentials(security))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	r, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte("k"), Serializable: true})
+	if err != nil {
+		return err
+	}
+	return s.wantKey(r.Count == 1)
+}
+
+func (s *site) readAtSocket(ctx context.Context) error {
+	return s.read(ctx, "unix://"+s.Config.Socket, insecure.NewCredentials())
+}
+
+func (s *site) readAtClientPort(ctx context.Context) error {
+	return s.read(ctx, s.Config.ListenClient, credentials.NewTLS(s.client))
+}
+
+func (s *site) readAtAgentPort(ctx context.Context) error {
+	return s.read(ctx, strings.TrimPrefix(s.Config.ListenAgent, "app@"), insecure.NewCredentials())
+}
+
+func (s *site) fetch(ctx context.Context, method, url, body string) (string, error) {
+	request, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
+	if err != nil {
+		return "", err
+	}
+	web := http.Client{Transport: &http.Transport{TLSClientConfig: s.client.Clone(), DisableKeepAlives: true}}
+	response, err := web.Do(request)
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if err == nil && response.StatusCode != http.StatusOK {
+		err = fmt.Errorf("%s: %s", response.Status, text)
+	}
+	return string(text), err
+}
+
+func (s *site) readThroughGateway(ctx context.Context) error {
+	text, err := s.fetch(ctx, http.MethodPost, "https://"+s.Config.ListenClient+"/v3/kv/range", `{"key":"aw==","serializable":true}`)
+	if err != nil {
+		return err
+	}
+	return s.wantKey(strings.Contains(text, `"kvs"`))
+}
+
+func (s *site) fetchCRL(ctx context.Context) error {
+	_, err := s.fetch(ctx, http.MethodGet, "https://"+s.Config.ListenCA+"/crl", "")
+	return err
+}
+
+func (s *site) checkLiveness(ctx context.Context) error {
+	_, err := s.fetch(ctx, http.MethodGet, "http://"+s.Config.ListenMetrics+"/livez", "")
+	return err
+}
+
+func (s *site) saveSnapshot(ctx context.Context) error {
+	conn, err := grpc.NewClient("unix://"+s.Config.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	stream, err := pb.NewMaintenanceClient(conn).Snapshot(ctx, new(pb.SnapshotRequest))
+	if err != nil {
+		return err
+	}
+	_, err = stream.Recv()
+	return err
+}
+
+// connectAsPeer succeeds if the peer port shows a certificate of the cluster.
+func (s *site) connectAsPeer(ctx context.Context) error {
+	config := s.client.Clone()
+	config.NextProtos = []string{"h2"}
+	conn, err := (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", s.Config.ListenPeer)
+	if err != nil {
+		return err
+	}
+	_ = conn.Close() // the member has refused a client's certificate by now
+	return nil
+}
+
+func (s *site) recoverCopy(context.Context) error {
+	r, err := Recover(s.stopped)
+	if err != nil {
+		return err
+	}
+	return s.wantKey(r.Revision > 1)
+}

@@ -1,0 +1,182 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package daemon
+
+import (
+	"crypto/tls"
+	"os"
+	"path/filepath"
+	"regexp"
+	"testing"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+// origins has the clusters from which the rows of servingTable get their data directories.
+// Each has the key k.
+type origins struct {
+	running *testMember // a cluster of one, for agents
+
+	// These are of a cluster that is stopped.
+	client   *tls.Config
+	founder  Options // when it was alone
+	follower Options
+	crashed  Options // the follower, with a store from before the key
+	joiner   Options // admitted, and never started
+}
+
+func smallLogOptions(t *testing.T, name string) Options {
+	o := advertisedOptions(t, name)
+	o.Config.RaftLog = "boltdb" // its file is small
+	return o
+}
+
+func newOrigins(t *testing.T) *origins {
+	o := &origins{running: startMember(t, advertisedOptions(t, "running"))}
+	o.running.mustPut("k", "v")
+
+	first, second := smallLogOptions(t, "one"), smallLogOptions(t, "two")
+	one := startMember(t, first)
+	o.client = one.issue()
+	one.mustPut("k", "v")
+	one.awaitCRL()
+	must(t, one.shutdown())
+	o.founder = copyOptions(t, first)
+
+	one, two := startMember(t, first), startMember(t, second)
+	two.join(one.invite(&admin.InviteRequest{}))
+	two.awaitVoter()
+	two.has("k")
+	o.joiner = smallLogOptions(t, "three")
+	by := one.invite(&admin.InviteRequest{})
+	_, err := Join(o.joiner, &admin.JoinRequest{Token: by.Token, Address: by.Address}, agree)
+	must(t, err, two.shutdown())
+	o.follower = copyOptions(t, second)
+
+	crashAfter(t, []*testMember{startMember(t, second), one}, func(m *testMember) {
+		m.awaitWrite()
+	})
+	o.crashed = second
+	return o
+}
+
+func (m *testMember) awaitCRL() {
+	m.t.Helper()
+	testprocess.Eventually(m.t, "a CRL", func() error {
+		_, err := m.member().pki.CRL("")
+		return err
+	})
+}
+
+// newSite returns a machine with an empty data directory, and with all listeners.
+func (o *origins) newSite(t *testing.T) *site {
+	s := &site{Options: smallLogOptions(t, "site"), client: o.client}
+	c := &s.Config
+	c.RepairsPerDay = 0
+	for _, address := range []*string{&c.ListenCA, &c.ListenMetrics, &c.ListenAgent} {
+		*address = testprocess.FreeAddress(t, 24_000)
+	}
+	c.ListenAgent = "app@" + c.ListenAgent
+	mkdir(t, c.DataDir)
+	return s
+}
+
+type siteChange func(*testing.T, *site)
+
+func (o *origins) copyOf(t *testing.T, from Options, changes ...siteChange) *site {
+	s := o.newSite(t)
+	must(t, os.CopyFS(s.Config.DataDir, os.DirFS(from.Config.DataDir)))
+	for _, change := range changes {
+		change(t, s)
+	}
+	return s
+}
+
+func fromFounder(changes ...siteChange) func(*origins, *testing.T) *site {
+	return func(o *origins, t *testing.T) *site { return o.copyOf(t, o.founder, changes...) }
+}
+
+func fromFollower(changes ...siteChange) func(*origins, *testing.T) *site {
+	return func(o *origins, t *testing.T) *site { return o.copyOf(t, o.follower, changes...) }
+}
+
+// fromNothing prepares a data directory that has only one file.
+func fromNothing(file string) func(*origins, *testing.T) *site {
+	return func(o *origins, t *testing.T) *site {
+		s := o.newSite(t)
+		path := filepath.Join(s.Config.DataDir, file)
+		mkdir(t, filepath.Dir(path))
+		write(t, path, "")
+		return s
+	}
+}
+
+func (o *origins) emptyJoiner(t *testing.T) *site     { return o.copyOf(t, o.joiner) }
+func (o *origins) crashedFollower(t *testing.T) *site { return o.copyOf(t, o.crashed) }
+
+func (o *origins) interruptedJoin(t *testing.T) *site {
+	s := o.newSite(t)
+	must(t, os.CopyFS(filepath.Join(s.Config.DataDir, "joining"), os.DirFS(o.joiner.Config.DataDir)))
+	if facts, err := datadir.Inspect(s.Config.DataDir, s.Config.RaftLog); facts.State() != lifecycle.Joining {
+		t.Fatalf("the directory is %v, %v", facts.State(), err)
+	}
+	return s
+}
+
+// newCluster has run once, because a client needs a certificate of its CA.
+func (o *origins) newCluster(t *testing.T) *site {
+	s := o.newSite(t)
+	m := startMember(t, s.Options)
+	s.client, s.empty = m.issue(), true
+	m.awaitCRL()
+	must(t, m.shutdown())
+	return s
+}
+
+func (o *origins) startAgent(t *testing.T) (*site, *testMember) {
+	s := o.newSite(t)
+	m := startMember(t, s.Options)
+	m.becomeAgent(o.running, "app")
+	return s, m
+}
+
+func (o *origins) agent(t *testing.T) *site {
+	s, m := o.startAgent(t)
+	must(t, m.shutdown())
+	return s
+}
+
+func (o *origins) loggedOutAgent(t *testing.T) *site {
+	s, m := o.startAgent(t)
+	m.logOutAgent()
+	must(t, m.shutdown())
+	return s
+}
+
+func marked(markers ...string) siteChange {
+	return func(t *testing.T, s *site) { mark(t, s.Options, markers) }
+}
+
+func without(file string) siteChange {
+	return func(t *testing.T, s *site) { must(t, os.Remove(filepath.Join(s.Config.DataDir, file))) }
+}
+
+func withRepairs(_ *testing.T, s *site) { s.Config.RepairsPerDay = 1 }
+
+func withNewerFormat(t *testing.T, s *site) {
+	path := filepath.Join(s.Config.DataDir, "member.json")
+	text, err := os.ReadFile(path)
+	must(t, err)
+	write(t, path, regexp.MustCompile(`"format": ?\d+`).ReplaceAllString(string(text), `"format": 99`))
+}
+
+func withYield(t *testing.T, s *site) {
+	d, err := datadir.Open(s.Config.DataDir, s.Config.RaftLog)
+	must(t, err)
+	must(t, d.WriteNote(datadir.SupersededNote, "a backup of the same cluster was also restored at 127.0.0.1:1"), d.Close())
+}
