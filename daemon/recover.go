@@ -100,8 +100,9 @@ func (m *offline) recoverDir(r *RecoverResult) error {
 
 // incompleteMember is the refusal of a member that is membership.Service.Incomplete. Its
 // recovery would pass a cluster without the keys, users and revocations for the old one.
-const incompleteMember = "this member has joined, but has not got its cluster's data yet, so its recovery would lose acknowledged writes: " +
-	"recover another member; if none is left, restore a backup, or what cleatd salvage saves of a directory in kept/"
+const incompleteMember = "this member has joined, but has not got its cluster's data yet, " +
+	"so its recovery would lose acknowledged writes: recover another member; " +
+	"if none is left, restore a backup, or what cleatd salvage saves of a directory in kept/"
 
 // checkComplete refuses a member whose state, with its log applied, lacks its own admission.
 func (m *offline) checkComplete() error {

@@ -123,8 +123,8 @@ func lastResortOf(s *admin.StatusResponse) string {
 	case newest == nil:
 		return "restore a backup, because no member that responds has the cluster's data"
 	case newest.GetCorrupt() != nil:
-		return fmt.Sprintf("stop cleatd on %s, which is corrupt but has the newest log, save its data with cleatd salvage, and restore that file",
-			cluster.Name(s, newest.GetId()))
+		return fmt.Sprintf("stop cleatd on %s, which is corrupt but has the newest log, "+
+			"save its data with cleatd salvage, and restore that file", cluster.Name(s, newest.GetId()))
 	}
 	return fmt.Sprintf("use cleatctl recover on %s, unless another member was recovered already: a second recovery splits the cluster",
 		cluster.Name(s, newest.GetId()))

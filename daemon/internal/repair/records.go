@@ -144,8 +144,9 @@ func (s *Service) CompleteStatus(own *admin.StatusResponse) {
 			notify(true, "the repair continues by itself, unless cleatctl status on its machine reports a full disk",
 				"the repair of %s began at %s (%s), and the new member is catching up", e.Name, at, e.Cause)
 		case s.isUnfinished(e):
-			notify(true, "start cleatd on its machine; if it cannot join, as after a rotation of the root, run cleatctl invite, "+
-				"and the printed command there with --discard; if it is lost for good, run cleatctl member remove "+hexid.Padded(e.Member),
+			notify(true, "start cleatd on its machine; if it cannot join, as after a rotation of the root, "+
+				"run cleatctl invite, and the printed command there with --discard; "+
+				"if it is lost for good, run cleatctl member remove "+hexid.Padded(e.Member),
 				"%s was removed for its repair at %s (%s), and has not joined again", e.Name, at, e.Cause)
 		case s.isRecent(e) && !e.Closed:
 			notify(false, "nothing is to be done; if it happens again, replace that disk", "%s was repaired at %s (%s)", e.Name, at, e.Cause)

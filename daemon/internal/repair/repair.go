@@ -83,7 +83,8 @@ type Response struct {
 const AskOthers = "run cleatctl status on another member, and fix what it reports: the repair then continues"
 
 // JoinAgain is the advice for a removed member whose token no longer admits it.
-const JoinAgain = "run cleatctl invite on a member, and the printed command on this machine with --discard, which moves the corrupt data aside"
+const JoinAgain = "run cleatctl invite on a member, and the printed command on this machine with --discard, " +
+	"which moves the corrupt data aside"
 
 func waitf(format string, args ...any) Response {
 	return Response{Reason: fmt.Sprintf(format, args...), Advice: AskOthers}
