@@ -104,7 +104,7 @@ func (m *machine) backupFolder() string {
 
 // scheduleBackups sets a shorter interval than the settings allow.
 func (m *machine) scheduleBackups(c *settings.Config) {
-	if every := m.cluster.backups.every; every > 0 && m.role != agent && !m.fleet.stray {
+	if every := m.cluster.backups.every; every > 0 && m.role != agent && !m.fleet.stray && !m.atSite {
 		c.BackupTo, c.BackupEvery, c.BackupKeep = m.backupFolder(), every, "1 hourly"
 	}
 }

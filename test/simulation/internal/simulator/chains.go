@@ -46,7 +46,7 @@ type chains struct {
 // drawChains returns nil for a run without a continuous backup.
 func drawChains(p *plan, b *backups) *chains {
 	d := newDice(p.seed, 73)
-	if p.seed%5 >= 2 && p.focus.name != "disasters" && !p.wants("continuous backup") {
+	if !p.uses(withChains) {
 		return nil
 	}
 	c := &chains{
@@ -81,7 +81,7 @@ func (m *machine) chainTarget() string {
 
 // archiveLog sets a shorter window than the settings allow.
 func (m *machine) archiveLog(c *settings.Config) {
-	if s := m.cluster.chains; s != nil && m.role != agent && m != m.cluster.spare {
+	if s := m.cluster.chains; s != nil && m.role != agent && m != m.cluster.spare && !m.atSite && !m.fleet.newcomer {
 		c.ContinuousBackupTo, c.ContinuousBackupEvery, c.ContinuousBackupKeep = filepath.Join(chainServer, m.chainTarget()), s.every, s.keep
 		if s.identity != nil {
 			c.BackupRecipients = []string{s.identity.Recipient().String()}

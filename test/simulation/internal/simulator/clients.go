@@ -37,9 +37,7 @@ var reconnect = grpc.ConnectParams{
 // fault of the network affects it. At an agent the user is root.
 func (m *machine) connect(user string) *grpc.ClientConn {
 	security := credentials.NewTLS(m.cluster.clientTLS(user))
-	dial := func(ctx context.Context, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "tcp", m.address(clientPort))
-	}
+	dial := m.dialPort
 	if m.role == agent {
 		security = insecure.NewCredentials()
 		dial = func(ctx context.Context, _ string) (net.Conn, error) { return m.DialLocal(ctx, agentAddress) }
@@ -48,6 +46,17 @@ func (m *machine) connect(user string) *grpc.ClientConn {
 		}
 	}
 	return m.newClient(security, dial)
+}
+
+// connectWith is connect for a member and one certificate.
+func (m *machine) connectWith(c credential) *grpc.ClientConn {
+	config := m.cluster.clientTLS("")
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &c.Certificate, nil }
+	return m.newClient(credentials.NewTLS(config), m.dialPort)
+}
+
+func (m *machine) dialPort(ctx context.Context, _ string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", m.address(clientPort))
 }
 
 func (c *cluster) clientTLS(user string) *tls.Config {
@@ -64,6 +73,7 @@ func (m *machine) newClient(security credentials.TransportCredentials, dial func
 	options := []grpc.DialOption{
 		grpc.WithTransportCredentials(security), grpc.WithConnectParams(reconnect),
 		grpc.WithContextDialer(dial), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1 << 30)), grpc.WithDisableRetry(),
+		grpc.WithUnaryInterceptor(m.checkHeaders),
 	}
 	if m.cluster.plan.tuning.watchBuffers.smallWindows {
 		options = append(options, grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(1<<20))
@@ -85,6 +95,10 @@ func (m *member) showWorkload(entries []raft.Entry, results [][]byte) {
 	}
 	if results != nil {
 		m.noteApplied(entries)
+		m.checkRevokedWrites(entries, results)
+	}
+	if m.machine.atSite {
+		m.checkSiteRules()
 	}
 	if m.machine.served.cluster != c.firstCluster || c.witness != nil {
 		return
@@ -101,7 +115,7 @@ func (m *member) showWorkload(entries []raft.Entry, results [][]byte) {
 
 func (c *cluster) newWorkload(cluster uint64) *workload.Workload {
 	config := workload.Config{Seed: c.plan.seed, Cluster: cluster, Drift: c.plan.drift, Now: host.Now, Fail: c.fail, Reach: c.reach}
-	config.Focus, config.Round = c.plan.focus.name, c.plan.round
+	config.Focus, config.Round, config.Auth = c.plan.focus.name, c.plan.round, c.plan.uses(withAuth)
 	config.Tight, config.Retention, config.Idleness = c.plan.space.tight(), c.plan.tuning.retention, c.plan.idleness
 	config.EventCache, config.RecordCache = c.plan.sizes.eventCache, c.plan.sizes.recordCache
 	for _, m := range c.machines {
@@ -115,6 +129,7 @@ func (c *cluster) newWorkload(cluster uint64) *workload.Workload {
 
 func (c *cluster) finishClients() {
 	c.logf("the clients finish")
+	c.clientsFinished = true
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
 	c.workload.Finish(ctx)
@@ -132,6 +147,10 @@ type issuance struct {
 // certificate returns a user's certificate, which the cluster issues when it first can.
 // Once the CA may have changed or a wrong clock has issued it, each use has it replaced for the next one.
 func (c *cluster) certificate(ctx context.Context, user string) (*tls.Certificate, error) {
+	if c.outside != nil && user == outsideUser {
+		issued := c.outside.issue(user)
+		return &issued.Certificate, nil
+	}
 	i := c.certificates[user]
 	if i == nil {
 		i = &issuance{done: make(chan struct{})}

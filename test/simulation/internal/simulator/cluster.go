@@ -31,13 +31,13 @@ type cluster struct {
 	certificates map[string]*issuance          // by user
 	probes       map[*machine]*grpc.ClientConn // with which the simulator checks health
 	sockets      int                           // made so far
+	folders      int                           // the same
 	armed        []*armed
 	lastTarget   *machine
 	staying      []func()      // heal the faults that stay during the checks
 	backlog      int           // bytes that were written during outages
 	catchUp      time.Duration // that members may need for these, under the faults that stay
 	renewed      time.Duration // when members have replaced what they issued by a wrong clock
-	ledger       []clientCertificate
 	fleet        fleet
 	pressure     pressure
 	corrupted    *machine // whose data the simulator changes
@@ -52,6 +52,13 @@ type cluster struct {
 	witness      *witness // nil until the disasters begin
 	copies       int      // recovered so far
 
+	home            uint64             // the ID of the cluster that has formed; zero until then
+	admissions      map[memberID]int64 // the revision of a member's cluster before its first start
+	outside         *outsideCA         // nil: none
+	site            *site              // nil: none
+	revocations     revocations
+	clientsFinished bool
+
 	report result.Report
 	ended  chan struct{} // closed at the end, or at the first violation
 }
@@ -59,7 +66,7 @@ type cluster struct {
 func newCluster(p *plan, log io.Writer) *cluster {
 	backups := drawBackups(p)
 	c := &cluster{
-		backups: backups, chains: drawChains(p, backups),
+		backups: backups, chains: drawChains(p, backups), outside: newOutsideCA(p), admissions: map[memberID]int64{},
 		plan: p, journal: newJournal(log), certificates: map[string]*issuance{}, probes: map[*machine]*grpc.ClientConn{}, ended: make(chan struct{}),
 		report: result.Report{Seed: p.seed, Focus: p.focus.name, Plan: p.String(), Reached: map[string]int{}},
 		settings: map[string]string{
@@ -71,7 +78,7 @@ func newCluster(p *plan, log io.Writer) *cluster {
 	if p.certificateLife > 0 {
 		c.settings["cert-ttl"] = p.certificateLife.String()
 	}
-	for _, state := range slices.Concat(rareStates, corruptionStates, spaceStates, backupStates, chainStates, disasterStates, fleetStates, repairStates, consensus.States, workload.States) {
+	for _, state := range slices.Concat(rareStates, corruptionStates, spaceStates, backupStates, chainStates, disasterStates, fleetStates, repairStates, revocationStates, siteStates, consensus.States, workload.States) {
 		c.report.Reached[state] = 0
 	}
 	p.space.configure(c.settings)
@@ -89,18 +96,25 @@ func (c *cluster) run() {
 	if err := c.form(ctx); err != nil {
 		c.failf(ruleForms, "%v", err)
 	}
+	c.settleHome()
+	c.beginRevocations()
 	if c.plan.fleet.fork != nil {
 		c.playFork()
 		return
 	}
+	c.openSite()
 	c.limitSpace()
 	c.workload.Start()
 	for _, e := range c.plan.episodes {
 		c.play(e)
 	}
+	c.startWiped()
 	c.finishUpgrade()
 	c.liftSpaceLimits()
 	c.finishClients()
+	c.checkLedger()
+	c.closeSite()
+	c.checkBounds(c.members())
 	c.checkBackups()
 	c.checkAgentFailover()
 	if t := c.plan.tuning; t.hashInterval == 0 && t.retention == 0 { // disasters need writes, and the whole history

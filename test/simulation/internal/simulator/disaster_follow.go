@@ -38,7 +38,11 @@ type secondSite struct {
 // moveToSecondSite lets a new cluster follow the current one and take over: behind a
 // fence, which loses no write, or by force after the first has lost its members or writes.
 func (a *aftermath) moveToSecondSite() {
-	s := &secondSite{aftermath: a, first: a.members(), command: a.followCommand()}
+	s := &secondSite{aftermath: a, first: a.members()}
+	a.insist(ruleProcedure, "the follower's certificate", func(ctx context.Context) (err error) {
+		s.command, err = a.followCommand(ctx)
+		return err
+	})
 	a.request("a delete", a.deleteScratch) // an earlier disaster may have left more than an event cache holds
 	a.overwriteScratch(4, 10)
 	resume := a.hush() // only an empty cluster can follow
@@ -74,20 +78,17 @@ func (a *aftermath) moveToSecondSite() {
 }
 
 // followCommand issues a certificate, and returns the command that follows all members.
-func (a *aftermath) followCommand() []string {
-	dir := filepath.Join(host.Root, fmt.Sprintf("follower-%x", a.current.id))
-	a.insist(ruleProcedure, "the follower's certificate", func(ctx context.Context) error {
-		_, err := a.administer(ctx, "cert", "issue", "root", "--force", "--out", dir)
-		return err
-	})
+func (c *cluster) followCommand(ctx context.Context) ([]string, error) {
+	dir := c.newFolder()
+	_, err := c.administer(ctx, "cert", "issue", "root", "--force", "--out", dir)
 	var from []string
-	for _, m := range a.members() {
+	for _, m := range c.members() {
 		from = append(from, "https://"+m.address(clientPort))
 	}
 	return []string{
 		"follow", "--from", strings.Join(from, ","),
 		"--cacert", filepath.Join(dir, "ca.crt"), "--cert", filepath.Join(dir, "root.crt"), "--key", filepath.Join(dir, "root.key"),
-	}
+	}, err
 }
 
 // follow starts cleatctl follow as a service.

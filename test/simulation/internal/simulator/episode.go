@@ -22,6 +22,8 @@ func (c *cluster) play(e episode) {
 		faults.Go(func() { c.inject(f, over) })
 	}
 	faults.Go(c.fillDisks)
+	healed := make(chan struct{})
+	go c.revokeDuring(e, healed)
 	time.Sleep(e.length)
 	var majority []*machine
 	var releases []func()
@@ -31,6 +33,7 @@ func (c *cluster) play(e episode) {
 	}
 	close(over)
 	faults.Wait()
+	close(healed)
 	if majority != nil {
 		c.publishAddresses(majority, d)
 		c.checkMajority(majority)
@@ -45,7 +48,6 @@ func (c *cluster) play(e episode) {
 	c.checkMemberList()
 	together(c.staying...)()
 	c.staying = nil
-	c.checkLedger()
 	if e.outage.kind != nil {
 		c.checkBounds(c.members())
 	}

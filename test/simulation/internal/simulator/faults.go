@@ -22,7 +22,7 @@ type kind struct {
 }
 
 var kinds = slices.Concat(processFaults, networkFaults, messageFaults, stormFaults, diskFaults, storageFaults, fleetFaults, backupFaults, watchFaults, raceFaults,
-	handicaps, []*kind{clockJumpFault, revocationFault})
+	handicaps, []*kind{clockJumpFault})
 
 var processFaults = []*kind{
 	{"kill", 1, func(i *injection) func() { return down(i.machine, i.machine.kill) }},

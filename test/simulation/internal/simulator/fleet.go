@@ -101,6 +101,7 @@ type machineFleet struct {
 	upgraded       bool          // to the newest format
 	older          bool          // its version lacks the newest format
 	stray          bool
+	newcomer       bool // it joins one side of a fork, and has no continuous backup
 	corruption     corruption
 	repairs        int      // that the machine has completed
 	image          files    // of its data directory

@@ -118,6 +118,7 @@ func (c *cluster) playFork() {
 	if c.plan.fleet.relocates {
 		c.playRelocation(newDice(c.plan.seed, 37))
 	}
+	c.checkLedger()
 	f := &forking{cluster: c, fork: c.plan.fleet.fork, dice: newDice(c.plan.seed, 33)}
 	f.logf("FORK of %s, in place: %t; the originals %s, and truncate: %t", f.images, f.inPlace, f.between, f.truncates)
 	f.consensus.Abandon(c.firstCluster)
@@ -309,6 +310,7 @@ func (f *forking) addNewcomer() {
 		first, second = second, first
 	}
 	s := f.newStray(first[0])
+	s.fleet.newcomer = true // without a log, it would take the other side's chain for its own (docs/reference/backups.md)
 	s.settings["name"], s.settings["join"] = s.Name, joinOf(slices.Concat(first[:1], second[:1], first[1:], second[1:]))
 	s.excuse(f.mayEndCopy)
 	s.startOnce()

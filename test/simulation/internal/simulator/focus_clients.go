@@ -19,6 +19,9 @@ func focusOnClients(p *plan, d dice) {
 	p.oldFormat = deal(p, 4, 0, 0, 0, 0, 0, uint32(state.Format-1-d.IntN(4)))
 	p.sizes.reply, p.sizes.snapshot, p.sizes.segment, p.sizes.memtable = d.bytes(2<<10, 16<<10), 1<<20, 8<<10, 1<<20
 	p.logStore = deal(p, 7, "wal", "boltdb", "boltdb")
+	if p.round%2 == 1 {
+		p.need(withAuth)
+	}
 	p.drawTuning()
 	p.tuning.hashInterval, p.tuning.auditLog = 0, d.oneIn(4)
 	p.tuning.leaseCheckpoint = deal(p, 5, 0, 700*time.Millisecond, 1500*time.Millisecond)

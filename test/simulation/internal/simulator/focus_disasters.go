@@ -18,6 +18,7 @@ func focusOnDisasters(p *plan, d dice) {
 	if !d.oneIn(4) { // a crash then leaves much of the state in the log alone
 		p.sizes.snapshot = max(p.sizes.snapshot, 64<<10)
 	}
+	p.need(withChains)
 	p.tuning.diskPoll = 5 * time.Second
 	if deal(p, 70, true, false, false, false) {
 		p.drawKinds(d, slices.Concat(processFaults, backupFaults))

@@ -38,10 +38,10 @@ func focusOnEndurance(p *plan, d dice) {
 // drawClockJumps adds an episode that outlasts the tasks which a member runs once a minute.
 func (p *plan) drawClockJumps(d dice) {
 	p.voters, p.learners = pick(d, 1, 3, 3), 0
-	p.kinds = append(p.kinds, clockJumpFault, revocationFault)
-	p.episodes = []episode{{length: time.Second}, {length: d.duration(70*time.Second, 150*time.Second)}}
-	p.addFault(&p.episodes[0], d, fault{kind: revocationFault, target: anyone})
-	e := &p.episodes[1]
+	p.kinds = append(p.kinds, clockJumpFault)
+	p.need(withRevocations)
+	p.episodes = []episode{{length: d.duration(70*time.Second, 150*time.Second)}}
+	e := &p.episodes[0]
 	p.addFault(e, d, fault{kind: clockJumpFault, target: pick(d, leader, leader, leader, anyone), lasts: e.length})
 	for range pick(d, 0, 1, 3) {
 		p.faults++

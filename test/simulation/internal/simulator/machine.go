@@ -35,6 +35,7 @@ type machine struct {
 	*host.Machine
 	cluster  *cluster
 	role     memberRole
+	atSite   bool              // it belongs to the second site that follows (site.go)
 	settings map[string]string // beside those of all machines; read at each start
 
 	process  *host.Process      // the last one
@@ -82,6 +83,9 @@ func (m *machine) flags(p *host.Process) map[string]string {
 	maps.Copy(flags, m.settings)
 	if m.role != agent {
 		flags["advertise"] = m.Address.String()
+	}
+	if m.role != agent && m.cluster.outside != nil {
+		m.cluster.outside.configure(flags)
 	}
 	if m.role != agent && m.cluster.plan.tuning.auditLog {
 		flags["audit-log"] = filepath.Join(p.Dir, "audit.log")
@@ -187,6 +191,7 @@ func (m *machine) followNotifications(p *host.Process, from *net.UnixConn) {
 		switch text := string(buffer[:n]); {
 		case strings.Contains(text, "READY=1"):
 			m.ready = true
+			go m.visit()
 			watchdog.Reset(watchdogTimeout)
 		case strings.Contains(text, "RELOADING=1"), strings.Contains(text, "STOPPING=1"):
 			m.ready = false

@@ -41,6 +41,7 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 	}
 	host.Outside(func() { start.Cluster = p.clusterID() })
 	host.Outside(m.continueServed)
+	host.Outside(m.noteAdmission)
 	observer, observed := p.cluster.consensus.Observe(start, &c, m)
 	p.checkDurableAtOpen(&c)
 	m.watchOverwrites(&c)
@@ -69,6 +70,8 @@ type member struct {
 	observer *consensus.Member
 	logger   *slog.Logger // cleatd's own
 	leads    uint64       // the term in which it believes that it leads, or zero
+
+	authRevision uint64 // after its last Apply; only at a second site
 }
 
 // followLeadership runs until the member stops.

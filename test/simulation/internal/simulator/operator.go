@@ -57,6 +57,12 @@ func (c *cluster) administer(ctx context.Context, args ...string) (output string
 	return output, err
 }
 
+// newFolder returns an unused path on no machine's disk.
+func (c *cluster) newFolder() string {
+	c.folders++
+	return fmt.Sprint(host.Root, "/folder-", c.folders)
+}
+
 var tokenPattern = regexp.MustCompile(`cleat1\.[^\s'"]+`)
 
 // token runs a command that prints a token.

@@ -47,9 +47,13 @@ func (c *cluster) leaveBehind(a outage) {
 }
 
 // checkBounds requires that the logs and directories of members that have caught up shrink
-// to their limits.
+// to their limits. The default trailing log is more than a run writes, and small disks have
+// tighter rules of their own (space.go).
 func (c *cluster) checkBounds(members []*machine) {
 	s := c.plan.sizes
+	if c.plan.keepsLog || c.plan.space.tight() {
+		return
+	}
 	logBytes := func(m *machine) int {
 		status := m.member.node.Status()
 		return m.member.observer.BytesBetween(status.First, status.Last)
@@ -64,12 +68,18 @@ func (c *cluster) checkBounds(members []*machine) {
 		c.expect(ruleDiskUse, func(context.Context) error {
 			log, data := logBytes(m), c.workload.StoredBytes()
 			most := int64(log*5/4 + 3*s.segment + data*3/2 + 2*s.memtable + diskSlack)
-			if got := m.Disk.Used("data") - m.ballast(); got > most {
+			if got := m.ownBytes(); got > most {
 				return fmt.Errorf("%s uses %d bytes for %d of data and %d of entries; want at most %d", m, got, data, log, most)
 			}
 			return nil
 		})
 	}
+}
+
+// ownBytes is the use of the data directory without what never shrinks by itself.
+func (m *machine) ownBytes() int64 {
+	bolt, _ := m.Disk.Files("data/raft/log.db")
+	return m.Disk.Used("data") - m.Disk.Used("data/kept") - m.ballast() - bolt
 }
 
 const (

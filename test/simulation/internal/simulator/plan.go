@@ -36,6 +36,7 @@ type plan struct {
 	space                    space
 	tuning                   tuning
 	fleet                    fleetPlan
+	features                 []feature
 	kinds                    []*kind
 	episodes                 []episode
 }
@@ -94,8 +95,8 @@ func (p *plan) String() string {
 	for _, k := range p.kinds {
 		names = append(names, k.name)
 	}
-	return fmt.Sprintf("focus %s, %d voters, %d learners, %d agents, election timeout %s, drift %.2f, old format %d, certificate life %s, %s, %+v, %s, %sfaults %q",
-		p.focus.name, p.voters, p.learners, p.agents, p.timeout, p.drift, p.oldFormat, p.certificateLife, p.logStore, p.sizes, p.tuning, p.space, names)
+	return fmt.Sprintf("focus %s, %d voters, %d learners, %d agents, election timeout %s, drift %.2f, old format %d, certificate life %s, %s, %+v, %s, %sfeatures %q, faults %q",
+		p.focus.name, p.voters, p.learners, p.agents, p.timeout, p.drift, p.oldFormat, p.certificateLife, p.logStore, p.sizes, p.tuning, p.space, p.features, names)
 }
 
 // dice draws the choices of a plan.
@@ -131,15 +132,18 @@ func (p *plan) wantsAny() bool {
 	return slices.ContainsFunc(p.with, func(name string) bool { return name != "" && name != p.focus.name })
 }
 
-// features are what a run can be told to have, beside a focus, faults and disasters.
-var features = []string{
-	"automatic compaction", "continuous backup", "corruption check", "forming", "lag", "lease checkpoints", "little memory", "long keys", "quota",
+// variants are what a run can be told to have, beside a focus, features, faults and disasters.
+var variants = []string{
+	"automatic compaction", "corruption check", "forming", "lag", "lease checkpoints", "little memory", "long keys", "quota",
 	"short certificates", "slow followers", "small disks", "tenants",
 }
 
 // checkWanted returns an error for a name that would have no effect on any plan.
 func checkWanted(names []string) error {
-	known := slices.Clone(features)
+	known := slices.Clone(variants)
+	for _, f := range featureChances {
+		known = append(known, string(f.feature))
+	}
 	for _, f := range turns {
 		known = append(known, f.name)
 	}
@@ -171,6 +175,7 @@ func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 	}
 	p.focus, p.round = chooseFocus(seed, with)
 	p.focus.draw(p, d)
+	p.drawFeatures()
 	for i := range p.episodes {
 		e := &p.episodes[i]
 		e.faults = slices.DeleteFunc(e.faults, func(f fault) bool { return leftOut[f.number] })

@@ -73,6 +73,9 @@ func (m *machine) checkServed(conn *grpc.ClientConn, patient bool) {
 			_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: read.Key}}}) // Recv returns the error
 			r, err := stream.Recv()
 			check("a watch", r.GetHeader(), err)
+			if r.GetCreated() && !r.Canceled {
+				m.checkVouched("a watch", r.Header)
+			}
 		}
 	}()
 	r, err := pb.NewKVClient(conn).Range(ctx, read)

@@ -68,6 +68,9 @@ type armed struct {
 // emit fires the triggers that wait for an event. The source waits for an instant, so
 // that a fault without a delay comes before its next step.
 func (c *cluster) emit(source *machine, e event) {
+	if source.atSite { // the faults are for the cluster
+		return
+	}
 	if e == starts || e == installs {
 		source.interrupted = host.Now()
 	}

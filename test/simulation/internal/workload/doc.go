@@ -19,7 +19,7 @@
 // were applying at that time. Only then is it a violation.
 //
 // The seed selects the kinds of requests, the keys, the sizes and the rates (see
-// profile). Some seeds enable authentication, or raise the alarm NOSPACE for a moment,
+// profile). Some runs have authentication, or raise the alarm NOSPACE for a moment,
 // so other clients of the cluster must be root and must retry.
 //
 // Tenants of agents make the same requests in their namespace (tenant.go). In a cluster

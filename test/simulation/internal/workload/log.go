@@ -146,6 +146,10 @@ func (w *Workload) executeLocked(e state.Entry, results [][]byte) {
 			if c[2]&taggedFlag != 0 {
 				w.failf(ruleState, "entry %d has compressed values before the cluster's format allows them", e.Index)
 			}
+		case errors.Is(err, state.ErrRevocationsChanged) && c[2]&revocationsFlag != 0:
+			// The model has no ledger, so it takes the member's word. The command changes nothing,
+			// and its member proposes it again: no client may get this result.
+			w.config.Reach(reachRevocations)
 		case requestKinds[kind] != nil:
 			request := requestKinds[kind].ProtoReflect().New().Interface()
 			if err := w.decodeRequest(c, body, request); err != nil {
@@ -169,7 +173,7 @@ func (w *Workload) executeLocked(e state.Entry, results [][]byte) {
 }
 
 func splitCommand(c []byte) (kind byte, who caller, body []byte) {
-	const localFlag, revisionFlag = 1, 2
+	const localFlag, revisionFlag, issuerFlag = 1, 2, 8
 	length, n := binary.Uvarint(c[3:])
 	body = c[3+n:]
 	who, body = caller{local: c[2]&localFlag != 0, name: string(body[:length])}, body[length:]
@@ -177,11 +181,21 @@ func splitCommand(c []byte) (kind byte, who caller, body []byte) {
 		who.revision, n = binary.Uvarint(body)
 		body = body[n:]
 	}
+	if c[2]&issuerFlag != 0 {
+		length, n = binary.Uvarint(body)
+		who.issuer, body = string(body[n:][:length]), body[n:][length:]
+	}
+	if c[2]&revocationsFlag != 0 {
+		_, n = binary.Uvarint(body)
+		body = body[n:]
+	}
 	return c[1], who, body
 }
 
-// taggedFlag marks a command with compressed values.
-const taggedFlag = 4
+const (
+	taggedFlag      = 4  // the command has compressed values
+	revocationsFlag = 16 // it has the version of the revocations that its member knew
+)
 
 // decodeRequest decodes the body of a command, and expands its values.
 func (w *Workload) decodeRequest(command, body []byte, request proto.Message) (err error) {

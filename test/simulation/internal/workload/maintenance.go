@@ -153,7 +153,7 @@ func (w *Workload) checkChangesLocked(k *call, r *admin.ChangesRequest, got *adm
 				want.Value = kv.Value
 			}
 			if left[0].User != "" || left[0].Expired { // old formats and compactions leave no origin
-				want.User, want.Expired = origin.user, origin.expired
+				want.User, want.Issuer, want.Expired = origin.user, origin.issuer, origin.expired
 			}
 			if !proto.Equal(left[0], want) {
 				return "gets a change that " + mismatch(left[0], want)

@@ -104,7 +104,7 @@ func (m *model) grantAt(id int64, at int) *grant {
 // has only a header.
 func (m *model) execute(who caller, request proto.Message, index uint64) (response proto.Message, err error) {
 	e, next := m.begin(m.newest()), m.now()
-	defer func() { m.addPoint(next, change{user: who.name}) }()
+	defer func() { m.addPoint(next, change{user: who.name, issuer: who.issuer}) }()
 	switch r := request.(type) {
 	case *pb.PutRequest:
 		out, err := e.txn(who, txnOf(putOp(r)))

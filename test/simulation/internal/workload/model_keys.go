@@ -48,6 +48,7 @@ func (h *keyHistory) at(revision int64) *mvccpb.KeyValue {
 type change struct {
 	kvs     []*mvccpb.KeyValue
 	user    string
+	issuer  string
 	expired bool
 }
 

@@ -20,6 +20,7 @@ type caller struct {
 	local    bool // the administrator on the socket, or the daemon
 	name     string
 	revision uint64
+	issuer   string // the outside CA of its certificate
 }
 
 type user struct {

@@ -97,12 +97,12 @@ type profile struct {
 	freezes    bool // the traffic ends with the alarm CORRUPT
 }
 
-func newProfile(r *rand.Rand) profile {
+func newProfile(r *rand.Rand, auth bool) profile {
 	p := profile{
 		filler: pick(r, 0, 0, 0, 0, 40, 300, 1200), leased: pick(r, 0, 10, 30, 70), streams: pick(r, 1, 2, 4, 6),
 		sizes: pick(r, []int{0, 1, 12}, []int{12, 40}, []int{12, 225, 240, 255, 256}, []int{0, 12, 240, 300, 1500},
 			[]int{12, 12, 12, 12, 240, 300, 300, 2000, 5000, 20_000}),
-		width: pick(r, 4, 8, 16, 32), auth: r.IntN(3) == 0, passwords: r.IntN(3) > 0, alarms: r.IntN(8) == 0, snapshots: r.IntN(4) == 0,
+		width: pick(r, 4, 8, 16, 32), auth: auth, passwords: r.IntN(3) > 0, alarms: r.IntN(8) == 0, snapshots: r.IntN(4) == 0,
 	}
 	p.watchPace = 300 * time.Millisecond
 	p.floods, p.large = r.IntN(6) == 0, r.IntN(10) == 0

@@ -88,7 +88,7 @@ func (w *Workload) Bursts(seed uint64, topic Topic) (start func(targets ...strin
 
 // shapeForRaces leaves most requests to [Workload.Bursts].
 func shapeForRaces(p *profile, r *rand.Rand, round uint64) {
-	p.auth, p.passwords, p.large = round%2 == 1, true, round%3 == 0
+	p.passwords, p.large = true, round%3 == 0
 	p.streams, p.floods, p.keepsLease = 1, false, true
 	p.audits, p.evicts, p.freezes = true, true, r.IntN(3) > 0
 	p.leased, p.filler = pick(r, 10, 30, 70), min(p.filler, 300)

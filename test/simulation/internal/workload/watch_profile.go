@@ -16,8 +16,8 @@ func shapeWatches(p *profile, r *rand.Rand, round uint64) {
 		"history": 1, "prefix": 2, "lifecycle": 1, "watch": 6, "warm": 1, "compact": pick(r, 2, 4, 6),
 	}
 	others := slices.DeleteFunc(p.kinds, func(k kind) bool { return weights[k.name] > 0 })
-	if round%3 > 0 {
-		others, p.auth = nil, false
+	if round%3 > 0 && !p.auth {
+		others = nil
 	}
 	p.kinds = nil
 	for _, k := range allKinds() {

@@ -31,6 +31,7 @@ type Config struct {
 	Seed      uint64
 	Focus     string // the area of the run, which may shape the profile
 	Round     uint64 // how many earlier seeds have this focus
+	Auth      bool   // the clients enable authentication, and change users and roles
 	Cluster   uint64 // the ID
 	Targets   []Target
 	Drift     float64                 // a member's clock may run this much faster or slower; 0.3 is 30 %
@@ -85,6 +86,7 @@ const (
 	reachRetention     = "the history is compacted automatically"
 	reachReadLimit     = "a write exceeds the read budget"
 	reachEntryFull     = "a write waits for an entry with read budget"
+	reachRevocations   = "a write is refused at apply because of a revocation"
 	reachForeignLease  = "a tenant is refused another's lease"
 	reachSnapshot      = "a snapshot of a compacted history is checked"
 	reachLockWait      = "a lock passes to a waiting contender"
@@ -95,6 +97,7 @@ var States = []string{
 	reachLateWrite, reachRepeat, reachCompressed, reachStaleRead, reachCompactedRead, reachChunks, reachDenied, reachToken,
 	reachExpiry, reachStaleExpiry, reachLateRenewal, reachResumed, reachCompacted, reachRevoked, reachFragment, reachProgress, reachLockWait,
 	reachFull, reachLargeDelete, reachCheckpoint, reachRetention, reachReadLimit, reachEntryFull, reachForeignLease, reachSnapshot,
+	reachRevocations,
 }
 
 // Workload is the clients of one run with their checker. Its methods may be called
@@ -143,7 +146,7 @@ type target struct {
 // New returns a workload that has no clients yet. It must learn of all entries.
 func New(c Config) *Workload {
 	w := &Workload{
-		config: c, profile: newProfile(rand.New(rand.NewPCG(c.Seed, 0xc11e))), model: newModel(),
+		config: c, profile: newProfile(rand.New(rand.NewPCG(c.Seed, 0xc11e)), c.Auth), model: newModel(),
 		logState: logState{entries: map[uint64]appliedEntry{}, announcedAt: map[uint64]time.Duration{}, alarms: map[alarm]bool{}},
 		writes:   map[string]*equalWrites{}, sightings: map[uint64][]sighting{}, renewals: map[int64]time.Duration{}, onGrant: map[int64][]func(){},
 	}
