@@ -146,7 +146,7 @@ var Table = [...]Row{
 	Active: {
 		Name: "active", mode: replicate, holds: func(Facts) bool { return true },
 		When:   "None of the above applies.",
-		Serves: "everything; without a quorum, no writes and no linearizable reads",
+		Serves: "everything; without a quorum, no writes and no linearizable reads; after a crash or a join, no data until it has [caught up](consistency.md#after-a-crash-without-a-quorum)",
 	},
 }
 
