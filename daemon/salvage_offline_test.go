@@ -23,6 +23,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/salvage"
 	"github.com/cleatd/cleat/kv"
@@ -347,6 +348,28 @@ func TestSalvageCommand_WarnsOfAnOutdatedMemberAndANewerFormat(t *testing.T) {
 	must(t, err)
 	for _, says := range []string{"it has diverged", "install a newer cleatd", "--bump-revision"} {
 		if !strings.Contains(r.String(), says) {
+			t.Errorf("the report does not say %q:\n%s", says, r)
+		}
+	}
+}
+
+// A joiner that has got only the beginning of the log has what the founder had when it was alone.
+func TestSalvageCommand_WarnsOfAJoinerThatHasNotCaughtUp(t *testing.T) {
+	o := advertisedOptions(t, "one")
+	founder := startMember(t, o)
+	founder.mustPut("early", "v")
+	must(t, founder.shutdown())
+	early, joiner := copyOptions(t, o), advertisedOptions(t, "two")
+	by := startMember(t, o).invite(&admin.InviteRequest{})
+	_, err := Join(joiner, &admin.JoinRequest{Token: by.Token, Address: by.Address}, nil)
+	must(t, err)
+	identity, err := os.ReadFile(filepath.Join(joiner.Config.DataDir, "member.json"))
+	must(t, err)
+	write(t, filepath.Join(early.Config.DataDir, "member.json"), string(identity))
+	r, err := salvageDir(t, early.Config.DataDir)
+	must(t, err)
+	for _, says := range []string{"had not caught up", "Other members", "--bump-revision"} {
+		if r.Whole() || !strings.Contains(r.String(), says) {
 			t.Errorf("the report does not say %q:\n%s", says, r)
 		}
 	}

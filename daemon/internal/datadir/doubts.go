@@ -4,12 +4,16 @@ package datadir
 
 // Doubts returns the reasons for which a member would not trust the intact data in a
 // directory. It takes no lock, changes nothing, and ignores files that it cannot read.
-func Doubts(path string) (reasons []string) {
+// knowsMember is state.Machine.KnowsMember of that data; nil if it is unknown.
+func Doubts(path string, knowsMember func(id uint64) bool) (reasons []string) {
 	d := &Dir{path: path}
 	if err := d.readMember(); err != nil && d.member.Format > dirFormat {
 		reasons = append(reasons, err.Error())
 	}
-	for _, name := range []string{OutdatedNote, SupersededNote} {
+	if d.Joined() != nil && knowsMember != nil && !knowsMember(d.MemberID()) {
+		reasons = append(reasons, "the member had joined and had not caught up yet, so it lacks acknowledged keys, users and revocations")
+	}
+	for _, name := range []string{OutdatedNote, SupersededNote, WipedNote} {
 		if text, found, _ := d.ReadNote(name); found {
 			reasons = append(reasons, "the member is "+name+": "+text)
 		}

@@ -84,7 +84,7 @@ func Run(ctx context.Context, dir, file string) (_ *Report, err error) {
 	case err != nil:
 		return nil, fmt.Errorf("%q was not written: %w", file, err)
 	}
-	r.File, r.Doubts = file, datadir.Doubts(dir)
+	r.File = file
 	return r, publish(written, filepath.Join(folder, name))
 }
 
@@ -159,6 +159,8 @@ type attempt struct {
 	applied uint64 // before the replay
 	intact  bool   // nothing that was needed from the store was unreadable
 	keyless bool   // the store is corrupt, and no key is readable
+
+	knowsMember func(id uint64) bool // of the state after the replay; nil if that has failed
 }
 
 // save writes the newest version of the store, unless that is corrupt and the log makes an
@@ -187,6 +189,8 @@ func save(ctx context.Context, dir, file string, fatal func(error)) (*Report, er
 		return nil, fmt.Errorf("%w: nothing in %q can be salvaged: the member had not received its data yet, or the manifest or a table that spans all keys "+
 			"is unreadable and the log cannot replace it; use another member's directory, or restore a backup", settings.ErrConfig, dir)
 	}
+	best.Doubts = datadir.Doubts(dir, best.knowsMember)
+	best.Alone = best.Alone && len(best.Doubts) == 0 // a joiner's log begins when the founder was alone
 	err := best.write(ctx, file)
 	best.Revision = best.view.Revision()
 	return &best.Report, err
@@ -254,6 +258,9 @@ func (a *attempt) replay(ctx context.Context, dir string, committed uint64, stop
 		}
 	})
 	a.LogCut, a.Alone = !whole, alone
+	if stopped == nil {
+		a.knowsMember = machine.KnowsMember
+	}
 	return stopped
 }
 
