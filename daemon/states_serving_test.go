@@ -27,6 +27,7 @@ import (
 
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/daemon/internal/salvage"
 )
 
 // entryPoints are the ways in which data leaves a machine, in the order of the columns in
@@ -41,6 +42,7 @@ var entryPoints = []entryPoint{
 	{"peers", "Peer", (*site).connectAsPeer},
 	{"liveness", "Metrics", (*site).checkLiveness},
 	{"recover", "", (*site).recoverCopy},
+	{"salvage", "", (*site).salvageCopy},
 }
 
 type entryPoint struct {
@@ -52,32 +54,32 @@ type entryPoint struct {
 // servingTable says what each state serves (x) and refuses (-). A read counts as served only
 // if it returns the cluster's key, and as refused only if it gets no response from the store.
 var servingTable = []servingRow{
-	// socket, client port, gateway, snapshot, CRL, agent port, peers, liveness, recover
-	{lifecycle.Foreign, "", "- - - - - - - - -", fromNothing("member/wal")},
-	{lifecycle.LoggedOut, "", "- - - - - - - - -", (*origins).loggedOutAgent},
-	{lifecycle.Agent, "", "x - - x - x - - -", (*origins).agent},
-	{lifecycle.Joining, "", "- - - - - - x x -", (*origins).interruptedJoin},
-	{lifecycle.Restoring, "", "- - - - - - - - -", fromNothing("restoring")},
-	{lifecycle.Orphaned, "", "- - - - - - - - -", fromFollower(without("member.json"))},
-	{lifecycle.TooNew, "", "- - - - - - - - -", fromFollower(withNewerFormat)},
-	{lifecycle.RemovedRecovering, "", "- - - - - - - - x", fromFollower(marked(datadir.RemovedNote, "raft/recovering"))},
-	{lifecycle.Repairing, "", "- - - - - - x x -", fromFollower(marked(noLog), withRepairs)},
-	{lifecycle.Removed, "", "- - - - - - - - x", fromFollower(marked(datadir.RemovedNote))},
-	{lifecycle.Outdated, "", "- - - - - - - - x", fromFollower(marked(datadir.OutdatedNote))},
-	{lifecycle.LogMissing, "", "- - - - - - - - -", fromFollower(marked(noLog))},
-	{lifecycle.Corrupt, "", "- - - - - - - - -", fromFollower(marked("state/CORRUPT"))},
-	{lifecycle.Recovering, "", "- - - - - - - - x", fromFollower(marked("raft/recovering"))},
-	{lifecycle.SupersededAlone, "", "- - - - - - - - x", fromFounder(marked(datadir.SupersededNote))},
-	{lifecycle.Yielded, "", "x - - x - - - x x", fromFounder(withYield)},
-	{lifecycle.SupersededSalvaging, "", "x x x x x - - x x", fromFollower(marked(datadir.SupersededNote, "state/SALVAGE"))},
-	{lifecycle.Salvaging, "", "x x x x x - - x x", fromFollower(marked("state/SALVAGE"))},
-	{lifecycle.Superseded, "", "x x x x x - - x x", fromFollower(marked(datadir.SupersededNote))},
-	{lifecycle.Wiped, "", "- - - - - - - x x", fromFounder(marked(datadir.WipedNote))},
-	{lifecycle.New, "", "x x x x x - x x x", (*origins).newCluster},
-	{lifecycle.Active, "", "x x x x x - x x x", fromFounder()},
-	{lifecycle.Active, "without a quorum", "x x x x x - x x x", fromFollower()},
-	{lifecycle.Active, "joined, and without data", "- - - - - - x x -", (*origins).emptyJoiner},
-	{lifecycle.Active, "after a crash", "- - - - - - x x x", (*origins).crashedFollower},
+	// socket, client port, gateway, snapshot, CRL, agent port, peers, liveness, recover, salvage
+	{lifecycle.Foreign, "", "- - - - - - - - - -", fromNothing("member/wal")},
+	{lifecycle.LoggedOut, "", "- - - - - - - - - -", (*origins).loggedOutAgent},
+	{lifecycle.Agent, "", "x - - x - x - - - -", (*origins).agent},
+	{lifecycle.Joining, "", "- - - - - - x x - -", (*origins).interruptedJoin},
+	{lifecycle.Restoring, "", "- - - - - - - - - -", fromNothing("restoring")},
+	{lifecycle.Orphaned, "", "- - - - - - - - - x", fromFollower(without("member.json"))},
+	{lifecycle.TooNew, "", "- - - - - - - - - -", fromFollower(withNewerFormat)},
+	{lifecycle.RemovedRecovering, "", "- - - - - - - - x x", fromFollower(marked(datadir.RemovedNote, "raft/recovering"))},
+	{lifecycle.Repairing, "", "- - - - - - x x - -", fromFollower(marked(noLog), withRepairs)},
+	{lifecycle.Removed, "", "- - - - - - - - x x", fromFollower(marked(datadir.RemovedNote))},
+	{lifecycle.Outdated, "", "- - - - - - - - x -", fromFollower(marked(datadir.OutdatedNote))},
+	{lifecycle.LogMissing, "", "- - - - - - - - - -", fromFollower(marked(noLog))},
+	{lifecycle.Corrupt, "", "- - - - - - - - - x", fromFollower(marked("state/CORRUPT"))},
+	{lifecycle.Recovering, "", "- - - - - - - - x x", fromFollower(marked("raft/recovering"))},
+	{lifecycle.SupersededAlone, "", "- - - - - - - - x -", fromFounder(marked(datadir.SupersededNote))},
+	{lifecycle.Yielded, "", "x - - x - - - x x -", fromFounder(withYield)},
+	{lifecycle.SupersededSalvaging, "", "x x x x x - - x x -", fromFollower(marked(datadir.SupersededNote, "state/SALVAGE"))},
+	{lifecycle.Salvaging, "", "x x x x x - - x x x", fromFollower(marked("state/SALVAGE"))},
+	{lifecycle.Superseded, "", "x x x x x - - x x -", fromFollower(marked(datadir.SupersededNote))},
+	{lifecycle.Wiped, "", "- - - - - - - x x -", fromFounder(marked(datadir.WipedNote))},
+	{lifecycle.New, "", "x x x x x - x x - -", (*origins).newCluster},
+	{lifecycle.Active, "", "x x x x x - x x x x", fromFounder()},
+	{lifecycle.Active, "without a quorum", "x x x x x - x x x x", fromFollower()},
+	{lifecycle.Active, "joined, and without data", "- - - - - - x x - -", (*origins).emptyJoiner},
+	{lifecycle.Active, "after a crash", "- - - - - - x x x x", (*origins).crashedFollower},
 }
 
 type servingRow struct {
@@ -142,14 +144,14 @@ func TestStates_ServeWhatTheTableSays(t *testing.T) {
 }
 
 func (s *site) check(t *testing.T, row servingRow) {
-	s.stopped = copyOptions(t, s.Options)
-	s.stopped.Config.RaftLog = s.Config.RaftLog
+	s.toRecover, s.toSalvage = copyOptions(t, s.Options), copyOptions(t, s.Options)
+	s.toRecover.Config.RaftLog = s.Config.RaftLog
 	d, err := Open(t.Context(), s.Options)
 	if row.state.Refuses() != errors.Is(err, ErrConfig) || err != nil && !row.state.Refuses() {
 		t.Fatalf("the start returned %v", err)
 	}
 	if err == nil {
-		runMember(t, s.Options, d)
+		s.run(t, d, row.state)
 	}
 	var uses sync.WaitGroup
 	for i, column := range strings.Fields(row.serves) {
@@ -160,6 +162,19 @@ func (s *site) check(t *testing.T, row servingRow) {
 		})
 	}
 	uses.Wait()
+}
+
+// run runs a member that is open, and checks its state.
+func (s *site) run(t *testing.T, d *Daemon, want lifecycle.State) {
+	m, isMember := d.role.(*member)
+	running := runMember(t, s.Options, d)
+	if isMember && m.state != want && want != lifecycle.Joining { // the start finishes a join
+		t.Errorf("the member is %v", m.state)
+	}
+	if s.empty {
+		s.client = running.issue()
+		running.awaitCRL()
+	}
 }
 
 func (s *site) checkEntryPoint(ctx context.Context, e entryPoint, served bool) error {
@@ -184,9 +199,10 @@ func (s *site) checkEntryPoint(ctx context.Context, e entryPoint, served bool) e
 // site is a machine with a data directory in some state.
 type site struct {
 	Options
-	stopped Options     // a copy from before the start
-	client  *tls.Config // of the cluster that the directory is from
-	empty   bool        // the cluster has no key
+	toRecover, toSalvage Options // copies from before the start
+
+	client *tls.Config // of the cluster that the directory is from
+	empty  bool        // the cluster is new, and has no key
 }
 
 var errEmptyStore = errors.New("the response comes from an empty store")
@@ -286,9 +302,22 @@ func (s *site) connectAsPeer(ctx context.Context) error {
 }
 
 func (s *site) recoverCopy(context.Context) error {
-	r, err := Recover(s.stopped)
+	r, err := Recover(s.toRecover)
 	if err != nil {
 		return err
+	}
+	return s.wantKey(r.Revision > 1)
+}
+
+// salvageCopy succeeds if the report calls the snapshot whole.
+func (s *site) salvageCopy(ctx context.Context) error {
+	dir := s.toSalvage.Config.DataDir
+	r, err := salvage.Run(context.WithoutCancel(ctx), dir, dir+".db")
+	if err != nil {
+		return err
+	}
+	if !r.Whole() {
+		return errors.New(r.String())
 	}
 	return s.wantKey(r.Revision > 1)
 }

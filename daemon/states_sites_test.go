@@ -128,13 +128,9 @@ func (o *origins) interruptedJoin(t *testing.T) *site {
 	return s
 }
 
-// newCluster has run once, because a client needs a certificate of its CA.
 func (o *origins) newCluster(t *testing.T) *site {
 	s := o.newSite(t)
-	m := startMember(t, s.Options)
-	s.client, s.empty = m.issue(), true
-	m.awaitCRL()
-	must(t, m.shutdown())
+	s.empty = true
 	return s
 }
 
