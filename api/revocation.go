@@ -27,12 +27,13 @@ import (
 // acknowledged before it began, and an event reflects its own entry.
 //
 // A write takes effect at the leader, so its command carries the version of the revocations
-// that it was verified against, and is refused if the log has a newer one before it. The
-// member then waits for a read index, which covers every revocation that was acknowledged
-// before the request began, verifies the certificate again, and proposes the command without a
-// version. With one, a member whose round trip is longer than the time between two
-// revocations would be refused forever. Before the cluster's format allows versions, each write
-// takes that second way.
+// that it was verified against, and is refused if the log has a newer one before it. A
+// proposal returns only when this member has applied its entry, which follows every revocation
+// that was acknowledged before the request began. So the member now verifies the certificate
+// against all of those, and proposes the command again without a version. With one, a member
+// whose round trip is longer than the time between two revocations would be refused forever.
+// Before the cluster's format allows versions, a read index takes the place of the first
+// proposal.
 //
 // Serializable reads and lease renewals rely on the member's own state, so a member that lags
 // serves them until it has applied the revocation.
@@ -103,8 +104,7 @@ func (r *replica) proposeVerified(ctx context.Context, c call, command []byte) (
 		if !errors.Is(err, state.ErrRevocationsChanged) {
 			return reply, err
 		}
-	}
-	if err := r.sync(ctx, c.start); err != nil {
+	} else if err := r.sync(ctx, c.start); err != nil {
 		return state.Reply{}, err
 	}
 	if err := c.checkCertificate(); err != nil {

@@ -38,6 +38,7 @@ import (
 
 // Node is the part of *raft.Node that requests need.
 type Node interface {
+	// Propose returns a result only after this member has applied the command.
 	Propose(ctx context.Context, command []byte) (result []byte, err error)
 	AwaitReadIndex(ctx context.Context) error
 	Status() raft.Status
