@@ -4,6 +4,7 @@ package pki
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
@@ -68,6 +69,8 @@ var (
 	ErrRevocationReason = revocation.ErrRevocationReason
 	// ErrNoCRL means that an issuer has no revocation list yet.
 	ErrNoCRL = revocation.ErrNoCRL
+	// ErrReplaying is the ErrNoCRL of a member whose list may be outdated.
+	ErrReplaying = fmt.Errorf("%w: this member has not caught up with its cluster, so its list may lack revocations; use another member", ErrNoCRL)
 
 	// ErrNotMember means that the other end of a connection did not show a member's
 	// certificate.

@@ -112,7 +112,7 @@ func (a *Authority) LoadRevocations() error { return a.revoked.Load() }
 // certificates; "" is the current issuer. The error is ErrNoCRL, or the state's.
 func (a *Authority) CRL(issuer string) ([]byte, error) {
 	if a.config.Replaying != nil && a.config.Replaying() {
-		return nil, fmt.Errorf("%w: this member has not caught up with its cluster, so its list may lack revocations; use another member", ErrNoCRL)
+		return nil, ErrReplaying
 	}
 	if issuer == "" {
 		issuer = revocation.KeyID(a.ca().intermediate)

@@ -78,6 +78,10 @@ func (s *Server) health(w http.ResponseWriter, r *http.Request) {
 // key id is requested; in DER, or in PEM with ?pem, as step-ca does.
 func (s *Server) revocationList(w http.ResponseWriter, r *http.Request) {
 	list, err := s.authority.CRL(r.URL.Query().Get("issuer"))
+	if errors.Is(err, pki.ErrReplaying) {
+		writeError(w, http.StatusServiceUnavailable, err.Error())
+		return
+	}
 	if err != nil {
 		writeError(w, http.StatusNotFound, err.Error())
 		return
