@@ -119,7 +119,7 @@ func (s *Store) hashBeforeCompaction(rev int64) (_ Hash, known bool, err error) 
 	}
 	sum := newHistoryChecksum()
 	for from := int64(0); from <= h.previous; {
-		if from, err = s.changes.hashChunk(&sum, from, h.previous, h.previous, rev); err != nil {
+		if from, err = s.backgroundChanges().hashChunk(&sum, from, h.previous, h.previous, rev); err != nil {
 			return Hash{}, false, err
 		}
 	}
@@ -132,13 +132,13 @@ func (s *Store) hashBeforeCompaction(rev int64) (_ Hash, known bool, err error) 
 // compactionHash returns the stored checksum. Without one, its compacted is
 // unknownRevision.
 func (s *Store) compactionHash() (compactionHash, error) {
-	value, err := s.db.Read(metaKey(metaHash))
+	value, err := s.db.ReadInBackground(metaKey(metaHash))
 	if err != nil || value == nil {
 		return compactionHash{compacted: unknownRevision}, err
 	}
 	h, err := decodeCompactionHash(value)
 	if err != nil {
-		return h, s.db.ReadFailed(err)
+		return h, s.db.BackgroundReadFailed(err)
 	}
 	return h, nil
 }

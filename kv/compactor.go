@@ -137,7 +137,7 @@ var errCompactorStopped = errors.New("kv: compactor stopped")
 // compact deletes, step by step, the versions that a compaction discarded.
 func (c *compactor) compact(next *compaction) error {
 	rev := next.rev
-	removed, err := c.store.metaNumber(metaRemoved, 0)
+	removed, err := c.progress(metaRemoved)
 	if err != nil {
 		return err
 	}
@@ -155,7 +155,7 @@ func (c *compactor) compact(next *compaction) error {
 			return err
 		}
 	}
-	pending, err := c.store.metaNumber(metaReclaim, 0)
+	pending, err := c.progress(metaReclaim)
 	switch {
 	case err != nil:
 		return err
@@ -163,6 +163,19 @@ func (c *compactor) compact(next *compaction) error {
 		return c.awaitMerges() // an earlier compaction skips this wait if another one is queued
 	}
 	return c.reclaimSpace()
+}
+
+// progress returns a number that the compactor has stored under a meta key, or 0.
+func (c *compactor) progress(name string) (int64, error) {
+	v, err := c.store.db.ReadInBackground(metaKey(name))
+	if err != nil || v == nil {
+		return 0, err
+	}
+	n, err := decodeNumber(v)
+	if err != nil {
+		return 0, c.store.db.BackgroundReadFailed(err)
+	}
+	return int64(n), nil
 }
 
 // reclaimSpace makes Pebble free the disk space of deleted versions. Pebble

@@ -28,10 +28,10 @@ var ErrCorruptFile = damage.ErrCorruptFile
 // ErrUnreadable is the error of a read that leaves the store usable, unlike ErrFailed. That is
 // a background read, or one of a corrupt block in a store that is being salvaged.
 //
-// A read stops the store only if a request or the state machine depends on its result. All others
-// are background reads: the comparison's hashes, [Store.BackgroundView], checkpoints, history
-// compaction, and Pebble's compactions and statistics. Every block is verified when it is read, so
-// the store serves nothing wrong meanwhile, and its member may be needed for the quorum.
+// A read stops the store only if a request for data or the state machine depends on its result. All
+// others are background reads: hashes, [Store.BackgroundView], checkpoints, history compaction,
+// and Pebble's compactions and statistics. Every block is verified when it is read, so the store
+// serves nothing wrong meanwhile, and its member may be needed for the quorum.
 // [Store.Corruption] and [Store.FailedReads] tell what they have found.
 var ErrUnreadable = engine.ErrUnreadable
 

@@ -46,13 +46,8 @@ func readEverything(s *Store) error {
 }
 
 func TestCorruption_IsRecordedBeforeItIsReported(t *testing.T) {
-	for name, find := range map[string]func(*Store) error{
-		"a read": readEverything,
-		"a hash": func(s *Store) error { _, err := s.HashKV(0); return err },
-	} {
-		for _, kind := range []string{".sst", ".blob"} {
-			t.Run(name+" of "+kind, func(t *testing.T) { checkRecorded(t, kind, find) })
-		}
+	for _, kind := range []string{".sst", ".blob"} {
+		t.Run(kind, func(t *testing.T) { checkRecorded(t, kind) })
 	}
 }
 
@@ -67,6 +62,10 @@ var backgroundReaders = map[string]struct {
 	}},
 	"a comparison of histories": {true, func(s *Store) error {
 		_, err := s.ContinueHash(s.Revision(), HashProgress{})
+		return err
+	}},
+	"a hash": {true, func(s *Store) error {
+		_, err := s.HashKV(0)
 		return err
 	}},
 	"a backup": {true, func(s *Store) error {
@@ -153,6 +152,36 @@ func TestCorruption_AbandonsAHistoryCompaction(t *testing.T) {
 	checkFinding(t, s, fs, file)
 }
 
+func TestCorruption_StopsTheStoreBeforePebbleBlocksWrites(t *testing.T) {
+	unraced.Skip(t, "hundreds of sequential flushes")
+	fs := storedFiles(t)
+	file := damageOnly(t, fs, ".sst", 100)
+	fatal := make(chan error, 1)
+	s, err := Open(Options{Dir: "db", FS: fs, Fatal: func(err error) { fatal <- err }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if _, err := s.HashKV(0); !errors.Is(err, ErrUnreadable) {
+		t.Fatalf("the hash: %v", err)
+	}
+	for s.db.Err() == nil && s.db.Throttle.Sublevels.Load() <= engine.MaxCorruptSublevels { // as reclaimSpace does
+		first, last := []byte{spaceKeys, 0}, []byte{spaceHistory + 1, 0}
+		if err := errors.Join(s.db.Delete(first, pebble.NoSync), s.db.Delete(last, pebble.NoSync), s.db.Flush()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	testprocess.Eventually(t, "the failure", func() error {
+		if s.db.Err() == nil {
+			return errors.New("the store still runs")
+		}
+		return nil
+	})
+	if err := <-fatal; !errors.Is(err, ErrCorruptFile) || !strings.Contains(err.Error(), file) {
+		t.Errorf("Fatal got %v, want that %s is corrupt", err, file)
+	}
+}
+
 func TestBackgroundRead_SurvivesAnIOError(t *testing.T) {
 	var broken atomic.Bool
 	s := open(t, errorfs.Wrap(storedFiles(t), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -174,7 +203,7 @@ func TestBackgroundRead_SurvivesAnIOError(t *testing.T) {
 }
 
 // checkRecorded cuts the power when Fatal is called.
-func checkRecorded(t *testing.T, kind string, find func(*Store) error) {
+func checkRecorded(t *testing.T, kind string) {
 	fs := storedFiles(t)
 	file := damageOnly(t, fs, kind, 100)
 	crashed := make(chan vfs.FS, 1)
@@ -188,7 +217,7 @@ func checkRecorded(t *testing.T, kind string, find func(*Store) error) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	if err := find(s); !errors.Is(err, ErrCorruptFile) && !pebble.IsCorruptionError(err) {
+	if err := readEverything(s); !errors.Is(err, ErrCorruptFile) && !pebble.IsCorruptionError(err) {
 		t.Fatalf("the corruption was not found: %v", err)
 	}
 	if _, err := Open(Options{Dir: "db", FS: <-crashed}); !errors.Is(err, ErrCorruptFile) || !strings.Contains(err.Error(), file) {

@@ -29,7 +29,7 @@ const maxHashAttempts = 8
 // on every member with the same history, and in etcd
 // (server/storage/mvcc/hash.go). At the revision of the last compaction it is the
 // one from before the compaction. HashKV fails with ErrCompacted or ErrFuture. It
-// does not block writers.
+// does not block writers. It is a background read: see ErrUnreadable.
 func (s *Store) HashKV(rev int64) (Hash, error) {
 	start := time.Now()
 	defer func() { s.metrics.hash.Observe(time.Since(start).Seconds()) }()
@@ -61,7 +61,7 @@ func (s *Store) hashHistory(rev int64) (Hash, error) {
 	var p HashProgress
 	for !p.Done {
 		var err error
-		if p, err = s.continueHash(s.changes, rev, p); err != nil {
+		if p, err = s.ContinueHash(rev, p); err != nil {
 			return h, err
 		}
 	}
@@ -83,11 +83,7 @@ type HashProgress struct {
 // store was compacted since the last call, because the compact revision affects
 // the checksum. It reads the history in the background: see ErrUnreadable.
 func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
-	return s.continueHash(s.backgroundChanges(), rev, p)
-}
-
-func (s *Store) continueHash(changes changeLog, rev int64, p HashProgress) (HashProgress, error) {
-	compacted := s.Compacted()
+	changes, compacted := s.backgroundChanges(), s.Compacted()
 	switch {
 	case rev > 0 && rev < compacted:
 		return p, ErrCompacted

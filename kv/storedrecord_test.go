@@ -123,7 +123,7 @@ func TestCompressedRecord_StopsTheStoreIfItIsCorrupt(t *testing.T) {
 	value[len(value)/2]++
 	for name := range readers {
 		want := ErrFailed
-		if name == "slice" { // a background read
+		if name == "slice" || name == "hash" { // a background read
 			want = ErrUnreadable
 		}
 		if _, err := readAfter(t, name, func(txn *Txn) { txn.PutCompressed([]byte("k"), value, 0) }); !errors.Is(err, want) {

@@ -183,16 +183,25 @@ func (d *DB) NewReadIter(o *pebble.IterOptions) (*pebble.Iterator, error) {
 }
 
 // Read returns a copy of a value, nil if the key is missing.
-func (d *DB) Read(key []byte) ([]byte, error) {
+func (d *DB) Read(key []byte) ([]byte, error) { return d.read(key, d.ReadFailed) }
+
+// ReadInBackground is Read for a reader that can give up: see BackgroundReadFailed.
+func (d *DB) ReadInBackground(key []byte) ([]byte, error) { return d.read(key, d.BackgroundReadFailed) }
+
+func (d *DB) read(key []byte, failed func(error) error) ([]byte, error) {
 	d.installing.RLock()
 	v, closer, err := d.Get(key)
 	d.installing.RUnlock()
-	return d.CopyValue(v, closer, err)
+	return copyValue(v, closer, err, failed)
 }
 
 // CopyValue copies the result of Pebble's Get; it is nil for a missing key. Pebble
 // returns an empty value if it could not read it; only closer has the error.
 func (d *DB) CopyValue(v []byte, closer io.Closer, err error) ([]byte, error) {
+	return copyValue(v, closer, err, d.ReadFailed)
+}
+
+func copyValue(v []byte, closer io.Closer, err error, failed func(error) error) ([]byte, error) {
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil, nil
 	}
@@ -201,7 +210,7 @@ func (d *DB) CopyValue(v []byte, closer io.Closer, err error) ([]byte, error) {
 		err = closer.Close()
 	}
 	if err != nil {
-		return nil, d.ReadFailed(err)
+		return nil, failed(err)
 	}
 	return v, nil
 }
@@ -223,6 +232,7 @@ const statisticsDelay = 200 * time.Millisecond
 func (d *DB) Tune(stop <-chan struct{}) {
 	for {
 		d.Throttle.update(d.DB)
+		d.failIfCompactionsAreStuck()
 		var again <-chan time.Time
 		if !d.Filters.update(d.DB) {
 			again = time.After(statisticsDelay)

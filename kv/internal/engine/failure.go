@@ -126,6 +126,19 @@ func (d *DB) noteBackgroundError(err error) {
 	time.Sleep(CorruptionBackoff)
 }
 
+// MaxCorruptSublevels is the number of L0 sublevels above which a store with a corrupt file
+// fails. It is far above what Throttle lets writers reach while compactions succeed, and far
+// below Pebble's L0StopWritesThreshold.
+const MaxCorruptSublevels = 500
+
+// failIfCompactionsAreStuck stops a store whose corrupt table keeps Pebble from compacting L0.
+// Flushes go on adding sublevels, and at its threshold Pebble would block all writes forever.
+func (d *DB) failIfCompactionsAreStuck() {
+	if finding := d.Finding(); finding != nil && d.Throttle.Sublevels.Load() > MaxCorruptSublevels && d.Err() == nil {
+		_ = d.Fail(fmt.Errorf("compactions keep failing: %w", finding))
+	}
+}
+
 var numberInError = regexp.MustCompile(`pebble: file (\d+)`)
 
 // nameDamagedBlob turns Pebble's corruption error into an ErrCorruptFile. It adds

@@ -228,13 +228,23 @@ func (t *trial) readEverything() {
 	defer cancel()
 	switch got, err := pb.NewMaintenanceClient(w).HashKV(ctx, new(pb.HashKVRequest)); {
 	case err != nil && ctx.Err() == nil:
-		sleep(5*time.Second, t.process.Done())
-		t.awaitExit()
+		t.readKeys(pb.NewKVClient(w))
 	case err != nil:
 	case t.hash == nil:
 		t.hash = got
 	case got.Hash != t.hash.Hash || got.Header.Revision != t.hash.Header.Revision:
 		t.cluster.failf(ruleIntact, "%s has {%v}; want {%v}", t.machine, got, t.hash)
+	}
+}
+
+// readKeys stops a member whose keys are in a corrupt block. A hash only fails there.
+func (t *trial) readKeys(keys pb.KVClient) {
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
+	defer cancel()
+	_, err := keys.Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Serializable: true})
+	if err != nil {
+		sleep(5*time.Second, t.process.Done())
+		t.awaitExit()
 	}
 }
 
