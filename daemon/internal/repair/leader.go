@@ -154,9 +154,9 @@ func checkSuccessor(r Request) *Response {
 	return nil
 }
 
-// checkMajority requires that a majority of the voters that remain has verified its files: one
-// that reads a corrupt block for the checkpoint stops, which may take the quorum. The removal
-// itself then checks that they can commit.
+// checkMajority requires that a majority of the voters that remain has verified its files. A
+// corrupt one cannot send the successor a checkpoint, and stops when a request needs the block,
+// which may take the quorum. The removal itself then checks that they can commit.
 func (s *Service) checkMajority(ctx context.Context, r Request) *Response {
 	voters := s.votersWithout(r.Member)
 	if len(voters) < 2 {

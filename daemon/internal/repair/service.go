@@ -69,6 +69,9 @@ func (s *Service) cause() string {
 	return s.Recorded
 }
 
+// IsCorrupt reports whether this member is known to have a corrupt file.
+func (s *Service) IsCorrupt() bool { return s.cause() != "" }
+
 // Probe describes this member to the leader.
 func (s *Service) Probe(ctx context.Context, p Probe) (Health, error) {
 	if p.Pass != 0 && s.cause() == "" {
@@ -76,21 +79,19 @@ func (s *Service) Probe(ctx context.Context, p Probe) (Health, error) {
 			return Health{}, err
 		}
 	}
-	return Health{Nonce: s.Incarnations.ID(), Corrupt: s.cause() != ""}, nil
+	return Health{Nonce: s.Incarnations.ID(), Corrupt: s.IsCorrupt()}, nil
 }
 
 // Run requests this member's repair once it is known to be corrupt. The member serves and votes
 // until its removal, because every read verifies its checksum, and the quorum may need it.
+// Run also transfers the leadership when background reads fail.
 func (s *Service) Run(ctx context.Context) error {
 	pause := backoff.Delay{Min: time.Second, Max: 5 * time.Second}
-	var failedReads uint64
+	stepDowns := newStepDowns(s.stepDown)
 	for pause.Wait(ctx) == nil {
+		stepDowns.observe(ctx, s.Store.FailedReads()+s.Node.FailedReads(), time.Now())
 		if s.cause() == "" {
 			continue
-		}
-		if now := s.Store.FailedReads() + s.Node.FailedReads(); now != failedReads {
-			failedReads = now
-			s.stepDown(ctx)
 		}
 		response, err := s.ask(ctx)
 		if err != nil {
@@ -104,15 +105,6 @@ func (s *Service) Run(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// stepDown transfers the leadership of a corrupt member whose background reads fail. Only the
-// leader sends checkpoints, compares the members and writes the continuous backup. A voter that
-// needs a checkpoint would otherwise never get one, and the repair would wait for that voter forever.
-func (s *Service) stepDown(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, s.Settings.Config().RequestTimeout())
-	defer cancel()
-	s.Node.StepDown(ctx)
 }
 
 func (s *Service) ask(ctx context.Context) (Response, error) {
