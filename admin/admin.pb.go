@@ -2950,6 +2950,8 @@ type StatusResponse struct {
 	// trust is a digest of the outside CAs, their rules and revocation lists; empty if
 	// there are none.
 	Trust string `protobuf:"bytes,33,opt,name=trust,proto3" json:"trust,omitempty"`
+	// corrupt is set if this member has found a corrupt file, and runs until its repair.
+	Corrupt bool `protobuf:"varint,34,opt,name=corrupt,proto3" json:"corrupt,omitempty"`
 	// agent is set if this machine is an agent and has no member. All fields about
 	// raft and data are then missing.
 	Agent         *Agent `protobuf:"bytes,40,opt,name=agent,proto3" json:"agent,omitempty"`
@@ -3181,6 +3183,13 @@ func (x *StatusResponse) GetTrust() string {
 		return x.Trust
 	}
 	return ""
+}
+
+func (x *StatusResponse) GetCorrupt() bool {
+	if x != nil {
+		return x.Corrupt
+	}
+	return false
 }
 
 func (x *StatusResponse) GetAgent() *Agent {
@@ -7172,7 +7181,8 @@ const file_admin_proto_rawDesc = "" +
 	"\alearner\x18\x05 \x01(\bR\alearner\"C\n" +
 	"\rStatusRequest\x12\x18\n" +
 	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
-	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xf2\t\n" +
+	"\ametrics\x18\x02 \x03(\tR\ametrics\"\x8c\n" +
+	"\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -7206,7 +7216,8 @@ const file_admin_proto_rawDesc = "" +
 	"clusterKey\x12\x1a\n" +
 	"\brotation\x18\x1f \x01(\tR\brotation\x120\n" +
 	"\anotices\x18  \x03(\v2\x16.cleat.admin.v1.NoticeR\anotices\x12\x14\n" +
-	"\x05trust\x18! \x01(\tR\x05trust\x12+\n" +
+	"\x05trust\x18! \x01(\tR\x05trust\x12\x18\n" +
+	"\acorrupt\x18\" \x01(\bR\acorrupt\x12+\n" +
 	"\x05agent\x18( \x01(\v2\x15.cleat.admin.v1.AgentR\x05agent\"`\n" +
 	"\x06Notice\x12\x14\n" +
 	"\x05check\x18\x01 \x01(\tR\x05check\x12\x12\n" +

@@ -21,6 +21,7 @@ import (
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/survivor"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
@@ -163,7 +164,7 @@ func (r *memberRecorder) Apply(entries []raft.Entry) [][]byte {
 
 // recoverRunning recovers a running member that has lost its quorum. When it
 // returns, the member restarts as a new cluster.
-func (h handover) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
+func (h handover) recoverRunning(ctx context.Context, r *admin.RecoverRequest, corrupt func() bool) (*admin.RecoverResponse, error) {
 	if !r.ForceNewCluster {
 		return nil, status.Error(codes.InvalidArgument, "a recovery loses writes that this member has not received: it must be forced")
 	}
@@ -187,7 +188,10 @@ func (h handover) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (
 		return nil, err
 	}
 	members := h.members.Statuses(ctx, nil)
-	if err := checkNewestLog(end, members); err != nil {
+	own := &admin.StatusResponse{
+		MemberId: h.dir.MemberID(), Corrupt: corrupt(), Raft: &admin.Raft{LastTerm: end.Term, LastIndex: end.Index},
+	}
+	if err := checkNewestLog(own, members); err != nil {
 		return nil, err
 	}
 	if err := checkUnreportedLogs(ctx, end, members, h.Node.LastIndexOf); err != nil {
@@ -257,32 +261,42 @@ func (h handover) canCommit(ctx context.Context) (bool, error) {
 	}
 }
 
-// checkNewestLog refuses a recovery from a log that ends at own if another member
-// reports a newer one, even one that waits for its repair.
-func checkNewestLog(own raft.LogEnd, members []*admin.MemberStatus) error {
-	var best *admin.MemberStatus
-	var newest raft.LogEnd
+// checkNewestLog refuses a recovery if another member reports a newer log, even a corrupt one,
+// or if it is intact and has the log of this corrupt one. It sets this member's status in members.
+func checkNewestLog(own *admin.StatusResponse, members []*admin.MemberStatus) error {
+	self := &admin.MemberStatus{Status: own}
 	for _, m := range members {
-		r := m.GetStatus().GetRaft()
-		end := raft.LogEnd{Term: r.GetLastTerm(), Index: r.GetLastIndex()}
-		if c := m.GetCorrupt(); c != nil {
-			end = raft.LogEnd{Term: c.GetLastTerm(), Index: c.GetLastIndex()}
+		if m.Id == own.MemberId {
+			m.Status = own
 		}
-		if end.Compare(own) > 0 && (end.Compare(newest) > 0 || end == newest && best.GetCorrupt() != nil) {
-			best, newest = m, end
+	}
+	var best *admin.MemberStatus
+	for _, m := range survivor.Candidates(members) {
+		if survivor.Compare(m, cmp.Or(best, self)) > 0 {
+			best = m
 		}
 	}
 	if best == nil {
 		return nil
 	}
+	name := "member " + hexid.Padded(best.Id)
+	if best.Name != "" {
+		name = fmt.Sprintf("member %s (%s)", best.Name, hexid.Padded(best.Id))
+	}
+	term, index := survivor.LogEnd(best)
+	if term == own.Raft.LastTerm && index == own.Raft.LastIndex {
+		return status.Errorf(codes.FailedPrecondition,
+			"this member has a corrupt file, and %s is intact and has the same log: recover that member", name)
+	}
 	keep := "recover that member"
-	if best.GetCorrupt() != nil {
-		keep = "that member is corrupt, so stop it, save its data with cleatd salvage and restore that file"
+	if survivor.IsCorrupt(best) {
+		keep = "that member is corrupt, so stop it, save its data with cleatd salvage and restore that file " +
+			"(a salvage may lose keys, and the newer entries may be unacknowledged)"
 	}
 	return status.Errorf(codes.FailedPrecondition,
-		"member %s (%s) has a newer log, up to term %d, index %d; this member's ends at term %d, index %d: "+
+		"%s has a newer log, up to term %d, index %d; this member's ends at term %d, index %d: "+
 			"%s; or stop it to recover this one and lose the difference",
-		best.Name, hexid.Padded(best.Id), newest.Term, newest.Index, own.Term, own.Index, keep)
+		name, term, index, own.Raft.LastTerm, own.Raft.LastIndex, keep)
 }
 
 // checkUnreportedLogs is checkNewestLog for reachable members whose status lacks

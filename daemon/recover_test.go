@@ -310,7 +310,8 @@ func TestCheckNewestLog_ComparesTermThenIndex(t *testing.T) {
 		"longer":                  {&admin.Raft{LastTerm: 3, LastIndex: 11}, true},
 		"shorter in a newer term": {&admin.Raft{LastTerm: 4, LastIndex: 9}, true},
 	} {
-		err := checkNewestLog(raft.LogEnd{Term: 3, Index: 10}, []*admin.MemberStatus{{Status: &admin.StatusResponse{Raft: c.other}}})
+		own := &admin.StatusResponse{MemberId: 1, Raft: &admin.Raft{LastTerm: 3, LastIndex: 10}}
+		err := checkNewestLog(own, []*admin.MemberStatus{{Status: &admin.StatusResponse{Raft: c.other}}})
 		if (err != nil) != c.refused {
 			t.Errorf("%s: %v", name, err)
 		}

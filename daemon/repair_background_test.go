@@ -8,6 +8,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/kv"
@@ -27,6 +28,9 @@ func TestRepair_FollowsAFindingOfTheComparison(t *testing.T) {
 		return want(errors.Is(c.members[2].member().store.Corruption(), kv.ErrCorruptFile), true)
 	})
 	c.members[0].awaitFinding(doctor.Fault, "is not repaired yet: the other voters are no healthy majority")
+	if s, err := c.members[2].adminClient().Status(testContext(t), new(admin.StatusRequest)); !s.GetCorrupt() {
+		t.Errorf("its status does not call it corrupt; error %v", err)
+	}
 	c.members[0].mustPut("the quorum", "stays")
 	c.start(1)
 	c.awaitRepaired(2, old)

@@ -163,7 +163,7 @@ func (m *member) proposeUnlessWiped(ctx context.Context, command []byte) ([]byte
 // recoverRunning also accepts a wiped member, although its cluster of one has a quorum.
 func (m *member) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
 	if m.state != lifecycle.Wiped || !r.ForceNewCluster {
-		return m.handover().recoverRunning(ctx, r)
+		return m.handover().recoverRunning(ctx, r, m.repairs.IsCorrupt)
 	}
 	if err := m.lockOwner(); err != nil {
 		return nil, err

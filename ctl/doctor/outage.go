@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
+	"github.com/cleatd/cleat/internal/survivor"
 )
 
 // Outage says why a member serves no writes and linearizable reads, with the next step.
@@ -113,31 +114,19 @@ func leaderOfOthers(s *admin.StatusResponse) uint64 {
 // lastResortOf says how to get a new cluster with the fewest lost writes.
 func lastResortOf(s *admin.StatusResponse) string {
 	var newest *admin.MemberStatus
-	for _, m := range s.GetMembers() {
-		hasData := m.GetCorrupt() != nil || m.GetStatus() != nil && !m.GetStatus().GetRaft().GetIncomplete()
-		if hasData && (newest == nil || compareLogs(m, newest) > 0) {
+	for _, m := range survivor.Candidates(s.GetMembers()) {
+		if !m.GetStatus().GetRaft().GetIncomplete() && (newest == nil || survivor.Compare(m, newest) > 0) {
 			newest = m
 		}
 	}
 	switch {
 	case newest == nil:
 		return "restore a backup, because no member that responds has the cluster's data"
-	case newest.GetCorrupt() != nil:
+	case survivor.IsCorrupt(newest):
 		return fmt.Sprintf("stop cleatd on %s, which is corrupt but has the newest log, "+
-			"save its data with cleatd salvage, and restore that file", cluster.Name(s, newest.GetId()))
+			"save its data with cleatd salvage, and restore that file; "+
+			"a salvage may lose keys, and the entries that only this log has may be unacknowledged", cluster.Name(s, newest.GetId()))
 	}
 	return fmt.Sprintf("use cleatctl recover on %s, unless another member was recovered already: a second recovery splits the cluster",
 		cluster.Name(s, newest.GetId()))
-}
-
-// compareLogs orders members by their logs. Of two equal logs, that of a corrupt member is less.
-func compareLogs(a, b *admin.MemberStatus) int {
-	rank := func(m *admin.MemberStatus) []uint64 {
-		if c := m.GetCorrupt(); c != nil {
-			return []uint64{c.GetLastTerm(), c.GetLastIndex(), 0}
-		}
-		r := m.GetStatus().GetRaft()
-		return []uint64{r.GetLastTerm(), r.GetLastIndex(), 1}
-	}
-	return slices.Compare(rank(a), rank(b))
 }

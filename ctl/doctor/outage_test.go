@@ -32,6 +32,19 @@ func TestOutage_AdvisesOnlyWhatCanWork(t *testing.T) {
 		"a corrupt member has no newer log": {func(s *admin.StatusResponse) {
 			cluster.Member(s, 2).Corrupt = new(admin.CorruptMember)
 		}, "cleatctl recover on one (1)", true},
+		"a running corrupt member has an equal log": {func(s *admin.StatusResponse) {
+			own := cluster.Member(s, 1).Status
+			own.Corrupt = true
+			s.Members = append(s.Members, &admin.MemberStatus{Id: 4, Learner: true, Status: &admin.StatusResponse{Raft: own.Raft}})
+		}, "cleatctl recover on member 4", true},
+		"the only survivor runs and is corrupt": {func(s *admin.StatusResponse) {
+			cluster.Member(s, 1).Status.Corrupt = true
+		}, "stop cleatd on one (1), which is corrupt", false},
+		"the corrupt one of two voters has the newest log": {func(s *admin.StatusResponse) {
+			s.Members = []*admin.MemberStatus{cluster.Member(s, 1), cluster.Member(s, 2)}
+			cluster.Member(s, 1).Status.Raft.LastIndex = 8
+			cluster.Member(s, 2).Corrupt = &admin.CorruptMember{LastTerm: 4, LastIndex: 9}
+		}, "cleatctl recover on one (1)", true},
 		"this member has not got its data": {func(s *admin.StatusResponse) {
 			s.Raft.Incomplete, cluster.Member(s, 1).Status.Raft.Incomplete = true, true
 		}, "no member that responds has the cluster's data", false},

@@ -118,6 +118,7 @@ func (s *Service) CompleteStatus(own *admin.StatusResponse) {
 		own.Notices = append(own.Notices, &admin.Notice{Check: "repair", Fault: fault, Advice: advice, What: fmt.Sprintf(format, args...)})
 	}
 	own.Raft.Incomplete, _ = s.Members.Incomplete() // a recovery checks again
+	own.Corrupt = s.IsCorrupt()
 	if cause, waiting := s.cause(), s.waiting.Load(); cause != "" && waiting != nil {
 		notify(true, waiting.Advice, "it has a corrupt file (%s), and is not repaired yet: %s", cause, waiting.Reason)
 	} else if cause != "" {
@@ -179,5 +180,5 @@ func (s *Service) registerMetrics(r prometheus.Registerer) {
 	}
 	count("cleat_repairs_recent", "Repairs of corrupt members that began in the last 24 hours of the cluster's uptime.", s.isRecent)
 	count("cleat_repairs_unfinished", "Corrupt members that were removed for their repair, and whose successors have not caught up.", s.isUnfinished)
-	RegisterCorrupt(r, func() bool { return s.cause() != "" })
+	RegisterCorrupt(r, s.IsCorrupt)
 }

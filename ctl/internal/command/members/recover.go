@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/survivor"
 )
 
 func recoverCommand() *cli.Command {
@@ -30,9 +31,11 @@ and keeps all of its data.
 
 If several members are left, choose the one with the newest log, which "cleatctl status"
 shows: the highest term, then the highest index. The command refuses if it reaches a
-member with a newer log, even a corrupt one, knows that another member was recovered
-already, or finds the CA locked. It also refuses a member that has joined and has not
-got the cluster's data yet. Writes that only the other members have stored are lost.
+member with a newer log, even a corrupt one, unless that is the other of two voters. It
+refuses a corrupt member if an intact one has the same log, and a member that has joined
+and has not got the cluster's data yet. It also refuses if it knows that another member
+was recovered already, or finds the CA locked. Writes that only the other members have
+stored are lost.
 
 Members of the old cluster must join again with "cleatctl join --discard". If cleatd
 does not run, use "cleatd recover" instead.
@@ -82,14 +85,26 @@ func forceNewCluster(ctx context.Context, s *connect.Session) error {
 			p.Linef("The last %d log entries were applied without confirmation by a quorum", n)
 		}
 		for _, m := range reply.GetRemoved() {
-			p.Linef("Member %x (%s) was removed; writes that only removed members have stored are lost", m.GetId(), m.GetName())
+			p.Linef("Member %s was removed; writes that only removed members have stored are lost", idAndName(m.GetId(), m.GetName()))
+		}
+		if before.GetCorrupt() {
+			p.Linef("Warning: this member has a corrupt file, so other members may be unable to get its data; " +
+				"stop it, save its data with cleatd salvage, and restore that file")
 		}
 		for _, m := range before.GetMembers() {
-			if m.GetCorrupt() != nil { // its log may be unreadable, so that it could not be compared
-				p.Linef("Member %x (%s) is corrupt; if writes are missing, stop it and run cleatd salvage there", m.GetId(), m.GetName())
+			if survivor.IsCorrupt(m) && m.GetId() != before.GetMemberId() { // its log may be unreadable, so that it could not be compared
+				p.Linef("Member %s is corrupt; if writes are missing, stop it and run cleatd salvage there", idAndName(m.GetId(), m.GetName()))
 			}
 		}
 	}})
+}
+
+// idAndName omits the name of a member that only the log knows.
+func idAndName(id uint64, name string) string {
+	if name == "" {
+		return fmt.Sprintf("%x", id)
+	}
+	return fmt.Sprintf("%x (%s)", id, name)
 }
 
 // waitNewCluster waits until the member serves another cluster than before.

@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package survivor ranks the members of a cluster that has lost its quorum. The advice of
+// cleatctl status and the refusal of a recovery both follow it, so that they agree.
+package survivor
+
+import (
+	"slices"
+
+	"github.com/cleatd/cleat/admin"
+)
+
+// IsCorrupt reports whether a member is known to be corrupt, whether it still runs or not.
+func IsCorrupt(m *admin.MemberStatus) bool {
+	return m.GetCorrupt() != nil || m.GetStatus().GetCorrupt()
+}
+
+// LogEnd returns the last entry of a member's log; zero if it is unknown.
+func LogEnd(m *admin.MemberStatus) (term, index uint64) {
+	if c := m.GetCorrupt(); c != nil {
+		return c.GetLastTerm(), c.GetLastIndex()
+	}
+	r := m.GetStatus().GetRaft()
+	return r.GetLastTerm(), r.GetLastIndex()
+}
+
+// Compare orders members by their logs. Of two equal logs, that of a corrupt member is less.
+func Compare(a, b *admin.MemberStatus) int {
+	rank := func(m *admin.MemberStatus) []uint64 {
+		term, index := LogEnd(m)
+		if IsCorrupt(m) {
+			return []uint64{term, index, 0}
+		}
+		return []uint64{term, index, 1}
+	}
+	return slices.Compare(rank(a), rank(b))
+}
+
+// Candidates returns those of all members that respond and may be the best to go on with.
+func Candidates(members []*admin.MemberStatus) []*admin.MemberStatus {
+	skipCorrupt := intactVoterHasAllWrites(members)
+	return slices.DeleteFunc(slices.Clone(members), func(m *admin.MemberStatus) bool {
+		return m.GetStatus() == nil && m.GetCorrupt() == nil || skipCorrupt && IsCorrupt(m)
+	})
+}
+
+// intactVoterHasAllWrites reports whether an intact one of exactly two voters responds. A commit
+// needs both, so whatever only another member's log has was never acknowledged. That does not
+// hold if a third member could become a voter: the other voter may have promoted it, and
+// committed with it, without this one. A permanent learner is never promoted.
+func intactVoterHasAllWrites(members []*admin.MemberStatus) bool {
+	voters, intact := 0, false
+	for _, m := range members {
+		switch {
+		case m.GetLearner() && m.GetLearnerForGood():
+		case m.GetLearner(), m.GetAnnounced():
+			return false
+		default:
+			voters++
+			_, index := LogEnd(m)
+			intact = intact || index > 0 && !IsCorrupt(m) && !m.GetStatus().GetRaft().GetIncomplete()
+		}
+	}
+	return voters == 2 && intact
+}
