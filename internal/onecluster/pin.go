@@ -12,6 +12,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/stats"
 
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/rpcerror"
@@ -45,13 +46,16 @@ func headerOf(response any) *pb.ResponseHeader {
 // Pin keeps a connection with the cluster that responds first. etcd's client reconnects and
 // resumes its watches by itself, whichever cluster has the address by then. With a Pin, a
 // response of another cluster fails its call with a [ChangedError] and never reaches the
-// caller. The request has taken effect in that cluster all the same.
+// caller. After a lost connection, it asks for the ID before it sends a put or a transaction.
+// Any other request has taken effect in that cluster all the same, and so has a write through a
+// proxy that keeps the connection.
 //
 // It is safe for concurrent use.
 type Pin struct {
 	cluster atomic.Uint64
 	changed chan ChangedError // has the first change that Run has not seen yet
 	seen    witnesses
+	lost    losses
 }
 
 // NewPin returns a pin for one connection.
@@ -59,7 +63,44 @@ func NewPin() *Pin { return &Pin{changed: make(chan ChangedError, 1)} }
 
 // DialOptions returns the options with which the connection must be made.
 func (p *Pin) DialOptions() []grpc.DialOption {
-	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(p.interceptUnary), grpc.WithChainStreamInterceptor(p.interceptStream)}
+	return []grpc.DialOption{
+		grpc.WithChainUnaryInterceptor(p.interceptUnary), grpc.WithChainStreamInterceptor(p.interceptStream),
+		grpc.WithStatsHandler(&p.lost),
+	}
+}
+
+// losses is a [stats.Handler] that counts the connections that have ended.
+type losses struct {
+	count   atomic.Int64
+	checked atomic.Int64 // the count before the last successful checkBeforeWrite
+}
+
+func (*losses) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context   { return ctx }
+func (*losses) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
+func (*losses) HandleRPC(context.Context, stats.RPCStats)                         {}
+
+func (l *losses) HandleConn(_ context.Context, event stats.ConnStats) {
+	if _, ended := event.(*stats.ConnEnd); ended {
+		l.count.Add(1)
+	}
+}
+
+// checkBeforeWrite returns a [ChangedError] if the connection was lost, and another cluster
+// responds now. If none responds, the write fails with the reason.
+func (p *Pin) checkBeforeWrite(ctx context.Context, conn grpc.ClientConnInterface) error {
+	lost := p.lost.count.Load()
+	if lost == p.lost.checked.Load() {
+		return nil
+	}
+	list, _ := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{}, unpinned{}, grpc.WaitForReady(true))
+	if list == nil {
+		return nil
+	}
+	if err := p.check(list); err != nil {
+		return err
+	}
+	p.lost.checked.Store(lost)
+	return nil
 }
 
 // Proof reports whether a command can resume in the cluster behind other, whose calls reach
@@ -154,6 +195,11 @@ func (c otherConn) Invoke(ctx context.Context, method string, request, response 
 
 func (p *Pin) interceptUnary(ctx context.Context, method string, request, response any, conn *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+	if method == pb.KV_Put_FullMethodName || method == pb.KV_Txn_FullMethodName {
+		if err := p.checkBeforeWrite(ctx, conn); err != nil {
+			return err
+		}
+	}
 	err := invoke(ctx, method, request, response, conn, options...)
 	isProof := slices.ContainsFunc(options, func(o grpc.CallOption) bool { _, is := o.(unpinned); return is })
 	if err != nil || isProof || method == pb.Auth_Authenticate_FullMethodName { // a proof may need a new token
@@ -163,6 +209,7 @@ func (p *Pin) interceptUnary(ctx context.Context, method string, request, respon
 		return err
 	}
 	p.seen.note(request, response)
+	p.seen.sampleOnce(ctx, conn, headerOf(response))
 	return nil
 }
 

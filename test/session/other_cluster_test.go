@@ -127,26 +127,68 @@ func TestMakeMirror_StaysWithItsSource(t *testing.T) {
 			copy.awaitValue(t, "k", "2")
 			lose(t, source, restore)
 			awaitExit(t, mirror, 1, otherCluster)
-			if got := copy.must(t, "get k --from-key"); got != "k\n2\n" || strings.Contains(mirror.String(), "continue with") {
+			if got := copy.must(t, "get k --from-key"); got != "k\n2\n" || !strings.Contains(mirror.String(), "have lost nothing, continue with --rev") {
 				t.Errorf("the copy has %q, and the mirror has printed %s", got, mirror)
 			}
 		})
 	}
 }
 
+func TestMakeMirror_ResumesWithoutItsNewestChange(t *testing.T) {
+	t.Parallel()
+	for name, flag := range map[string]string{"it is compacted": "--prefix=/p/", "there is none": "--prefix=/p/new"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			source, copy := startPlace(t, "put /p/k 1", "put x 1", "put x 2", "compaction 4"), startCleatd(t)
+			source.background(t, "make-mirror", flag, "unix://"+copy.socket)
+			source.awaitOutput(t, "watchers", "/p/")
+			source.recover(t)
+			source.must(t, "put /p/new 2")
+			copy.awaitValue(t, "/p/new", "2")
+		})
+	}
+}
+
 func TestMakeMirror_StaysWithItsDestination(t *testing.T) {
 	t.Parallel()
-	source, copy := startPlace(t, "put k 1"), startPlace(t)
-	mirror := source.background(t, "make-mirror", "unix://"+copy.socket)
-	copy.awaitValue(t, "k", "1")
-	source.must(t, "put k 2") // so the first put has had its response
-	copy.awaitValue(t, "k", "2")
-	copy.replace(t)
-	source.must(t, "put later 1")
-	awaitOutput(t, mirror, "cleatctl: write to the destination") // a put in flight may fail for the restart
-	if code := mirror.Wait(); code != 1 {
-		t.Errorf("exit code %d", code)
+	for name, lose := range map[string]func(t *testing.T, copy *place, restore func()){
+		"a new cluster":   func(t *testing.T, copy *place, _ func()) { copy.replace(t) },
+		"an older backup": func(_ *testing.T, _ *place, restore func()) { restore() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			source, copy := startPlace(t, "put k 1"), startPlace(t)
+			mirror := source.background(t, "make-mirror", "unix://"+copy.socket)
+			copy.awaitValue(t, "k", "1")
+			restore := copy.backUp(t)
+			copy.recover(t)
+			for _, value := range []string{"2", "3"} { // so the first of them has had its response
+				source.must(t, "put k "+value)
+				copy.awaitValue(t, "k", value)
+			}
+			lose(t, copy, restore)
+			source.must(t, "put later 1")
+			awaitExit(t, mirror, 1, "cleatctl: write to the destination") // a put in flight may fail for the restart
+			if got := copy.must(t, "get later"); got != "" {
+				t.Errorf("the other cluster has %q", got)
+			}
+		})
 	}
+}
+
+func TestRender_RecognizesItsClusterByOtherKeys(t *testing.T) {
+	t.Parallel()
+	p := startPlace(t, "put other 1", "put other 2")
+	restore := p.backUp(t)
+	file := filepath.Join(p.dir, "out")
+	save(t, p.dir, "t", `={{getv "/a" "none"}}`)
+	renderer := p.background(t, "render", filepath.Join(p.dir, "t"), file)
+	awaitContent(t, file, "=none")
+	restore()
+	p.must(t, "put /a 1")
+	awaitContent(t, file, "=1")
+	p.replace(t, "put other unrelated")
+	awaitExit(t, renderer, 3, otherCluster)
 }
 
 func TestRender_StaysWithItsCluster(t *testing.T) {

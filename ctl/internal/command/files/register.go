@@ -3,11 +3,9 @@
 package files
 
 import (
-	"sync"
 	"time"
 
 	"github.com/urfave/cli/v2"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
@@ -65,11 +63,7 @@ func registerService(c *cli.Context) error {
 			terminal.Note(c, "%v", err)
 		}
 	}
-	sample := sync.OnceFunc(func() { sampleKeys(s) })
-	r.Added = func() {
-		sample()
-		report(true, "", "Registered")
-	}
+	r.Added = func() { report(true, "", "Registered") }
 	r.Removed = func(err error) {
 		reason := ""
 		if err != nil {
@@ -86,16 +80,6 @@ func registerService(c *cli.Context) error {
 	ctx, stop := connect.Interruptible(c)
 	defer stop()
 	return s.Stay(ctx, r.Run)
-}
-
-// sampleKeys shows the session some keys by which it recognizes a restore of the cluster: a
-// backup that is older than the registration has neither its record nor its lease.
-func sampleKeys(s *connect.Lasting) {
-	ctx, cancel := connect.WithTimeout(s.CLI.Context, s.CLI)
-	defer cancel()
-	const enough = 100
-	// Registering needs no permission to read.
-	_, _ = s.Get(ctx, "", clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithLimit(enough))
 }
 
 // registrationState is a change of the record in JSON.

@@ -40,7 +40,7 @@ func makeMirrorCommand() *cli.Command {
 seconds. Leases are not mirrored, and keys that exist only at the destination are
 kept. The changes of one revision appear at the destination together, unless they exceed
 --max-txn-ops or the destination's max-request-bytes. It exits if the source or the
-destination becomes another cluster, unless the new source has the last mirrored change.
+destination becomes another cluster, unless that one has lost no mirrored change.
 
 Examples:
   cleatctl make-mirror 10.1.0.1:2379 --dest-cacert=ca.crt --dest-cert=a.crt --dest-key=a.key
@@ -82,18 +82,20 @@ func destinationDialer(c *cli.Context) (connect.Dialer, error) {
 }
 
 type mirrorJob struct {
-	from, to   *clientv3.Client
-	prefix     string        // of the source's keys
-	destPrefix string        // replaces prefix at the destination
-	maxOps     int           // operations of a transaction
-	timeout    time.Duration // of a request
+	from, to       *clientv3.Client
+	fromPin, toPin *onecluster.Pin
+	prefix         string        // of the source's keys
+	destPrefix     string        // replaces prefix at the destination
+	maxOps         int           // operations of a transaction
+	timeout        time.Duration // of a request
 
 	total atomic.Int64 // keys put and deleted so far
 	done  int64        // the last revision of the source that is complete at the destination
 
-	next    int64           // the revision from which to watch; zero until the keys are copied
+	copied  bool            // the existing keys need no copy, or no further one
+	next    int64           // the revision from which to watch; zero until the copy has begun
 	newest  *clientv3.Event // the newest change that the destination may have
-	running sync.WaitGroup  // run, which alone writes done, next and newest
+	running sync.WaitGroup  // run, which alone writes done, copied, next and newest
 }
 
 func makeMirror(c *cli.Context) error {
@@ -110,7 +112,8 @@ func makeMirror(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	here.Pin, destination.Pin = onecluster.NewPin(), onecluster.NewPin()
+	m.fromPin, m.toPin = onecluster.NewPin(), onecluster.NewPin()
+	here.Pin, destination.Pin = m.fromPin, m.toPin
 	here.Remember(c)
 	destination.RememberAs(c, "destination")
 	if m.to, err = destination.Connect(c); err != nil {
@@ -123,17 +126,26 @@ func makeMirror(c *cli.Context) error {
 	defer m.from.Close()
 	defer connect.InBackground(c.Context, func(ctx context.Context) { m.printTotals(ctx, c) })()
 	if c.Int64("rev") > 1 {
-		m.next = c.Int64("rev")
+		m.copied, m.next = true, c.Int64("rev")
 	}
-	err = here.Pin.Run(c.Context, m.from.ActiveConnection(), m.hasNewest, m.run)
+	err = m.fromPin.Run(c.Context, m.from.ActiveConnection(), m.sourceContinues, m.run)
 	if errors.As(err, new(onecluster.ChangedError)) {
-		return fmt.Errorf("%w: the mirror cannot resume, and the destination may have the last copy of lost keys; "+
-			"check both clusters before you mirror again, without --rev", err)
+		return m.explainChange(err)
 	}
 	if m.done > 0 {
 		err = fmt.Errorf("%w; the mirror is complete up to revision %d: continue with --rev %d", err, m.done, m.done+1)
 	}
 	return err
+}
+
+func (m *mirrorJob) explainChange(err error) error {
+	resume := "mirror again"
+	if m.copied {
+		resume = fmt.Sprintf("continue with --rev %d", m.next)
+	}
+	return fmt.Errorf("%w: the mirror cannot resume, and the destination may have the last copy of lost keys; "+
+		"if both clusters are the right ones and have lost nothing, %s; otherwise mirror to an empty prefix, "+
+		"because a new copy deletes no keys", err, resume)
 }
 
 func newMirror(c *cli.Context) (*mirrorJob, error) {
@@ -161,19 +173,15 @@ func (m *mirrorJob) printTotals(ctx context.Context, c *cli.Context) {
 }
 
 // run copies the existing keys, unless it is known where to start, and then follows the
-// changes until an error. It is called again for a source that hasNewest has accepted.
+// changes until an error. It is called again for a source that sourceContinues has accepted.
 func (m *mirrorJob) run(ctx context.Context) error {
 	m.running.Add(1)
 	defer m.running.Done()
-	if m.newest != nil { // the histories may differ from there on
-		m.next = min(m.next, m.newest.Kv.ModRevision+1)
-	}
-	if m.next == 0 {
-		copied, err := m.copy(ctx)
-		if err != nil {
-			return err
-		}
-		m.next = copied + 1
+	if m.copied {
+		// A watch shows the pin nothing by which it recognizes the source. It also reports any failure.
+		_, _ = m.do(ctx, m.from, clientv3.OpGet(cmp.Or(m.prefix, "\x00"), clientv3.WithCountOnly()))
+	} else if err := m.copy(ctx); err != nil {
+		return err
 	}
 	for r := range m.from.Watch(ctx, m.prefix, clientv3.WithPrefix(), clientv3.WithRev(m.next)) {
 		if err := r.Err(); err != nil {
@@ -186,31 +194,67 @@ func (m *mirrorJob) run(ctx context.Context) error {
 	return errors.New("the source closed the watch")
 }
 
-// hasNewest is the proof that another source continues the mirror: it has made the newest
-// mirrored change at the same revision. A source that has lost that change would skip others
-// that reuse its revision, and would overwrite what may be the last copy.
-func (m *mirrorJob) hasNewest(ctx context.Context, source grpc.ClientConnInterface) (bool, error) {
+// sourceContinues is the proof that another source continues the mirror. A source that has lost
+// a mirrored change would skip others that reuse its revision, and would overwrite what may be
+// the last copy.
+//
+// The newest mirrored change settles that. If there is none, or it is compacted, the source
+// must have lost nothing that the pin has seen, and must not contradict that change.
+func (m *mirrorJob) sourceContinues(ctx context.Context, source grpc.ClientConnInterface) (bool, error) {
 	m.running.Wait() // it mirrors what the former source has sent, and then fails
-	newest := m.newest
-	if newest == nil {
-		return false, nil
+	if m.newest == nil {
+		return m.fromPin.LostNothing(ctx, source, m.prefix)
 	}
-	read := func(revision int64) ([]*mvccpb.KeyValue, error) {
-		r, err := pb.NewKVClient(source).Range(ctx, &pb.RangeRequest{Key: newest.Kv.Key, Revision: revision})
-		return r.GetKvs(), err
+	made, err := m.madeNewest(ctx, source)
+	if made { // the histories may differ from there on
+		m.next = min(m.next, m.newest.Kv.ModRevision+1)
 	}
-	after, err := read(newest.Kv.ModRevision)
-	if errors.Is(rpctypes.Error(err), rpctypes.ErrFutureRev) {
-		return false, nil
+	if !isCompacted(err) {
+		return made, err
 	}
-	if err != nil {
+	kept, err := m.keptNewest(ctx, source, max(m.next-1, m.newest.Kv.ModRevision))
+	if !kept && !isCompacted(err) { // if changes are missing by a compaction, the watch says so
 		return false, err
 	}
-	if newest.Type == mvccpb.Event_PUT {
-		return len(after) == 1 && proto.Equal(after[0], newest.Kv), nil
+	return m.fromPin.LostNothing(ctx, source, m.prefix)
+}
+
+// madeNewest reports whether the source has made the newest change at the same revision.
+func (m *mirrorJob) madeNewest(ctx context.Context, source grpc.ClientConnInterface) (bool, error) {
+	kept, err := m.keptNewest(ctx, source, m.newest.Kv.ModRevision)
+	if !kept || m.newest.Type == mvccpb.Event_PUT {
+		return kept, err
 	}
-	before, err := read(newest.Kv.ModRevision - 1)
-	return len(before) == 1 && len(after) == 0, err
+	deletedBefore, err := m.keptNewest(ctx, source, m.newest.Kv.ModRevision-1)
+	return !deletedBefore && err == nil, err
+}
+
+// keptNewest reports whether the source has a revision, and in it the result of the newest change.
+func (m *mirrorJob) keptNewest(ctx context.Context, source grpc.ClientConnInterface, revision int64) (bool, error) {
+	r, err := pb.NewKVClient(source).Range(ctx, &pb.RangeRequest{Key: m.newest.Kv.Key, Revision: revision})
+	switch {
+	case errors.Is(rpctypes.Error(err), rpctypes.ErrFutureRev):
+		return false, nil
+	case err != nil:
+		return false, err
+	case m.newest.Type == mvccpb.Event_DELETE:
+		return len(r.Kvs) == 0, nil
+	}
+	return len(r.Kvs) == 1 && proto.Equal(r.Kvs[0], m.newest.Kv), nil
+}
+
+func isCompacted(err error) bool { return errors.Is(rpctypes.Error(err), rpctypes.ErrCompacted) }
+
+// write sends a request to the destination, and again to a cluster that has replaced it
+// without a loss. Repeating puts and deletions does not change their result.
+func (m *mirrorJob) write(ctx context.Context, op clientv3.Op) error {
+	continues := func(ctx context.Context, other grpc.ClientConnInterface) (bool, error) {
+		return m.toPin.LostNothing(ctx, other, m.destPrefix)
+	}
+	return m.toPin.Run(ctx, m.to.ActiveConnection(), continues, func(ctx context.Context) error {
+		_, err := m.do(ctx, m.to, op)
+		return err
+	})
 }
 
 // do sends one request. Its deadline starts when there is a connection: a mirror outlasts
@@ -225,9 +269,10 @@ func (m *mirrorJob) do(ctx context.Context, to *clientv3.Client, op clientv3.Op)
 // mirrorPageKeys is how many keys copy reads at once, unless the source finds that too large.
 const mirrorPageKeys = 1000
 
-// copy copies the keys of one revision, which it returns. It puts each key in a request
-// of its own, because a value may be as large as a request allows.
-func (m *mirrorJob) copy(ctx context.Context) (revision int64, err error) {
+// copy copies the keys of the revision before m.next, or of the present one. It puts each key
+// in a request of its own, because a value may be as large as a request allows.
+func (m *mirrorJob) copy(ctx context.Context) error {
+	revision := max(m.next-1, 0)
 	from, end := cmp.Or(m.prefix, "\x00"), clientv3.GetPrefixRangeEnd(m.prefix)
 	var newest *mvccpb.KeyValue
 	for keys := int64(mirrorPageKeys); ; {
@@ -237,13 +282,14 @@ func (m *mirrorJob) copy(ctx context.Context) (revision int64, err error) {
 			continue
 		}
 		if err != nil {
-			return 0, fmt.Errorf("read the source: %w", err)
+			return fmt.Errorf("read the source: %w", err)
 		}
 		page := reply.Get()
 		revision = cmp.Or(revision, page.Header.GetRevision())
+		m.next = revision + 1
 		for _, record := range page.Kvs {
-			if _, err := m.do(ctx, m.to, clientv3.OpPut(m.name(record.GetKey()), string(record.GetValue()))); err != nil {
-				return 0, fmt.Errorf("put %q at the destination: %w", record.GetKey(), err)
+			if err := m.write(ctx, clientv3.OpPut(m.name(record.GetKey()), string(record.GetValue()))); err != nil {
+				return fmt.Errorf("put %q at the destination: %w", record.GetKey(), err)
 			}
 			m.total.Add(1)
 			from = string(record.GetKey()) + "\x00"
@@ -255,7 +301,8 @@ func (m *mirrorJob) copy(ctx context.Context) (revision int64, err error) {
 			if newest != nil {
 				m.newest = &clientv3.Event{Type: mvccpb.Event_PUT, Kv: newest}
 			}
-			return revision, nil
+			m.copied = true
+			return nil
 		}
 		keys = min(2*keys, mirrorPageKeys)
 	}
@@ -263,7 +310,7 @@ func (m *mirrorJob) copy(ctx context.Context) (revision int64, err error) {
 
 // commit writes operations in one transaction, or in halves if the destination refuses its size.
 func (m *mirrorJob) commit(ctx context.Context, ops []clientv3.Op) error {
-	_, err := m.do(ctx, m.to, clientv3.OpTxn(nil, ops, nil))
+	err := m.write(ctx, clientv3.OpTxn(nil, ops, nil))
 	if half := len(ops) / 2; half > 0 && (errors.Is(err, rpctypes.ErrRequestTooLarge) || rpcerror.TooLarge(err)) {
 		if err := m.commit(ctx, ops[:half]); err != nil {
 			return err
