@@ -38,7 +38,7 @@ type archiver struct {
 	newest *chain.Object // that can be restored; may be nil
 	lost   string        // why newest is nil, unless this is the cluster's first base
 
-	unused  bool           // see Service.Unused
+	unused  bool           // see errUnused
 	looked  time.Time      // when the last step began
 	lacked  uint64         // the entry after the chain's end, if that step found it behind
 	written chain.Position // the end of this member's last object
@@ -118,7 +118,8 @@ func (a *archiver) step(ctx context.Context) error {
 	if a.looked, a.lacked = time.Now(), 0; a.Node.Status().Replaying && !a.catchUp(ctx) {
 		return errNoQuorum
 	}
-	if a.unused = a.Store.Revision() == 1 && a.Unused != nil && a.Unused(ctx); a.unused {
+	a.unused = a.Machine.Loading() || a.Store.Revision() == 1 && a.Unused != nil && a.Unused(ctx)
+	if a.unused {
 		return nil
 	}
 	if err := a.look(ctx); err != nil {

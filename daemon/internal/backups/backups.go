@@ -97,7 +97,7 @@ func (s *Service) Run(ctx context.Context, r prometheus.Registerer) error {
 				if s.Node.Status().Replaying {
 					return cmp.Or(s.Node.AwaitReadIndex(ctx), errReplayed)
 				}
-				if s.Store.Revision() == 1 && s.Unused != nil && (s.Unused(ctx) || ctx.Err() != nil) {
+				if s.Machine.Loading() || s.Store.Revision() == 1 && s.Unused != nil && (s.Unused(ctx) || ctx.Err() != nil) {
 					return errUnused
 				}
 				_, err := s.Save(ctx, c, new(atomic.Int64), new(atomic.Int64))

@@ -158,7 +158,7 @@ func (a *archiver) publish() {
 		if a.newest != nil {
 			on.status.Chain, on.status.Newest, on.index = a.chain.ID, a.newest.Moment, a.newest.To.Index
 		}
-		if a.unused && a.Store.Revision() == 1 {
+		if a.unused && (a.Store.Revision() == 1 || a.Machine.Loading()) {
 			on.index = change
 		}
 		on.changes = append(on.changes, seenChange{change, now})

@@ -43,8 +43,8 @@ type schedule struct {
 // be due any more.
 var errReplayed = errors.New("the log was replayed")
 
-// errUnused: there is nothing to save yet. A machine that has not joined its cluster would
-// otherwise add the backups of a second one to a shared folder.
+// errUnused: there is nothing to save yet, as during the first load of a second site. A machine
+// that has not joined its cluster would otherwise add the backups of a second one to a shared folder.
 var errUnused = errors.New("the cluster has stored nothing")
 
 const (

@@ -36,6 +36,10 @@ func (s *Service) TakeSnapshot(ctx context.Context) (_ *PacedSnapshot, revision 
 	if s.Node.Status().Replaying && !s.catchUp(ctx) && s.Node.Status().Replaying {
 		return nil, 0, s.errNotReplayed()
 	}
+	if s.Machine.Loading() && !s.State.Salvages() { // a salvaged member can neither finish the load nor take over
+		return nil, 0, status.Error(codes.FailedPrecondition, "cleat: the first load from this cluster's source is not complete, "+
+			"so data may be missing: wait for cleatctl follow, or take over first")
+	}
 	select {
 	case s.snapshotSlot <- struct{}{}:
 		defer func() { <-s.snapshotSlot }()
