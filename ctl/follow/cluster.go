@@ -52,7 +52,9 @@ func (f *Follower) connect(ctx context.Context) (*admin.FollowState, error) {
 		return nil, err
 	}
 	if recorded := cmp.Or(state.Successor, state.Source); recorded != 0 && recorded != id {
-		return nil, refusal{fmt.Errorf("this cluster follows cluster %x, and the source is cluster %x: check --from or --context", recorded, id)}
+		return nil, refusal{fmt.Errorf("this cluster follows cluster %x, and the source is cluster %x: check --from or --context; "+
+			"if the source was recovered or restored while follow did not run, save a snapshot of this cluster, "+
+			"then follow again with an empty one", recorded, id)}
 	}
 	f.id = cmp.Or(state.Source, id)
 	return state, nil
@@ -69,6 +71,9 @@ func (f *Follower) followSuccessor(ctx context.Context, changed changedSource) e
 		// The cause is only text: a divergence would be recorded against the former source.
 		return refusal{fmt.Errorf("%v, and this cluster cannot resume from it: %v", changed, err)}
 	}
+	if IsExhaustion(err) {
+		return err
+	}
 	if err == nil {
 		_, err = f.send(ctx, &admin.ReplayRequest{Successor: changed.To})
 	}
@@ -82,6 +87,9 @@ func (f *Follower) followSuccessor(ctx context.Context, changed changedSource) e
 	return nil
 }
 
+// checkContinues loads a snapshot if the source has compacted this cluster's revision, and the
+// member then compares what is left of it. That may be nothing, so a common key must first show
+// that the clusters are related.
 func (f *Follower) checkContinues(ctx context.Context) error {
 	if err := f.checkNotBehind(ctx); err != nil {
 		return err
@@ -93,7 +101,16 @@ func (f *Follower) checkContinues(ctx context.Context) error {
 	if state.Revision <= 1 {
 		return refusal{errors.New("there are no keys to compare: follow again with an empty cluster")}
 	}
-	return f.compareKeys(ctx, state.Revision)
+	err = f.compareKeys(ctx, state.Revision)
+	if !errors.Is(err, errSourceCompacted) {
+		return err
+	}
+	related, err := onecluster.ShareKeys(ctx, f.hereConn(), f.sourceConn())
+	if !related {
+		return cmp.Or(err, errSourceCompacted)
+	}
+	_ = f.reportCompacted() // it only asks for the reload
+	return f.reload(ctx)
 }
 
 // confirmedState is the state of this cluster after a linearizable read, which needs a quorum.

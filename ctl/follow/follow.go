@@ -45,6 +45,9 @@ const (
 	// for one.
 	hashInterval = time.Minute
 	retryDelay   = time.Second
+	// refusalTime is how long the source has to refuse a snapshot before the cluster begins to
+	// follow it, and so to refuse clients.
+	refusalTime = time.Second
 )
 
 // Follower follows one source.
@@ -271,9 +274,11 @@ func (f *Follower) reload(ctx context.Context) error {
 }
 
 // load imports a snapshot of the source. Its size is unknown, so the deadline is for
-// each part.
+// each part. The snapshot has all that the source had when it was asked, so it confirms the
+// lag, even if the next one is due at once.
 func (f *Follower) load(ctx context.Context) (_ *admin.FollowState, err error) {
-	member, err := f.dialCurrentMember(ctx)
+	asked := time.Now()
+	member, revision, err := f.dialCurrentMember(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -298,19 +303,18 @@ func (f *Follower) load(ctx context.Context) (_ *admin.FollowState, err error) {
 	}
 	count, end := f.Loading()
 	defer end()
-	part, first := make([]byte, partBytes), f.id
+	begin := sync.OnceFunc(func() { _ = to.Send(&admin.LoadRequest{Source: f.id}) }) // CloseAndRecv returns why
+	defer time.AfterFunc(refusalTime, begin).Stop()
+	part := make([]byte, partBytes)
 	for {
 		n, err := io.ReadFull(from, part)
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
+		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
 			return nil, fmt.Errorf("get a snapshot of the source: %w", err)
 		}
-		if to.Send(&admin.LoadRequest{Source: first, Data: part[:n]}) != nil {
+		begin()
+		if n == 0 || to.Send(&admin.LoadRequest{Data: part[:n]}) != nil {
 			break // CloseAndRecv returns why
 		}
-		first = 0
 		stalled.Reset(f.slowTimeout())
 		_, _ = count.Write(part[:n]) // cannot fail
 	}
@@ -322,6 +326,9 @@ func (f *Follower) load(ctx context.Context) (_ *admin.FollowState, err error) {
 		return nil, refuse(err)
 	case codes.ResourceExhausted:
 		return nil, exhaustion{err}
+	}
+	if err == nil && state.Revision >= revision { // otherwise a proxy has passed the calls to different members
+		_ = f.confirmLag(ctx, asked) // reportLag tries again, and reports a failure
 	}
 	return state, err
 }

@@ -99,13 +99,21 @@ func (f *Follower) recordDivergence(ctx context.Context, cause error) {
 	}
 }
 
-// checkBeforeLoad is checkSameHistory, except that a source which has lost changes before
-// must prove that it has them again.
+// checkBeforeLoad is checkSameHistory, except that it also compares the users, and that a
+// source which has lost changes before must prove that it has them again.
 func (f *Follower) checkBeforeLoad(ctx context.Context, state *admin.FollowState) error {
 	err := f.checkSameHistory(ctx, state.Revision)
 	if errors.Is(err, errSourceCompacted) && state.Diverged {
 		return refusal{errors.New("the source has lost changes earlier, and has compacted since; this cluster may have the last copy: " +
 			"save a snapshot of it, then follow again with an empty cluster; or stop the source for good, and use cleatctl follow --take-over --force")}
+	}
+	if err != nil && !errors.Is(err, errSourceCompacted) {
+		return err
+	}
+	// The member refuses a snapshot with older users too, but cannot tell a loss from a member that lags.
+	_, failed := f.usersDiffer(ctx)
+	if failed != nil && status.Code(failed) != codes.Unimplemented { // etcd 3.4
+		return failed
 	}
 	return err
 }

@@ -24,12 +24,18 @@ func (f *Follower) reportLag(ctx context.Context) {
 			err = f.awaitRevision(ctx, revision)
 		}
 		if err == nil {
-			_, err = f.send(ctx, &admin.ReplayRequest{Lag: durationpb.New(time.Since(asked))})
+			err = f.confirmLag(ctx, asked)
 		}
 		if err != nil && ctx.Err() == nil {
 			f.Report("The lag was not measured: %v", err)
 		}
 	}
+}
+
+// confirmLag records that the cluster has all that the source had at a time.
+func (f *Follower) confirmLag(ctx context.Context, at time.Time) error {
+	_, err := f.send(ctx, &admin.ReplayRequest{Lag: durationpb.New(time.Since(at))})
+	return err
 }
 
 // confirmLoss says what a take-over without the source loses, and lets the user decline.

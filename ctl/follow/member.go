@@ -15,31 +15,31 @@ import (
 	"github.com/cleatd/cleat/internal/backoff"
 )
 
-// dialCurrentMember returns a connection to one member of the source, for a snapshot. The
-// caller closes it.
+// dialCurrentMember returns a connection to one member of the source, for a snapshot, and the
+// source's revision. The caller closes the connection.
 //
 // A snapshot is a member's own state, however old, and does not name its cluster. So the member
 // must first serve a linearizable read: that shows its cluster, and that it has caught up. The
 // order is random, or a member that cannot make snapshots would be asked at every attempt.
-func (f *Follower) dialCurrentMember(ctx context.Context) (conn *grpc.ClientConn, err error) {
+func (f *Follower) dialCurrentMember(ctx context.Context) (conn *grpc.ClientConn, revision int64, err error) {
 	for began := time.Now(); ; _ = backoff.Sleep(ctx, pollInterval) {
 		endpoints := f.Source.Endpoints()
 		for _, i := range rand.Perm(len(endpoints)) {
-			conn, err = f.dialIfCurrent(ctx, endpoints[i])
+			conn, revision, err = f.dialIfCurrent(ctx, endpoints[i])
 			if err == nil || IsRefusal(err) {
-				return conn, err
+				return conn, revision, err
 			}
 		}
 		if !isMemberFailure(err) || ctx.Err() != nil || time.Since(began) >= f.timeout() {
-			return nil, fmt.Errorf("find a member of the source for a snapshot: %w", err)
+			return nil, 0, fmt.Errorf("find a member of the source for a snapshot: %w", err)
 		}
 	}
 }
 
-func (f *Follower) dialIfCurrent(ctx context.Context, endpoint string) (*grpc.ClientConn, error) {
+func (f *Follower) dialIfCurrent(ctx context.Context, endpoint string) (*grpc.ClientConn, int64, error) {
 	conn, err := f.Source.Dial(endpoint)
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), f.timeout())
 	defer cancel()
@@ -49,7 +49,7 @@ func (f *Follower) dialIfCurrent(ctx context.Context, endpoint string) (*grpc.Cl
 	}
 	if err != nil {
 		_ = conn.Close() // err is the reason
-		return nil, err
+		return nil, 0, err
 	}
-	return conn, nil
+	return conn, read.Header.GetRevision(), nil
 }

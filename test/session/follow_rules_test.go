@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -82,14 +83,51 @@ func TestFollow_RefusesASnapshotWithOlderUsers(t *testing.T) {
 
 func TestFollow_RefusesASourceThatHasLostOnlyUsers(t *testing.T) {
 	t.Parallel()
-	s := startSites(t, "put k v")
-	s.first.must(t, "role add lost")
-	s.second.followOnce(t, s.from)
-	s.revertFirst(t)
-	awaitExit(t, s.second.startFollow(t, s.from), 1, "older users and roles")
-	if got := s.second.must(t, "role list"); got != "lost\n" {
-		t.Errorf("the second site has the roles %q", got)
+	for name, afterwards := range map[string][]string{"idle": nil, "compacted": {"put x 1", "put x 2", "compaction 4"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := startSites(t, "put k v")
+			s.first.must(t, "role add lost")
+			s.second.followOnce(t, s.from)
+			s.revertFirst(t)
+			for _, line := range afterwards {
+				s.first.must(t, line)
+			}
+			awaitExit(t, s.second.startFollow(t, s.from), 1, "the source has older users and roles")
+			if got := s.second.must(t, "role list"); got != "lost\n" {
+				t.Errorf("the second site has the roles %q", got)
+			}
+		})
 	}
+}
+
+func TestFollow_ConfirmsTheLagWithALoad(t *testing.T) {
+	t.Parallel()
+	first, second := startCleatd(t), startCleatd(t)
+	f := newFollower(t, faultyClient(t, nil, "unix://"+first.socket), faultyClient(t, nil, "unix://"+second.socket))
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	f.Report = func(string, ...any) { stop() } // the first report follows the load
+	if err := f.Run(ctx); err != nil {
+		t.Fatal(err)
+	}
+	if state, err := second.followCalls(t).State(t.Context(), &admin.FollowStateRequest{}); err != nil || state.Loading {
+		t.Errorf("the state is %v, %v", state, err)
+	}
+}
+
+func TestFollow_LoadsFromARecoveredSourceThatHasCompacted(t *testing.T) {
+	t.Parallel()
+	first, second := startPlace(t, "put k 1"), startCleatd(t)
+	follower := second.startFollow(t, "unix://"+first.socket)
+	follower.Await(t, "Following cluster", 1)
+	follower.Signal(t, syscall.SIGSTOP)
+	first.recover(t)
+	for _, line := range []string{"put x 1", "put x 2", "compaction 4", "put k 2"} {
+		first.must(t, line)
+	}
+	follower.Signal(t, syscall.SIGCONT)
+	second.awaitValue(t, "k", "2")
 }
 
 func TestFollow_SaysThatTheFirstLoadIsNotComplete(t *testing.T) {
@@ -98,6 +136,10 @@ func TestFollow_SaysThatTheFirstLoadIsNotComplete(t *testing.T) {
 	second.mustLoad(t, first.saveSnapshot(t)) // it may be that of an empty member
 	if out, _, _ := second.ctl(t, "status"); !strings.Contains(out, "the first load from its source is not complete") {
 		t.Errorf("the status is\n%s", out)
+	}
+	_, stderr, _ := second.ctl(t, "snapshot save "+filepath.Join(t.TempDir(), "half.db"))
+	if !strings.Contains(stderr, "is not complete") {
+		t.Errorf("saving a snapshot printed %q", stderr)
 	}
 	if out := second.must(t, "follow --take-over --force"); !strings.Contains(out, "its first load is not complete") {
 		t.Errorf("the take-over printed %s", out)
