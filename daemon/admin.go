@@ -36,7 +36,6 @@ func (m *member) newAdminServer() *adminserver.Server {
 		Join:          m.handover().join,
 		LogInAgent:    m.handover().becomeAgent,
 		Recover:       m.recoverRunning,
-		CheckInvite:   m.refuseIfWiped,
 		Reload:        m.requestReload,
 		DeleteKept:    m.deleteKept,
 		CompleteStatus: func(s *admin.StatusResponse) {
@@ -71,9 +70,12 @@ func (m *member) loadingNotices() []*admin.Notice {
 
 // registerAdmin adds the services of the Unix socket that are for root only.
 func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
+	if refusal := m.refuseIfWiped(); refusal != nil {
+		r = wipedRegistrar{r, refusal}
+	}
 	m.adminServer.Register(r)
 	f := &adminserver.Follower{
-		Machine: m.machine, Authority: m.pki, Propose: m.proposeUnlessWiped, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve,
+		Machine: m.machine, Authority: m.pki, Propose: m.view.Node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve,
 	}
 	f.Register(r)
 	m.backups.Register(r)

@@ -69,7 +69,7 @@ type faults struct {
 	diskSpace     func(path string) (free, total int64, err error)
 	ignoreRemoval bool
 
-	skipListening  bool          // see checkStrayDials
+	skipListening  bool          // see listeningTime
 	foundingPeriod time.Duration // zero: the constant
 }
 

@@ -21,12 +21,15 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
@@ -248,7 +251,11 @@ func (m *testMember) join(by *admin.InviteResponse) uint64 {
 // joinWith is join with any request.
 func (m *testMember) joinWith(r *admin.JoinRequest) uint64 {
 	m.t.Helper()
-	joined, err := m.adminClient().Join(testContext(m.t), r)
+	calls, ctx := m.adminClient(), testContext(m.t)
+	joined, err := calls.Join(ctx, r)
+	for status.Code(err) == codes.Aborted && backoff.Sleep(ctx, 10*time.Millisecond) == nil { // as cleatctl: it may restart as a wiped member
+		joined, err = calls.Join(ctx, r)
+	}
 	if err != nil {
 		m.t.Fatal(err)
 	}

@@ -43,7 +43,7 @@ type member struct {
 	mayJoin bool // see checkInUse
 
 	strayDials      chan string // holds the remote address of one; see noteStrayDial
-	admitsDiscovery atomic.Bool // checkStrayDials has passed
+	admitsDiscovery atomic.Bool // checkFormerCluster has passed
 
 	// openState
 	storage
@@ -109,7 +109,7 @@ func (m *member) start(ctx, run context.Context) error {
 		{"create the certificates", func() error { return m.cancelOnFatal(ctx, m.openCertificates) }},
 		{"check whether to join a cluster", func() error { return m.checkInUse(ctx) }}, // before anybody can connect to a member that is alone
 		{"accept other members", m.acceptPeers},
-		{"check for a former cluster", func() error { return m.checkStrayDials(ctx, run) }},
+		{"check for a former cluster", func() error { return m.checkFormerCluster(ctx, run) }},
 		{"look for other restored members", func() error { return m.checkSiblings(ctx, run) }},
 		{"start background tasks", func() error { return m.startOutwardTasks(run) }},
 		{"start tracing", func() error { return m.openTracing(run) }},

@@ -87,7 +87,11 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 	for labels, count := range refused {
 		send(descRefused, float64(count), labels[:]...)
 	}
-	send(descOthers, float64(m.detector.Running()))
+	others := m.detector.Running()
+	if m.state.Withholds() { // it has found one, and no longer probes
+		others = 1
+	}
+	send(descOthers, float64(others))
 	if m.config().QuotaBytes > 0 {
 		send(descQuota, float64(m.config().QuotaBytes))
 	}

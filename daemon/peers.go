@@ -39,6 +39,7 @@ func (m *member) openPeers() {
 	join := adminserver.NewJoinServer(m.pki, m.joins.Check, adminserver.Discovery{
 		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(m.config()) }, Check: m.checkDiscovery,
 	}, m.log)
+	established := m.handover().isEstablished
 	m.peers.Start(m.pki, peer.Services{
 		HandleCall:       m.node.HandleCall,
 		HandleCheckpoint: m.node.ReceiveCheckpoint,
@@ -47,7 +48,7 @@ func (m *member) openPeers() {
 			admin.RegisterPeerActivityServer(r, m.activity)
 			repair.Register(r, m.repairs)
 		},
-		RegisterJoin:        func(r grpc.ServiceRegistrar) { join.Register(r); m.detector.Register(r) },
+		RegisterJoin:        func(r grpc.ServiceRegistrar) { join.Register(r); m.detector.Register(r, established) },
 		OnRefusedConnection: auditRefused(m.pki, listen.Peer),
 		OnStrayDial:         m.noteStrayDial,
 		OnRemoved:           func() { m.onRemoved(nil) },

@@ -8,8 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -20,23 +22,26 @@ import (
 	"github.com/cleatd/cleat/internal/backoff"
 )
 
-// A machine that has lost its data directory looks like a new one, and founds an empty cluster
-// at its old address. Clients on the socket, and those that trust cert-file, cannot tell the
-// difference. The old cluster can: its leader, or a candidate, keeps opening raft streams to
-// that address, and refuses the certificate there. All released versions do so.
+// A machine that has lost its data directory looks like a new one, and founds an empty cluster.
+// Clients on the socket, and those that trust cert-file, cannot tell the difference. There are
+// two signs of the cluster that they mean:
 //
-// A founder that sees such a dial restarts in the state lifecycle.Wiped. It deletes nothing,
-// so the writes that it has accepted move to kept/ at a join. The state does not expire,
-// because the dials also stop when the old cluster is down.
+//   - Its leader, or a candidate, keeps opening raft streams to the address of the lost member,
+//     and refuses the certificate there. All released versions do so. The dials end shortly after
+//     the removal of that member; an older leader continues for up to five minutes.
+//   - An established member of it responds at an address in the setting join.
 //
-// The dialer aborts the handshake before it shows a certificate, and the founder has lost the
-// CA that could verify one. So anybody can fake the dial, and an established member ignores it.
-// A member is established if
+// A founder that sees either restarts in the state lifecycle.Wiped. It deletes nothing, so the
+// writes that it has accepted move to kept/ at a join. The state does not expire, because the
+// signs also vanish when the old cluster is down.
 //
-//   - it was in use at its start, as after a restore,
-//   - an administrator has recovered it, which is the decision to keep the new cluster,
-//   - another member has joined it, or
-//   - it is in use, and has run for longer than foundingPeriod.
+// The founder lacks the CA that could verify the other side. So anybody can fake a sign, and an
+// established member ignores them. A member is established if
+//
+//   - another member has joined it,
+//   - an administrator has recovered it, which is the decision to keep the new cluster, or
+//   - it is in use, and its cluster has run for foundingPeriod since the last start at which it
+//     was unused. After a restore or an older version, no such start is recorded.
 
 const (
 	// foundingPeriod allows for members that boot later after a power loss, and for cached DNS
@@ -45,13 +50,17 @@ const (
 
 	// maxListening bounds the delay of a start that has a long election timeout.
 	maxListening = 3 * time.Second
+
+	// maxJoinProbeInterval is the longest pause between two looks at the addresses in join.
+	maxJoinProbeInterval = 4 * time.Second
 )
 
 // errWiped aborts the start of a member that has just written datadir.WipedNote.
 var errWiped = errors.New("another cluster expects its member at this address")
 
-const wipedAdvice = "to join that cluster, run cleatctl member remove for the lost member and cleatctl invite there, " +
-	"and the printed command here; if it is lost, stop its members and run cleatd restore; " +
+const wipedAdvice = "to join that cluster, run cleatctl invite there and the printed command here, " +
+	"after cleatctl member remove if it still lists a lost member; " +
+	"if it is lost, stop cleatd on its members and here, and run cleatd restore; " +
 	"to serve a new cluster here instead, run cleatctl recover --force-new-cluster"
 
 // noteStrayDial is called when a member of another cluster has dialed this one.
@@ -62,88 +71,123 @@ func (m *member) noteStrayDial(remote string) {
 	}
 }
 
-// checkStrayDials delays the start of a founder that is not established for as long as a
-// running cluster needs to dial it, so that no client gets a response before. It returns
-// errWiped if one does. Otherwise it leaves a task that waits for later dials.
-func (m *member) checkStrayDials(ctx, run context.Context) error {
+// checkFormerCluster looks for the signs before a founder that is not established serves. It
+// returns errWiped if there is one. Otherwise it leaves a task that waits for later ones.
+func (m *member) checkFormerCluster(ctx, run context.Context) error {
 	if m.state == lifecycle.Wiped {
 		m.log.Error("this member serves no data", "cause", m.facts.Wiped, "advice", wipedAdvice)
 	}
-	exposed, err := m.mayBeWiped(ctx)
-	if !exposed {
+	if !m.state.Replicates() || m.handover().isEstablished(ctx) {
 		m.admitsDiscovery.Store(true)
-		return err
+		return nil
 	}
-	if !m.faults.skipListening {
-		// A leader dials twice per election timeout, and a candidate at least once in two.
-		if err := backoff.Sleep(ctx, min(2*m.config().ElectionTimeout, maxListening)); err != nil {
+	listened := time.Now()
+	if m.handover().isUnused(ctx) {
+		err := m.dir.WriteNote(datadir.FoundingNote, m.machine.Uptime().String())
+		if err != nil && !datadir.IsDiskFull(err) {
 			return err
 		}
+		listened = listened.Add(m.listeningTime())
+	}
+	sign := m.signInJoin(ctx)
+	if err := backoff.Sleep(ctx, time.Until(listened)); err != nil {
+		return err
 	}
 	select {
 	case remote := <-m.strayDials:
-		if !m.hasPeers(m.node) {
-			return cmp.Or(m.noteWiped(remote), errWiped)
-		}
+		sign = m.signOfDial(remote)
 	default:
-		m.supervise(run, "check for a former cluster", m.awaitStrayDial)
 	}
+	if sign != "" && !m.hasPeers(m.node) {
+		return cmp.Or(m.noteWiped(sign), errWiped)
+	}
+	m.supervise(run, "check for a former cluster", m.awaitFormerCluster)
 	m.admitsDiscovery.Store(true)
 	return nil
 }
 
-// mayBeWiped reports whether a starting member is not established, and has an address at which
-// another cluster can expect a member. Nobody expects one at a port that the kernel chooses.
-func (m *member) mayBeWiped(ctx context.Context) (bool, error) {
+// listeningTime returns how long a running cluster needs to dial this member. A leader dials
+// twice per election timeout, and a candidate at least once in two. Nobody expects a member at
+// a port that the kernel chooses.
+func (m *member) listeningTime() time.Duration {
 	_, port, _ := net.SplitHostPort(m.config().PeerAddress(m.advertisedWith(m.config()))) // m.peers is nil without one
-	if m.peers == nil || port == "0" || !m.handover().isUnused(ctx) {
-		return false, nil
+	if m.peers == nil || port == "0" || m.faults.skipListening {
+		return 0
 	}
-	_, recovered, err := m.dir.ReadNote(datadir.RecoveredNote)
-	return !recovered && err == nil, err
+	return min(2*m.config().ElectionTimeout, maxListening)
 }
 
-// awaitStrayDial restarts the member as a wiped one, or returns once it is established.
-func (m *member) awaitStrayDial(ctx context.Context) error {
-	began := time.Now()
-	for {
+// isEstablished is false for a single member that cannot tell, as while it stops.
+func (h handover) isEstablished(ctx context.Context) bool {
+	_, recovered, _ := h.dir.ReadNote(datadir.RecoveredNote) // the detector stops the member if it is unreadable
+	if recovered || h.hasGrown() {
+		return true
+	}
+	return !h.isYoung() && !h.isUnused(ctx) && h.Node.AwaitReadIndex(ctx) == nil && ctx.Err() == nil
+}
+
+func (h handover) hasGrown() bool { return h.hasPeers(h.Node) || len(h.Machine.Members()) > 1 }
+
+// isYoung measures by the cluster's uptime, which outlasts a restart and needs no clock.
+func (h handover) isYoung() bool {
+	text, _, _ := h.dir.ReadNote(datadir.FoundingNote) // an unreadable note counts as none
+	unusedAt, err := time.ParseDuration(text)
+	return err == nil && max(h.Machine.Uptime()-unusedAt, 0) < cmp.Or(h.faults.foundingPeriod, foundingPeriod)
+}
+
+// awaitFormerCluster restarts the member as a wiped one, or returns once it is established.
+func (m *member) awaitFormerCluster(ctx context.Context) error {
+	h, pause := m.handover(), backoff.Delay{Min: time.Second, Max: maxJoinProbeInterval}
+	for sign := ""; ctx.Err() == nil; {
 		changed := m.machine.MembersChanged()
-		if m.hasPeers(m.node) || len(m.machine.Members()) > 1 {
-			return nil
+		if h.isEstablished(ctx) {
+			return m.dir.RemoveNote(datadir.FoundingNote) // so that it stays established if the others leave
 		}
+		if sign != "" && ctx.Err() == nil && m.lockOwner() == nil { // otherwise a join is in flight; if that fails, the next sign counts
+			defer m.joinLock.Unlock()
+			return m.restartAsWiped(sign)
+		}
+		sign = ""
 		select {
 		case <-ctx.Done():
-			return nil
 		case <-changed:
 		case remote := <-m.strayDials:
-			young := time.Since(began) < cmp.Or(m.faults.foundingPeriod, foundingPeriod)
-			if m.hasPeers(m.node) || !young && !m.handover().isUnused(ctx) {
-				return nil
-			}
-			if m.lockOwner() == nil { // otherwise a join is in flight; if that fails, the next dial counts
-				defer m.joinLock.Unlock()
-				return m.restartAsWiped(remote)
-			}
+			sign = m.signOfDial(remote)
+		case <-time.After(pause.Next()):
+			sign = m.signInJoin(ctx)
 		}
 	}
+	return nil
 }
 
-func (m *member) restartAsWiped(remote string) error {
-	if err := m.noteWiped(remote); err != nil {
+func (m *member) signOfDial(remote string) string {
+	host, _, _ := net.SplitHostPort(remote) // the port is not that of its listener
+	return fmt.Sprintf("a member of another one at %s expects its peer at %s", host, m.listeners.PeerAddress())
+}
+
+// signInJoin returns "" if there is none.
+func (m *member) signInJoin(ctx context.Context) string {
+	address := m.detector.EstablishedInJoin(ctx)
+	if address == "" {
+		return ""
+	}
+	return fmt.Sprintf("another one runs at %s, which the setting join names", address)
+}
+
+func (m *member) restartAsWiped(sign string) error {
+	if err := m.noteWiped(sign); err != nil {
 		return err
 	}
 	m.requestRestart(restart{"yielding to another cluster", func() error { return nil }})
 	return nil
 }
 
-func (m *member) noteWiped(remote string) error {
-	host, _, _ := net.SplitHostPort(remote) // the port is not that of its listener
-	return m.dir.WriteNote(datadir.WipedNote, fmt.Sprintf(
-		"this machine has founded a new cluster, but a member of another one at %s expects its peer at %s, "+
-			"so the machine has probably lost its data, and serves none", host, m.listeners.PeerAddress()))
+func (m *member) noteWiped(sign string) error {
+	return m.dir.WriteNote(datadir.WipedNote, "this machine has founded a new cluster, but "+sign+
+		", so the machine has probably lost its data or has yet to join, and serves none")
 }
 
-// refuseIfWiped returns the response of a wiped member to a request for data or an invitation.
+// refuseIfWiped returns the response of a wiped member to all requests but wipedMethods.
 func (m *member) refuseIfWiped() error {
 	if !m.state.Withholds() {
 		return nil
@@ -151,13 +195,33 @@ func (m *member) refuseIfWiped() error {
 	return status.Errorf(codes.Unavailable, "cleat: %s: %s", m.facts.Wiped, wipedAdvice)
 }
 
-// proposeUnlessWiped keeps cleatctl follow from loading, and then fencing, its source for a
-// member that serves nothing.
-func (m *member) proposeUnlessWiped(ctx context.Context, command []byte) ([]byte, error) {
-	if err := m.refuseIfWiped(); err != nil {
-		return nil, err
+// wipedMethods are the admin calls that report the state Wiped or lead out of it. Any other
+// would pass off the new cluster's certificates, tokens or backups as those of the old one.
+var wipedMethods = []string{
+	admin.Admin_Status_FullMethodName, admin.Admin_Join_FullMethodName, admin.Admin_LogInAgent_FullMethodName,
+	admin.Admin_Recover_FullMethodName, admin.Admin_Reload_FullMethodName, admin.Admin_DeleteKept_FullMethodName,
+}
+
+// wipedRegistrar registers services whose methods return refusal, except for wipedMethods.
+type wipedRegistrar struct {
+	next    grpc.ServiceRegistrar
+	refusal error
+}
+
+func (r wipedRegistrar) RegisterService(original *grpc.ServiceDesc, implementation any) {
+	service := *original
+	service.Methods, service.Streams = slices.Clone(service.Methods), slices.Clone(service.Streams)
+	for i, method := range service.Methods {
+		if !slices.Contains(wipedMethods, "/"+service.ServiceName+"/"+method.MethodName) {
+			service.Methods[i].Handler = func(any, context.Context, func(any) error, grpc.UnaryServerInterceptor) (any, error) {
+				return nil, r.refusal
+			}
+		}
 	}
-	return m.view.Node.Propose(ctx, command)
+	for i := range service.Streams {
+		service.Streams[i].Handler = func(any, grpc.ServerStream) error { return r.refusal }
+	}
+	r.next.RegisterService(&service, implementation)
 }
 
 // recoverRunning also accepts a wiped member, although its cluster of one has a quorum.

@@ -19,8 +19,11 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/internal/testca"
 )
 
@@ -56,8 +59,11 @@ func (m *testMember) servesNoData() {
 	if snapshot == nil {
 		_, snapshot = stream.Recv()
 	}
-	_, follow := m.member().proposeUnlessWiped(ctx, nil)
-	for name, err := range map[string]error{"read": read, "write": write, "invite": invite, "snapshot": snapshot, "follow": follow} {
+	_, follow := admin.NewFollowClient(conn).Replay(ctx, &admin.ReplayRequest{})
+	_, issue := m.adminClient().IssueCertificate(ctx, &admin.IssueCertificateRequest{})
+	for name, err := range map[string]error{
+		"read": read, "write": write, "invite": invite, "snapshot": snapshot, "follow": follow, "issue": issue,
+	} {
 		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), wipedFault) {
 			m.t.Errorf("%s: %v", name, err)
 		}
@@ -75,6 +81,7 @@ func (m *testMember) servesNoData() {
 func TestWiped_ServesNoDataUntilItJoins(t *testing.T) {
 	intact, wiped, lost := startWiped(t)
 	wiped.servesNoData()
+	must(t, want(wiped.metric("cleat_other_clusters"), 1))
 
 	intact.removeID(lost) // so that nobody dials any more
 	o := wiped.restartOptions()
@@ -86,7 +93,7 @@ func TestWiped_ServesNoDataUntilItJoins(t *testing.T) {
 	for err == nil {
 		_, err = save.Recv()
 	}
-	if status.Code(err) != codes.FailedPrecondition {
+	if status.Code(err) != codes.Unavailable {
 		t.Errorf("a backup: %v", err)
 	}
 
@@ -147,8 +154,8 @@ func (m *testMember) keepNewCluster() {
 func TestWiped_StaysDecidedWhileItIsEmptyAndDialed(t *testing.T) {
 	_, wiped, _ := startWiped(t)
 	wiped.keepNewCluster()
-	if exposed, err := wiped.member().mayBeWiped(testContext(t)); exposed || err != nil {
-		t.Errorf("the next dial would undo the decision: %v", err)
+	if !wiped.isEstablished() {
+		t.Error("the next dial would undo the decision")
 	}
 	wiped.mustPut("new", "v")
 }
@@ -157,10 +164,11 @@ func TestWiped_StartEndsInThatStateAfterAnEarlyDial(t *testing.T) {
 	m := startMember(t, advertisedOptions(t, "one"))
 	r := m.member() // a copy has no task that could receive the dial first
 	starting := &member{
-		tasks: r.tasks, view: r.view, node: r.node, peers: r.peers, pki: r.pki, detector: r.detector, strayDials: make(chan string, 1),
+		tasks: r.tasks, storage: storage{machine: r.machine}, state: r.state, view: r.view, node: r.node, peers: r.peers, pki: r.pki,
+		detector: r.detector, strayDials: make(chan string, 1),
 	}
 	starting.noteStrayDial("127.0.0.2:1")
-	if err := starting.checkStrayDials(testContext(t), testContext(t)); !errors.Is(err, errWiped) {
+	if err := starting.checkFormerCluster(testContext(t), testContext(t)); !errors.Is(err, errWiped) {
 		t.Errorf("the start goes on: %v", err)
 	}
 	if err := starting.checkDiscovery(testContext(t), &admin.DiscoverRequest{}); status.Code(err) != codes.Unavailable {
@@ -173,24 +181,69 @@ func TestWiped_NoDialStopsAnEstablishedMember(t *testing.T) {
 	o.faults.foundingPeriod = time.Nanosecond
 	old := startMember(t, o)
 	old.mustPut("k", "v")
-	for range 2 { // for its own task, and for the call below
-		old.member().strayDials <- "127.0.0.2:1"
-	}
+	old.member().noteStrayDial("127.0.0.2:1")
 	grown := startMember(t, advertisedOptions(t, "two"))
 	startMember(t, advertisedOptions(t, "three")).join(grown.invite(&admin.InviteRequest{}))
 	grown.member().noteStrayDial("127.0.0.2:1")
 	for _, m := range []*testMember{old, grown} {
-		must(t, m.member().awaitStrayDial(testContext(t)))
+		must(t, m.member().awaitFormerCluster(testContext(t)))
 		if exists(filepath.Join(m.d.dir.Path(), datadir.WipedNote)) {
 			t.Fatalf("%s stops", m.d.config().Name)
 		}
 	}
 
 	o = old.restartOptions()
+	o.faults.foundingPeriod = 0
 	must(t, old.shutdown())
-	if exposed, err := startMember(t, o).member().mayBeWiped(testContext(t)); exposed || err != nil {
-		t.Errorf("a member that starts with data heeds dials: %v", err)
+	if !startMember(t, o).isEstablished() {
+		t.Error("a restart has made it young again")
 	}
+}
+
+func (m *testMember) isEstablished() bool {
+	return m.member().handover().isEstablished(testContext(m.t))
+}
+
+func TestWiped_AWriteAndARestartDoNotEstablishIt(t *testing.T) {
+	o := advertisedOptions(t, "one")
+	runAlone(t, []Options{o}, 0)
+	m := startMember(t, o)
+	m.member().noteStrayDial("127.0.0.2:1")
+	m.awaitFinding(doctor.Fault, wipedFault)
+}
+
+func TestWiped_FindsAnEstablishedClusterInJoin(t *testing.T) {
+	options := equalOptions(t, "one", "two", "three", "four")
+	for i := range options {
+		options[i].Config.ClusterTokenFile = ""
+	}
+	runAlone(t, options)
+	one, two, three := startMember(t, options[0]), startMember(t, options[1]), startMember(t, options[2])
+	for _, m := range []*testMember{one, two, three} {
+		if sign := m.member().signInJoin(testContext(t)); sign != "" {
+			t.Fatalf("unused founders stop each other: %s", sign)
+		}
+	}
+	two.join(one.invite(&admin.InviteRequest{}))
+	two.awaitVoter()
+	startMember(t, options[3]).servesNoData()
+	three.awaitFinding(doctor.Fault, "which the setting join names, so "+wipedFault)
+}
+
+func TestWiped_FoundsAClusterOnceAllInJoinAreNew(t *testing.T) {
+	options := equalOptions(t, "one", "two")
+	alone := options[0]
+	alone.Config.Join = nil
+	m := startMember(t, alone)
+	must(t, m.member().noteWiped("a test says so"), m.shutdown())
+	token, err := credential.ClusterToken(&options[1].Config)
+	must(t, err)
+	l, err := net.Listen("tcp", options[1].Config.ListenPeer)
+	must(t, err)
+	stop, err := adminserver.ServeNewcomer(token, options[0].Config.ListenPeer, l)
+	must(t, err)
+	defer stop()
+	must(t, want(startMember(t, options[0]).member().state, lifecycle.Active))
 }
 
 func TestStatus_WarnsOfACertFileWithoutJoin(t *testing.T) {

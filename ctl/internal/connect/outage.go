@@ -167,6 +167,11 @@ func askOutage(ctx context.Context, conn grpc.ClientConnInterface) string {
 		return ""
 	}
 	var reasons []string
+	for _, n := range s.GetNotices() {
+		if n.GetCheck() == "cluster" && n.GetFault() { // the member withholds its data
+			reasons = append(reasons, n.GetWhat()+": "+n.GetAdvice())
+		}
+	}
 	if f, down := doctor.Outage(s); down {
 		reasons = append(reasons, f.String())
 	}

@@ -175,10 +175,6 @@ func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual boo
 	if s.State.Salvages() { // its state may have entries that were never committed
 		return archive.Backup{}, status.Error(codes.FailedPrecondition, "cleat: a member that is being salvaged saves no backups: use cleatctl snapshot save")
 	}
-	if s.State.Withholds() { // a restore would take it for the latest backup of the lost cluster
-		return archive.Backup{}, status.Error(codes.FailedPrecondition,
-			"cleat: this machine has probably lost its data, and saves no backups: see cleatctl status")
-	}
 	keep, err := archive.ParseKeep(c.BackupKeep)
 	if err != nil {
 		return archive.Backup{}, err

@@ -27,13 +27,16 @@ const (
 	OutdatedNote   = "outdated"   // it has newer data elsewhere, or has diverged; the text says why
 	SupersededNote = "superseded" // another member was recovered without it; the text says which
 	WipedNote      = "wiped"      // it is a new founder, and another cluster expects a member here; the text says which
+	FoundingNote   = "founding"   // it has founded its cluster, and was unused at the uptime that is the text
 	RecoveredNote  = "recovered"  // it has been recovered; see Recovery
 	NamesakeNote   = "namesake"   // a running member had its name, which is the text
 	AwaitedNote    = "awaited"    // it is an unused founder and has seen clusters, whose addresses are the text
 	RepairNote     = "repair"     // it has found corruption; see Repair
 )
 
-var notes = []string{StartedNote, RemovedNote, OutdatedNote, SupersededNote, WipedNote, RecoveredNote, NamesakeNote, AwaitedNote, RepairNote}
+var notes = []string{
+	StartedNote, RemovedNote, OutdatedNote, SupersededNote, WipedNote, FoundingNote, RecoveredNote, NamesakeNote, AwaitedNote, RepairNote,
+}
 
 func (d *Dir) noteHeading(name string) string {
 	if name == RecoveredNote {
@@ -48,6 +51,15 @@ func (d *Dir) WriteNote(name, text string) error {
 		text += "\n"
 	}
 	return durable.WriteFile(filepath.Join(d.path, name), []byte(d.noteHeading(name)+text))
+}
+
+// RemoveNote deletes a note about this member durably, if there is one.
+func (d *Dir) RemoveNote(name string) error {
+	_, found, err := d.ReadNote(name)
+	if !found {
+		return err
+	}
+	return durable.Remove(filepath.Join(d.path, name))
 }
 
 // ReadNote returns the text of a note, if there is one about this member.

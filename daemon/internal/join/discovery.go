@@ -105,11 +105,19 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		j.log.Warn("cannot join another member; this one keeps its own cluster", "cause", errors.Join(refusals...))
 	default:
 		j.log.Info("no member has data: founding a cluster", "members", addresses)
-		if j.awaitsOneOf(addresses) {
-			return j.dir.WriteNote(datadir.AwaitedNote, "")
-		}
+		return j.forgetOtherClusters(addresses)
 	}
 	return nil
+}
+
+// forgetOtherClusters is called once all machines at the addresses have proved to be new.
+func (j *Joiner) forgetOtherClusters(addresses []string) error {
+	if j.awaitsOneOf(addresses) {
+		if err := j.dir.WriteNote(datadir.AwaitedNote, ""); err != nil {
+			return err
+		}
+	}
+	return j.dir.RemoveNote(datadir.WipedNote)
 }
 
 // showsCluster reports whether the result of a discovery comes from a cluster with this

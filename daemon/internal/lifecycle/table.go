@@ -134,8 +134,8 @@ var Table = [...]Row{
 	},
 	Wiped: {
 		Name: "wiped", mode: isolate, status: "another cluster expects its member here, see cleatctl status", holds: func(f Facts) bool { return f.Wiped != "" },
-		When:   "`wiped` exists: the machine had just founded a cluster when [another one dialed it](../operate/members.md#a-machine-that-has-lost-its-data) for one of its members.",
-		Serves: "no data; status and administration on its Unix socket, and metrics",
+		When:   "`wiped` exists: the machine had just founded a cluster when [another one dialed it](../operate/members.md#a-machine-that-has-lost-its-data) for one of its members, or responded at an address in `join`.",
+		Serves: "no data; status and the ways out on its Unix socket, and metrics",
 		WayOut: "[Join](../operate/recover.md#replace-a-member) that cluster, or [restore](../operate/restore.md) its backup. `cleatctl recover --force-new-cluster` keeps the new cluster instead.",
 	},
 	New: {
@@ -171,7 +171,8 @@ var Transitions = []Transition{
 	{"the member finds that it is a copy, or has diverged", []State{Active}, Outdated},
 	{"the member finds one that was recovered without it", []State{Active}, Superseded},
 	{"a restored member finds another restore of its cluster", []State{Active}, Yielded},
-	{"another cluster dials a member that has just founded its own", []State{Active}, Wiped},
+	{"a member that has just founded its cluster finds another one", []State{Active}, Wiped},
+	{"the first member in `join` finds that all others are new", []State{Wiped}, Active},
 	{"an administrator deletes `superseded`, to keep the old cluster", []State{Superseded}, Active},
 	{"the store finds a corrupt block", []State{Active, Superseded}, Corrupt},
 	{"an administrator renames `state/CORRUPT` to `state/SALVAGE`", []State{Corrupt}, Salvaging},

@@ -24,7 +24,7 @@ import (
 
 // Siblings call one method, with JSON in both directions, over a connection with
 // pki.JoinProtocol. A caller that knows no member ID of the snapshot learns only whether
-// the machine waits for a repair.
+// the machine waits for a repair, and whether it is established.
 const siblingService = "cleat.restore.v1.Sibling"
 
 type siblingRequest struct {
@@ -37,6 +37,7 @@ type sibling struct {
 	Phase     phase `json:"phase,omitempty"`      // empty: it is no sibling
 	HasCaller bool  `json:"has_caller,omitempty"` // one of its members has the caller's address
 	Corrupt   bool  `json:"corrupt,omitempty"`    // it serves nothing, and waits for a repair
+	Founding  bool  `json:"founding,omitempty"`   // it is not established; see EstablishedInJoin
 
 	address string
 	cluster uint64
@@ -45,16 +46,22 @@ type sibling struct {
 func (s sibling) serves() bool { return s.Phase == serving }
 
 // Register adds the service for siblings to the server for machines that are no members.
-func (d *Detector) Register(r grpc.ServiceRegistrar) { register(r, d.describe) }
+func (d *Detector) Register(r grpc.ServiceRegistrar, established func(context.Context) bool) {
+	register(r, func(ctx context.Context, request siblingRequest) sibling {
+		s := d.describe(request)
+		s.Founding = !established(ctx)
+		return s
+	})
+}
 
 // RegisterCorrupt is Register for a member that waits for its repair. It shows its cluster's
 // certificate, and would be taken for a second cluster after a recovery or a restore.
 func RegisterCorrupt(r grpc.ServiceRegistrar) {
-	register(r, func(siblingRequest) sibling { return sibling{Corrupt: true} })
+	register(r, func(context.Context, siblingRequest) sibling { return sibling{Corrupt: true} })
 }
 
-func register(r grpc.ServiceRegistrar, describe func(siblingRequest) sibling) {
-	handle := func(_ any, _ context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
+func register(r grpc.ServiceRegistrar, describe func(context.Context, siblingRequest) sibling) {
+	handle := func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
 		raw, request := new(wrapperspb.BytesValue), siblingRequest{}
 		if err := decode(raw); err != nil {
 			return nil, err
@@ -62,7 +69,7 @@ func register(r grpc.ServiceRegistrar, describe func(siblingRequest) sibling) {
 		if err := json.Unmarshal(raw.Value, &request); err != nil {
 			return nil, status.Error(codes.InvalidArgument, err.Error())
 		}
-		text, err := json.Marshal(describe(request))
+		text, err := json.Marshal(describe(ctx, request))
 		return wrapperspb.Bytes(text), err
 	}
 	r.RegisterService(&grpc.ServiceDesc{

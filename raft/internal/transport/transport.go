@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -142,9 +143,14 @@ func New(c Config) *Transport {
 // failure it delays the first message on a stream that hangs.
 func messageTimeout(electionTimeout time.Duration) time.Duration { return 10 * electionTimeout }
 
-// unreachableTimeout limits how long entries wait for a heartbeat. hraft sends
-// heartbeats to a removed member, too, as long as entries for it wait.
-const unreachableTimeout = 5 * time.Minute
+const (
+	// unreachableTimeout limits how long entries wait for a heartbeat.
+	unreachableTimeout = 5 * time.Minute
+	// removalPoll is how often waiting entries check whether their member was removed. hraft
+	// dials it as long as they wait, and a new cluster at its address would take that for a
+	// sign of lost data.
+	removalPoll = 250 * time.Millisecond
+)
 
 func (t *Transport) LocalAddr() hraft.ServerAddress { return hraft.ServerAddress(t.config.Self) }
 
@@ -266,11 +272,29 @@ func (t *Transport) awaitReachable(id hraft.ServerID) {
 	}
 	timeout := time.NewTimer(unreachableTimeout)
 	defer timeout.Stop()
-	select {
-	case <-reachable:
-	case <-t.closed:
-	case <-timeout.C:
+	poll := time.NewTicker(removalPoll)
+	defer poll.Stop()
+	for !t.isRemoved(id) {
+		select {
+		case <-reachable:
+			return
+		case <-t.closed:
+			return
+		case <-timeout.C:
+			return
+		case <-poll.C:
+		}
 	}
+}
+
+// isRemoved reports whether the latest configuration lacks a member. hraft then only makes a
+// last attempt to reach it.
+func (t *Transport) isRemoved(id hraft.ServerID) bool {
+	r := t.config.Raft()
+	if r == nil {
+		return false
+	}
+	return !slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s hraft.Server) bool { return s.ID == id })
 }
 
 func (t *Transport) RequestVote(id hraft.ServerID, a hraft.ServerAddress,

@@ -131,7 +131,7 @@ func join(c *cli.Context) error {
 		return err
 	}
 	return connect.WithMember(c, connect.TimeoutOr(c, joinTimeout), func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Admin().Join(ctx, request)
+		reply, err := requestJoin(ctx, s, request)
 		if err != nil {
 			return explainJoinError(request.GetAddress(), err)
 		}
@@ -144,6 +144,22 @@ func join(c *cli.Context) error {
 		votes, err := waitCaughtUp(s, reply)
 		return errors.Join(printCaughtUp(s, reply, err == nil, votes), err)
 	})
+}
+
+// A member that has just started may restart once, because it has found the cluster that it is
+// about to join. It aborts requests meanwhile, before they have any effect.
+const (
+	joinAttempts      = 10
+	joinRetryInterval = 300 * time.Millisecond
+)
+
+func requestJoin(ctx context.Context, s *connect.Session, request *admin.JoinRequest) (*admin.JoinResponse, error) {
+	for attempt := 1; ; attempt++ {
+		reply, err := s.Admin().Join(ctx, request)
+		if status.Code(err) != codes.Aborted || attempt == joinAttempts || backoff.Sleep(ctx, joinRetryInterval) != nil {
+			return reply, err
+		}
+	}
 }
 
 // printJoined reports the join before the member has caught up, since it cannot be
