@@ -73,9 +73,6 @@ type Config struct {
 	// and the CA listener, or "" if the member has no such listener.
 	PeerAddress, LoginAddress func() string
 
-	// CheckInvite may refuse an invitation with a gRPC status. It may be nil.
-	CheckInvite func() error
-
 	// These carry out the Server's methods of the same names. Their errors are gRPC
 	// statuses; Join's may also be others. A nil function makes its method fail with
 	// the code Unimplemented.

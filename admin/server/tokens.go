@@ -17,9 +17,6 @@ import (
 
 // Invite creates a join token, and returns the address at which to use it.
 func (s *Server) Invite(ctx context.Context, r *admin.InviteRequest) (*admin.InviteResponse, error) {
-	if err := optional(s.config.CheckInvite); err != nil {
-		return nil, err
-	}
 	address := optional(s.config.PeerAddress)
 	if address == "" {
 		return nil, statusError(s.log, "Invite", errNoPeerListener)
