@@ -56,7 +56,7 @@ func drawChains(p *plan, b *backups) *chains {
 	if b.every == 0 && d.oneIn(2) { // the checks of snapshots do not decrypt
 		c.identity, _ = age.GenerateX25519Identity() // crypto/rand does not fail
 	}
-	if d.oneIn(2) && !p.space.tight() && p.fleet.fork == nil && p.focus.name != "endurance" { // a tiny log leaves more gaps than pieces
+	if d.oneIn(2) && !p.keepsLog && !p.space.tight() && p.fleet.fork == nil && p.focus.name != "endurance" { // a tiny log leaves more gaps than pieces
 		p.sizes.trailing = 4 << 20
 	}
 	must(os.Mkdir(chainServer, 0o700))
