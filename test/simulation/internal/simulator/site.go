@@ -55,7 +55,7 @@ func (c *cluster) openSite() {
 	s.insist("cert", "issue", "root", "--force", "--out", dir)
 	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "root.crt"), filepath.Join(dir, "root.key"))
 	must(err)
-	if s.oneIn(2) {
+	if !s.oneIn(3) {
 		s.machine = c.newSiteMachine("site2")
 		s.Disk.WriteFile("token", tokenPattern.FindString(s.insist("invite", "--learner")))
 		s.settings["join"], s.settings["token-file"] = s.founder.address(peerPort), s.path("token")
@@ -88,7 +88,7 @@ func (s *site) run() {
 	}
 	s.follow()
 	s.checkFirstLoad()
-	for sleep(s.duration(5*time.Second, time.Minute), s.over) {
+	for sleep(s.duration(3*time.Second, 40*time.Second), s.over) {
 		if s.machine != s.founder && s.hasCaughtUp() {
 			s.loseLog()
 			continue
@@ -146,7 +146,7 @@ func (s *site) hasCaughtUp() bool {
 	return r != nil && s.ready && r.id != s.fleet.corruption.member && r.state.Source() != 0 && !r.node.Status().Replaying
 }
 
-// loseLog makes the learner repair itself. A slow link keeps its successor empty for a while.
+// loseLog makes the learner repair itself. A partition keeps its successor empty for a while.
 func (s *site) loseLog() {
 	id, release := s.member.id, down(s.machine, s.kill)
 	s.fleet.corruption = corruption{member: id}
@@ -154,7 +154,11 @@ func (s *site) loseLog() {
 	s.removeData([]string{"raft"})
 	release()
 	links := linksBetween([]*machine{s.machine}, []*machine{s.founder})
-	defer host.Inject(host.LinkFault{Links: links, Delay: s.duration(10*time.Millisecond, s.cluster.plan.timeout/2)})()
+	heal := host.Inject(host.LinkFault{Links: links, Delay: 20 * time.Millisecond}) // it cannot catch up between two polls
+	s.awaitAny(10*time.Second, func() bool { return s.member.id != id })
+	heal = together(heal, cut(links))
+	time.Sleep(s.duration(4*time.Second, 15*time.Second))
+	heal()
 	if s.awaitAny(30*time.Second, s.hasCaughtUp) {
 		s.cluster.reach(stateSiteRepaired)
 	}
