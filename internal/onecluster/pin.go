@@ -86,7 +86,7 @@ func (l *losses) HandleConn(_ context.Context, event stats.ConnStats) {
 }
 
 // checkBeforeWrite returns a [ChangedError] if the connection was lost, and another cluster
-// responds now. If none responds, the write fails with the reason.
+// responds now. If none responds, it leaves the error to the write.
 func (p *Pin) checkBeforeWrite(ctx context.Context, conn grpc.ClientConnInterface) error {
 	lost := p.lost.count.Load()
 	if lost == p.lost.checked.Load() {

@@ -5,14 +5,21 @@ package onecluster
 import (
 	"context"
 	"errors"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 )
 
-// sampledKeys is the number of keys among which a sample looks for the oldest.
-const sampledKeys = 1000
+const (
+	// sampledKeys is the number of keys among which a sample looks for the oldest.
+	sampledKeys = 100
+	// sampleTimeout limits a sample, and is the pause after one has failed.
+	sampleTimeout = time.Minute
+	// sampleWait is the longest that a call waits for the sample that it has begun.
+	sampleWait = 2 * time.Second
+)
 
 // sample is the evidence that does not depend on a command's own keys, which may be none, or
 // younger than a backup.
@@ -21,6 +28,8 @@ type sample struct {
 	revision int64     // of the response that has caused it
 	keys     []witness // old keys, in their first version if the cluster still has it
 	denied   bool      // the user may not read all keys
+	err      error     // the other witnesses remain
+	taken    time.Time
 }
 
 func listKeys(ctx context.Context, cluster grpc.ClientConnInterface) (r *pb.RangeResponse, denied bool, err error) {
@@ -38,7 +47,7 @@ func takeSample(ctx context.Context, cluster grpc.ClientConnInterface) (keys []w
 	}
 	for _, kv := range oldest(list.GetKvs()) {
 		key := newWitness(kv, true)
-		first, _, _ := witness{key: key.key, modified: key.created}.readFrom(ctx, cluster) // the name and the creation suffice
+		first, _ := witness{key: key.key, modified: key.created}.readFrom(ctx, cluster) // the name and the creation suffice
 		if first != nil {
 			key = newWitness(first, false)
 		}
@@ -48,20 +57,45 @@ func takeSample(ctx context.Context, cluster grpc.ClientConnInterface) (keys []w
 }
 
 // sampleOnce samples the cluster of a response. Until that has a result, it tries again at
-// each new revision.
+// new revisions. On a slow link a sample takes longer than the call may, so it runs by itself,
+// until sampleTimeout or until the connection is closed, and the call waits only briefly.
 func (w *witnesses) sampleOnce(ctx context.Context, conn grpc.ClientConnInterface, header *pb.ResponseHeader) {
 	next := sample{cluster: header.GetClusterId(), revision: header.GetRevision()}
-	w.mu.Lock()
-	last := w.sample
-	done := last.cluster == next.cluster && (len(last.keys) > 0 || last.denied || last.revision >= next.revision)
-	w.mu.Unlock()
-	if done || next.cluster == 0 || next.revision <= 1 {
+	if !w.beginSample(next) {
 		return
 	}
-	next.keys, next.denied, _ = takeSample(ctx, otherConn{conn, next.cluster}) // the other witnesses remain
+	sampling, done := context.WithTimeout(context.WithoutCancel(ctx), sampleTimeout)
+	go func() {
+		defer done()
+		next.keys, next.denied, next.err = takeSample(sampling, otherConn{conn, next.cluster})
+		next.taken = time.Now()
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.sample, w.sampling = next, false
+	}()
+	patience := sampleWait
+	if deadline, limited := ctx.Deadline(); limited {
+		patience = min(patience, time.Until(deadline)/4)
+	}
+	select {
+	case <-sampling.Done():
+	case <-ctx.Done():
+	case <-time.After(patience):
+	}
+}
+
+// beginSample reports whether the caller must take that sample.
+func (w *witnesses) beginSample(next sample) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.sample = next
+	last := w.sample
+	hasResult := len(last.keys) > 0 || last.denied
+	tooEarly := last.revision >= next.revision || last.err != nil && time.Since(last.taken) < sampleTimeout
+	if w.sampling || next.cluster == 0 || next.revision <= 1 || last.cluster == next.cluster && (hasResult || tooEarly) {
+		return false
+	}
+	w.sampling = true
+	return true
 }
 
 // deniesSample is the evidence for a user who may read little or nothing: the cluster accepts
@@ -69,14 +103,4 @@ func (w *witnesses) sampleOnce(ctx context.Context, conn grpc.ClientConnInterfac
 func deniesSample(ctx context.Context, cluster grpc.ClientConnInterface) (bool, error) {
 	_, denied, err := listKeys(ctx, cluster)
 	return denied, err
-}
-
-// ShareKeys reports whether one of the oldest keys of a cluster was created in the other
-// cluster at the same revision.
-func ShareKeys(ctx context.Context, cluster, other grpc.ClientConnInterface) (bool, error) {
-	keys, _, err := takeSample(ctx, cluster)
-	if err != nil {
-		return false, err
-	}
-	return anyHolds(keyChecks(ctx, other, keys))
 }

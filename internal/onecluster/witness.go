@@ -35,8 +35,9 @@ type witnesses struct {
 	members  []uint64
 	revision int64 // the highest
 
-	sample  sample
-	written *witness // the last put that was acknowledged; its creation is unknown
+	sample   sample
+	sampling bool     // one is in flight
+	written  *witness // the last put that was acknowledged; its creation is unknown
 }
 
 // witness is the first version of a key that was read since the key was created.
@@ -61,11 +62,15 @@ func (w *witnesses) note(request, response any) {
 	case *pb.PutResponse:
 		put, _ := request.(*pb.PutRequest)
 		w.notePutLocked(put, header)
+	case *pb.DeleteRangeResponse:
+		deleted, _ := request.(*pb.DeleteRangeRequest)
+		w.noteDeleteLocked(deleted)
 	case *pb.TxnResponse:
 		txn, _ := request.(*pb.TxnRequest)
 		for _, op := range txn.GetSuccess() {
 			if r.Succeeded {
 				w.notePutLocked(op.GetRequestPut(), header)
+				w.noteDeleteLocked(op.GetRequestDeleteRange())
 			}
 		}
 	case *pb.RangeResponse:
@@ -95,6 +100,13 @@ func (w *witnesses) notePutLocked(put *pb.PutRequest, header *pb.ResponseHeader)
 	if put != nil {
 		written := newWitness(&mvccpb.KeyValue{Key: put.Key, Value: put.Value, ModRevision: header.GetRevision()}, put.IgnoreValue)
 		w.written = &written
+	}
+}
+
+// noteDeleteLocked forgets the last put if its key is deleted, since its absence proves no loss then.
+func (w *witnesses) noteDeleteLocked(deleted *pb.DeleteRangeRequest) {
+	if deleted != nil && w.written != nil && w.written.key == string(deleted.Key) {
+		w.written = nil
 	}
 }
 
@@ -156,9 +168,9 @@ func (p *Pin) LostNothing(ctx context.Context, other grpc.ClientConnInterface, r
 	if written == nil {
 		return true, nil
 	}
-	kv, compacted, err := written.readFrom(ctx, other)
+	kv, err := written.readFrom(ctx, other)
 	if kv == nil {
-		return compacted && err == nil, err // the key may have been deleted since
+		return false, err
 	}
 	return kv.ModRevision >= written.modified && !written.contradicts(kv), nil
 }
@@ -197,23 +209,22 @@ func hasLease(ctx context.Context, cluster grpc.ClientConnInterface, id int64) (
 // isIn accepts an earlier or a later version of the key if the cluster lacks this one: a backup
 // may be older, and a restore may have compacted it.
 func (w witness) isIn(ctx context.Context, cluster grpc.ClientConnInterface) (bool, error) {
-	kv, _, err := w.readFrom(ctx, cluster)
+	kv, err := w.readFrom(ctx, cluster)
 	return kv != nil && kv.CreateRevision == w.created && !w.contradicts(kv), err
 }
 
 // readFrom returns the key at the witness's revision, or its present version if the cluster
 // lacks that revision. kv is nil if the key does not exist.
-func (w witness) readFrom(ctx context.Context, cluster grpc.ClientConnInterface) (kv *mvccpb.KeyValue, present bool, err error) {
+func (w witness) readFrom(ctx context.Context, cluster grpc.ClientConnInterface) (kv *mvccpb.KeyValue, err error) {
 	calls := pb.NewKVClient(cluster)
 	r, err := calls.Range(ctx, &pb.RangeRequest{Key: []byte(w.key), Revision: w.modified})
 	if cause := rpctypes.Error(err); errors.Is(cause, rpctypes.ErrCompacted) || errors.Is(cause, rpctypes.ErrFutureRev) {
-		present = true
 		r, err = calls.Range(ctx, &pb.RangeRequest{Key: []byte(w.key)})
 	}
 	if err != nil || len(r.Kvs) == 0 {
-		return nil, present, err
+		return nil, err
 	}
-	return r.Kvs[0], present, nil
+	return r.Kvs[0], nil
 }
 
 func (w witness) contradicts(kv *mvccpb.KeyValue) bool {
