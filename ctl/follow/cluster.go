@@ -87,9 +87,10 @@ func (f *Follower) followSuccessor(ctx context.Context, changed changedSource) e
 	return nil
 }
 
-// checkContinues loads a snapshot if the source has compacted this cluster's revision, and the
-// member then compares what is left of it. That may be nothing, so a common key must first show
-// that the clusters are related.
+// checkContinues compares the keys at this cluster's revision. It fails if the source has
+// compacted that revision, and must not load a snapshot instead: a restore of an older backup
+// with a raised and compacted revision looks the same, and the load would take the keys that it
+// has lost for deleted ones, and delete their last copy.
 func (f *Follower) checkContinues(ctx context.Context) error {
 	if err := f.checkNotBehind(ctx); err != nil {
 		return err
@@ -101,16 +102,7 @@ func (f *Follower) checkContinues(ctx context.Context) error {
 	if state.Revision <= 1 {
 		return refusal{errors.New("there are no keys to compare: follow again with an empty cluster")}
 	}
-	err = f.compareKeys(ctx, state.Revision)
-	if !errors.Is(err, errSourceCompacted) {
-		return err
-	}
-	related, err := onecluster.ShareKeys(ctx, f.hereConn(), f.sourceConn())
-	if !related {
-		return cmp.Or(err, errSourceCompacted)
-	}
-	_ = f.reportCompacted() // it only asks for the reload
-	return f.reload(ctx)
+	return f.compareKeys(ctx, state.Revision)
 }
 
 // confirmedState is the state of this cluster after a linearizable read, which needs a quorum.

@@ -116,7 +116,8 @@ func TestFollow_ConfirmsTheLagWithALoad(t *testing.T) {
 	}
 }
 
-func TestFollow_LoadsFromARecoveredSourceThatHasCompacted(t *testing.T) {
+// A restore of an older backup with a raised revision looks the same.
+func TestFollow_RefusesAnotherClusterThatHasCompactedItsRevision(t *testing.T) {
 	t.Parallel()
 	first, second := startPlace(t, "put k 1"), startCleatd(t)
 	follower := second.startFollow(t, "unix://"+first.socket)
@@ -127,7 +128,8 @@ func TestFollow_LoadsFromARecoveredSourceThatHasCompacted(t *testing.T) {
 		first.must(t, line)
 	}
 	follower.Signal(t, syscall.SIGCONT)
-	second.awaitValue(t, "k", "2")
+	follower.Await(t, "cannot resume from it", 1)
+	second.awaitValue(t, "k", "1")
 }
 
 func TestFollow_SaysThatTheFirstLoadIsNotComplete(t *testing.T) {
