@@ -14,7 +14,8 @@ import (
 
 // EstablishedInJoin returns an address in the setting join at which an established member of
 // another cluster responds, or "". Two founders that are not established thus ignore each other.
-// An older version does not say what it is, and counts as established.
+// An older version does not say what it is, and is no evidence: it may be an empty member
+// that waits for the same bootstrap.
 func (d *Detector) EstablishedInJoin(ctx context.Context) string {
 	join, _ := credential.JoinAddresses(d.config.Settings.Config()) // a member that has run needs none
 	addresses := listen.ResolveAll(ctx, join, net.DefaultResolver.LookupHost)
@@ -28,7 +29,7 @@ func (d *Detector) EstablishedInJoin(ctx context.Context) string {
 		}
 		calls.Go(func() {
 			s, err := d.askSibling(ctx, address)
-			if err == nil && s.cluster != 0 && s.cluster != d.ClusterID && !s.Founding {
+			if err == nil && s.cluster != 0 && s.cluster != d.ClusterID && s.Established {
 				found[i] = address
 			}
 		})

@@ -34,10 +34,10 @@ type siblingRequest struct {
 
 // sibling is the response, with what the connection shows.
 type sibling struct {
-	Phase     phase `json:"phase,omitempty"`      // empty: it is no sibling
-	HasCaller bool  `json:"has_caller,omitempty"` // one of its members has the caller's address
-	Corrupt   bool  `json:"corrupt,omitempty"`    // it serves nothing, and waits for a repair
-	Founding  bool  `json:"founding,omitempty"`   // it is not established; see EstablishedInJoin
+	Phase       phase `json:"phase,omitempty"`       // empty: it is no sibling
+	HasCaller   bool  `json:"has_caller,omitempty"`  // one of its members has the caller's address
+	Corrupt     bool  `json:"corrupt,omitempty"`     // it serves nothing, and waits for a repair
+	Established bool  `json:"established,omitempty"` // see EstablishedInJoin
 
 	address string
 	cluster uint64
@@ -49,7 +49,7 @@ func (s sibling) serves() bool { return s.Phase == serving }
 func (d *Detector) Register(r grpc.ServiceRegistrar, established func(context.Context) bool) {
 	register(r, func(ctx context.Context, request siblingRequest) sibling {
 		s := d.describe(request)
-		s.Founding = !established(ctx)
+		s.Established = established(ctx)
 		return s
 	})
 }
@@ -57,7 +57,7 @@ func (d *Detector) Register(r grpc.ServiceRegistrar, established func(context.Co
 // RegisterCorrupt is Register for a member that waits for its repair. It shows its cluster's
 // certificate, and would be taken for a second cluster after a recovery or a restore.
 func RegisterCorrupt(r grpc.ServiceRegistrar) {
-	register(r, func(context.Context, siblingRequest) sibling { return sibling{Corrupt: true} })
+	register(r, func(context.Context, siblingRequest) sibling { return sibling{Corrupt: true, Established: true} })
 }
 
 func register(r grpc.ServiceRegistrar, describe func(context.Context, siblingRequest) sibling) {
