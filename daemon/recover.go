@@ -286,7 +286,8 @@ func checkNewestLog(own *admin.StatusResponse, members []*admin.MemberStatus) er
 	term, index := survivor.LogEnd(best)
 	if term == own.Raft.LastTerm && index == own.Raft.LastIndex {
 		return status.Errorf(codes.FailedPrecondition,
-			"this member has a corrupt file, and %s is intact and has the same log: recover that member", name)
+			"this member has a corrupt file, and %s is intact and has the same log: "+
+				"recover that member, or stop it to recover this one", name)
 	}
 	keep := "recover that member"
 	if survivor.IsCorrupt(best) {
