@@ -25,6 +25,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/salvage"
@@ -37,6 +38,7 @@ var entryPoints = []entryPoint{
 	{"client port", "Client", (*site).readAtClientPort},
 	{"gateway", "Client", (*site).readThroughGateway},
 	{"snapshot", "Socket", (*site).saveSnapshot},
+	{"backup", "Socket", (*site).saveBackup},
 	{"CRL", "CA", (*site).fetchCRL},
 	{"agent port", "Agent", (*site).readAtAgentPort},
 	{"peers", "Peer", (*site).connectAsPeer},
@@ -54,32 +56,33 @@ type entryPoint struct {
 // servingTable says what each state serves (x) and refuses (-). A read counts as served only
 // if it returns the cluster's key, and as refused only if it gets no response from the store.
 var servingTable = []servingRow{
-	// socket, client port, gateway, snapshot, CRL, agent port, peers, liveness, recover, salvage
-	{lifecycle.Foreign, "", "- - - - - - - - - -", fromNothing("member/wal")},
-	{lifecycle.LoggedOut, "", "- - - - - - - - - -", (*origins).loggedOutAgent},
-	{lifecycle.Agent, "", "x - - x - x - - - -", (*origins).agent},
-	{lifecycle.Joining, "", "- - - - - - x x - -", (*origins).interruptedJoin},
-	{lifecycle.Restoring, "", "- - - - - - - - - -", fromNothing("restoring")},
-	{lifecycle.Orphaned, "", "- - - - - - - - - x", fromFollower(without("member.json"))},
-	{lifecycle.TooNew, "", "- - - - - - - - - -", fromFollower(withNewerFormat)},
-	{lifecycle.RemovedRecovering, "", "- - - - - - - - x x", fromFollower(marked(datadir.RemovedNote, "raft/recovering"))},
-	{lifecycle.Repairing, "", "- - - - - - x x - -", fromFollower(marked(noLog), withRepairs)},
-	{lifecycle.Removed, "", "- - - - - - - - x x", fromFollower(marked(datadir.RemovedNote))},
-	{lifecycle.Outdated, "", "- - - - - - - - x -", fromFollower(marked(datadir.OutdatedNote))},
-	{lifecycle.LogMissing, "", "- - - - - - - - - -", fromFollower(marked(noLog))},
-	{lifecycle.Corrupt, "", "- - - - - - - - - x", fromFollower(marked("state/CORRUPT"))},
-	{lifecycle.Recovering, "", "- - - - - - - - x x", fromFollower(marked("raft/recovering"))},
-	{lifecycle.SupersededAlone, "", "- - - - - - - - x -", fromFounder(marked(datadir.SupersededNote))},
-	{lifecycle.Yielded, "", "x - - x - - - x x -", fromFounder(withYield)},
-	{lifecycle.SupersededSalvaging, "", "x x x x x - - x x -", fromFollower(marked(datadir.SupersededNote, "state/SALVAGE"))},
-	{lifecycle.Salvaging, "", "x x x x x - - x x x", fromFollower(marked("state/SALVAGE"))},
-	{lifecycle.Superseded, "", "x x x x x - - x x -", fromFollower(marked(datadir.SupersededNote))},
-	{lifecycle.Wiped, "", "- - - - - - - x x -", fromFounder(marked(datadir.WipedNote))},
-	{lifecycle.New, "", "x x x x x - x x - -", (*origins).newCluster},
-	{lifecycle.Active, "", "x x x x x - x x x x", fromFounder()},
-	{lifecycle.Active, "without a quorum", "x x x x x - x x x x", fromFollower()},
-	{lifecycle.Active, "joined, and without data", "- - - - - - x x - -", (*origins).emptyJoiner},
-	{lifecycle.Active, "after a crash", "- - - - - - x x x x", (*origins).crashedFollower},
+	// socket, client port, gateway, snapshot, backup, CRL, agent port, peers, liveness, recover, salvage
+	{lifecycle.Foreign, "", "- - - - - - - - - - -", fromNothing("member/wal")},
+	{lifecycle.LoggedOut, "", "- - - - - - - - - - -", (*origins).loggedOutAgent},
+	{lifecycle.Agent, "", "x - - x - - x - - - -", (*origins).agent},
+	{lifecycle.Joining, "", "- - - - - - - x x - -", (*origins).interruptedJoin},
+	{lifecycle.Restoring, "", "- - - - - - - - - - -", fromNothing("restoring")},
+	{lifecycle.Orphaned, "", "- - - - - - - - - - x", fromFollower(without("member.json"))},
+	{lifecycle.TooNew, "", "- - - - - - - - - - -", fromFollower(withNewerFormat)},
+	{lifecycle.RemovedRecovering, "", "- - - - - - - - - x x", fromFollower(marked(datadir.RemovedNote, "raft/recovering"))},
+	{lifecycle.Repairing, "", "- - - - - - - x x - -", fromFollower(marked(noLog), withRepairs)},
+	{lifecycle.Removed, "", "- - - - - - - - - x x", fromFollower(marked(datadir.RemovedNote))},
+	{lifecycle.Outdated, "", "- - - - - - - - - x -", fromFollower(marked(datadir.OutdatedNote))},
+	{lifecycle.LogMissing, "", "- - - - - - - - - - -", fromFollower(marked(noLog))},
+	{lifecycle.Corrupt, "", "- - - - - - - - - - x", fromFollower(marked("state/CORRUPT"))},
+	{lifecycle.Recovering, "", "- - - - - - - - - x x", fromFollower(marked("raft/recovering"))},
+	{lifecycle.SupersededAlone, "", "- - - - - - - - - x -", fromFounder(marked(datadir.SupersededNote))},
+	{lifecycle.Yielded, "", "x - - x - - - - x x -", fromFounder(withYield)},
+	{lifecycle.SupersededSalvaging, "", "x x x x - x - - x x -", fromFollower(marked(datadir.SupersededNote, "state/SALVAGE"))},
+	{lifecycle.Salvaging, "", "x x x x - x - - x x x", fromFollower(marked("state/SALVAGE"))},
+	{lifecycle.Superseded, "", "x x x x x x - - x x -", fromFollower(marked(datadir.SupersededNote))},
+	{lifecycle.Wiped, "", "- - - - - - - - x x -", fromFounder(marked(datadir.WipedNote))},
+	{lifecycle.New, "", "x x x x x x - x x - -", (*origins).newCluster},
+	{lifecycle.Active, "", "x x x x x x - x x x x", fromFounder()},
+	{lifecycle.Active, "without a quorum", "x x x x x x - x x x x", fromFollower()},
+	{lifecycle.Active, "joined, and without data", "- - - - - - - x x - -", (*origins).emptyJoiner},
+	{lifecycle.Active, "after a crash", "- - - - - - - x x x x", (*origins).crashedFollower},
+	{lifecycle.Active, "a second site in its first load", "x - - - - x - x x x x", (*origins).loadingSite},
 }
 
 type servingRow struct {
@@ -286,6 +289,22 @@ func (s *site) saveSnapshot(ctx context.Context) error {
 		return err
 	}
 	_, err = stream.Recv()
+	return err
+}
+
+func (s *site) saveBackup(ctx context.Context) error {
+	conn, err := grpc.NewClient("unix://"+s.Config.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	stream, err := admin.NewBackupClient(conn).Save(ctx, new(admin.SaveBackupRequest))
+	for err == nil {
+		_, err = stream.Recv()
+	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
 	return err
 }
 

@@ -12,9 +12,11 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/state"
 )
 
 // origins has the clusters from which the rows of servingTable get their data directories.
@@ -77,7 +79,7 @@ func (m *testMember) awaitCRL() {
 func (o *origins) newSite(t *testing.T) *site {
 	s := &site{Options: smallLogOptions(t, "site"), client: o.client}
 	c := &s.Config
-	c.RepairsPerDay = 0
+	c.RepairsPerDay, c.BackupTo = 0, filepath.Join(shortDir(t), "backups")
 	for _, address := range []*string{&c.ListenCA, &c.ListenMetrics, &c.ListenAgent} {
 		*address = testprocess.FreeAddress(t, 24_000)
 	}
@@ -131,6 +133,18 @@ func (o *origins) interruptedJoin(t *testing.T) *site {
 func (o *origins) newCluster(t *testing.T) *site {
 	s := o.newSite(t)
 	s.empty = true
+	return s
+}
+
+// loadingSite returns a cluster that has begun to follow another one, and has no key yet.
+func (o *origins) loadingSite(t *testing.T) *site {
+	s := o.newCluster(t)
+	m := startMember(t, s.Options)
+	testprocess.Eventually(t, "a source", func() error {
+		_, err := cluster.Committed(m.member().node.Propose(testContext(t), state.FollowCommand(42)))
+		return err
+	})
+	must(t, m.shutdown())
 	return s
 }
 
