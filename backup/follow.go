@@ -97,6 +97,21 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 	return propose(state.CompactReplayCommand(f.Compacted))
 }
 
+// CheckBump fails with [ErrOtherHistory] if the source was restored with a raised revision since
+// the store's, and lacks keys of the store. etcd keeps its cluster ID through such a restore.
+// [Replay] would take the keys that the backup lacked for deleted ones, and delete their last copy.
+func CheckBump(s *file.Reader, f Contents, store *kv.Store) error {
+	if f.Bumped <= store.Revision() {
+		return nil
+	}
+	lost, err := lostDeletions(s, f.Compacted, store)
+	if err != nil || len(lost) == 0 {
+		return err
+	}
+	return fmt.Errorf("%w: it was restored from a backup at the raised revision %d, and lacks keys such as %q",
+		ErrOtherHistory, f.Bumped, lost[0].Key)
+}
+
 // checkHistory requires that the snapshot's newest version of each key up to a revision is
 // the store's. It says nothing about versions that the source has compacted.
 func checkHistory(s *file.Reader, revision int64, store *kv.Store) error {

@@ -90,3 +90,25 @@ func TestReplay_RefusesAnotherHistoryBeforeTheFirstCommand(t *testing.T) {
 		})
 	}
 }
+
+func TestCheckBump_RefusesARestoreThatLacksKeys(t *testing.T) {
+	source, follower := newTestState(t), newTestState(t)
+	source.put("old", "1", 0)
+	follower.put("old", "1", 0)
+	snapshot, err := file.Open(restored(t, source.save(), 1000).save(), false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer snapshot.Close()
+	found, err := Check(snapshot.Reader, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := CheckBump(snapshot.Reader, found, follower.store); err != nil {
+		t.Errorf("a restore without a loss: %v", err)
+	}
+	follower.put("lost", "1", 0)
+	if err := CheckBump(snapshot.Reader, found, follower.store); !errors.Is(err, ErrOtherHistory) {
+		t.Errorf("a restore of an older backup: %v, want ErrOtherHistory", err)
+	}
+}

@@ -33,6 +33,7 @@ var (
 type Contents struct {
 	Revision  int64 // the current revision
 	Compacted int64 // the compact revision; -1 if the history is complete
+	Bumped    int64 // the last revision to which a restore has raised the history, or zero
 	Changes   int   // number of key changes
 	Leases    []lease.Lease
 	Auth      auth.Content
@@ -53,6 +54,9 @@ func Check(s *file.Reader, bump int64) (Contents, error) {
 	err := eachChange(s, func(c kv.Change) error {
 		f.Revision = max(f.Revision, c.Main)
 		f.Changes++
+		if len(c.Key) == 0 {
+			f.Bumped = c.Main
+		}
 		return nil
 	})
 	if err != nil {

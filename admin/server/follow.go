@@ -181,6 +181,11 @@ func (f *Follower) replaySnapshot(ctx context.Context, snapshot *file.Reader) er
 		return status.Error(codes.Aborted, "the snapshot has older users and roles than this cluster: "+
 			"it comes from a member of the source that lags or is empty")
 	}
+	if !f.Machine.Loading() { // an interrupted first load may have stopped before an old bump
+		if err := backup.CheckBump(snapshot, found, f.Machine.Store()); err != nil {
+			return err
+		}
+	}
 	err = backup.Replay(snapshot, found, f.Machine.Store(), func(command []byte) error { return f.propose(ctx, command) })
 	if err != nil {
 		return err
