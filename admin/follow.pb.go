@@ -24,6 +24,149 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type LineageRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LineageRequest) Reset() {
+	*x = LineageRequest{}
+	mi := &file_follow_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LineageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LineageRequest) ProtoMessage() {}
+
+func (x *LineageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_follow_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LineageRequest.ProtoReflect.Descriptor instead.
+func (*LineageRequest) Descriptor() ([]byte, []int) {
+	return file_follow_proto_rawDescGZIP(), []int{0}
+}
+
+type LineageResponse struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId uint64                 `protobuf:"fixed64,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// histories are those of this cluster, of the source that it follows, and of the clusters
+	// that it comes from by a recovery, a restore or a take-over.
+	Histories     []*KeptHistory `protobuf:"bytes,2,rep,name=histories,proto3" json:"histories,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LineageResponse) Reset() {
+	*x = LineageResponse{}
+	mi := &file_follow_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LineageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LineageResponse) ProtoMessage() {}
+
+func (x *LineageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_follow_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LineageResponse.ProtoReflect.Descriptor instead.
+func (*LineageResponse) Descriptor() ([]byte, []int) {
+	return file_follow_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *LineageResponse) GetClusterId() uint64 {
+	if x != nil {
+		return x.ClusterId
+	}
+	return 0
+}
+
+func (x *LineageResponse) GetHistories() []*KeptHistory {
+	if x != nil {
+		return x.Histories
+	}
+	return nil
+}
+
+type KeptHistory struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId uint64                 `protobuf:"fixed64,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// revision is the last one of that cluster that was kept. It may be compacted.
+	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeptHistory) Reset() {
+	*x = KeptHistory{}
+	mi := &file_follow_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeptHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeptHistory) ProtoMessage() {}
+
+func (x *KeptHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_follow_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeptHistory.ProtoReflect.Descriptor instead.
+func (*KeptHistory) Descriptor() ([]byte, []int) {
+	return file_follow_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *KeptHistory) GetClusterId() uint64 {
+	if x != nil {
+		return x.ClusterId
+	}
+	return 0
+}
+
+func (x *KeptHistory) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 type SourceRevocationsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// known is the digest of an earlier response, or empty.
@@ -34,7 +177,7 @@ type SourceRevocationsRequest struct {
 
 func (x *SourceRevocationsRequest) Reset() {
 	*x = SourceRevocationsRequest{}
-	mi := &file_follow_proto_msgTypes[0]
+	mi := &file_follow_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -46,7 +189,7 @@ func (x *SourceRevocationsRequest) String() string {
 func (*SourceRevocationsRequest) ProtoMessage() {}
 
 func (x *SourceRevocationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[0]
+	mi := &file_follow_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -59,7 +202,7 @@ func (x *SourceRevocationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceRevocationsRequest.ProtoReflect.Descriptor instead.
 func (*SourceRevocationsRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{0}
+	return file_follow_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SourceRevocationsRequest) GetKnown() []byte {
@@ -80,7 +223,7 @@ type SourceRevocationsResponse struct {
 
 func (x *SourceRevocationsResponse) Reset() {
 	*x = SourceRevocationsResponse{}
-	mi := &file_follow_proto_msgTypes[1]
+	mi := &file_follow_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -92,7 +235,7 @@ func (x *SourceRevocationsResponse) String() string {
 func (*SourceRevocationsResponse) ProtoMessage() {}
 
 func (x *SourceRevocationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[1]
+	mi := &file_follow_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -105,7 +248,7 @@ func (x *SourceRevocationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceRevocationsResponse.ProtoReflect.Descriptor instead.
 func (*SourceRevocationsResponse) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{1}
+	return file_follow_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SourceRevocationsResponse) GetDigest() []byte {
@@ -130,7 +273,7 @@ type FollowStateRequest struct {
 
 func (x *FollowStateRequest) Reset() {
 	*x = FollowStateRequest{}
-	mi := &file_follow_proto_msgTypes[2]
+	mi := &file_follow_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -142,7 +285,7 @@ func (x *FollowStateRequest) String() string {
 func (*FollowStateRequest) ProtoMessage() {}
 
 func (x *FollowStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[2]
+	mi := &file_follow_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -155,7 +298,7 @@ func (x *FollowStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowStateRequest.ProtoReflect.Descriptor instead.
 func (*FollowStateRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{2}
+	return file_follow_proto_rawDescGZIP(), []int{5}
 }
 
 type FollowState struct {
@@ -180,7 +323,7 @@ type FollowState struct {
 
 func (x *FollowState) Reset() {
 	*x = FollowState{}
-	mi := &file_follow_proto_msgTypes[3]
+	mi := &file_follow_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -192,7 +335,7 @@ func (x *FollowState) String() string {
 func (*FollowState) ProtoMessage() {}
 
 func (x *FollowState) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[3]
+	mi := &file_follow_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -205,7 +348,7 @@ func (x *FollowState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowState.ProtoReflect.Descriptor instead.
 func (*FollowState) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{3}
+	return file_follow_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FollowState) GetSource() uint64 {
@@ -270,7 +413,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_follow_proto_msgTypes[4]
+	mi := &file_follow_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -282,7 +425,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[4]
+	mi := &file_follow_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -295,7 +438,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{4}
+	return file_follow_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LoadRequest) GetSource() uint64 {
@@ -339,7 +482,7 @@ type ReplayRequest struct {
 
 func (x *ReplayRequest) Reset() {
 	*x = ReplayRequest{}
-	mi := &file_follow_proto_msgTypes[5]
+	mi := &file_follow_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -351,7 +494,7 @@ func (x *ReplayRequest) String() string {
 func (*ReplayRequest) ProtoMessage() {}
 
 func (x *ReplayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[5]
+	mi := &file_follow_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -364,7 +507,7 @@ func (x *ReplayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRequest.ProtoReflect.Descriptor instead.
 func (*ReplayRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{5}
+	return file_follow_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReplayRequest) GetAfter() int64 {
@@ -440,7 +583,7 @@ type ReplayPart struct {
 
 func (x *ReplayPart) Reset() {
 	*x = ReplayPart{}
-	mi := &file_follow_proto_msgTypes[6]
+	mi := &file_follow_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -452,7 +595,7 @@ func (x *ReplayPart) String() string {
 func (*ReplayPart) ProtoMessage() {}
 
 func (x *ReplayPart) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[6]
+	mi := &file_follow_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -465,7 +608,7 @@ func (x *ReplayPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayPart.ProtoReflect.Descriptor instead.
 func (*ReplayPart) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{6}
+	return file_follow_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReplayPart) GetData() []byte {
@@ -486,7 +629,7 @@ type SourceLease struct {
 
 func (x *SourceLease) Reset() {
 	*x = SourceLease{}
-	mi := &file_follow_proto_msgTypes[7]
+	mi := &file_follow_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -498,7 +641,7 @@ func (x *SourceLease) String() string {
 func (*SourceLease) ProtoMessage() {}
 
 func (x *SourceLease) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[7]
+	mi := &file_follow_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -511,7 +654,7 @@ func (x *SourceLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceLease.ProtoReflect.Descriptor instead.
 func (*SourceLease) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{7}
+	return file_follow_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SourceLease) GetId() int64 {
@@ -543,7 +686,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_follow_proto_msgTypes[8]
+	mi := &file_follow_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -555,7 +698,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[8]
+	mi := &file_follow_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -568,14 +711,23 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{8}
+	return file_follow_proto_rawDescGZIP(), []int{11}
 }
 
 var File_follow_proto protoreflect.FileDescriptor
 
 const file_follow_proto_rawDesc = "" +
 	"\n" +
-	"\ffollow.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\"0\n" +
+	"\ffollow.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\"\x10\n" +
+	"\x0eLineageRequest\"k\n" +
+	"\x0fLineageResponse\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x129\n" +
+	"\thistories\x18\x02 \x03(\v2\x1b.cleat.admin.v1.KeptHistoryR\thistories\"H\n" +
+	"\vKeptHistory\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"0\n" +
 	"\x18SourceRevocationsRequest\x12\x14\n" +
 	"\x05known\x18\x01 \x01(\fR\x05known\"M\n" +
 	"\x19SourceRevocationsResponse\x12\x16\n" +
@@ -616,9 +768,10 @@ const file_follow_proto_rawDesc = "" +
 	"\x04Load\x12\x1b.cleat.admin.v1.LoadRequest\x1a\x1b.cleat.admin.v1.FollowState(\x01\x12D\n" +
 	"\x06Replay\x12\x1d.cleat.admin.v1.ReplayRequest\x1a\x1b.cleat.admin.v1.FollowState\x12H\n" +
 	"\vReplayParts\x12\x1a.cleat.admin.v1.ReplayPart\x1a\x1b.cleat.admin.v1.FollowState(\x01\x12H\n" +
-	"\bTakeOver\x12\x1f.cleat.admin.v1.TakeOverRequest\x1a\x1b.cleat.admin.v1.FollowState2l\n" +
+	"\bTakeOver\x12\x1f.cleat.admin.v1.TakeOverRequest\x1a\x1b.cleat.admin.v1.FollowState2\xb8\x01\n" +
 	"\x06Source\x12b\n" +
-	"\vRevocations\x12(.cleat.admin.v1.SourceRevocationsRequest\x1a).cleat.admin.v1.SourceRevocationsResponseB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
+	"\vRevocations\x12(.cleat.admin.v1.SourceRevocationsRequest\x1a).cleat.admin.v1.SourceRevocationsResponse\x12J\n" +
+	"\aLineage\x12\x1e.cleat.admin.v1.LineageRequest\x1a\x1f.cleat.admin.v1.LineageResponseB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
 
 var (
 	file_follow_proto_rawDescOnce sync.Once
@@ -632,40 +785,46 @@ func file_follow_proto_rawDescGZIP() []byte {
 	return file_follow_proto_rawDescData
 }
 
-var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_follow_proto_goTypes = []any{
-	(*SourceRevocationsRequest)(nil),  // 0: cleat.admin.v1.SourceRevocationsRequest
-	(*SourceRevocationsResponse)(nil), // 1: cleat.admin.v1.SourceRevocationsResponse
-	(*FollowStateRequest)(nil),        // 2: cleat.admin.v1.FollowStateRequest
-	(*FollowState)(nil),               // 3: cleat.admin.v1.FollowState
-	(*LoadRequest)(nil),               // 4: cleat.admin.v1.LoadRequest
-	(*ReplayRequest)(nil),             // 5: cleat.admin.v1.ReplayRequest
-	(*ReplayPart)(nil),                // 6: cleat.admin.v1.ReplayPart
-	(*SourceLease)(nil),               // 7: cleat.admin.v1.SourceLease
-	(*TakeOverRequest)(nil),           // 8: cleat.admin.v1.TakeOverRequest
-	(*durationpb.Duration)(nil),       // 9: google.protobuf.Duration
+	(*LineageRequest)(nil),            // 0: cleat.admin.v1.LineageRequest
+	(*LineageResponse)(nil),           // 1: cleat.admin.v1.LineageResponse
+	(*KeptHistory)(nil),               // 2: cleat.admin.v1.KeptHistory
+	(*SourceRevocationsRequest)(nil),  // 3: cleat.admin.v1.SourceRevocationsRequest
+	(*SourceRevocationsResponse)(nil), // 4: cleat.admin.v1.SourceRevocationsResponse
+	(*FollowStateRequest)(nil),        // 5: cleat.admin.v1.FollowStateRequest
+	(*FollowState)(nil),               // 6: cleat.admin.v1.FollowState
+	(*LoadRequest)(nil),               // 7: cleat.admin.v1.LoadRequest
+	(*ReplayRequest)(nil),             // 8: cleat.admin.v1.ReplayRequest
+	(*ReplayPart)(nil),                // 9: cleat.admin.v1.ReplayPart
+	(*SourceLease)(nil),               // 10: cleat.admin.v1.SourceLease
+	(*TakeOverRequest)(nil),           // 11: cleat.admin.v1.TakeOverRequest
+	(*durationpb.Duration)(nil),       // 12: google.protobuf.Duration
 }
 var file_follow_proto_depIdxs = []int32{
-	9, // 0: cleat.admin.v1.FollowState.lag:type_name -> google.protobuf.Duration
-	7, // 1: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
-	9, // 2: cleat.admin.v1.ReplayRequest.lag:type_name -> google.protobuf.Duration
-	2, // 3: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
-	4, // 4: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
-	5, // 5: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
-	6, // 6: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
-	8, // 7: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
-	0, // 8: cleat.admin.v1.Source.Revocations:input_type -> cleat.admin.v1.SourceRevocationsRequest
-	3, // 9: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
-	3, // 10: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
-	3, // 11: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
-	3, // 12: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
-	3, // 13: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
-	1, // 14: cleat.admin.v1.Source.Revocations:output_type -> cleat.admin.v1.SourceRevocationsResponse
-	9, // [9:15] is the sub-list for method output_type
-	3, // [3:9] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	2,  // 0: cleat.admin.v1.LineageResponse.histories:type_name -> cleat.admin.v1.KeptHistory
+	12, // 1: cleat.admin.v1.FollowState.lag:type_name -> google.protobuf.Duration
+	10, // 2: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
+	12, // 3: cleat.admin.v1.ReplayRequest.lag:type_name -> google.protobuf.Duration
+	5,  // 4: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
+	7,  // 5: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
+	8,  // 6: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
+	9,  // 7: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
+	11, // 8: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
+	3,  // 9: cleat.admin.v1.Source.Revocations:input_type -> cleat.admin.v1.SourceRevocationsRequest
+	0,  // 10: cleat.admin.v1.Source.Lineage:input_type -> cleat.admin.v1.LineageRequest
+	6,  // 11: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
+	6,  // 12: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
+	6,  // 13: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
+	6,  // 14: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
+	6,  // 15: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
+	4,  // 16: cleat.admin.v1.Source.Revocations:output_type -> cleat.admin.v1.SourceRevocationsResponse
+	1,  // 17: cleat.admin.v1.Source.Lineage:output_type -> cleat.admin.v1.LineageResponse
+	11, // [11:18] is the sub-list for method output_type
+	4,  // [4:11] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_follow_proto_init() }
@@ -679,7 +838,7 @@ func file_follow_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_follow_proto_rawDesc), len(file_follow_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

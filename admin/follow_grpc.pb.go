@@ -287,17 +287,21 @@ var Follow_ServiceDesc = grpc.ServiceDesc{
 
 const (
 	Source_Revocations_FullMethodName = "/cleat.admin.v1.Source/Revocations"
+	Source_Lineage_FullMethodName     = "/cleat.admin.v1.Source/Lineage"
 )
 
 // SourceClient is the client API for Source service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Source has what a follower needs of a cleat cluster beside etcd's API. It is available on
-// the client port and the Unix socket, to those who may save a snapshot.
+// Source has what a follower or a mirror needs of a cleat cluster beside etcd's API. It is
+// available on the client port and the Unix socket. Its calls are linearizable.
 type SourceClient interface {
-	// Revocations returns the revocations of outside CAs' certificates. It is linearizable.
+	// Revocations returns the revocations of outside CAs' certificates, to those who may save a
+	// snapshot.
 	Revocations(ctx context.Context, in *SourceRevocationsRequest, opts ...grpc.CallOption) (*SourceRevocationsResponse, error)
+	// Lineage returns the clusters whose history this one continues, to any user.
+	Lineage(ctx context.Context, in *LineageRequest, opts ...grpc.CallOption) (*LineageResponse, error)
 }
 
 type sourceClient struct {
@@ -318,15 +322,28 @@ func (c *sourceClient) Revocations(ctx context.Context, in *SourceRevocationsReq
 	return out, nil
 }
 
+func (c *sourceClient) Lineage(ctx context.Context, in *LineageRequest, opts ...grpc.CallOption) (*LineageResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LineageResponse)
+	err := c.cc.Invoke(ctx, Source_Lineage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // SourceServer is the server API for Source service.
 // All implementations must embed UnimplementedSourceServer
 // for forward compatibility.
 //
-// Source has what a follower needs of a cleat cluster beside etcd's API. It is available on
-// the client port and the Unix socket, to those who may save a snapshot.
+// Source has what a follower or a mirror needs of a cleat cluster beside etcd's API. It is
+// available on the client port and the Unix socket. Its calls are linearizable.
 type SourceServer interface {
-	// Revocations returns the revocations of outside CAs' certificates. It is linearizable.
+	// Revocations returns the revocations of outside CAs' certificates, to those who may save a
+	// snapshot.
 	Revocations(context.Context, *SourceRevocationsRequest) (*SourceRevocationsResponse, error)
+	// Lineage returns the clusters whose history this one continues, to any user.
+	Lineage(context.Context, *LineageRequest) (*LineageResponse, error)
 	mustEmbedUnimplementedSourceServer()
 }
 
@@ -339,6 +356,9 @@ type UnimplementedSourceServer struct{}
 
 func (UnimplementedSourceServer) Revocations(context.Context, *SourceRevocationsRequest) (*SourceRevocationsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Revocations not implemented")
+}
+func (UnimplementedSourceServer) Lineage(context.Context, *LineageRequest) (*LineageResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Lineage not implemented")
 }
 func (UnimplementedSourceServer) mustEmbedUnimplementedSourceServer() {}
 func (UnimplementedSourceServer) testEmbeddedByValue()                {}
@@ -379,6 +399,24 @@ func _Source_Revocations_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Source_Lineage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LineageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SourceServer).Lineage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Source_Lineage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SourceServer).Lineage(ctx, req.(*LineageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Source_ServiceDesc is the grpc.ServiceDesc for Source service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -389,6 +427,10 @@ var Source_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Revocations",
 			Handler:    _Source_Revocations_Handler,
+		},
+		{
+			MethodName: "Lineage",
+			Handler:    _Source_Lineage_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -6,13 +6,15 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/cleatd/cleat/admin"
 )
 
-// sourceService gives a second site what etcd's API lacks. A snapshot has the same, but is too
-// large to be fetched for each revocation.
+// sourceService gives a second site and other long-running commands what etcd's API lacks. A
+// snapshot has the same, but is too large to be fetched for it.
 const sourceService = "cleat.admin.v1.Source"
 
 // outsideRevocations is the bucket in which package pki records them.
@@ -24,6 +26,30 @@ type sourceServer struct {
 
 func (s *sourceServer) describe(d *description) {
 	unary(d, "Revocations", adminOnly(s.revocations))
+	unary(d, "Lineage", s.lineage)
+}
+
+func (s *sourceServer) lineage(ctx context.Context, c call, _ *admin.LineageRequest) (any, error) {
+	if err := s.sync(ctx, c.start); err != nil {
+		return nil, err
+	}
+	if _, err := c.requireUser(ctx); err != nil {
+		return nil, err
+	}
+	view, err := s.machine.View()
+	if err != nil {
+		return nil, err
+	}
+	defer view.Close() // it was only read
+	lineage, err := view.Lineage()
+	if err != nil {
+		return nil, err
+	}
+	reply := &admin.LineageResponse{ClusterId: s.encode.Header(0).ClusterId}
+	for _, cluster := range slices.Sorted(maps.Keys(lineage)) {
+		reply.Histories = append(reply.Histories, &admin.KeptHistory{ClusterId: cluster, Revision: lineage[cluster]})
+	}
+	return reply, nil
 }
 
 func (s *sourceServer) revocations(ctx context.Context, c call, r *admin.SourceRevocationsRequest) (any, error) {

@@ -51,7 +51,7 @@ func (s *Source) walk(addKey, addTable func(key, value []byte) error) error {
 		return addKey(revision, record)
 	})
 	w := &tableWriter{add: paused(s.Pause, addTable)}
-	for _, write := range []func(*tableWriter) error{s.writeTables, s.writeLedger, s.writeOrigins} {
+	for _, write := range []func(*tableWriter) error{s.writeTables, s.writeLedger, s.writeLineage, s.writeOrigins} {
 		if err == nil {
 			err = write(w)
 		}

@@ -215,6 +215,9 @@ func Restore(s *file.Reader, f Contents, store *kv.Store, m *state.Machine, bump
 	if err := m.LoadRules(f.Auth); err != nil {
 		return 0, err
 	}
+	if err := restoreLineage(s, f.Revision, m); err != nil {
+		return 0, err
+	}
 	if err := restoreOrigins(s, m); err != nil {
 		return 0, err
 	}

@@ -3,7 +3,6 @@
 package state
 
 import (
-	"encoding/binary"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -149,16 +148,7 @@ func (m *Machine) Leases() *lease.Table { return m.leases }
 func (m *Machine) Tokens() *auth.Tokens { return m.tokens }
 
 // Cluster returns the cluster's ID, or zero before the cluster is formed.
-func (m *Machine) Cluster() (uint64, error) {
-	v, err := m.store.Get(tableMeta, metaCluster)
-	if err != nil || v == nil {
-		return 0, err
-	}
-	if len(v) != 8 {
-		return 0, fmt.Errorf("state: cluster id of %d bytes", len(v))
-	}
-	return binary.BigEndian.Uint64(v), nil
-}
+func (m *Machine) Cluster() (uint64, error) { return readClusterID(m.store) }
 
 // AppliedIndex returns the index of the newest applied entry.
 func (m *Machine) AppliedIndex() uint64 { return m.store.AppliedIndex() }

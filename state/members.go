@@ -278,6 +278,9 @@ func (a *applier) recoverCluster(body []byte) (Reply, error) {
 	if err != nil {
 		return Reply{}, err
 	}
+	if err := a.recordAncestor(readClusterID); err != nil {
+		return Reply{}, err
+	}
 	return a.updateCluster(func() {
 		a.batch.Set(tableMeta, metaCluster, body[:8])
 		a.batch.Delete(tableRemoved, memberKey(self)) // a removed member may have the last copy

@@ -41,6 +41,7 @@ var translated = methodSet("/etcdserverpb.KV/", "Range", "RangeStream", "Put", "
 
 // unchanged are the methods without keys that serve a tenant, too.
 var unchanged = methodSet("/cleat.admin.v1.History/", "Locate").
+	with("/cleat.admin.v1.Source/", "Lineage").
 	with("/etcdserverpb.Maintenance/", "Status").
 	with("/etcdserverpb.Cluster/", "MemberList").
 	with("/etcdserverpb.Auth/", "Authenticate", "AuthStatus").

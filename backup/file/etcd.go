@@ -24,6 +24,7 @@ const (
 // Names of the buckets that etcd does not have. etcd ignores them.
 const (
 	Ledger  = "cleat_ledger"
+	Lineage = "cleat_lineage" // ID of this or a former cluster -> its last revision here, 8 bytes each
 	Origins = "cleat_origins" // times and users of the revisions
 )
 

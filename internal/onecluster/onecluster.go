@@ -10,9 +10,6 @@
 //	none      accept the member, which may still serve serializable reads
 //	one       remember it, and accept only its members
 //	several   refuse all members, until a survey finds only one
-//
-// That is a [Guard]. A [Pin] is for commands that outlast a cluster, with any endpoints: it
-// checks the ID in each response, and moves to another cluster only on a [Proof].
 package onecluster
 
 import (

@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
@@ -23,7 +24,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/onecluster"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -272,7 +272,7 @@ func TestFollow_LoadsOnlyFromAMemberThatHasCaughtUp(t *testing.T) {
 	config.DialOptions = []grpc.DialOption{grpc.WithChainUnaryInterceptor(
 		func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
 			err := invoke(ctx, method, request, reply, conn, options...)
-			if onecluster.ClusterOf(reply) == emptyID {
+			if r, ok := reply.(interface{ GetHeader() *pb.ResponseHeader }); ok && r.GetHeader().GetClusterId() == emptyID {
 				return status.Error(codes.Unavailable, "catching up")
 			}
 			return err

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -69,15 +70,15 @@ func (p *place) recover(t testing.TB) {
 }
 
 // backUp returns the function that restores the present state.
-func (p *place) backUp(t testing.TB) (restore func()) {
+func (p *place) backUp(t testing.TB) (restore func(flags ...string)) {
 	t.Helper()
 	snapshot := filepath.Join(p.dir, "snapshot.db")
 	p.must(t, "snapshot save "+snapshot)
-	return func() {
+	return func(flags ...string) {
 		t.Helper()
 		p.kill(t)
 		p.data++
-		mustRun(t, cleatd, "restore", p.dataDir(), "--socket="+p.socket, snapshot)
+		mustRun(t, cleatd, slices.Concat([]string{"restore", p.dataDir(), "--socket=" + p.socket}, flags, []string{snapshot})...)
 		p.start(t)
 	}
 }
@@ -107,13 +108,16 @@ func awaitExit(t testing.TB, p *testprocess.Process, code int, reason string) {
 
 const otherCluster = "responds in place of cluster"
 
+var bump = []string{"--bump-revision=1000000", "--mark-compacted"}
+
 func TestMakeMirror_StaysWithItsSource(t *testing.T) {
 	t.Parallel()
-	for name, lose := range map[string]func(t *testing.T, source *place, restore func()){
-		"a new cluster": func(t *testing.T, source *place, _ func()) {
+	for name, lose := range map[string]func(t *testing.T, source *place, restore func(...string)){
+		"a new cluster": func(t *testing.T, source *place, _ func(...string)) {
 			source.replace(t, "put x 1", "put x 2", "put x 3", "put x 4", "put x 5", "del x", "put k other")
 		},
-		"an older backup": func(_ *testing.T, _ *place, restore func()) { restore() },
+		"an older backup":   func(_ *testing.T, _ *place, restore func(...string)) { restore() },
+		"a raised revision": func(_ *testing.T, _ *place, restore func(...string)) { restore(bump...) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -134,9 +138,9 @@ func TestMakeMirror_StaysWithItsSource(t *testing.T) {
 	}
 }
 
-func TestMakeMirror_ResumesWithoutItsNewestChange(t *testing.T) {
+func TestMakeMirror_ResumesAfterARecovery(t *testing.T) {
 	t.Parallel()
-	for name, flag := range map[string]string{"it is compacted": "--prefix=/p/", "there is none": "--prefix=/p/new"} {
+	for name, flag := range map[string]string{"its keys are compacted": "--prefix=/p/", "it has no keys": "--prefix=/p/new"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			source, copy := startPlace(t, "put /p/k 1", "put x 1", "put x 2", "compaction 4"), startCleatd(t)
@@ -149,11 +153,34 @@ func TestMakeMirror_ResumesWithoutItsNewestChange(t *testing.T) {
 	}
 }
 
+func TestMakeMirror_RepeatsNoChangeFromBeforeItsCopy(t *testing.T) {
+	t.Parallel()
+	source, copy := startPlace(t, "put x 1", "put k 1", "del x"), startPlace(t, "put x own")
+	source.background(t, "make-mirror", "unix://"+copy.socket)
+	copy.awaitValue(t, "k", "1")
+	source.recover(t)
+	source.must(t, "put k 2")
+	copy.awaitValue(t, "k", "2")
+	copy.awaitValue(t, "x", "own")
+}
+
+func TestMakeMirror_KnowsItsDestinationBeforeTheFirstWrite(t *testing.T) {
+	t.Parallel()
+	source, copy := startPlace(t, "put /p/k 1"), startPlace(t, "put /p/k 1")
+	mirror := source.background(t, "make-mirror", "--prefix=/p/", "--rev=3", "unix://"+copy.socket)
+	source.awaitOutput(t, "watchers", "/p/")
+	copy.replace(t, "put /p/k other")
+	source.must(t, "del /p/k")
+	awaitExit(t, mirror, 1, otherCluster)
+	copy.awaitValue(t, "/p/k", "other")
+}
+
 func TestMakeMirror_StaysWithItsDestination(t *testing.T) {
 	t.Parallel()
-	for name, lose := range map[string]func(t *testing.T, copy *place, restore func()){
-		"a new cluster":   func(t *testing.T, copy *place, _ func()) { copy.replace(t) },
-		"an older backup": func(_ *testing.T, _ *place, restore func()) { restore() },
+	for name, lose := range map[string]func(t *testing.T, copy *place, restore func(...string)){
+		"a new cluster":     func(t *testing.T, copy *place, _ func(...string)) { copy.replace(t) },
+		"an older backup":   func(_ *testing.T, _ *place, restore func(...string)) { restore() },
+		"a raised revision": func(_ *testing.T, _ *place, restore func(...string)) { restore(bump...) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -176,10 +203,11 @@ func TestMakeMirror_StaysWithItsDestination(t *testing.T) {
 	}
 }
 
-func TestRender_RecognizesItsClusterByOtherKeys(t *testing.T) {
+func TestRender_ResumesAfterASecondRestore(t *testing.T) {
 	t.Parallel()
 	p := startPlace(t, "put other 1", "put other 2")
 	restore := p.backUp(t)
+	restore(bump...)
 	file := filepath.Join(p.dir, "out")
 	save(t, p.dir, "t", `={{getv "/a" "none"}}`)
 	renderer := p.background(t, "render", filepath.Join(p.dir, "t"), file)
@@ -187,7 +215,7 @@ func TestRender_RecognizesItsClusterByOtherKeys(t *testing.T) {
 	restore()
 	p.must(t, "put /a 1")
 	awaitContent(t, file, "=1")
-	p.replace(t, "put other unrelated")
+	p.replace(t, "put other 1", "put other 2") // the same keys prove nothing
 	awaitExit(t, renderer, 3, otherCluster)
 }
 

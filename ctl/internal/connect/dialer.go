@@ -24,6 +24,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/ctl/internal/clusterpin"
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/certificate"
@@ -43,7 +44,7 @@ type Dialer struct {
 	Context     string    // which files and endpoints come from; empty: from the command line
 	MaxAttempts uint      // of a call; 0: the default of etcd's client
 
-	Pin *onecluster.Pin // keeps the connection with its cluster; may be nil
+	Pin *clusterpin.Pin // keeps the connection with its cluster; may be nil
 }
 
 // Choose selects the member by the flag with the highest precedence: command line,

@@ -14,15 +14,15 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/connectivity"
 
+	"github.com/cleatd/cleat/ctl/internal/clusterpin"
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
-	"github.com/cleatd/cleat/internal/onecluster"
 )
 
 // Lasting is the session of a command that outlasts a member, but stays with its cluster.
 type Lasting struct {
 	*Session
-	pin *onecluster.Pin
+	pin *clusterpin.Pin
 }
 
 // OpenLater returns a session that connects when it is used, and again whenever the
@@ -32,7 +32,7 @@ func OpenLater(c *cli.Context) (*Lasting, error) {
 	if err != nil {
 		return nil, err
 	}
-	d.Pin = onecluster.NewPin()
+	d.Pin = clusterpin.New()
 	config, err := d.config(c)
 	if err != nil {
 		return nil, err
@@ -53,18 +53,19 @@ func OpenLater(c *cli.Context) (*Lasting, error) {
 
 // Stay calls work, and calls it again after the cluster was restored or recovered, or another
 // has taken over from it. If an unrelated cluster responds, it cancels work and returns a
-// [onecluster.ChangedError].
+// [clusterpin.ChangedError].
 func (s *Lasting) Stay(ctx context.Context, work func(context.Context) error) error {
 	resumed := false
-	err := s.pin.Run(ctx, s.ActiveConnection(), s.pin.SharesHistory, func(ctx context.Context) error {
+	err := s.pin.Run(ctx, s.ActiveConnection(), clusterpin.SharesHistory, func(ctx context.Context) error {
 		if resumed {
 			terminal.Note(s.CLI, "the cluster has another ID, as after a restore, a recovery or a take-over: resuming there")
 		}
 		resumed = true
+		defer InBackground(ctx, func(ctx context.Context) { s.pin.LearnLineage(ctx, s.ActiveConnection()) })()
 		return work(ctx)
 	})
-	if errors.As(err, new(onecluster.ChangedError)) {
-		return fmt.Errorf("%w, and has none of the data that this command has seen: "+
+	if errors.As(err, new(clusterpin.ChangedError)) {
+		return fmt.Errorf("%w, and records no recovery, restore or take-over of it: "+
 			"check with cleatctl status whether it is the right cluster, and then start the command again", err)
 	}
 	return err

@@ -9,25 +9,21 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/urfave/cli/v2"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/ctl/internal/clusterpin"
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/onecluster"
 	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
@@ -40,7 +36,7 @@ func makeMirrorCommand() *cli.Command {
 seconds. Leases are not mirrored, and keys that exist only at the destination are
 kept. The changes of one revision appear at the destination together, unless they exceed
 --max-txn-ops or the destination's max-request-bytes. It exits if the source or the
-destination becomes another cluster, unless that one has lost no mirrored change.
+destination becomes another cluster, unless by a recovery, restore or take-over without a loss.
 
 Examples:
   cleatctl make-mirror 10.1.0.1:2379 --dest-cacert=ca.crt --dest-cert=a.crt --dest-key=a.key
@@ -83,7 +79,7 @@ func destinationDialer(c *cli.Context) (connect.Dialer, error) {
 
 type mirrorJob struct {
 	from, to       *clientv3.Client
-	fromPin, toPin *onecluster.Pin
+	fromPin, toPin *clusterpin.Pin
 	prefix         string        // of the source's keys
 	destPrefix     string        // replaces prefix at the destination
 	maxOps         int           // operations of a transaction
@@ -92,10 +88,8 @@ type mirrorJob struct {
 	total atomic.Int64 // keys put and deleted so far
 	done  int64        // the last revision of the source that is complete at the destination
 
-	copied  bool            // the existing keys need no copy, or no further one
-	next    int64           // the revision from which to watch; zero until the copy has begun
-	newest  *clientv3.Event // the newest change that the destination may have
-	running sync.WaitGroup  // run, which alone writes done, copied, next and newest
+	copied bool  // the existing keys need no copy, or no further one
+	next   int64 // the revision from which to watch; zero until the copy has begun
 }
 
 func makeMirror(c *cli.Context) error {
@@ -112,7 +106,7 @@ func makeMirror(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	m.fromPin, m.toPin = onecluster.NewPin(), onecluster.NewPin()
+	m.fromPin, m.toPin = clusterpin.New(), clusterpin.New()
 	here.Pin, destination.Pin = m.fromPin, m.toPin
 	here.Remember(c)
 	destination.RememberAs(c, "destination")
@@ -128,14 +122,29 @@ func makeMirror(c *cli.Context) error {
 	if c.Int64("rev") > 1 {
 		m.copied, m.next = true, c.Int64("rev")
 	}
-	err = m.fromPin.Run(c.Context, m.from.ActiveConnection(), m.sourceContinues, m.run)
-	if errors.As(err, new(onecluster.ChangedError)) {
+	m.pinDestination(c.Context)
+	// A source that has lost a mirrored change would skip others that reuse its revision, and would
+	// overwrite what may be the last copy. run is not canceled, because a canceled write could take
+	// effect after later ones; it fails by itself at the other cluster's response.
+	err = m.fromPin.Run(c.Context, m.from.ActiveConnection(), clusterpin.LostNothing, func(context.Context) error { return m.run(c.Context) })
+	if errors.As(err, new(clusterpin.ChangedError)) {
 		return m.explainChange(err)
 	}
 	if m.done > 0 {
 		err = fmt.Errorf("%w; the mirror is complete up to revision %d: continue with --rev %d", err, m.done, m.done+1)
 	}
 	return err
+}
+
+// pinDestination gets a response from the destination, whose first write may come much later.
+// That write reports any failure.
+func (m *mirrorJob) pinDestination(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, m.timeout)
+	defer cancel()
+	_, err := m.to.Get(ctx, cmp.Or(m.destPrefix, "\x00"), clientv3.WithCountOnly())
+	if errors.Is(err, rpctypes.ErrPermissionDenied) { // the user may only write
+		_, _ = m.to.MemberList(ctx)
+	}
 }
 
 func (m *mirrorJob) explainChange(err error) error {
@@ -173,15 +182,12 @@ func (m *mirrorJob) printTotals(ctx context.Context, c *cli.Context) {
 }
 
 // run copies the existing keys, unless it is known where to start, and then follows the
-// changes until an error. It is called again for a source that sourceContinues has accepted.
+// changes until an error. It is called again for a source that has replaced the former one without a loss.
 func (m *mirrorJob) run(ctx context.Context) error {
-	m.running.Add(1)
-	defer m.running.Done()
-	if m.copied {
-		// A watch shows the pin nothing by which it recognizes the source. It also reports any failure.
-		_, _ = m.do(ctx, m.from, clientv3.OpGet(cmp.Or(m.prefix, "\x00"), clientv3.WithCountOnly()))
-	} else if err := m.copy(ctx); err != nil {
-		return err
+	if !m.copied {
+		if err := m.copy(ctx); err != nil {
+			return err
+		}
 	}
 	for r := range m.from.Watch(ctx, m.prefix, clientv3.WithPrefix(), clientv3.WithRev(m.next)) {
 		if err := r.Err(); err != nil {
@@ -194,64 +200,10 @@ func (m *mirrorJob) run(ctx context.Context) error {
 	return errors.New("the source closed the watch")
 }
 
-// sourceContinues is the proof that another source continues the mirror. A source that has lost
-// a mirrored change would skip others that reuse its revision, and would overwrite what may be
-// the last copy.
-//
-// The newest mirrored change settles that. If there is none, or it is compacted, the source
-// must have lost nothing that the pin has seen, and must not contradict that change.
-func (m *mirrorJob) sourceContinues(ctx context.Context, source grpc.ClientConnInterface) (bool, error) {
-	m.running.Wait() // it mirrors what the former source has sent, and then fails
-	if m.newest == nil {
-		return m.fromPin.LostNothing(ctx, source, m.prefix)
-	}
-	made, err := m.madeNewest(ctx, source)
-	if made { // the histories may differ from there on
-		m.next = min(m.next, m.newest.Kv.ModRevision+1)
-	}
-	if !isCompacted(err) {
-		return made, err
-	}
-	kept, err := m.keptNewest(ctx, source, max(m.next-1, m.newest.Kv.ModRevision))
-	if !kept && !isCompacted(err) { // if changes are missing by a compaction, the watch says so
-		return false, err
-	}
-	return m.fromPin.LostNothing(ctx, source, m.prefix)
-}
-
-// madeNewest reports whether the source has made the newest change at the same revision.
-func (m *mirrorJob) madeNewest(ctx context.Context, source grpc.ClientConnInterface) (bool, error) {
-	kept, err := m.keptNewest(ctx, source, m.newest.Kv.ModRevision)
-	if !kept || m.newest.Type == mvccpb.Event_PUT {
-		return kept, err
-	}
-	deletedBefore, err := m.keptNewest(ctx, source, m.newest.Kv.ModRevision-1)
-	return !deletedBefore && err == nil, err
-}
-
-// keptNewest reports whether the source has a revision, and in it the result of the newest change.
-func (m *mirrorJob) keptNewest(ctx context.Context, source grpc.ClientConnInterface, revision int64) (bool, error) {
-	r, err := pb.NewKVClient(source).Range(ctx, &pb.RangeRequest{Key: m.newest.Kv.Key, Revision: revision})
-	switch {
-	case errors.Is(rpctypes.Error(err), rpctypes.ErrFutureRev):
-		return false, nil
-	case err != nil:
-		return false, err
-	case m.newest.Type == mvccpb.Event_DELETE:
-		return len(r.Kvs) == 0, nil
-	}
-	return len(r.Kvs) == 1 && proto.Equal(r.Kvs[0], m.newest.Kv), nil
-}
-
-func isCompacted(err error) bool { return errors.Is(rpctypes.Error(err), rpctypes.ErrCompacted) }
-
 // write sends a request to the destination, and again to a cluster that has replaced it
 // without a loss. Repeating puts and deletions does not change their result.
 func (m *mirrorJob) write(ctx context.Context, op clientv3.Op) error {
-	continues := func(ctx context.Context, other grpc.ClientConnInterface) (bool, error) {
-		return m.toPin.LostNothing(ctx, other, m.destPrefix)
-	}
-	return m.toPin.Run(ctx, m.to.ActiveConnection(), continues, func(ctx context.Context) error {
+	return m.toPin.Run(ctx, m.to.ActiveConnection(), clusterpin.LostNothing, func(ctx context.Context) error {
 		_, err := m.do(ctx, m.to, op)
 		return err
 	})
@@ -274,7 +226,6 @@ const mirrorPageKeys = 1000
 func (m *mirrorJob) copy(ctx context.Context) error {
 	revision := max(m.next-1, 0)
 	from, end := cmp.Or(m.prefix, "\x00"), clientv3.GetPrefixRangeEnd(m.prefix)
-	var newest *mvccpb.KeyValue
 	for keys := int64(mirrorPageKeys); ; {
 		reply, err := m.do(ctx, m.from, clientv3.OpGet(from, clientv3.WithRange(end), clientv3.WithRev(revision), clientv3.WithLimit(keys)))
 		if status.Code(err) == codes.ResourceExhausted && keys > 1 {
@@ -293,14 +244,8 @@ func (m *mirrorJob) copy(ctx context.Context) error {
 			}
 			m.total.Add(1)
 			from = string(record.GetKey()) + "\x00"
-			if record.GetModRevision() > newest.GetModRevision() {
-				newest = record
-			}
 		}
 		if !page.More {
-			if newest != nil {
-				m.newest = &clientv3.Event{Type: mvccpb.Event_PUT, Kv: newest}
-			}
 			m.copied = true
 			return nil
 		}
@@ -341,7 +286,6 @@ func (m *mirrorJob) apply(ctx context.Context, events []*clientv3.Event) error {
 		if !whole && len(ops) < m.maxOps {
 			continue
 		}
-		m.newest = event
 		if err := m.commit(ctx, ops); err != nil {
 			return err
 		}

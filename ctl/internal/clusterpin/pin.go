@@ -1,28 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package onecluster
+// Package clusterpin keeps a long-running command with its cluster. An address can pass to
+// another cluster at any time, as when a machine loses its data directory. A [Pin] checks the
+// cluster ID in each response, and [Pin.Run] resumes under another ID only by a [Rule].
+package clusterpin
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"sync"
 	"sync/atomic"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/stats"
 
-	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/rpcerror"
-)
-
-const (
-	// proofTimeout limits one attempt to decide about another cluster, and proofDelay is the
-	// time until the next one.
-	proofTimeout = 30 * time.Second
-	proofDelay   = time.Second
+	"github.com/cleatd/cleat/admin"
 )
 
 // ChangedError means that a response came from another cluster than the earlier ones.
@@ -54,12 +48,15 @@ func headerOf(response any) *pb.ResponseHeader {
 type Pin struct {
 	cluster atomic.Uint64
 	changed chan ChangedError // has the first change that Run has not seen yet
-	seen    witnesses
 	lost    losses
+
+	mu       sync.Mutex             // guards the fields below
+	revision int64                  // the highest in a response that was accepted
+	lineage  *admin.LineageResponse // from LearnLineage; may be nil
 }
 
-// NewPin returns a pin for one connection.
-func NewPin() *Pin { return &Pin{changed: make(chan ChangedError, 1)} }
+// New returns a pin for one connection.
+func New() *Pin { return &Pin{changed: make(chan ChangedError, 1)} }
 
 // DialOptions returns the options with which the connection must be made.
 func (p *Pin) DialOptions() []grpc.DialOption {
@@ -92,105 +89,14 @@ func (p *Pin) checkBeforeWrite(ctx context.Context, conn grpc.ClientConnInterfac
 	if lost == p.lost.checked.Load() {
 		return nil
 	}
-	list, _ := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{}, unpinned{}, grpc.WaitForReady(true))
-	if list == nil {
-		return nil
-	}
-	if err := p.check(list); err != nil {
+	_, err := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{}, grpc.WaitForReady(true))
+	if errors.As(err, new(ChangedError)) {
 		return err
 	}
-	p.lost.checked.Store(lost)
+	if err == nil {
+		p.lost.checked.Store(lost)
+	}
 	return nil
-}
-
-// Proof reports whether a command can resume in the cluster behind other, whose calls reach
-// no cluster but the new one.
-type Proof func(ctx context.Context, other grpc.ClientConnInterface) (bool, error)
-
-// Run calls work, which uses conn, and returns its result. When another cluster responds, it
-// cancels work, and calls it again for that cluster if the proof succeeds. Otherwise it
-// returns a [ChangedError]. work must read again whatever depends on revisions.
-func (p *Pin) Run(ctx context.Context, conn grpc.ClientConnInterface, proof Proof, work func(context.Context) error) error {
-	for {
-		working, stop := context.WithCancel(ctx)
-		var result error
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			result = work(working)
-		}()
-		change, changed := p.await(done)
-		var refused error
-		if changed { // before work is canceled, because its cleanup may delete the evidence
-			refused = prove(ctx, conn, change, proof)
-		}
-		stop()
-		<-done
-		if !changed || ctx.Err() != nil {
-			return result
-		}
-		if refused != nil {
-			return refused
-		}
-		p.cluster.Store(change.To)
-	}
-}
-
-// await returns the next change of the cluster, or false once done is closed without one.
-func (p *Pin) await(done <-chan struct{}) (ChangedError, bool) {
-	for {
-		var change ChangedError
-		select {
-		case change = <-p.changed:
-		case <-done:
-			if len(p.changed) == 0 { // check reports a change before it fails the call
-				return ChangedError{}, false
-			}
-			continue
-		}
-		if change.From == p.cluster.Load() { // otherwise Run has dealt with it
-			return change, true
-		}
-	}
-}
-
-// prove waits until the other cluster can serve the proof, and returns nil if that succeeds.
-func prove(ctx context.Context, conn grpc.ClientConnInterface, change ChangedError, proof Proof) error {
-	for {
-		limited, cancel := context.WithTimeout(ctx, proofTimeout)
-		resumes, err := proof(limited, otherConn{conn, change.To})
-		cancel()
-		switch {
-		case err == nil && resumes:
-			return nil
-		case err == nil:
-			return change
-		case errors.As(err, new(ChangedError)):
-			return fmt.Errorf("%w, and the endpoints belong to more than one cluster", change)
-		case !rpcerror.Unserved(err):
-			return fmt.Errorf("%w (%v)", change, err)
-		}
-		if err := backoff.Sleep(ctx, proofDelay); err != nil {
-			return err
-		}
-	}
-}
-
-// otherConn makes unary calls past the pin, and accepts the responses of one cluster.
-type otherConn struct {
-	grpc.ClientConnInterface
-	cluster uint64
-}
-
-// unpinned is the option of a call that a Pin ignores.
-type unpinned struct{ grpc.EmptyCallOption }
-
-func (c otherConn) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
-	err := c.ClientConnInterface.Invoke(ctx, method, request, response, append(slices.Clip(options), unpinned{})...)
-	if id := ClusterOf(response); err == nil && id != c.cluster {
-		return ChangedError{From: c.cluster, To: id}
-	}
-	return err
 }
 
 func (p *Pin) interceptUnary(ctx context.Context, method string, request, response any, conn *grpc.ClientConn,
@@ -201,16 +107,10 @@ func (p *Pin) interceptUnary(ctx context.Context, method string, request, respon
 		}
 	}
 	err := invoke(ctx, method, request, response, conn, options...)
-	isProof := slices.ContainsFunc(options, func(o grpc.CallOption) bool { _, is := o.(unpinned); return is })
-	if err != nil || isProof || method == pb.Auth_Authenticate_FullMethodName { // a proof may need a new token
+	if err != nil || method == pb.Auth_Authenticate_FullMethodName { // asking another cluster for its lineage may need a token
 		return err
 	}
-	if err := p.check(response); err != nil {
-		return err
-	}
-	p.seen.note(request, response)
-	p.seen.sampleOnce(ctx, conn, headerOf(response))
-	return nil
+	return p.check(response)
 }
 
 func (p *Pin) interceptStream(ctx context.Context, d *grpc.StreamDesc, conn *grpc.ClientConn, method string,
@@ -243,12 +143,15 @@ func (s pinnedStream) RecvMsg(response any) error {
 
 func (p *Pin) check(response any) error {
 	id := ClusterOf(response)
-	if id == 0 { // an agent's own response may name no cluster
+	if id == 0 { // a lineage has no header, and an agent's own response may name no cluster
 		return nil
 	}
 	p.cluster.CompareAndSwap(0, id)
 	change := ChangedError{From: p.cluster.Load(), To: id}
 	if change.From == change.To {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.revision = max(p.revision, headerOf(response).GetRevision())
 		return nil
 	}
 	select {
