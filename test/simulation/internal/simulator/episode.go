@@ -48,6 +48,7 @@ func (c *cluster) play(e episode) {
 	c.checkMemberList()
 	together(c.staying...)()
 	c.staying = nil
+	c.checkLedger()
 	if e.outage.kind != nil {
 		c.checkBounds(c.members())
 	}
@@ -136,6 +137,8 @@ func (c *cluster) resolve(r role, d dice) *machine {
 		return c.lastTarget
 	case r == follower && len(members) > 1:
 		return pick(d, slices.DeleteFunc(members, func(m *machine) bool { return m == leads })...)
+	case (r == leader || r == follower) && len(members) > 0: // faults and drills for these roles need a member
+		return pick(d, members...)
 	}
 	return pick(d, c.machines...)
 }

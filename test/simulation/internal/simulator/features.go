@@ -73,9 +73,16 @@ func (p *plan) drawFeatures() {
 	if p.uses(withAgent) {
 		p.agents = max(p.agents, 1)
 	}
-	if p.uses(withRepair) && !slices.Contains(p.kinds, repairFault) {
+	if p.uses(withRepair) && !slices.ContainsFunc(p.episodes, episode.hasRepair) {
 		p.addRepair(d)
 	}
+	if p.uses(withSite) && len(p.episodes) == 0 { // the site follows only until the disasters begin
+		p.episodes = []episode{{length: 15 * time.Second}}
+	}
+}
+
+func (e episode) hasRepair() bool {
+	return slices.ContainsFunc(e.faults, func(f fault) bool { return f.kind == repairFault })
 }
 
 // addRepair corrupts a member during one of the episodes. The deadlines of an outage assume

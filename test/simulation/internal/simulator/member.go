@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -71,7 +72,7 @@ type member struct {
 	logger   *slog.Logger // cleatd's own
 	leads    uint64       // the term in which it believes that it leads, or zero
 
-	authRevision uint64 // after its last Apply; only at a second site
+	rules *auth.Rules // after its last Apply; only at a second site
 }
 
 // followLeadership runs until the member stops.

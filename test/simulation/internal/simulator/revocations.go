@@ -64,12 +64,15 @@ func (c *cluster) beginRevocations() {
 		return
 	}
 	d := newDice(c.plan.seed, 81)
-	if valid, err := c.issueOwn(d, validUser); err == nil {
+	c.requireSoon(ruleLedger, func() error {
+		valid, err := c.issueOwn(d, validUser)
 		c.revocations.valid = &valid
-	}
-	c.revoke(d, false)
+		return err
+	})
+	c.checkLedger() // otherwise a later refusal would prove nothing
+	c.requireSoon(ruleStaysRevoked, func() error { return c.revoke(d, false) })
 	if c.outside != nil {
-		c.revoke(d, true)
+		c.requireSoon(ruleStaysRevoked, func() error { return c.revoke(d, true) })
 	}
 }
 
@@ -83,7 +86,7 @@ func (c *cluster) revokeDuring(e episode, done <-chan struct{}) {
 		if !sleep(time.Duration(d.Float64()*float64(span)), done) {
 			return
 		}
-		c.revoke(d, c.outside != nil && d.oneIn(2))
+		_ = c.revoke(d, c.outside != nil && d.oneIn(2)) // any fault may prevent it
 	}
 }
 
@@ -100,7 +103,7 @@ func (c *cluster) issueOwn(d dice, user string) (credential, error) {
 }
 
 // revoke issues a certificate, connects with it to all members, and revokes it. Each step may fail.
-func (c *cluster) revoke(d dice, outside bool) {
+func (c *cluster) revoke(d dice, outside bool) error {
 	r := &revocation{outside: outside}
 	var err error
 	if outside {
@@ -109,7 +112,7 @@ func (c *cluster) revoke(d dice, outside bool) {
 		r.credential, err = c.issueOwn(d, "root")
 	}
 	if err != nil {
-		return
+		return err
 	}
 	members := c.members()
 	conns := make([]*grpc.ClientConn, len(members))
@@ -123,7 +126,7 @@ func (c *cluster) revoke(d dice, outside bool) {
 		for _, conn := range conns {
 			_ = conn.Close() // it fails only if it is closed
 		}
-		return
+		return err
 	}
 	r.revision = c.newestRevision(c.home)
 	c.revocations.acknowledged = append(c.revocations.acknowledged, r)
@@ -133,6 +136,7 @@ func (c *cluster) revoke(d dice, outside bool) {
 	for i, m := range members {
 		go m.useRevoked(r, conns[i])
 	}
+	return nil
 }
 
 // useNewestRevoked is called when a member has started. It most likely lacks the last revocation.

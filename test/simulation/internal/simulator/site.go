@@ -111,7 +111,7 @@ func (s *site) follow() {
 		command, err := c.followCommand(ctx)
 		for ; err == nil && ctx.Err() == nil; time.Sleep(restartDelay) {
 			_, s.exit = s.cleatctl(ctx, command...)
-			if (s.exit == nil || says(s.exit, "last copy")) && c.isHome(c.home) {
+			if (s.exit == nil || says(s.exit, "last copy")) && c.hasOneHistory() {
 				c.failf(ruleKeepsFollowing, "it exits with %v", s.exit)
 			}
 		}
@@ -167,11 +167,15 @@ func (s *site) loseLog() {
 // checkSiteRules is called when a member of the site applies entries. A restart replays the log,
 // so it compares within one start.
 func (m *member) checkSiteRules() {
-	c, revision := m.machine.cluster, m.state.Rules().Revision
-	if revision < m.authRevision && c.isHome(c.home) {
-		c.failf(ruleSiteRules, "the auth revision falls from %d to %d", m.authRevision, revision)
+	c, before, now := m.machine.cluster, m.rules, m.state.Rules()
+	m.rules = now
+	switch {
+	case before == nil || !c.hasOneHistory():
+	case now.Revision < before.Revision:
+		c.failf(ruleSiteRules, "the auth revision falls from %d to %d", before.Revision, now.Revision)
+	case now.Revision == before.Revision && before.Enabled && !now.Enabled: // only disabling raises the revision
+		c.failf(ruleSiteRules, "authentication is off again at the auth revision %d", now.Revision)
 	}
-	m.authRevision = revision
 }
 
 // closeSite requires that the site catches up with a healthy cluster, and switches it off.
@@ -184,7 +188,7 @@ func (c *cluster) closeSite() {
 	if s.stop == nil || c.fleet.moves > 0 || c.fleet.rotates || slices.Contains(c.plan.kinds, clockJumpFault) {
 		s.follow() // its addresses or its certificate may be useless
 	}
-	if c.isHome(c.home) {
+	if c.hasOneHistory() {
 		s.checkCopy()
 	}
 	s.stop()

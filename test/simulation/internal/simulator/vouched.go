@@ -35,8 +35,11 @@ func (c *cluster) settleHome() {
 
 // isHome reports whether an ID is that of the first cluster, and stands for a single history.
 func (c *cluster) isHome(cluster uint64) bool {
-	return cluster == c.home && !c.consensus.Abandoned(cluster)
+	return cluster == c.home && c.hasOneHistory()
 }
+
+// hasOneHistory reports whether no fault was allowed to fork the first cluster or lose its writes.
+func (c *cluster) hasOneHistory() bool { return !c.consensus.Abandoned(c.home) }
 
 // newestRevision returns the highest revision that a member of a cluster has applied.
 func (c *cluster) newestRevision(cluster uint64) (revision int64) {
