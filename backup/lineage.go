@@ -15,23 +15,29 @@ func (s *Source) writeLineage(w *tableWriter) error {
 	if err != nil {
 		return err
 	}
+	if s.Salvaged { // the clusters are related, but no revision is known to be whole
+		lineage.Limit(0)
+	}
 	_ = w.Bucket(file.Lineage) // the writer keeps its first error
 	return lineage.Encode(w.Put)
 }
 
-// restoreLineage limits each entry to the snapshot's revision, because the snapshot may have been
-// cut at an earlier moment. It skips a malformed entry, since the data does not depend on it.
-func restoreLineage(s *file.Reader, revision int64, m *state.Machine) error {
+// ReadLineage returns the lineage of a snapshot up to a revision. It skips a malformed entry,
+// since the data does not depend on it.
+func ReadLineage(s *file.Reader, revision int64) (state.Lineage, error) {
 	lineage := state.Lineage{}
 	err := s.Walk(file.Lineage, func(key, value []byte) error {
 		lineage.Decode(key, value)
 		return nil
 	})
+	lineage.Limit(revision)
+	return lineage, err
+}
+
+func restoreLineage(s *file.Reader, revision int64, m *state.Machine) error {
+	lineage, err := ReadLineage(s, revision)
 	if err != nil {
 		return err
-	}
-	for cluster, kept := range lineage {
-		lineage[cluster] = min(kept, revision)
 	}
 	return m.LoadLineage(lineage)
 }

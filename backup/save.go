@@ -26,6 +26,9 @@ type Source struct {
 	View state.View // the caller closes it
 	Term uint64     // current raft term
 
+	// Salvaged says that the view may lack keys, or have changes that were never committed.
+	Salvaged bool
+
 	// Ledger replaces View.Ledger, unless it is nil.
 	Ledger func(fn func(key, value []byte) error) error
 

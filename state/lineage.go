@@ -50,6 +50,13 @@ func (v View) Lineage() (Lineage, error) {
 	return lineage, nil
 }
 
+// Limit lowers all revisions that are above the given one.
+func (l Lineage) Limit(revision int64) {
+	for cluster, kept := range l {
+		l[cluster] = min(kept, revision)
+	}
+}
+
 // Encode calls put with the stored form of each entry. An error from put stops it.
 func (l Lineage) Encode(put func(key, value []byte) error) error {
 	for _, cluster := range slices.Sorted(maps.Keys(l)) {

@@ -219,6 +219,37 @@ func TestRender_ResumesAfterASecondRestore(t *testing.T) {
 	awaitExit(t, renderer, 3, otherCluster)
 }
 
+func TestRender_RefusesTheClusterThatWasGivenUp(t *testing.T) {
+	t.Parallel()
+	p := startPlace(t, "put /a old")
+	p.backUp(t)()
+	p.must(t, "put /a new")
+	file := filepath.Join(p.dir, "out")
+	save(t, p.dir, "t", `={{getv "/a"}}`)
+	renderer := p.background(t, "render", filepath.Join(p.dir, "t"), file)
+	awaitContent(t, file, "=new")
+	p.kill(t)
+	p.data--
+	p.start(t)
+	awaitExit(t, renderer, 3, otherCluster)
+	awaitContent(t, file, "=new")
+}
+
+func TestMakeMirror_RefusesASalvagedDestination(t *testing.T) {
+	t.Parallel()
+	source, copy := startPlace(t, "put k 1"), startPlace(t)
+	mirror := source.background(t, "make-mirror", "unix://"+copy.socket)
+	copy.awaitValue(t, "k", "1")
+	copy.process.Stop()
+	snapshot := filepath.Join(copy.dir, "salvaged.db")
+	mustRun(t, cleatd, "salvage", filepath.Join(copy.dir, "data0"), snapshot)
+	copy.data++
+	mustRun(t, cleatd, "restore", copy.dataDir(), "--socket="+copy.socket, snapshot)
+	copy.start(t)
+	source.must(t, "put later 1")
+	awaitExit(t, mirror, 1, "cleatctl: write to the destination")
+}
+
 func TestRender_StaysWithItsCluster(t *testing.T) {
 	t.Parallel()
 	p := startPlace(t)

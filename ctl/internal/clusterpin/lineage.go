@@ -21,6 +21,8 @@ const (
 	// askTimeout limits one request for a lineage, and askDelay is the time until the next one.
 	askTimeout = 30 * time.Second
 	askDelay   = time.Second
+
+	emptyRevision = 1 // of a cluster that has never had a key
 )
 
 // Rule says in which other cluster a command can resume. Both rules rest on the lineage that a
@@ -28,9 +30,9 @@ const (
 type Rule int
 
 const (
-	// SharesHistory is for a command that reads again whatever depends on revisions. The two
-	// clusters must have one in common in their lineages. If the former cluster was empty, as
-	// that of a new machine before it joins, nothing is left behind, and any cluster will do.
+	// SharesHistory is for a command that reads again whatever depends on revisions. The other
+	// cluster must come from the former one, or from one of its ancestors. If the former cluster was
+	// empty, as that of a new machine before it joins, nothing is left behind, and any cluster will do.
 	SharesHistory Rule = iota
 
 	// LostNothing is for a command that does not repeat its work. The other cluster must continue
@@ -90,7 +92,7 @@ func (p *Pin) checkSuccessor(ctx context.Context, conn grpc.ClientConnInterface,
 	p.mu.Lock()
 	revision, former := p.revision, p.lineage
 	p.mu.Unlock()
-	if rule == SharesHistory && revision <= 1 {
+	if rule == SharesHistory && revision <= emptyRevision {
 		return nil
 	}
 	other, err := askLineage(ctx, conn)
@@ -102,20 +104,32 @@ func (p *Pin) checkSuccessor(ctx context.Context, conn grpc.ClientConnInterface,
 	case other.ClusterId != change.To:
 		return fmt.Errorf("%w, and the endpoints belong to more than one cluster", change)
 	}
-	allows := func(kept *admin.KeptHistory) bool {
-		if rule == LostNothing {
-			return kept.ClusterId == change.From && kept.Revision >= revision
-		}
-		return kept.ClusterId == change.From || former.GetClusterId() == change.From && includes(former, kept.ClusterId)
+	allowed := keeps(other, change.From, revision)
+	if rule == SharesHistory {
+		allowed = keeps(other, change.From, 0) || former.GetClusterId() == change.From && restoresAncestor(other, former)
 	}
-	if !slices.ContainsFunc(other.Histories, allows) {
+	if !allowed {
 		return change
 	}
 	return nil
 }
 
-func includes(lineage *admin.LineageResponse, cluster uint64) bool {
-	return slices.ContainsFunc(lineage.Histories, func(kept *admin.KeptHistory) bool { return kept.ClusterId == cluster })
+// keeps reports whether a lineage has the history of a cluster up to a revision.
+func keeps(lineage *admin.LineageResponse, cluster uint64, revision int64) bool {
+	return slices.ContainsFunc(lineage.Histories, func(kept *admin.KeptHistory) bool {
+		return kept.ClusterId == cluster && kept.Revision >= revision
+	})
+}
+
+// restoresAncestor reports whether the other cluster has data of one that the former one comes
+// from. That ancestor itself does not count: it was given up, and has the data from before.
+func restoresAncestor(other, former *admin.LineageResponse) bool {
+	if keeps(former, other.ClusterId, 0) {
+		return false
+	}
+	return slices.ContainsFunc(former.Histories, func(ancestor *admin.KeptHistory) bool {
+		return keeps(other, ancestor.ClusterId, emptyRevision+1)
+	})
 }
 
 // LearnLineage waits for the lineage of the present cluster. Without it, [SharesHistory] refuses

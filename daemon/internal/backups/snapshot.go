@@ -53,7 +53,8 @@ func (s *Service) TakeSnapshot(ctx context.Context) (_ *PacedSnapshot, revision 
 	revision = view.Revision()
 	pause := s.newPause(ctx)
 	saved, err := backup.NewStream(backup.Source{
-		View: view, Term: s.Node.Status().Term, Dir: s.dir, Free: s.reserve.FreeAboveReserve, Pause: pause,
+		View: view, Salvaged: s.State.Salvages(), Term: s.Node.Status().Term,
+		Dir: s.dir, Free: s.reserve.FreeAboveReserve, Pause: pause,
 	})
 	if err = errors.Join(err, view.Close()); err != nil && saved != nil {
 		err = errors.Join(err, saved.Close())

@@ -267,7 +267,7 @@ func (a *attempt) replay(ctx context.Context, dir string, committed uint64, stop
 func (a *attempt) write(ctx context.Context, file string) error {
 	dir := filepath.Dir(file)
 	stream, err := backup.NewStream(backup.Source{
-		View: a.view, Term: 1, Dir: dir, Pause: ctx.Err,
+		View: a.view, Salvaged: true, Term: 1, Dir: dir, Pause: ctx.Err,
 		Free: func() (int64, error) { free, _, err := diskspace.Measure(dir); return free, err },
 	})
 	if err != nil {

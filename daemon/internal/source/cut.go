@@ -109,6 +109,8 @@ func writeCut(w *file.Writer, s, ledger *file.Reader, revision int64) error {
 		switch _ = w.Bucket(name); name {
 		case file.Lease:
 			err = writeLeases(w, s, leased)
+		case file.Lineage:
+			err = writeLineage(w, s, revision)
 		case file.Origins:
 			err = s.Walk(name, state.CutOrigins(revision, w.Put))
 		default:
@@ -116,6 +118,14 @@ func writeCut(w *file.Writer, s, ledger *file.Reader, revision int64) error {
 		}
 	}
 	return cmp.Or(err, finishWithLedger(w, walkLedger(ledger)))
+}
+
+func writeLineage(w *file.Writer, s *file.Reader, revision int64) error {
+	lineage, err := backup.ReadLineage(s, revision)
+	if err != nil {
+		return err
+	}
+	return lineage.Encode(w.Put)
 }
 
 // revivedTTL is the TTL in seconds of a lease that was gone when the snapshot was saved. Its
