@@ -9,7 +9,6 @@ import (
 	"path"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -65,13 +64,20 @@ func TestBlobRewrite_NamesADamagedFile(t *testing.T) {
 	}
 	txn.End()
 	compactAll(b, keys+2)
-	select {
-	case err := <-reported:
-		if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), ".blob") {
-			t.Errorf("Fatal got %v", err)
+	var report error
+	testprocess.Eventually(t, "a report of the damage", func() error {
+		select {
+		case report = <-reported:
+		default: // if a background reader meets the block first, Pebble rewrites no blob file
+			report = s.Corruption()
 		}
-	case <-time.After(testprocess.Timeout):
-		t.Error("no damage was reported")
+		if report == nil {
+			return errors.New("there is none")
+		}
+		return nil
+	})
+	if !errors.Is(report, ErrDamaged) || !strings.Contains(report.Error(), ".blob") {
+		t.Errorf("the report is %v", report)
 	}
 }
 
