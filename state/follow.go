@@ -216,8 +216,10 @@ func (a *applier) takeOver() (Reply, error) {
 			return Reply{}, err
 		}
 	}
-	if err := a.recordAncestor(readPresentSource); err != nil {
-		return Reply{}, err
+	if a.format >= lineageFormat {
+		if err := a.recordAncestor(readPresentSource); err != nil {
+			return Reply{}, err
+		}
 	}
 	a.source = 0
 	return a.updateCluster(func() { a.batch.Delete(tableMeta, metaFollow) })

@@ -16,7 +16,8 @@ import (
 //	lineageBucket <ID of a former cluster> -> the last of its revisions that was kept
 const lineageBucket = "lineage"
 
-// lineageFormat is the format from which a recovery and a take-over write that record.
+// lineageFormat is the format from which a take-over writes that record. A recovery needs none,
+// because only one member ever applies its command: the log is empty afterwards.
 const lineageFormat = 9
 
 // Lineage has the clusters whose history a state continues, by ID. The value is the revision up
@@ -86,9 +87,6 @@ func (m *Machine) LoadLineage(l Lineage) error {
 // recordAncestor records that the state has all changes of a cluster up to the present
 // revision, and will get no later ones. read returns the ID of that cluster, or zero.
 func (a *applier) recordAncestor(read func(scanner) (uint64, error)) error {
-	if a.format < lineageFormat {
-		return nil
-	}
 	cluster, err := read(a.batch)
 	if err != nil || cluster == 0 {
 		return err

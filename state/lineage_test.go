@@ -38,9 +38,9 @@ func TestLineage_KeepsTheLastRevisionOfEachFormerCluster(t *testing.T) {
 	wantLineage(t, m, "after a recovery", Lineage{1: 6, 2: 7, 43: 5})
 }
 
-// Members of earlier versions apply the same commands, and must get the same state.
-func TestLineage_IsNotRecordedInEarlierFormats(t *testing.T) {
+// Members of earlier versions apply the same take-over, and must get the same state.
+func TestLineage_HasOnlyRecoveriesInEarlierFormats(t *testing.T) {
 	m := newFollower(t)
 	mustFollow(t, m, FormCommand(1), TakeOverCommand(), RecoverCommand(2, 1))
-	wantLineage(t, m, "after a take-over and a recovery", Lineage{2: 1})
+	wantLineage(t, m, "after a take-over and a recovery", Lineage{1: 1, 2: 1})
 }
