@@ -194,8 +194,12 @@ func Probe(ctx context.Context, address string) (cluster, member uint64, err err
 	return cluster, member, nil
 }
 
+// connectTimeout keeps an address that drops packets from taking a caller's whole deadline. It is
+// longer than what members allow each other, so it excludes no usable network.
+const connectTimeout = 5 * time.Second
+
 func dialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
-	raw, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	raw, err := (&net.Dialer{Timeout: connectTimeout}).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", address, err)
 	}
