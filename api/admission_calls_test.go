@@ -54,9 +54,9 @@ func TestCalls_LargeRequestIsRefusedAlone(t *testing.T) {
 	if status.Code(err) != codes.ResourceExhausted || !strings.Contains(err.Error(), "the request has 1048588 bytes, and this member's memory allows") {
 		t.Errorf("a put that never fits: %v", err)
 	}
-	_, err = pb.NewKVClient(conn).Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 3<<20)})
-	if err == nil || !strings.Contains(err.Error(), "larger than max") {
-		t.Errorf("a put that is too large: %v", err)
+	for range 20 { // gRPC and admission refuse it at the same time
+		_, err = pb.NewKVClient(conn).Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 3<<20)})
+		wantStatus(t, "a put that is too large", err, status.Error(codes.ResourceExhausted, "grpc: received message larger than max (3145736 vs. 2097152)"))
 	}
 	put(t, pb.NewKVClient(conn), "k", []byte("v"))
 	w.want(0, "PUT k=v")
@@ -163,7 +163,7 @@ func TestCalls_CompressedRequestsLeaveNothingCounted(t *testing.T) {
 	}
 }
 
-// The responses are counted after their calls have filled the pool, and cannot be refused.
+// The responses are counted after their calls have filled the pool.
 func TestCalls_UnreadSmallResponsesLeaveRoomForOthers(t *testing.T) {
 	const pool, calls = 2 << 20, 120
 	s := smallServer{startServer(t, nil)}
@@ -177,7 +177,7 @@ func TestCalls_UnreadSmallResponsesLeaveRoomForOthers(t *testing.T) {
 		t.Fatal(err)
 	}
 	conn := s.startStalledCalls(t, pb.KV_Range_FullMethodName, request, calls)
-	for _, least := range []int64{calls * 12 << 10, pool} {
+	for _, least := range []int64{calls * 12 << 10, pool / 8 * 7} {
 		eventually(t, func() error {
 			if used := s.admission.Stats().Requests; used < least {
 				return fmt.Errorf("%d bytes are counted", used)
@@ -185,6 +185,9 @@ func TestCalls_UnreadSmallResponsesLeaveRoomForOthers(t *testing.T) {
 			return nil
 		})
 		release()
+	}
+	if used := s.admission.Stats().Requests; used > pool {
+		t.Errorf("reads have taken %d bytes of a pool of %d", used, pool)
 	}
 	other := s.dial(t)
 	_, err = healthpb.NewHealthClient(other).Check(t.Context(), new(healthpb.HealthCheckRequest))

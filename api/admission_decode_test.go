@@ -16,7 +16,7 @@ func nestedTxn(r *pb.TxnRequest) *pb.RequestOp {
 }
 
 func TestAdmission_TransactionCountsItsDecodedSize(t *testing.T) {
-	s := smallServer{startServer(t, func(c *Config) { c.MemoryBytes = 16 << 20 })}
+	s := smallServer{startServer(t, func(c *Config) { c.MemoryBytes = 8 << 20 })}
 	c := pb.NewKVClient(s.dial(t))
 	inner := nestedTxn(&pb.TxnRequest{Compare: slices.Repeat([]*pb.Compare{notCreated([]byte("k"))}, 64)})
 	_, err := c.Txn(t.Context(), &pb.TxnRequest{Success: slices.Repeat([]*pb.RequestOp{inner}, 64)})

@@ -78,7 +78,7 @@ func TestWatchResponses_StalledConnectionsAreClosedWhenOthersStarve(t *testing.T
 		watchOn(t, s.dialNarrow(t)).create(watchOfList())
 	}
 	s.awaitWaitingClaims(t, 1)
-	if used, limit := s.admission.Stats().Events, s.admission.Limits().Pools[budget.Events]; used > limit {
+	if used, limit := s.admission.Stats().Events, s.admission.Limits().Pools.Most[budget.Events]; used > limit {
 		t.Errorf("%d bytes are used, the limit is %d", used, limit)
 	}
 	if s.admission.CloseStalled(time.Hour); s.shed(t, "stalled") {

@@ -59,7 +59,7 @@ func (s smallServer) expectReleased(t *testing.T) {
 	t.Helper()
 	eventually(t, func() error {
 		f := s.admission.Stats()
-		if f.Requests != 0 || f.Responses != 0 {
+		if f.Requests != 0 || f.Responses != 0 || f.Oversize != 0 {
 			return fmt.Errorf("still reserved: %+v", f)
 		}
 		if all := s.admission.Limits().Slots; f.FreeSlots != all {
@@ -76,9 +76,12 @@ func (s *testServer) limit(change func(*admission.Limits)) {
 	s.admission.SetLimits(l)
 }
 
-// resize changes the size of a pool.
+// resize gives a pool a fixed size, and leaves no memory for what is too large for it.
 func (s *testServer) resize(p budget.Pool, bytes int64) {
-	s.limit(func(l *admission.Limits) { l.Pools[p] = bytes })
+	s.limit(func(l *admission.Limits) {
+		l.Pools.Fix(p, bytes)
+		l.Pools.Fix(budget.Oversize, 0)
+	})
 }
 
 // shed reports whether something was shed for that reason.
@@ -132,8 +135,8 @@ func TestAdmission_LargeReadsStayWithinTheQuota(t *testing.T) {
 			case <-done:
 				return
 			default:
-				if used := s.admission.Stats().Responses; used > s.admission.Limits().Pools[budget.Responses] {
-					t.Errorf("%d of %d bytes are reserved", used, s.admission.Limits().Pools[budget.Responses])
+				if used := s.admission.Stats().Responses; used > s.admission.Limits().Pools.Most[budget.Responses] {
+					t.Errorf("%d of %d bytes are reserved", used, s.admission.Limits().Pools.Most[budget.Responses])
 					return
 				}
 			}
@@ -290,7 +293,7 @@ func TestAdmission_RefusesOnlyTheConnectionWithTooManyLargePuts(t *testing.T) {
 	ctx, release := context.WithCancel(t.Context())
 	s.node.fail(nodeFaults{hold: func(context.Context) error { <-ctx.Done(); return nil }})
 	flood, other := pb.NewKVClient(s.dial(t)), pb.NewKVClient(s.dial(t))
-	most := int(s.admission.Limits().Pools[budget.Requests] / (2 << 20)) // of 1 MiB each, decoded and as a command
+	most := int(s.admission.Limits().Pools.Most[budget.Requests] >> 20) // of 1 MiB each
 	refused := make(chan error, 3*most)
 	var group sync.WaitGroup
 	for range 3 * most {
@@ -306,7 +309,7 @@ func TestAdmission_RefusesOnlyTheConnectionWithTooManyLargePuts(t *testing.T) {
 	}
 	group.Go(func() { put(t, other, "k", []byte("small")) })
 	eventually(t, func() error {
-		if s.admission.Stats().Requests <= s.admission.Limits().Pools[budget.Requests]/4 {
+		if s.admission.Stats().Requests <= s.admission.Limits().Pools.Most[budget.Requests]/4 {
 			return errors.New("fewer requests are running than the quota allows")
 		}
 		return nil
@@ -321,7 +324,7 @@ func TestAdmission_RefusesOnlyTheConnectionWithTooManyLargePuts(t *testing.T) {
 
 // The gateway holds several copies of a response in memory.
 func TestAdmission_CountsAllCopiesOfJSONAnswers(t *testing.T) {
-	s := startSmall(t, 192<<20) // three lists fit
+	s := startSmall(t, 80<<20) // four copies of the list fit, but not five
 	code, text := s.post(t, "/v3/kv/range", `{"key":"bGlzdC8=","range_end":"bGlzdDA="}`)
 	if code == 200 || !strings.Contains(text, "page by page") {
 		t.Errorf("a list: %d %.200s", code, text)

@@ -206,6 +206,7 @@ func TestAdmission_BurstOfWritesWaitsBeforeAnyResponseExists(t *testing.T) {
 
 func TestAdmission_UnreadResponseOfAWriteDoesNotBlockOtherConnections(t *testing.T) {
 	s := startSmall(t, 512<<20)
+	s.limit(func(l *admission.Limits) { l.Pools.Fix(budget.Oversize, 0) })
 	c, large := pb.NewKVClient(s.dial(t)), grpc.MaxCallRecvMsgSize(2*listBytes)
 	before := s.replica.revision()
 	_, err := c.Txn(t.Context(), listing(9, "done"))

@@ -139,7 +139,8 @@ func TestLeaseTimeToLive_ListsTheKeysOfTheSameGrant(t *testing.T) {
 	grant(100, 10)
 	s.resize(budget.Responses, 16<<20)
 	administrator := &admission.Caller{Peer: s.admission.SocketPeer(state.Identity{Root: true}, 0)}
-	full := s.admission.CountResponse(administrator, make([]byte, 16<<20))
+	half := make([]byte, 8<<20)
+	first, second := s.admission.CountResponse(administrator, half), s.admission.CountResponse(administrator, half)
 	replies := make(chan *pb.LeaseTimeToLiveResponse, 1)
 	go func() {
 		r, err := leases.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 7, Keys: true})
@@ -158,7 +159,8 @@ func TestLeaseTimeToLive_ListsTheKeysOfTheSameGrant(t *testing.T) {
 		t.Error(err)
 	}
 	grant(900, 1)
-	full.Put(nil)
+	first.Put(nil)
+	second.Put(nil)
 	if r := <-replies; r.GetGrantedTTL() != 900 || len(r.GetKeys()) != 1 {
 		t.Errorf("%d keys with a granted TTL of %d, want both of the second grant", len(r.GetKeys()), r.GetGrantedTTL())
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/inflow"
+	"github.com/cleatd/cleat/state"
 )
 
 // The services are registered with our own descriptions instead of the
@@ -102,7 +103,7 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 		bytes, reserved := 0, int64(0)
 		defer func() { d.admission.Release(&c.Caller, reserved) }()
 		if arrival != nil {
-			err = cmp.Or(err, d.admission.RefuseRequest(tracked.Announced()))
+			err = cmp.Or(err, d.admission.RefuseArriving(tracked))
 		} else {
 			if bytes = u.encoded.Len(); isTxn && err == nil {
 				reserved, err = d.admission.AdmitTxn(&c.Caller, u.encoded.ReadOnlyData())
@@ -119,7 +120,10 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 		var reply any
 		if err == nil {
 			tracked.Received(bytes)
-			reply, err = d.admitRequest(c, tracked, bytes, func() (any, error) { return handle(ctx, c, P(&u.message)) })
+			reply, err = d.admitRequest(ctx, c, tracked, bytes, waits, func(c call) (any, error) { return handle(ctx, c, P(&u.message)) })
+			if err == nil {
+				err = d.countResponse(tracked, P(&u.message), reply)
+			}
 		}
 		took := time.Since(c.start)
 		latency.observe(took, err)
@@ -133,19 +137,44 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 			return err
 		}
 		m.sent.Inc()
-		tracked.Force(admission.UnreservedBytes(reply))
 		return ss.SendMsg(reply)
 	}
 	to.service.Streams = append(to.service.Streams, grpc.StreamDesc{StreamName: name, Handler: serve, ClientStreams: true})
 }
 
-func (d *dispatcher) admitRequest(c call, tracked *inflow.Call, bytes int, handle func() (any, error)) (any, error) {
+// admitRequest calls handle with the memory of a request. waits says that the call may wait for
+// other clients.
+func (d *dispatcher) admitRequest(ctx context.Context, c call, tracked *inflow.Call, bytes int, waits bool, handle func(call) (any, error)) (any, error) {
+	if tracked != nil && !waits && admission.IsLarge(bytes) {
+		release, err := d.admission.AdmitLarge(ctx, &c.Caller, bytes)
+		if err != nil {
+			return nil, err
+		}
+		defer release()
+		return handle(c.restarted())
+	}
 	cost, err := d.admission.Admit(&c.Caller, tracked, bytes)
 	if err != nil {
 		return nil, err
 	}
 	defer d.admission.Release(&c.Caller, cost)
-	return handle()
+	return handle(c)
+}
+
+// countResponse counts a response that has no reservation until it is sent. If there is no room,
+// a read is refused and its response freed. Other requests have been executed, and overdraw.
+func (d *dispatcher) countResponse(tracked *inflow.Call, request, response any) error {
+	bytes := admission.UnreservedBytes(response)
+	if tracked.Hold(bytes) {
+		return nil
+	}
+	txn, isTxn := request.(*pb.TxnRequest)
+	if _, isRange := request.(*pb.RangeRequest); isRange || isTxn && state.ReadOnly(txn) {
+		wire.Free(response)
+		return d.admission.TooManyRequests()
+	}
+	tracked.Force(bytes)
+	return nil
 }
 
 // The kinds of streams, as labels of gRPC's metrics.
@@ -221,7 +250,7 @@ func (r *rpcStream) receive(m proto.Message) error {
 	}
 	err := r.tracked.Receive(func() error { return r.receiveNext(m) })
 	if errors.Is(err, inflow.ErrNoRoom) {
-		return r.authorizer.admission.RefuseRequest(r.tracked.Announced())
+		return r.authorizer.admission.RefuseArriving(r.tracked)
 	} else if err != nil {
 		return err
 	}

@@ -210,7 +210,7 @@ func New(c Config) (*Server, error) {
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
 	limits := s.divideMemory(c.MemoryBytes)
 	if c.EventBytes > 0 {
-		limits.Pools[budget.Events] = c.EventBytes
+		limits.Pools.Fix(budget.Events, c.EventBytes)
 	}
 	s.admission = admission.New(limits, c.MaxRequestBytes+grpcOverheadBytes, c.Registerer, c.Logger)
 	m := newMetrics(c.Registerer)
@@ -249,9 +249,10 @@ func New(c Config) (*Server, error) {
 // divideMemory gives the hub up to half of the pool of events, and returns the rest.
 func (s *Server) divideMemory(memory int64) admission.Limits {
 	l := admission.LimitsFor(cmp.Or(memory, defaultMemory), s.cores)
-	pending := min(l.Pools[budget.Events]/2, watch.MaxTotalPendingBytes)
+	pending := min(l.Pools.Most[budget.Events]/2, watch.MaxTotalPendingBytes)
 	s.config.Hub.LimitPendingBytes(int(pending))
-	l.Pools[budget.Events] -= pending
+	l.Pools.Most[budget.Events] -= pending
+	l.Pools.Total -= pending
 	return l
 }
 

@@ -13,6 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/api/internal/activity"
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/fair"
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/watchhook"
@@ -81,7 +82,8 @@ type watchStream struct {
 	slots    int             // the most watchers that the stream has had
 	claim    *budget.Claim   // for a batch that was put back; nil: there is none
 	claimant *watcher        // whose batch that is
-	sent     <-chan struct{} // closed when the last large response was sent; nil: it was
+	sent     <-chan struct{} // closed when the next batch may follow the last response; nil: it may
+	backlog  admission.Backlog
 	// revoked holds a token when a watcher's permit was revoked; notify puts it
 	// there.
 	revoked chan struct{}

@@ -32,7 +32,7 @@ type watcher struct {
 	noPut    bool
 	noDelete bool
 
-	largeBytes int // what its next revision has claimed so far; see encodeLarge
+	large revisionSize // as much of its next revision as any attempt has read; see encodeLarge
 }
 
 // etcd's error texts.
@@ -272,7 +272,9 @@ func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []w
 		responses = append(responses, w.server.encode.Watch(target.id, b.Revision, piece, more))
 	}
 	if size > wire.MaxCopiedBytes {
-		w.sent, w.claim = admission.Attach(w.claim, responses[len(responses)-1]), nil
+		w.sent, w.claim = admission.Attach(w.claim, responses...), nil
+	} else {
+		w.sent = w.backlog.Add(&w.stream.Caller, responses[len(responses)-1])
 	}
 	return responses, nil
 }

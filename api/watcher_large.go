@@ -17,22 +17,14 @@ import (
 )
 
 // One revision can delete millions of keys, or gigabytes of previous values. Its size is
-// known only after it was read, so the sender encodes it one event at a time, and doubles its
+// known only after it was read, so the sender encodes it one event at a time, and raises its
 // claim whenever the next block would exceed it. If the claim has to wait, the sender drops the
 // blocks and starts again once it is granted.
 //
 // A revision that is too large for any claim cancels the watcher as if it were compacted. Clients
 // recover from that by listing the keys again; after any other error they would retry forever.
 
-// A revision of up to ordinaryRevisionBytes, or ordinaryRevisionRequests times the largest request,
-// is sent even if no claim covers it in full. Such a claim takes half of the pool, so only one
-// is granted at a time.
-const (
-	ordinaryRevisionBytes    = 8 << 20
-	ordinaryRevisionRequests = 4
-)
-
-var errRevisionTooLarge = errors.New("cleat: the events of one revision exceed this member's memory for events: list the keys again, or raise memory-bytes")
+var errRevisionTooLarge = errors.New("cleat: the events of one revision exceed this member's free memory: list the keys again, or raise memory-bytes")
 
 // encodeLarge is encodeBatch for the first revision of the events. It puts the others back.
 func (w *watchStream) encodeLarge(target *watcher, events []*watch.Event, fragmentLimit int) ([]wire.Buffers, error) {
@@ -44,7 +36,7 @@ func (w *watchStream) encodeLarge(target *watcher, events []*watch.Event, fragme
 		target.cursor.PutBack(events)
 		return nil, nil
 	}
-	target.largeBytes = 0
+	target.large = revisionSize{}
 	if n < len(events) {
 		target.cursor.PutBack(events[n:])
 	}
@@ -53,33 +45,53 @@ func (w *watchStream) encodeLarge(target *watcher, events []*watch.Event, fragme
 		return nil, err
 	}
 	responses := w.server.encode.WatchBlocks(target.id, rev, blocks)
-	w.sent, w.claim = admission.Attach(w.claim, responses[len(responses)-1]), nil
+	w.sent, w.claim = admission.Attach(w.claim, responses...), nil
 	return responses, nil
 }
 
 // fillBlocks adds the events of one revision, and makes the stream's claim cover them.
 func (w *watchStream) fillBlocks(blocks *wire.EventBlocks, target *watcher, events []*watch.Event) (granted bool, err error) {
-	most := w.server.admission.MostClaimed(&w.stream.Caller)
-	ordinary := max(ordinaryRevisionBytes, ordinaryRevisionRequests*min(w.server.limits.Load().MaxRequestBytes, w.server.admission.LargestRequest()))
-	encoded, size, claimed := 0, 0, 0 // size includes the unused ends of the blocks
+	var size revisionSize
+	covered := 0
 	for c, err := range target.changes(w.server.machine.Store(), events) {
 		if err = cmp.Or(err, w.stream.ctx.Err()); err != nil { // a million previous values take seconds
 			return false, err
 		}
-		encoded, size = encoded+c.Size(), size+blocks.Growth(c)
-		if size > most && encoded > ordinary {
-			_ = w.server.admission.Refusal(admission.ErrTooLarge) // only to count and log it
-			return false, errors.Join(errRevisionTooLarge, &watch.CompactedError{Revision: events[0].Revision + 1})
-		}
-		if size > claimed {
-			claimed = max(2*size, target.largeBytes)
-			if target.largeBytes = claimed; !w.claimFor(target, claimed) {
-				return false, nil
+		size.encoded, size.allocated = size.encoded+c.Size(), size.allocated+blocks.Growth(c)
+		if size.allocated > covered {
+			if size.allocated > target.large.allocated {
+				target.large = size
+			}
+			if covered, granted, err = w.claimRevision(target, events[0].Revision); !granted {
+				return false, err
 			}
 		}
 		blocks.Add(c)
 	}
-	return size == 0 || w.claimFor(target, size), nil
+	if blocks.Empty() {
+		return true, nil
+	}
+	w.claim, granted = w.server.admission.Trim(&w.stream.Caller, size.allocated, w.claim)
+	return granted, nil
+}
+
+// revisionSize is the size of the first events of a revision.
+type revisionSize struct {
+	encoded   int
+	allocated int // includes the unused ends of the blocks
+}
+
+// claimRevision replaces the stream's claim by one for at least what is known of the watcher's
+// next revision. It returns how much that covers.
+func (w *watchStream) claimRevision(target *watcher, revision int64) (covered int, granted bool, err error) {
+	w.claimant = target
+	w.claim, covered, granted, err = w.server.admission.ClaimRevision(&w.stream.Caller, target.large.allocated, target.large.encoded, w.claim)
+	if err != nil {
+		w.server.log.Warn("watcher canceled: the events of one revision exceed the free memory; raise memory-bytes",
+			"revision", revision, "at_least_bytes", target.large.encoded, "user", w.stream.User(), "remote", w.stream.Host)
+		return 0, false, errors.Join(errRevisionTooLarge, &watch.CompactedError{Revision: revision + 1})
+	}
+	return covered, granted, nil
 }
 
 // changes yields the events of one revision as the watcher receives them.

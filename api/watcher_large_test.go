@@ -12,7 +12,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/unraced"
@@ -81,7 +80,7 @@ func TestWatch_LargeRevisionArrivesWholeAndInOrder(t *testing.T) {
 
 func TestWatch_RevisionBeyondTheMemoryCancelsOnlyItsWatcher(t *testing.T) {
 	s := startServer(t, nil)
-	s.limit(func(l *admission.Limits) { l.Pools[budget.Events] = 4 << 20 })
+	s.resize(budget.Events, 4<<20)
 	w := s.watchStream(t)
 	s.deleteMany(t, 6000, 1500, func() {})
 	deleted := s.store.Revision() - 1

@@ -110,8 +110,9 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	}
 	defer m.free()
 	repeatable := sync.OnceValue(func() bool { return isRead(method, m) })
+	limits := p.budget.pools.Limits()
 	for reserved := int64(0); ; {
-		attempt, d := newDownload(ctx, down.memory, reserved, repeatable)
+		attempt, d := newDownload(ctx, down.memory, limits, reserved, repeatable)
 		err := p.invoke(attempt, t, m, d, down)
 		size := d.close()
 		if !errors.Is(err, errResponseDropped) {
@@ -122,11 +123,13 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 			return err
 		}
 		// A read is repeated when the size of its response is reserved.
-		rank := budget.RankOf(size)
-		if size > rank.Most(p.budget.pools.Limit(budget.Responses)) {
+		pool := limits.PoolFor(budget.Responses, size)
+		if pool == budget.Oversize && size > p.budget.pools.LargestOversize() {
 			return errMessageMemory
 		}
-		if err := down.memory.Await(ctx, budget.Responses, rank, size); err != nil {
+		if err := down.memory.Await(ctx, pool, budget.RankOf(size), size); errors.Is(err, budget.ErrNoIdleMemory) {
+			return errMessageMemory
+		} else if err != nil {
 			return status.FromContextError(err).Err()
 		}
 		reserved = size

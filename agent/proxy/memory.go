@@ -20,6 +20,7 @@ import (
 //	requests   unary calls, requests from their first byte, lease renewals
 //	responses  large responses, from their first byte until their last is sent
 //	events     the responses of watches until they are sent
+//	oversize   one response that is too large for the pool of responses
 //	caches     unread events and copies of ranges, in equal parts for each
 //
 // Each proxy is a user of the pools. A call that waits for the responses or events pool holds
@@ -63,7 +64,7 @@ var (
 
 // NewBudget returns a budget for a process that may use this many bytes.
 func NewBudget(memory int64) *Budget {
-	b := &Budget{pools: budget.New(budget.Bytes{}), pins: pins{byEvents: map[*watchResponse]*pin{}}}
+	b := &Budget{pools: budget.New(budget.Limits{}), pins: pins{byEvents: map[*watchResponse]*pin{}}}
 	b.SetMemory(memory)
 	return b
 }
@@ -114,8 +115,8 @@ func (b *Budget) addProxy() (_ budget.User, remove func()) {
 // tenth of the pool for the next reservation of another, so a revision of any size still fits.
 func (b *Budget) weight(p budget.Pool, size int) (int64, budget.Rank) {
 	if p == budget.Events {
-		return min(int64(size), b.pools.Limit(p)/12), budget.Spare
+		return min(int64(size), b.pools.Limits().Most[p]/12), budget.Spare
 	}
-	weight := min(int64(size), b.pools.Limit(p)/4)
+	weight := min(int64(size), b.pools.Limits().Most[p]/4)
 	return weight, max(budget.RankOf(weight), budget.Medium)
 }

@@ -13,7 +13,7 @@ import (
 func TestBudget_LaterReadsDoNotOvertakeAWaiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := NewBudget(128 << 20)
-		a, limit := b.connect("alice"), budget.Large.Most(b.pools.Limit(budget.Responses))
+		a, limit := b.connect("alice"), budget.Large.Most(b.pools.Size(budget.Responses))
 		a.Force(budget.Responses, limit/2)
 		waiter, _ := a.Claim(budget.Responses, budget.Large, limit, nil)
 		defer waiter.Release()
@@ -32,7 +32,7 @@ func TestBudget_LaterReadsDoNotOvertakeAWaiter(t *testing.T) {
 		} {
 			memory := c.memory.Part()
 			memory.Force(budget.Responses, c.reserved)
-			ctx, d := newDownload(t.Context(), memory, c.reserved, func() bool { return c.read })
+			ctx, d := newDownload(t.Context(), memory, b.pools.Limits(), c.reserved, func() bool { return c.read })
 			_ = d.Data(binary.BigEndian.AppendUint32([]byte{0}, uint32(c.size))) // it reports through ctx
 			if passes := ctx.Err() == nil; passes != c.passes {
 				t.Errorf("%s passes: %t", c.name, passes)

@@ -34,7 +34,7 @@ func (b *Budget) connect(user string) *budget.Account {
 
 // fill returns an account with all that many users can get of a pool with that rank.
 func (b *Budget) fill(p budget.Pool, r budget.Rank) *budget.Account {
-	a, limit := b.connect("others"), b.pools.Limit(p)
+	a, limit := b.connect("others"), b.pools.Size(p)
 	a.Force(p, limit-limit/64*int64(r)-b.pools.Used()[p])
 	return a
 }
@@ -85,7 +85,7 @@ func TestBudget_RefusesLargeRequests(t *testing.T) {
 	if err := put(maxRequestBytes + 1); !rpcerror.TooLarge(err) {
 		t.Errorf("got %v", err)
 	}
-	many := &pb.TxnRequest{Success: make([]*pb.RequestOp, 10_000)} // 20 KB on the wire
+	many := &pb.TxnRequest{Success: make([]*pb.RequestOp, 40_000)} // 80 KB on the wire
 	_, err := kv.Txn(t.Context(), &pb.TxnRequest{Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: many}}}})
 	wantRefusal(t, err, errMessageMemory)
 	b.awaitUnused(t)
@@ -119,13 +119,17 @@ func TestBudget_LeastMemoryAdmitsTheLargestDefaultRequest(t *testing.T) {
 	}
 }
 
-func TestBudget_RefusesLargeResponses(t *testing.T) {
+func TestBudget_RefusesOnlyResponsesBeyondTheIdleMemory(t *testing.T) {
 	m, b := startMember(t), NewBudget(smallMemory)
 	kv := pb.NewKVClient(startProxy(t, m.conn, Options{Budget: b}))
-	m.put(t, "a", strings.Repeat("x", 1<<20))
-	m.put(t, "b", strings.Repeat("x", 1<<20))
-	if _, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("a")}); err != nil {
-		t.Error(err)
+	const keys = smallMemory >> 21 // half of the memory
+	for i := range keys {
+		m.put(t, fmt.Sprint("a", i), strings.Repeat("x", 1<<20))
+	}
+	for _, limit := range []int64{1, keys - 1} {
+		if r, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("c"), Limit: limit}); len(r.GetKvs()) != int(limit) {
+			t.Errorf("%d keys: %v", limit, err)
+		}
 	}
 	_, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("c")})
 	wantRefusal(t, err, errMessageMemory)

@@ -70,6 +70,7 @@ func (c *meteredConn) Write(b []byte) (int, error) {
 	}
 	c.memory.Progress(budget.Responses)
 	c.memory.Progress(budget.Events)
+	c.memory.Progress(budget.Oversize)
 	if err != nil {
 		_ = c.Close() // gRPC leaves that to its reader, which may wait for the refusal of a client's call
 	}

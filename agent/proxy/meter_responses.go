@@ -44,6 +44,7 @@ func DialOptions(dial func(context.Context, string) (net.Conn, error)) []grpc.Di
 // reserved then, and stays reserved until the client's call ends.
 type download struct {
 	memory *budget.Account
+	limits budget.Limits
 	cancel context.CancelCauseFunc
 	isRead func() bool
 
@@ -61,8 +62,8 @@ type downloadKey struct{}
 // newDownload returns the context for a call to the member. It is canceled with
 // errResponseDropped if the response does not fit. The download takes over the bytes
 // that were reserved for it.
-func newDownload(ctx context.Context, memory *budget.Account, reserved int64, isRead func() bool) (context.Context, *download) {
-	d := &download{memory: memory, reserved: reserved, isRead: isRead}
+func newDownload(ctx context.Context, memory *budget.Account, limits budget.Limits, reserved int64, isRead func() bool) (context.Context, *download) {
+	d := &download{memory: memory, limits: limits, reserved: reserved, isRead: isRead}
 	ctx, d.cancel = context.WithCancelCause(ctx)
 	return context.WithValue(ctx, downloadKey{}, d), d
 }
@@ -77,7 +78,7 @@ func (d *download) Data(b []byte) error {
 		d.cancel(errResponseDropped)
 	}
 	if d.reserved > 0 { // the client is not to blame if a slow link to the member holds this memory
-		d.memory.Progress(budget.Responses)
+		d.memory.Progress(d.poolFor(d.reserved))
 	}
 	return nil
 }
@@ -95,19 +96,30 @@ func (d *download) keep(m *message) bool {
 // those that wait, unless it has had its turn. A write does not, because it cannot be retried.
 func (d *download) reserveLocked(size int64) bool {
 	d.size = max(d.size, size)
-	missing := d.size - d.reserved
+	missing, held, fits := d.size-d.reserved, d.poolFor(d.reserved), false
 	switch {
 	case d.size <= smallResponseBytes || missing <= 0:
 		return true
-	case d.memory.Take(budget.Responses, budget.RankOf(d.size), missing),
-		(d.reserved > 0 || !d.isRead()) && d.memory.Take(budget.Responses, budget.Medium, missing):
-		d.reserved = d.size
-		return true
+	case held == budget.Oversize:
+		fits = d.memory.Extend(missing)
+	case d.poolFor(d.size) == budget.Oversize:
+		if fits = d.memory.Take(budget.Oversize, budget.Large, d.size); fits {
+			d.memory.Give(held, d.reserved)
+		}
+	default:
+		fits = d.memory.Take(held, budget.RankOf(d.size), missing) ||
+			(d.reserved > 0 || !d.isRead()) && d.memory.Take(held, budget.Medium, missing)
 	}
-	d.memory.Give(budget.Responses, d.reserved)
-	d.reserved = 0
-	return false
+	if !fits {
+		d.memory.Give(held, d.reserved)
+		d.reserved = 0
+		return false
+	}
+	d.reserved = d.size
+	return true
 }
+
+func (d *download) poolFor(size int64) budget.Pool { return d.limits.PoolFor(budget.Responses, size) }
 
 // close returns the size of the response, if any of it has arrived.
 func (d *download) close() int64 {

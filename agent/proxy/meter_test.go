@@ -65,7 +65,7 @@ func TestMeter_RefusesIncompleteRequestsThatDoNotFitTogether(t *testing.T) {
 			break
 		}
 	}
-	if held := b.pools.Used()[budget.Requests]; held > b.pools.Limit(budget.Requests) {
+	if held := b.pools.Used()[budget.Requests]; held > b.pools.Size(budget.Requests) {
 		t.Errorf("the connection holds %d bytes", held)
 	}
 	_ = conn.Close() // its calls end
@@ -145,10 +145,10 @@ func TestMeter_CountsACanceledCallWhileWritingIsBlocked(t *testing.T) {
 func TestDownload_IsNotAStalledClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 1 << 20
-		b := budget.New(budget.Bytes{budget.Responses: 2 * size})
+		b := budget.New(budget.Limits{Most: budget.Bytes{budget.Responses: 2 * size}, Total: 2 * size})
 		conn := b.Connect(budget.User{Name: "alice"})
 		conn.OnStall(func() { t.Error("the connection was closed") })
-		_, d := newDownload(t.Context(), conn.Part(), 0, func() bool { return true })
+		_, d := newDownload(t.Context(), conn.Part(), b.Limits(), 0, func() bool { return true })
 		defer d.close()
 		_ = d.Data(binary.BigEndian.AppendUint32([]byte{0}, size))
 		waiting, _ := b.Connect(budget.User{Name: "bob"}).Claim(budget.Responses, budget.Large, size, nil)
@@ -167,11 +167,11 @@ func TestDownload_IsNotAStalledClient(t *testing.T) {
 func TestDownload_SmallResponsesDoNotHideAStalledClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 1 << 20
-		b := budget.New(budget.Bytes{budget.Responses: 2 * size})
+		b := budget.New(budget.Limits{Most: budget.Bytes{budget.Responses: 2 * size}, Total: 2 * size})
 		conn, closed := b.Connect(budget.User{Name: "alice"}), false
 		conn.OnStall(func() { closed = true })
 		arrive := func(bytes uint32) {
-			_, d := newDownload(t.Context(), conn.Part(), 0, func() bool { return true })
+			_, d := newDownload(t.Context(), conn.Part(), b.Limits(), 0, func() bool { return true })
 			defer d.close()
 			_ = d.Data(binary.BigEndian.AppendUint32([]byte{0}, bytes))
 		}

@@ -1,52 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package budget divides the memory of a member or an agent into pools, and shares each pool
-// between users and their connections. In sixteenths:
-//
-//	4  Sessions   what clients keep open: connections, streams, watchers, leases
-//	2  Requests   calls, from their headers until their last frame is written
-//	3  Responses  large responses, from reading them until they are sent
-//	2  Events     what watchers have yet to receive
-//	2  caches
-//	3  the program, raft's buffers, and room for the garbage collector
-//
-// One rule admits everything: a reservation must leave a part of its pool free, and that
-// part grows with its [Rank] and with what its user and its connection hold. So nobody can
-// fill a pool, those who hold little find room, and more connections gain a user little.
-//
-// The invariant: every byte belongs to an [Account], and closing a connection's account
-// returns all its bytes. gRPC does not report the buffers that it drops.
-//
-// Neighbours: api's admission and the agent's proxy estimate the bytes; inflow reserves
-// those of arriving requests.
 package budget
 
 import (
 	"sync"
 	"sync/atomic"
 )
-
-// Pool is a part of the memory.
-type Pool uint8
-
-const (
-	Sessions Pool = iota
-	Requests
-	Responses
-	Events
-)
-
-// Bytes has a figure for each pool.
-type Bytes [Events + 1]int64
-
-// Divide returns the limits of the pools of a process that may use that much memory.
-func Divide(memory int64) Bytes {
-	part := memory / 16
-	return Bytes{Sessions: 4 * part, Requests: 2 * part, Responses: 3 * part, Events: 2 * part}
-}
-
-// Caches returns the most that all caches of such a process may hold together.
-func Caches(memory int64) int64 { return memory / 16 * 2 }
 
 // Rank is how much room a reservation leaves for others. It is a multiple of 1/64 of the
 // pool, 1/32 of what the user holds, and 1/16 of what the connection holds.
@@ -86,8 +45,9 @@ type User struct {
 // concurrently.
 type Budget struct {
 	mu      sync.Mutex // guards the fields below, and all accounts and claims
-	limits  Bytes
+	limits  Limits
 	used    Bytes
+	kept    Bytes                // what the other pools cannot grow into
 	excess  Bytes                // the part of used that Overdraw found no room for
 	byUser  map[User]*Bytes      // of those who hold anything
 	clients map[*Account]*client // see OnStall
@@ -95,25 +55,21 @@ type Budget struct {
 }
 
 // New returns a budget with those limits.
-func New(limits Bytes) *Budget {
-	return &Budget{limits: limits, byUser: make(map[User]*Bytes), clients: make(map[*Account]*client)}
+func New(limits Limits) *Budget {
+	return &Budget{limits: limits, kept: limits.Least, byUser: make(map[User]*Bytes), clients: make(map[*Account]*client)}
 }
 
 // Resize changes the limits. Accounts keep what they hold.
-func (b *Budget) Resize(limits Bytes) {
+func (b *Budget) Resize(limits Limits) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.limits = limits
-	for p := range limits {
+	b.limits, b.kept = limits, limits.Least
+	for p := range b.kept {
+		b.keepLocked(Pool(p))
+	}
+	for p := range b.queues {
 		b.dispatchLocked(Pool(p))
 	}
-}
-
-// Limit returns the size of a pool.
-func (b *Budget) Limit(p Pool) int64 {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.limits[p]
 }
 
 // Used returns what all accounts hold.
@@ -153,6 +109,20 @@ func (a *Account) Take(p Pool, r Rank, n int64) bool {
 		return false
 	}
 	a.addLocked(p, n)
+	return true
+}
+
+// Extend adds n bytes to the oversize reservation, if that much is idle. Only its holder may
+// call it.
+func (a *Account) Extend(n int64) bool {
+	b := a.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.used[Oversize]+n > b.sizeLocked(Oversize) {
+		return false
+	}
+	a.addLocked(Oversize, n)
+	a.Progress(Oversize) // the client has nothing to read yet
 	return true
 }
 
@@ -216,7 +186,10 @@ func (a *Account) fitsLocked(p Pool, r Rank, n int64) bool { return a.shortfallL
 // shortfallLocked returns how many more bytes of the pool must be free for a reservation.
 func (a *Account) shortfallLocked(p Pool, r Rank, n int64) int64 {
 	b := a.budget
-	limit, used, byUser := b.limits[p], b.used[p]-b.excess[p]+n, n
+	limit, used, byUser := b.sizeLocked(p), b.used[p]-b.excess[p]+n, n
+	if p == Oversize {
+		return max(b.used[p], used-limit)
+	}
 	if held := b.byUser[a.user]; held != nil {
 		byUser += held[p]
 	}
@@ -245,6 +218,7 @@ func (a *Account) addLocked(p Pool, n int64) {
 	if b.used[p] += n; n < 0 {
 		a.addExcessLocked(p, max(n, -a.conn.excess[p])) // the excess is returned first
 	}
+	b.keepLocked(p)
 }
 
 func (a *Account) addExcessLocked(p Pool, n int64) {

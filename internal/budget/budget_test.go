@@ -17,7 +17,9 @@ const limit = 1 << 20
 
 var alice, bob = User{Name: "alice"}, User{Name: "bob"}
 
-func newBudget() *Budget { return New(Bytes{limit, limit, limit, limit}) }
+func fixed(sizes Bytes) Limits { return Limits{Least: sizes, Most: sizes} }
+
+func newBudget() *Budget { return New(fixed(Bytes{limit, limit, limit, limit})) }
 
 // fill takes all that one account can get, and returns how much that is.
 func fill(a *Account, r Rank) (bytes int64) {
@@ -33,18 +35,6 @@ func fillAsUser(b *Budget, u User, r Rank) (bytes int64) {
 		bytes += 256
 	}
 	return bytes
-}
-
-func TestDivide_PoolsAndCachesFitIntoTheMemory(t *testing.T) {
-	for _, memory := range []int64{128 << 20, 230<<20 + 7, 1 << 40} {
-		sum := Caches(memory)
-		for _, pool := range Divide(memory) {
-			sum += pool + pool/4 // what an administrator can add at most
-		}
-		if sum > memory {
-			t.Errorf("%d of %d bytes", sum, memory)
-		}
-	}
 }
 
 func TestTake_SharesOfAConnectionAndOfAUser(t *testing.T) {
@@ -126,7 +116,7 @@ func TestAwait_NeverExceedsThePoolAndServesEverybody(t *testing.T) {
 }
 
 func TestAwait_ReturnsTheContextsCause(t *testing.T) {
-	b, cause := New(Bytes{}), errors.New("gone")
+	b, cause := New(fixed(Bytes{})), errors.New("gone")
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(cause)
 	err := b.Connect(alice).Await(ctx, Events, Large, limit)
@@ -136,12 +126,12 @@ func TestAwait_ReturnsTheContextsCause(t *testing.T) {
 }
 
 func TestResize_ServesClaimsAndKeepsReservations(t *testing.T) {
-	b := New(Bytes{})
+	b := New(fixed(Bytes{}))
 	a := b.Connect(alice)
 	c, _ := a.Claim(Events, Large, limit/2, nil)
-	b.Resize(Bytes{Events: limit})
+	b.Resize(fixed(Bytes{Events: limit}))
 	<-c.Granted()
-	b.Resize(Bytes{Events: limit / 2})
+	b.Resize(fixed(Bytes{Events: limit / 2}))
 	if _, granted := a.Claim(Events, Large, limit/4, c); !granted || a.Take(Events, Large, limit/4) {
 		t.Error("a claim was lost, or the smaller limit does not apply")
 	}
@@ -151,7 +141,7 @@ func TestResize_StrandsNoClaim(t *testing.T) {
 	b := newBudget()
 	first, _ := b.Connect(alice).Claim(Events, Large, limit/2, nil)
 	second, _ := b.Connect(alice).Claim(Events, Large, limit/2, nil)
-	b.Resize(Bytes{Events: limit / 10})
+	b.Resize(fixed(Bytes{Events: limit / 10}))
 	first.Release()
 	<-second.Granted()
 }

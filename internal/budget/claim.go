@@ -4,6 +4,7 @@ package budget
 
 import (
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"time"
@@ -18,6 +19,13 @@ const priorityTime = time.Second
 // longer than shortQueue are debounced, by scanDelay for each claim.
 const shortQueue, scanDelay = 64, time.Microsecond
 
+// rescanInterval is how often a queue is scanned for what no return to its own pool signals:
+// priorities expire, and other pools shrink.
+const rescanInterval = priorityTime / 10
+
+// ErrNoIdleMemory is the error of Await for an oversize claim that was refused.
+var ErrNoIdleMemory = errors.New("budget: too little memory is idle")
+
 // Claim is a reservation that waits until it fits.
 type Claim struct {
 	account *Account
@@ -27,6 +35,7 @@ type Claim struct {
 	since   time.Time
 	granted chan struct{}
 	held    bool
+	refused bool // final once granted is closed
 }
 
 // queue has the claims that wait for one pool.
@@ -51,15 +60,16 @@ func (q *queue) blocks(a *Account, r Rank) bool {
 }
 
 // Claim reserves n bytes, or queues for them. It replaces an earlier claim, which may be nil,
-// and is granted at once if that held as much. The caller releases the result.
+// and is granted at once if that held as much of the pool. The caller releases the result.
 func (a *Account) Claim(p Pool, r Rank, n int64, earlier *Claim) (_ *Claim, granted bool) {
 	b, q := a.budget, &a.budget.queues[p]
 	c := &Claim{account: a, pool: p, rank: r, bytes: n, granted: make(chan struct{})}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	covered := earlier != nil && earlier.held && earlier.bytes >= n
+	replaces := earlier != nil && earlier.held && earlier.pool == p
+	covered, hasTurn := replaces && earlier.bytes >= n, !q.scanDue || replaces && p == Oversize
 	earlier.removeLocked()
-	if covered || !q.scanDue && a.fitsLocked(p, r, n) && !q.blocks(a, r) {
+	if covered || hasTurn && a.fitsLocked(p, r, n) && !q.blocks(a, r) {
 		c.grantLocked()
 	} else {
 		c.since, q.claims = time.Now(), append(q.claims, c)
@@ -67,11 +77,14 @@ func (a *Account) Claim(p Pool, r Rank, n int64, earlier *Claim) (_ *Claim, gran
 	if earlier != nil || !c.held {
 		b.dispatchLocked(p)
 	}
+	if earlier != nil && earlier.pool != p {
+		b.dispatchLocked(earlier.pool)
+	}
 	return c, c.held
 }
 
-// Await reserves n bytes when they fit, or returns ctx's cause. More than [Rank.Most] fits
-// only into an empty pool.
+// Await reserves n bytes when they fit, or returns ctx's cause or [ErrNoIdleMemory]. More
+// than [Rank.Most] fits only into an empty pool.
 func (a *Account) Await(ctx context.Context, p Pool, r Rank, n int64) error {
 	c, granted := a.Claim(p, r, n, nil)
 	if granted {
@@ -79,6 +92,9 @@ func (a *Account) Await(ctx context.Context, p Pool, r Rank, n int64) error {
 	}
 	select {
 	case <-c.granted:
+		if c.refused {
+			return ErrNoIdleMemory
+		}
 		return nil
 	case <-ctx.Done():
 		c.Release()
@@ -86,8 +102,24 @@ func (a *Account) Await(ctx context.Context, p Pool, r Rank, n int64) error {
 	}
 }
 
-// Granted returns a channel that is closed when the memory is reserved.
+// Granted returns a channel that is closed when the memory is reserved, or the claim is refused.
 func (c *Claim) Granted() <-chan struct{} { return c.granted }
+
+// Refused reports whether an oversize claim has waited in vain. It may be called on nil.
+func (c *Claim) Refused() bool {
+	if c == nil {
+		return false
+	}
+	c.account.budget.mu.Lock()
+	defer c.account.budget.mu.Unlock()
+	return c.refused
+}
+
+// Pool returns the pool that the claim is for.
+func (c *Claim) Pool() Pool { return c.pool }
+
+// Progress records that the client reads what the claim holds.
+func (c *Claim) Progress() { c.account.Progress(c.pool) }
 
 // Release returns the memory, or leaves the queue. It may be called more than once, and on nil.
 func (c *Claim) Release() {
@@ -103,6 +135,9 @@ func (c *Claim) Release() {
 
 func (c *Claim) grantLocked() {
 	c.account.addLocked(c.pool, c.bytes)
+	if c.pool == Oversize {
+		c.Progress() // as in Extend
+	}
 	c.held = true
 	close(c.granted)
 }
@@ -151,7 +186,10 @@ func (b *Budget) scanLocked(p Pool) {
 	q.blocked, q.shortfall = map[any]bool{}, math.MaxInt64
 	q.claims = slices.DeleteFunc(q.claims, func(c *Claim) bool {
 		a := c.account
-		most := max(c.rank.Most(b.limits[p]), 1) // the pool may have shrunk
+		most := max(c.rank.Most(b.sizeLocked(p)), 1) // the pool may have shrunk
+		if p == Oversize {
+			most = c.bytes
+		}
 		shortfall := a.shortfallLocked(p, c.rank, min(c.bytes, most))
 		if shortfall <= 0 && !q.blocks(a, c.rank) {
 			c.grantLocked()
@@ -159,7 +197,7 @@ func (b *Budget) scanLocked(p Pool) {
 			return true
 		}
 		q.shortfall = min(q.shortfall, shortfall)
-		if served[a.user] {
+		if served[a.user] || p == Oversize && b.used[p] > 0 { // its turn has not come
 			c.since = now
 		}
 		switch {
@@ -171,8 +209,8 @@ func (b *Budget) scanLocked(p Pool) {
 		}
 		return false
 	})
-	if len(q.blocked) > 0 {
-		b.scanAfterLocked(p, priorityTime/10) // priorities expire
+	if len(q.blocked) > 0 || len(q.claims) > 0 && (p == Oversize || b.sizeLocked(p) < b.limits.Most[p]) {
+		b.scanAfterLocked(p, rescanInterval)
 	}
 }
 

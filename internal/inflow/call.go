@@ -168,6 +168,20 @@ func (c *Call) Received(bytes int) {
 	})
 }
 
+// Hold reserves the memory of a small response until the call ends, if it fits. It overtakes new
+// calls, because its work is done.
+func (c *Call) Hold(bytes int) (fits bool) {
+	fits = true
+	if n := charged(int64(bytes)); n > 0 {
+		c.change(func() {
+			if fits = c.conn.Take(budget.Requests, budget.Urgent, n); fits {
+				c.fixed += n
+			}
+		})
+	}
+	return fits
+}
+
 // Force is Hold for a small response that cannot be refused.
 func (c *Call) Force(bytes int) {
 	if n := charged(int64(bytes)); n > 0 {

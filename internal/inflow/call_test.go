@@ -14,7 +14,7 @@ import (
 const poolBytes, callBytes = 1 << 20, 1000
 
 func newCall(t *testing.T) (*budget.Budget, *Call) {
-	b := budget.New(budget.Bytes{budget.Requests: poolBytes})
+	b := budget.New(budget.Limits{Most: budget.Bytes{budget.Requests: poolBytes}, Total: poolBytes})
 	c := Begin(t.Context(), b.Connect(budget.User{}), budget.Small, callBytes)
 	t.Cleanup(func() {
 		if c.End(); b.Used() != (budget.Bytes{}) {

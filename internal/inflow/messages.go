@@ -4,7 +4,8 @@ package inflow
 
 import "encoding/binary"
 
-const messagePrefixBytes = 5
+// MessagePrefixBytes is the size of what precedes each message.
+const MessagePrefixBytes = 5
 
 // Messages follows the gRPC messages that arrive on one stream.
 //
@@ -15,7 +16,7 @@ const messagePrefixBytes = 5
 // lengths would be memory that nothing counts. So they are summed in two batches,
 // and a batch with compression is released when all of it is taken.
 type Messages struct {
-	prefix      [messagePrefixBytes]byte
+	prefix      [MessagePrefixBytes]byte
 	prefixBytes int
 	missing     int64 // bytes of the current message
 
@@ -38,7 +39,7 @@ func (m *Messages) Scan(b []byte) {
 		if n > 0 {
 			m.missing = int64(binary.BigEndian.Uint32(m.prefix[1:]))
 			m.arriving.count++
-			m.arriving.bytes += messagePrefixBytes + m.missing
+			m.arriving.bytes += MessagePrefixBytes + m.missing
 			m.arriving.compressed = m.arriving.compressed || m.prefix[0] != 0
 		}
 		body := min(int64(len(b)-n), m.missing)
@@ -68,7 +69,7 @@ func (m *Messages) Take(size int) (released int64) {
 	if b.count = max(b.count-1, 0); b.count == 0 {
 		released = b.bytes
 	} else if !b.compressed {
-		released = int64(messagePrefixBytes + size)
+		released = int64(MessagePrefixBytes + size)
 	}
 	b.bytes -= released
 	return released

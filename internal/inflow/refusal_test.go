@@ -10,13 +10,13 @@ import (
 
 func TestCall_ReportsAFrameWithoutRoom(t *testing.T) {
 	const limit = 1 << 20
-	b, refusals := budget.New(budget.Bytes{budget.Requests: limit}), 0
+	b, refusals := budget.New(budget.Limits{Most: budget.Bytes{budget.Requests: limit}, Total: limit}), 0
 	c := Begin(t.Context(), b.Connect(budget.User{}), budget.Small, 0)
 	c.OnRefusal = func() {
 		refusals++
 		c.End()
 	}
-	if err := c.Data([]byte{0, 0, limit >> 16, 0, 0}); err != nil || refusals != 0 || c.messages.Announced() != messagePrefixBytes+limit {
+	if err := c.Data([]byte{0, 0, limit >> 16, 0, 0}); err != nil || refusals != 0 || c.messages.Announced() != MessagePrefixBytes+limit {
 		t.Errorf("the prefix: %v, %d refusals, %d bytes announced", err, refusals, c.messages.Announced())
 	}
 	if err := c.Data(make([]byte, limit)); err != nil || refusals != 1 || b.Used() != (budget.Bytes{}) {

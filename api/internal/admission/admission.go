@@ -5,6 +5,7 @@ package admission
 import (
 	"errors"
 	"log/slog"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -20,15 +21,20 @@ var ErrStopping = errors.New("api: the server is stopping")
 
 // Limits are what a controller shares between its clients.
 type Limits struct {
-	Pools       budget.Bytes
-	Slots       int           // how many large reads run at once
-	ReadTimeout time.Duration // how long a large read waits for a slot and for memory
-	slotTurn    time.Duration
+	Pools        budget.Limits
+	RequestBytes int64         // the most that one request reserves
+	Slots        int           // how many large reads run at once
+	ReadTimeout  time.Duration // how long a large read waits for a slot and for memory
+	slotTurn     time.Duration
 }
 
 // LimitsFor returns the limits of a process with that much memory.
 func LimitsFor(memory int64, cores int) Limits {
-	return Limits{Pools: budget.Divide(memory), Slots: max(cores/2, 1), ReadTimeout: largeReadTimeout, slotTurn: slotTurn}
+	return Limits{
+		Pools: budget.Divide(memory), Slots: max(cores/2, 1), ReadTimeout: largeReadTimeout, slotTurn: slotTurn,
+		// Every member makes copies of a write that no pool counts, so this does not grow with idle memory.
+		RequestBytes: budget.Large.Most(memory / 8),
+	}
 }
 
 // Controller decides whether a request starts now, waits or is refused. Its methods
@@ -39,6 +45,7 @@ type Controller struct {
 	limits          atomic.Pointer[Limits]
 	maxMessageBytes atomic.Int64 // that gRPC accepts
 	slots           *fair.Semaphore
+	copying         *fair.Semaphore // bytes of large requests whose second copy has found no spare memory
 	writes          writeAdmission
 	shed            *loadShedding
 	conns           atomic.Int64 // how many are open
@@ -50,7 +57,7 @@ type Controller struct {
 // maxMessageBytes. It registers its metrics with r, unless that is nil.
 func New(l Limits, maxMessageBytes int, r prometheus.Registerer, log *slog.Logger) *Controller {
 	a := &Controller{
-		memory: budget.New(l.Pools), slots: fair.NewSemaphore(0, maxWaitingReads),
+		memory: budget.New(l.Pools), slots: fair.NewSemaphore(0, maxWaitingReads), copying: fair.NewSemaphore(0, math.MaxInt),
 		shed: newLoadShedding(r, log),
 	}
 	a.leases = a.memory.Connect(budget.User{Name: "\x00leases"})
@@ -67,6 +74,7 @@ func (a *Controller) SetLimits(l Limits) {
 	a.limits.Store(&l)
 	a.memory.Resize(l.Pools)
 	a.slots.Resize(int64(l.Slots))
+	a.copying.Resize(int64(a.LargestRequest()))
 }
 
 // Limits returns the current limits.
@@ -75,7 +83,20 @@ func (a *Controller) Limits() Limits { return *a.limits.Load() }
 // SetMaxMessageBytes must be called before a gRPC server accepts larger messages.
 func (a *Controller) SetMaxMessageBytes(n int) { a.maxMessageBytes.Store(int64(n)) }
 
-// most returns the largest reservation for a response.
+// most returns the largest reservation in the pool of responses.
 func (a *Controller) most(r budget.Rank) int64 {
-	return r.Most(a.limits.Load().Pools[budget.Responses])
+	return r.Most(a.limits.Load().Pools.Most[budget.Responses])
+}
+
+// responsePool returns the pool for a response that takes that much memory.
+func (a *Controller) responsePool(bytes int64) budget.Pool {
+	return a.limits.Load().Pools.PoolFor(budget.Responses, bytes)
+}
+
+// largest returns the largest reservation for a response in one of its two pools.
+func (a *Controller) largest(p budget.Pool) int64 {
+	if p == budget.Oversize {
+		return a.memory.LargestOversize()
+	}
+	return a.most(budget.Large)
 }

@@ -26,6 +26,8 @@ type Conn struct {
 	Peer     *Peer
 	OnServed func() // called when a server accepts it or it is closed; may be called twice; may be nil
 	OnClose  func() // called when it is closed; may be called twice; may be nil
+
+	drainable *inflow.Drainable // wraps Conn if it is a guest that speaks gRPC; set before the first write
 }
 
 // connUsage is what one connection has reserved.
@@ -43,15 +45,17 @@ type connUsage struct {
 	draining atomic.Bool
 }
 
-// AddConn counts a connection until it is closed. gRPC servers call it themselves. It closes a
-// connection that there is no memory for, unless it is the local administrator's.
+// AddConn counts a connection until it is closed. gRPC servers call it themselves. A connection
+// that the pool of sessions has no room for becomes a guest, or is closed. The local
+// administrator's is always admitted.
 func (a *Controller) AddConn(c *Conn) {
 	if memory := c.Peer.usage.memory; c.Peer.Identity.Root || c.Peer.gateway {
 		memory.Force(budget.Sessions, connBytes)
 	} else if !memory.Take(budget.Sessions, budget.Small, connBytes) {
-		a.shed.count(shedConns)
-		_ = c.Close() // nothing was read from it
-		return
+		if a.shed.count(shedConns); !c.admitGuest() {
+			_ = c.Close() // nothing was read from it
+			return
+		}
 	}
 	if !c.Peer.gateway { // it stands for many clients, whose own connections count what they do not read
 		c.Peer.usage.memory.OnStall(func() {
@@ -61,6 +65,33 @@ func (a *Controller) AddConn(c *Conn) {
 	}
 	a.conns.Add(1)
 	c.Peer.usage.open.Store(true)
+}
+
+// guestTime is how long a guest may begin calls, and then how long it has to finish them.
+const guestTime = 5 * time.Second
+
+// admitGuest counts a connection like a request, for a short time. Its client can then renew
+// leases and make unary calls, and gets the reason why its watches are refused, which a closed
+// connection cannot give. The guest stays if room has become free; otherwise it is drained.
+func (c *Conn) admitGuest() bool {
+	u := c.Peer.usage
+	if !u.memory.Take(budget.Requests, budget.Spare, connBytes) {
+		return false
+	}
+	if u.meter.Load() != nil {
+		c.drainable = &inflow.Drainable{Conn: c.Conn}
+	}
+	time.AfterFunc(guestTime, func() {
+		if u.memory.Take(budget.Sessions, budget.Small, connBytes) {
+			u.memory.Give(budget.Requests, connBytes)
+			return
+		}
+		time.AfterFunc(guestTime, func() { _ = c.Close() }) // its client may have closed it
+		if c.Peer.Drain(); c.drainable != nil {
+			c.drainable.GoAway()
+		}
+	})
+	return true
 }
 
 // CloseStalled is [budget.Budget.CloseStalled].
@@ -83,13 +114,18 @@ func (c *Conn) Write(b []byte) (written int, err error) {
 		defer meter.Written()
 		size = max(len(b), size)
 	}
+	out := c.Conn
+	if c.drainable != nil {
+		out = c.drainable
+	}
 	for piece := range slices.Chunk(b, size) {
-		n, err := c.Conn.Write(piece)
+		n, err := out.Write(piece)
 		if written += n; err != nil {
 			return written, err
 		}
 		if meter == nil { // the gateway releases a response only when all of it is written
 			u.memory.Progress(budget.Responses)
+			u.memory.Progress(budget.Oversize)
 		}
 		if u.memory.Progress(budget.Events); u.slots.Load() > 0 {
 			runtime.Gosched()

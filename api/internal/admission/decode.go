@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/inflow"
 	"github.com/cleatd/cleat/internal/protofield"
 )
@@ -37,7 +36,7 @@ func (a *Controller) AdmitTxn(from *Caller, encoded []byte) (int64, error) {
 		return 0, nil
 	}
 	cost := int64(parts) * txnPartBytes
-	if cost > a.limits.Load().Pools[budget.Requests]/2 {
+	if cost > a.mostForRequest() {
 		return 0, a.shed.refuse(shedRequest, ErrTooManyTxnParts)
 	}
 	return a.admitCost(from, cost)

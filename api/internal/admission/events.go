@@ -24,30 +24,80 @@ func (a *Controller) Claim(from *Caller, size int, earlier *budget.Claim) (_ *bu
 	return from.usage.memory.Claim(budget.Events, budget.RankOf(int64(size)), a.eventBytes(bytes), earlier)
 }
 
-// MostClaimed returns the size of the largest response that a claim covers in full.
-func (a *Controller) MostClaimed(from *Caller) int {
-	return int(a.eventBytes(math.MaxInt64) / from.usage.copies)
+// ClaimRevision is Claim for the events of one revision, whose size is still growing. size is
+// what they are known to take, and encoded how much of that is no padding. It claims room for
+// more, and returns the size that the claim covers. It fails with ErrTooLarge if waiting would not help.
+func (a *Controller) ClaimRevision(from *Caller, size, encoded int, earlier *budget.Claim) (_ *budget.Claim, covered int, granted bool, _ error) {
+	copies := from.usage.copies
+	if most := a.mostOrdinaryEvents(copies); encoded <= most {
+		covered = max(min(2*size, most), size)
+		c, granted := a.Claim(from, covered, earlier)
+		return c, covered, granted, nil
+	}
+	most := int(a.memory.LargestOversize() / copies)
+	if size > most || earlier.Refused() {
+		return earlier, 0, false, a.Refusal(ErrTooLarge)
+	}
+	covered = min(size+size/8, (size+most)/2)
+	c, granted := from.usage.memory.Claim(budget.Oversize, budget.Large, int64(covered)*copies, earlier)
+	return c, covered, granted, nil
+}
+
+// Trim shrinks a granted claim to the final size of its response.
+func (a *Controller) Trim(from *Caller, size int, c *budget.Claim) (_ *budget.Claim, granted bool) {
+	if c.Pool() == budget.Oversize {
+		return from.usage.memory.Claim(budget.Oversize, budget.Large, int64(size)*from.usage.copies, c)
+	}
+	return a.Claim(from, size, c)
+}
+
+// A revision of up to ordinaryRevisionBytes, or ordinaryRevisionRequests times the largest request,
+// is sent even if no memory is idle and no claim covers it in full. Such a claim takes half of the
+// pool of events, so only one is granted at a time.
+const (
+	ordinaryRevisionBytes    = 8 << 20
+	ordinaryRevisionRequests = 4
+)
+
+// mostOrdinaryEvents returns the size of the largest response in the pool of events.
+func (a *Controller) mostOrdinaryEvents(copies int64) int {
+	request := min(a.maxMessageBytes.Load(), int64(a.LargestRequest()))
+	return int(max(a.eventBytes(math.MaxInt64)/copies, ordinaryRevisionBytes, ordinaryRevisionRequests*request))
 }
 
 // eventBytes counts at most half of the pool, so that any event fits.
 func (a *Controller) eventBytes(bytes int64) int64 {
-	return max(min(bytes, a.limits.Load().Pools[budget.Events]/2), 1)
+	return max(min(bytes, a.limits.Load().Pools.Most[budget.Events]/2), 1)
 }
 
-// Attach makes a response release the claim when gRPC has sent or dropped its last buffer.
-// Then the returned channel is closed.
-func Attach(c *budget.Claim, response wire.Buffers) (sent <-chan struct{}) {
-	last := &response[len(response)-1]
-	whole, done := *last, make(chan struct{})
-	data := whole.ReadOnlyData()
-	pool := newResponsePool(func() {
-		whole.Free()
+// Attach makes a response, which may have fragments, release the claim when gRPC has sent or
+// dropped its last buffer. Then the returned channel is closed.
+func Attach(c *budget.Claim, fragments ...wire.Buffers) (sent <-chan struct{}) {
+	if c.Pool() == budget.Oversize { // other streams of the connection must not pass for its progress
+		for _, response := range fragments {
+			for i := range response {
+				afterSending(&response[i], c.Progress)
+			}
+		}
+	}
+	response, done := fragments[len(fragments)-1], make(chan struct{})
+	afterSending(&response[len(response)-1], func() {
 		c.Release()
 		close(done)
 	})
-	for mem.IsBelowBufferPoolingThreshold(cap(data)) { // gRPC would not return a tiny last fragment
+	return done
+}
+
+// afterSending replaces a buffer by one that calls sent when gRPC has sent or dropped it.
+func afterSending(b *mem.Buffer, sent func()) {
+	whole := *b
+	data := whole.ReadOnlyData()
+	pool := newResponsePool(func() {
+		whole.Free()
+		sent()
+	})
+	for mem.IsBelowBufferPoolingThreshold(cap(data)) { // gRPC would not return a tiny one
 		data = slices.Grow(data, cap(data)+1)
 	}
-	*last = mem.NewBuffer(&data, pool)
-	return done
+	*b = mem.NewBuffer(&data, pool)
 }

@@ -18,17 +18,24 @@ const gatewayCopies = 5
 // CountJSON counts the response of a unary call until Close.
 func (h *Holding) CountJSON(size int) {
 	if size > wire.MaxCopiedBytes {
-		h.memory.Force(budget.Responses, (gatewayCopies-1)*int64(size))
+		h.memory.Force(h.admission.responsePool(gatewayCopies*int64(size)), (gatewayCopies-1)*int64(size))
 	}
 }
 
 // CountStreamedJSON counts a response of a stream like one of a watch, until
 // ReleaseStreamedJSON or Close. Only the request's own goroutine calls these.
 func (h *Holding) CountStreamedJSON(size int) {
-	if size > wire.MaxCopiedBytes {
-		h.memory.Force(budget.Events, h.admission.eventBytes((gatewayCopies-1)*int64(size)))
+	switch bytes := (gatewayCopies - 1) * int64(size); {
+	case size > h.admission.mostOrdinaryEvents(gatewayCopies):
+		h.memory.Force(budget.Oversize, bytes)
+	case size > wire.MaxCopiedBytes:
+		h.memory.Force(budget.Events, h.admission.eventBytes(bytes))
 	}
 }
 
 // ReleaseStreamedJSON releases the current response of a stream.
-func (h *Holding) ReleaseStreamedJSON() { h.memory.Give(budget.Events, h.memory.Held()[budget.Events]) }
+func (h *Holding) ReleaseStreamedJSON() {
+	held := h.memory.Held()
+	h.memory.Give(budget.Events, held[budget.Events])
+	h.memory.Give(budget.Oversize, held[budget.Oversize])
+}

@@ -102,8 +102,9 @@ func (a *Controller) OpenCall(ctx context.Context, from *Caller, urgent bool) (_
 	return h, h.Close, nil
 }
 
-// maxLeaseBytes is half of the pool, so that leases never keep their owners from connecting.
-func (a *Controller) maxLeaseBytes() int64 { return a.limits.Load().Pools[budget.Sessions] / 2 }
+// maxLeaseBytes is a quarter of the largest pool of sessions. Other members grant leases however
+// full this one is, so they may come on top of that pool.
+func (a *Controller) maxLeaseBytes() int64 { return a.limits.Load().Pools.Most[budget.Sessions] / 4 }
 
 // CountLeases records how many leases exist. Other members grant them too, so it is called
 // regularly. Calls must not overlap.

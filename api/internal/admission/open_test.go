@@ -4,6 +4,8 @@ package admission
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/state"
@@ -27,9 +29,32 @@ func TestOpenCalls_LargeInstallationsFitTheDefaults(t *testing.T) {
 	}
 }
 
-func TestConnections_BeyondThePoolAreClosed(t *testing.T) {
+func TestConnections_GuestStaysOnlyIfRoomBecomesFree(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newController()
+		a.change(func(l *Limits) { l.Pools.Fix(budget.Sessions, 2*connBytes) })
+		first := a.connect(a.user("alice").Peer)
+		early := a.connect(a.user("alice").Peer)
+		time.Sleep(time.Second)
+		late := a.connect(a.user("alice").Peer)
+		_ = first.Close()
+		time.Sleep(guestTime)
+		if synctest.Wait(); early.Peer.Draining() || !late.Peer.Draining() || a.conns.Load() != 2 {
+			t.Errorf("of %d guests, only the second must be drained", a.conns.Load())
+		}
+		time.Sleep(guestTime)
+		if synctest.Wait(); a.conns.Load() != 1 || a.memory.Used() != (budget.Bytes{budget.Sessions: connBytes}) {
+			t.Errorf("%d connections hold %v", a.conns.Load(), a.memory.Used())
+		}
+	})
+}
+
+func TestConnections_BeyondThePoolsAreClosed(t *testing.T) {
 	a := newController()
-	a.change(func(l *Limits) { l.Pools[budget.Sessions] = 4 * connBytes })
+	a.change(func(l *Limits) {
+		l.Pools.Fix(budget.Sessions, 4*connBytes)
+		l.Pools.Fix(budget.Requests, 0)
+	})
 	first := a.connect(a.user("alice").Peer)
 	for range 5 {
 		a.connect(a.user("alice").Peer)

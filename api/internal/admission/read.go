@@ -35,7 +35,7 @@ const (
 // The errors of refused reads say what to do instead.
 var (
 	ErrTooLarge = status.Error(codes.ResourceExhausted,
-		"cleat: the response needs more memory than this member allows for one: ask for less with a limit, page by page, or with RangeStream")
+		"cleat: the response needs more memory than this member allows for one: ask for less with a limit, page by page, or with RangeStream, or raise memory-bytes")
 	errReadTimeout = status.Error(codes.ResourceExhausted,
 		"cleat: too many large reads are in flight: try again later, or ask for less with a limit, page by page, or with RangeStream")
 )
@@ -50,6 +50,8 @@ func (a *Controller) Refusal(err error) error {
 		return a.shed.refuse(shedLarge, err)
 	case errors.Is(err, errReadTimeout):
 		return a.shed.refuse(shedTimeout, err)
+	case errors.Is(err, budget.ErrNoIdleMemory):
+		return a.shed.refuse(shedLarge, ErrTooLarge)
 	case errors.Is(err, fair.ErrQueueFull):
 		return a.shed.refuse(shedQueue, errReadTimeout)
 	}
@@ -98,7 +100,7 @@ func (a *Controller) ReserveSmall(from *Caller, bytes int) *Reservation {
 	if !from.usage.memory.Take(budget.Responses, smallRank(n), n) {
 		return nil
 	}
-	return &Reservation{usage: from.usage, reserved: n}
+	return &Reservation{usage: from.usage, pool: budget.Responses, reserved: n}
 }
 
 // smallRank lets the reads that need no slot pass those that do.
@@ -114,6 +116,7 @@ type read struct {
 
 	bytes, steps int   // of the current attempt
 	slot         *slot // nil: the read is small
+	oversize     bool  // reserved is in that pool, not in that of responses
 	reserved     int64
 	missing      int64 // the reservation that the last attempt did not get
 }
@@ -123,7 +126,7 @@ func (r *read) handOver() *Reservation {
 	if r.reserved == 0 {
 		return nil
 	}
-	reservation := &Reservation{usage: r.from.usage, reserved: r.reserved, slot: r.slot}
+	reservation := &Reservation{usage: r.from.usage, pool: r.pool(), reserved: r.reserved, slot: r.slot}
 	if r.slot != nil {
 		r.slot.releaseAfterSending()
 	}
@@ -163,17 +166,40 @@ func (r *read) reserve() error {
 	if r.slot == nil {
 		rank = smallRank(n)
 	}
-	switch {
-	case n <= r.reserved:
-	case n > r.admission.most(budget.Large):
-		return ErrTooLarge
-	case r.from.usage.memory.Take(budget.Responses, rank, n-r.reserved):
-		r.reserved = n
-	default:
-		r.missing = n
-		return errMustWait
+	if n <= r.reserved || r.grow(rank, n) {
+		return nil
 	}
-	return nil
+	if n > r.admission.largest(r.admission.responsePool(n)) {
+		return ErrTooLarge
+	}
+	r.missing = n
+	return errMustWait
+}
+
+// grow raises the reservation to n bytes if they fit now. It moves a read that has outgrown the
+// pool of responses to the oversize pool.
+func (r *read) grow(rank budget.Rank, n int64) (fits bool) {
+	memory := r.from.usage.memory
+	switch {
+	case r.oversize:
+		fits = memory.Extend(n - r.reserved)
+	case r.admission.responsePool(n) == budget.Responses:
+		fits = memory.Take(budget.Responses, rank, n-r.reserved)
+	case memory.Take(budget.Oversize, rank, n):
+		r.from.usage.release(budget.Responses, r.reserved)
+		fits, r.oversize = true, true
+	}
+	if fits {
+		r.reserved = n
+	}
+	return fits
+}
+
+func (r *read) pool() budget.Pool {
+	if r.oversize {
+		return budget.Oversize
+	}
+	return budget.Responses
 }
 
 // wait gives up the slot and the memory, because others may wait for them. It then waits
@@ -181,11 +207,12 @@ func (r *read) reserve() error {
 // often, but goes only halfway to the largest reservation, which needs an empty pool.
 func (r *read) wait() error {
 	r.release()
-	if n := min(2*r.missing, (r.missing+r.admission.most(budget.Large))/2); n > 0 {
-		if err := r.from.usage.memory.Await(r.waitContext(), budget.Responses, budget.Large, n); err != nil {
+	pool := r.admission.responsePool(r.missing)
+	if n := min(2*r.missing, (r.missing+r.admission.largest(pool))/2); n > 0 {
+		if err := r.from.usage.memory.Await(r.waitContext(), pool, budget.Large, n); err != nil {
 			return err
 		}
-		r.reserved = n
+		r.reserved, r.oversize = n, pool == budget.Oversize
 	}
 	return r.requeue()
 }
@@ -213,9 +240,9 @@ func (a *Controller) withTimeout(ctx context.Context) (context.Context, context.
 func (r *read) release() {
 	r.slot.release()
 	if r.reserved > 0 {
-		r.from.usage.release(r.reserved)
+		r.from.usage.release(r.pool(), r.reserved)
 	}
-	r.slot, r.reserved = nil, 0
+	r.slot, r.reserved, r.oversize = nil, 0, false
 }
 
 func (r *read) end() {

@@ -77,7 +77,7 @@ func TestRead_WaitsForMemoryWithoutASlot(t *testing.T) {
 		if s := a.Stats(); s.WaitingReads != 1 || s.FreeSlots != 1 || s.Responses != most {
 			t.Errorf("while it waits: %+v", s)
 		}
-		stalled.release(most)
+		stalled.release(budget.Responses, most)
 		if err := <-done; err != nil || attempts != 2 || a.Stats() != (Stats{FreeSlots: 1}) {
 			t.Errorf("%v after %d attempts; %+v", err, attempts, a.Stats())
 		}
@@ -97,7 +97,7 @@ func TestRead_DoesNotWaitForAnEmptyPool(t *testing.T) {
 			done <- err
 		}()
 		synctest.Wait()
-		other.release(most/2 - 20<<10)
+		other.release(budget.Responses, most/2-20<<10)
 		if err := <-done; err != nil {
 			t.Errorf("beside one small response: %v", err)
 		}

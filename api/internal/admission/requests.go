@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/api/internal/fair"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/inflow"
@@ -69,16 +70,57 @@ func (a *Controller) Admit(from *Caller, call *inflow.Call, bytes int) (int64, e
 	return a.admitCost(from, cost)
 }
 
+// IsLarge reports whether a request of that size may wait in AdmitLarge.
+func IsLarge(bytes int) bool { return budget.RankOf(int64(bytes)) == budget.Large }
+
+// AdmitLarge is Admit for a large request that has just returned the memory of its frames, and
+// does not wait for other clients. In a burst, only a few such requests at a time get the memory
+// for their second copy. The others wait with one, so twice as many are served.
+func (a *Controller) AdmitLarge(ctx context.Context, from *Caller, bytes int) (release func(), err error) {
+	memory, size := from.usage.memory, int64(bytes)
+	if bytes > a.LargestRequest() || !memory.Take(budget.Requests, budget.Medium, size) { // it overtakes arriving ones
+		return nil, a.RefuseRequest(size)
+	}
+	both := func() { memory.Give(budget.Requests, requestCopies*size) }
+	if memory.Take(budget.Requests, budget.Spare, size) {
+		return both, nil
+	}
+	waiting, cancel := a.withTimeout(ctx)
+	defer cancel()
+	if a.copying.Acquire(waiting, fair.Client{User: from.User(), Conn: from.usage}, size) != nil {
+		memory.Give(budget.Requests, size)
+		if ctx.Err() != nil {
+			return nil, context.Cause(ctx)
+		}
+		return nil, a.TooManyRequests()
+	}
+	memory.Force(budget.Requests, size)
+	return func() { both(); a.copying.Release(size) }, nil
+}
+
 func (a *Controller) admitCost(from *Caller, cost int64) (int64, error) {
-	if !from.usage.memory.Take(budget.Requests, budget.RankOf(cost), cost) {
+	if cost > a.mostForRequest() || !from.usage.memory.Take(budget.Requests, budget.RankOf(cost), cost) {
 		return 0, a.RefuseRequest(cost / requestCopies)
 	}
 	return cost, nil
 }
 
 // LargestRequest returns the size of the largest request that the memory allows.
-func (a *Controller) LargestRequest() int {
-	return int(budget.Large.Most(a.limits.Load().Pools[budget.Requests]) / requestCopies)
+func (a *Controller) LargestRequest() int { return int(a.mostForRequest() / requestCopies) }
+
+func (a *Controller) mostForRequest() int64 {
+	l := a.limits.Load()
+	return min(l.RequestBytes, budget.Large.Most(l.Pools.Most[budget.Requests]))
+}
+
+// RefuseArriving is RefuseRequest for a request whose frames find no room. gRPC refuses one
+// above its own limit at the same time, and either error may reach the client, so both are equal.
+func (a *Controller) RefuseArriving(call *inflow.Call) error {
+	bytes := call.Announced()
+	if size, most := bytes-inflow.MessagePrefixBytes, a.maxMessageBytes.Load(); size > most {
+		return status.Errorf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. %d)", size, most)
+	}
+	return a.RefuseRequest(bytes)
 }
 
 // RefuseRequest counts a request of that size for which there is no room, and returns its error.

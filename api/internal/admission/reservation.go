@@ -14,9 +14,9 @@ import (
 )
 
 // release returns memory of responses, which counts as the client's progress.
-func (u *connUsage) release(n int64) {
-	u.memory.Progress(budget.Responses)
-	u.memory.Give(budget.Responses, n)
+func (u *connUsage) release(p budget.Pool, n int64) {
+	u.memory.Progress(p)
+	u.memory.Give(p, n)
 }
 
 // Reservation is the memory of one response, from reading it until it is sent.
@@ -26,6 +26,7 @@ func (u *connUsage) release(n int64) {
 // the rest is released when the reservation is garbage.
 type Reservation struct {
 	usage    *connUsage
+	pool     budget.Pool
 	reserved int64           // final once Adjust was called
 	unsent   *atomic.Int64   // set by Adjust
 	cleanup  runtime.Cleanup // releases unsent
@@ -46,14 +47,14 @@ func (r *Reservation) Adjust(p wire.Buffers) wire.Buffers {
 		}
 	}
 	size *= r.usage.copies
-	r.usage.release(r.reserved - size)
+	r.usage.release(r.pool, r.reserved-size)
 	r.unsent = new(atomic.Int64)
 	if r.unsent.Store(size); size == 0 {
 		r.slot.release()
 		return p
 	}
-	usage := r.usage
-	r.cleanup = runtime.AddCleanup(r, func(unsent *atomic.Int64) { usage.release(unsent.Load()) }, r.unsent)
+	usage, pool := r.usage, r.pool
+	r.cleanup = runtime.AddCleanup(r, func(unsent *atomic.Int64) { usage.release(pool, unsent.Load()) }, r.unsent)
 	return p
 }
 
@@ -63,7 +64,7 @@ func (r *Reservation) Get(size int) *[]byte { b := make([]byte, size); return &b
 
 func (r *Reservation) Put(b *[]byte) {
 	n := int64(cap(*b)) * r.usage.copies
-	r.usage.release(n)
+	r.usage.release(r.pool, n)
 	if r.unsent.Add(-n) <= 0 {
 		r.cleanup.Stop()
 		r.slot.release()

@@ -12,11 +12,12 @@ import (
 // Stats are the reserved bytes of each pool, and who waits. The fields are not read at
 // one instant.
 type Stats struct {
-	Open                        int64 // sessions, without connections and leases
-	Requests, Responses, Events int64
+	Open                                  int64 // sessions, without connections and leases
+	Requests, Responses, Events, Oversize int64
 
 	FreeSlots                   int
 	WaitingReads, WaitingClaims int // for a slot or the memory of a response; for that of events
+	WaitingRequests             int // for the memory of their second copy
 }
 
 // Stats returns the current figures.
@@ -24,9 +25,9 @@ func (a *Controller) Stats() Stats {
 	used := a.memory.Used()
 	return Stats{
 		Open:     used[budget.Sessions] - a.conns.Load()*connBytes - a.leases.Held()[budget.Sessions],
-		Requests: used[budget.Requests], Responses: used[budget.Responses], Events: used[budget.Events],
-		FreeSlots: int(a.slots.Free()), WaitingReads: a.slots.Waiting() + len(a.memory.Waiting(budget.Responses)),
-		WaitingClaims: len(a.memory.Waiting(budget.Events)),
+		Requests: used[budget.Requests], Responses: used[budget.Responses], Events: used[budget.Events], Oversize: used[budget.Oversize],
+		FreeSlots: int(a.slots.Free()), WaitingReads: a.slots.Waiting() + len(a.memory.Waiting(budget.Responses)) + len(a.memory.Waiting(budget.Oversize)),
+		WaitingClaims: len(a.memory.Waiting(budget.Events)), WaitingRequests: a.copying.Waiting(),
 	}
 }
 
@@ -34,7 +35,10 @@ func (a *Controller) registerMetrics(r prometheus.Registerer) {
 	gauge := func(name, help string, value func() int64) {
 		promauto.With(r).NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return float64(value()) })
 	}
-	responses := func() int64 { used := a.memory.Used(); return used[budget.Responses] + used[budget.Events] }
+	responses := func() int64 {
+		used := a.memory.Used()
+		return used[budget.Responses] + used[budget.Events] + used[budget.Oversize]
+	}
 	requests := func() int64 { return a.memory.Used()[budget.Requests] }
 	gauge("cleat_responses_in_flight_bytes", "Memory reserved for responses that are being read or sent, except the smallest.", responses)
 	gauge("cleat_requests_in_flight_bytes", "Memory reserved for requests in flight.", requests)
@@ -42,7 +46,7 @@ func (a *Controller) registerMetrics(r prometheus.Registerer) {
 	gauge("cleat_requests_under_way_bytes", "Deprecated: use cleat_requests_in_flight_bytes.", requests)
 	gauge("cleat_open_calls_bytes", "Memory reserved for connections, leases, watchers, streams, waiting calls and HTTP request bodies.",
 		func() int64 { return a.memory.Used()[budget.Sessions] })
-	gauge("cleat_open_calls_limit_bytes", "The limit of cleat_open_calls_bytes. Its last third is kept for clients that hold little.",
-		func() int64 { return a.memory.Limit(budget.Sessions) })
+	gauge("cleat_open_calls_limit_bytes", "The current limit of cleat_open_calls_bytes. Its last third is kept for clients that hold little.",
+		func() int64 { return a.memory.Size(budget.Sessions) })
 	gauge("cleat_large_reads_waiting", "Large reads that wait for a slot or for memory.", func() int64 { return int64(a.Stats().WaitingReads) })
 }

@@ -67,7 +67,7 @@ func (a *Controller) TryUnmeasured(from *Caller, txn *pb.TxnRequest, start time.
 // ReleaseUnmeasured is called once the response of such a write is counted.
 func (a *Controller) ReleaseUnmeasured(from *Caller, reserved int64) {
 	if reserved > 0 {
-		from.usage.release(reserved)
+		from.usage.release(budget.Responses, reserved)
 	}
 }
 
@@ -100,12 +100,16 @@ func (a *Controller) AdmitWrite(ctx context.Context, from *Caller, e state.Estim
 	}
 	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
-	var reserved int64
+	pool, reserved := budget.Responses, int64(0)
 	if e.ResponseBytes > wire.MaxCopiedBytes {
-		if reserved = e.ResponseBytes * u.copies; reserved > a.most(budget.Large) {
+		reserved = e.ResponseBytes * u.copies
+		if pool = a.responsePool(reserved); pool == budget.Oversize {
+			reserved += e.ResponseBytes // apply joins the parts of a response, and no free part of a pool covers them
+		}
+		if reserved > a.largest(pool) {
 			return nil, a.shed.refuse(shedLarge, ErrWriteTooLarge)
 		}
-		if err := u.memory.Await(ctx, budget.Responses, budget.RankOf(reserved), reserved); err != nil {
+		if err := u.memory.Await(ctx, pool, budget.RankOf(reserved), reserved); err != nil {
 			return nil, a.Refusal(err)
 		}
 	}
@@ -114,16 +118,17 @@ func (a *Controller) AdmitWrite(ctx context.Context, from *Caller, e state.Estim
 		queue = a.writes.heavy
 	}
 	if queue.Acquire(ctx, weight) != nil {
-		u.release(reserved)
+		u.release(pool, reserved)
 		return nil, a.Refusal(context.Cause(ctx))
 	}
-	return func() { queue.Release(weight); u.release(reserved) }, nil
+	return func() { queue.Release(weight); u.release(pool, reserved) }, nil
 }
 
 // CountResponse counts a write's response until gRPC returns it to the pool, or drops it.
 func (a *Controller) CountResponse(from *Caller, payload []byte) mem.BufferPool {
 	u := from.usage
 	bytes := int64(cap(payload)) * u.copies
-	u.memory.Force(budget.Responses, bytes)
-	return newResponsePool(func() { u.release(bytes) })
+	pool := a.responsePool(bytes)
+	u.memory.Force(pool, bytes)
+	return newResponsePool(func() { u.release(pool, bytes) })
 }

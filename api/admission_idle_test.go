@@ -1,0 +1,133 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/internal/budget"
+)
+
+// A starting kube-apiserver asks for all its Secrets in one page.
+func TestIdleMemory_ServesListsThatExceedTheirPool(t *testing.T) {
+	s := startSmall(t, 4*listBytes)
+	var readers sync.WaitGroup
+	for range 4 {
+		c := pb.NewKVClient(s.dial(t))
+		readers.Go(func() {
+			if r, err := c.Range(t.Context(), listAll(), grpc.MaxCallRecvMsgSize(2*listBytes)); len(r.GetKvs()) != listBytes/listValueBytes {
+				t.Errorf("%d keys, %v", len(r.GetKvs()), err)
+			}
+		})
+	}
+	readers.Wait()
+	s.expectReleased(t)
+}
+
+func TestIdleMemory_UnreadListLeavesRoomForOtherReads(t *testing.T) {
+	s := startSmall(t, 4*listBytes)
+	abandon := s.startUnread(t, s.dialNarrow(t), listAll())
+	page := listAll()
+	page.Limit = 4
+	if _, err := pb.NewKVClient(s.dial(t)).Range(t.Context(), page); err != nil || s.admission.Stats().Oversize == 0 {
+		t.Errorf("a page: %v, beside %+v", err, s.admission.Stats())
+	}
+	abandon()
+	s.expectReleased(t)
+}
+
+func TestIdleMemory_ServesRevisionsThatExceedTheirPool(t *testing.T) {
+	const keys = 100
+	s := smallServer{startServer(t, func(c *Config) { c.MemoryBytes = 128 << 20 })}
+	s.deleteMany(t, keys, 200_000, func() {})
+	r := &pb.WatchCreateRequest{Key: []byte("k/"), RangeEnd: []byte("k0"), PrevKv: true, StartRevision: s.store.Revision() - 1, Fragment: true}
+	watchers := []*testWatch{s.watchStream(t), s.watchStream(t), s.watchStream(t)}
+	var readers sync.WaitGroup
+	for _, w := range watchers {
+		w.create(r)
+		readers.Go(func() {
+			for events := 0; events < keys; {
+				response, err := w.stream.Recv()
+				if events += len(response.GetEvents()); err != nil || response.Canceled {
+					t.Errorf("after %d events: %q, %v", events, response.GetCancelReason(), err)
+					return
+				}
+			}
+		})
+	}
+	readers.Wait()
+	s.expectReleased(t)
+}
+
+func TestIdleMemory_BurstOfLargePutsWaitsWithOneCopy(t *testing.T) {
+	const puts = 32 // two copies of each would exceed the pool
+	s := smallServer{startServer(t, func(c *Config) { c.MemoryBytes = 128 << 20 })}
+	held, release := context.WithCancel(t.Context())
+	defer release()
+	s.node.fail(nodeFaults{hold: func(context.Context) error { <-held.Done(); return nil }})
+	var writers sync.WaitGroup
+	for i := range puts {
+		c := pb.NewKVClient(s.dial(t))
+		writers.Go(func() {
+			if _, err := c.Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 900<<10)}); err != nil {
+				t.Errorf("put %d: %v", i, err)
+				release()
+			}
+		})
+	}
+	eventually(t, func() error {
+		if f := s.admission.Stats(); f.WaitingRequests == 0 && held.Err() == nil {
+			return fmt.Errorf("%+v", f)
+		}
+		return nil
+	})
+	release()
+	writers.Wait()
+	s.expectReleased(t)
+}
+
+func TestWatch_UnreadSmallEventsCount(t *testing.T) {
+	s := smallServer{startServer(t, nil)}
+	w := watchOn(t, s.dialNarrow(t))
+	w.create(key("k"))
+	value, events := strings.Repeat("v", 2<<10), 0
+	eventually(t, func() error {
+		s.put(t, "k", value)
+		if events++; s.admission.Stats().Events == 0 || events < 64 { // beyond the client's window
+			return fmt.Errorf("nothing is counted after %d events", events)
+		}
+		return nil
+	})
+	s.resize(budget.Events, 1<<20)
+	for events > 0 {
+		events -= len(w.receive().Events)
+	}
+	eventually(t, func() error {
+		if used := s.admission.Stats().Events; used != 0 {
+			return fmt.Errorf("%d bytes are counted after all was read", used)
+		}
+		return nil
+	})
+}
+
+func TestConnections_BeyondThePoolLearnTheReason(t *testing.T) {
+	ours, s := newAuthority(t), startServer(t, nil)
+	s.resize(budget.Sessions, 0)
+	address := startTLS(t, s, ours.serverConfig(t))
+	conn := clientOver(t, address, ours.clientConfig(ours.issue(t, "alice", time.Now().Add(time.Hour)))).ActiveConnection()
+	wantStatus(t, "a put", putKey(t.Context(), conn, "k"), nil)
+	stream, err := pb.NewWatchClient(conn).Watch(t.Context())
+	if err == nil {
+		_, err = stream.Recv()
+	}
+	wantStatus(t, "a watch", err, admission.ErrTooManyOpen)
+}
