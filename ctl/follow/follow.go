@@ -223,6 +223,9 @@ func (f *Follower) replayWatch(ctx context.Context, after int64, events clientv3
 			switch {
 			case !open:
 				return errors.New("the source closed the watch")
+			case r.CompactRevision != 0 && r.CancelReason != "":
+				f.Report("The source has canceled the watch (%s); loading a snapshot", r.CancelReason)
+				return errNeedsSnapshot
 			case errors.Is(r.Err(), rpctypes.ErrCompacted):
 				return f.reportCompacted()
 			case r.Err() != nil:

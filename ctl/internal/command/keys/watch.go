@@ -132,7 +132,7 @@ func printChanges(s *connect.Session, w watchRequest) error {
 	ctx := clientv3.WithRequireLeader(s.CLI.Context)
 	for r := range s.Watch(ctx, w.key, w.options...) {
 		if r.Canceled {
-			return fmt.Errorf("watch was canceled (%w)", r.Err())
+			return fmt.Errorf("watch was canceled (%w)", failure.OfWatch(&r))
 		}
 		if r.IsProgressNotify() {
 			if err := s.Out.Printf("progress notify: %d", r.Header.GetRevision()); err != nil {

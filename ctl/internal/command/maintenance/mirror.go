@@ -23,6 +23,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/clusterpin"
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/rpcerror"
 )
@@ -190,7 +191,7 @@ func (m *mirrorJob) run(ctx context.Context) error {
 		}
 	}
 	for r := range m.from.Watch(ctx, m.prefix, clientv3.WithPrefix(), clientv3.WithRev(m.next)) {
-		if err := r.Err(); err != nil {
+		if err := failure.OfWatch(&r); err != nil {
 			return fmt.Errorf("watch the source: %w", err)
 		}
 		if err := m.apply(ctx, r.Events); err != nil {
