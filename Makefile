@@ -157,9 +157,14 @@ dapr: build ## run Dapr's state conformance suite on cleat
 vitess: build ## run Vitess' topology suite on cleat
 	$(FOREIGN_GO) test -C test/vitess -timeout 10m -count 1 .
 
+# Without a list of packages, go test prints each trial at once.
+.PHONY: compare-memory
+compare-memory: build peers ## raise loads on etcd and cleat in the same memory cgroups, and print the table (as root); ROWS=256M/clients selects
+	cd packaging/lab && go test -tags $(TAGS),integration -v -timeout 60m -run '^TestMemory_ComparedWithEtcd$$/$(ROWS)' -compare
+
 .PHONY: long
 long: ARCHES = $(shell go env GOHOSTARCH)
-long: setup build peers kube-apiserver helm image minio fleet dapr vitess ## long comparisons with etcd, fleet events, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
+long: setup build peers kube-apiserver helm image minio fleet dapr vitess compare-memory ## long comparisons with etcd, also of memory, fleet events, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
 	@$(GO_TEST) ./test/session -long-leases -all-forms -renewals 100
 	@$(GO_TEST) ./backup/s3 -run Bucket -minio
 	@$(GO_TEST) ./test/session -run Bucket -minio

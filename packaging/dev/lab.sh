@@ -52,7 +52,8 @@ END
 sh packaging/dev/setup.sh podman
 go build -o .build/verdict ./tools/verdict
 code=0
-go test -tags "$tags,integration" -json -count 1 -vet=off -timeout 45m ./packaging/lab -session "$out/session" "$@" | .build/verdict "$skipped" || code=1
+# The comparison with etcd belongs to make compare-memory.
+go test -tags "$tags,integration" -json -count 1 -vet=off -timeout 45m ./packaging/lab -session "$out/session" -skip '^TestMemory_ComparedWithEtcd$' "$@" | .build/verdict "$skipped" || code=1
 if [ -s "$skipped" ]; then
 	echo "No machine was booted: $(head -n 1 "$skipped" | sed 's/^[^ ]* //')"
 fi

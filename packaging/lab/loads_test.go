@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -131,15 +132,15 @@ func openWatch(ctx context.Context, conn *grpc.ClientConn, r *pb.WatchCreateRequ
 	if err != nil {
 		return nil, err
 	}
-	return stream, addWatchers(stream, r, 1)
+	return stream, addWatchers(stream, r)
 }
 
-// addWatchers creates n watchers on a stream. A refused one is returned as ResourceExhausted.
-func addWatchers(stream pb.Watch_WatchClient, r *pb.WatchCreateRequest, n int) (refusal error) {
-	for range n {
+// addWatchers creates watchers on a stream. A refused one is returned as ResourceExhausted.
+func addWatchers(stream pb.Watch_WatchClient, requests ...*pb.WatchCreateRequest) (refusal error) {
+	for _, r := range requests {
 		_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}) // Recv has the reason
 	}
-	for range n {
+	for range requests {
 		response, err := stream.Recv()
 		if err != nil {
 			return err
@@ -186,7 +187,7 @@ func (o *overload) addWatchersUntilRefused() {
 		o.once(l, func(ctx context.Context) error {
 			stream, err := openWatch(ctx, conn, r)
 			for err == nil {
-				err = addWatchers(stream, r, 100)
+				err = addWatchers(stream, slices.Repeat([]*pb.WatchCreateRequest{r}, 100)...)
 			}
 			if status.Code(err) == codes.ResourceExhausted {
 				return nil

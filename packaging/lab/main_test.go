@@ -14,7 +14,8 @@
 // trixie (systemd 257) and bookworm (252); the others say why one is enough.
 //
 // The test of the memory limit boots no machine. It runs the packaged programs in
-// memory cgroups of the host.
+// memory cgroups of the host. Neither does the comparison with etcd in such cgroups,
+// which `make compare-memory` runs on the programs in bin and .build/peers.
 //
 // A power loss is cgroup.kill: no process can react, but the kernel still writes
 // its page cache. test/crash and the tests of raft and kv show that fsync is

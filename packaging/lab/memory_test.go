@@ -108,45 +108,58 @@ func wantLimitEnforced(t *testing.T, limit int) {
 // files in a tmpfs count as memory of the cgroup.
 const limitedDirs = "/var/tmp/" + namePrefix + "-*"
 
-// limitedMember is the packaged cleatd in a memory cgroup of its own.
+// limitedMember is a cleatd in a memory cgroup of its own.
 type limitedMember struct {
-	t       *testing.T
-	name    string
-	dir     string
-	cgroup  *memoryCgroup
-	process *testprocess.Process
-	admin   *grpc.ClientConn // at the socket
+	t        *testing.T
+	name     string
+	programs string // the directory of cleatd and cleatctl
+	dir      string
+	cgroup   *memoryCgroup
+	process  *testprocess.Process
+	admin    *grpc.ClientConn // at the socket
 }
 
-// startLimited starts a member on a copy of a data directory, or without data if seed is empty.
+// startLimited starts the packaged cleatd on a copy of a data directory, or without data if
+// seed is empty.
 func startLimited(t *testing.T, name string, limit int, seed string) *limitedMember {
+	t.Helper()
+	m := &limitedMember{
+		t: t, name: name, programs: filepath.Join(newestPackages, "stage", runtime.GOARCH, "usr/bin"),
+		dir: newLimitedDir(t), cgroup: newMemoryCgroup(t, fmt.Sprint(limit>>20, "-", name), limit),
+	}
+	if seed != "" {
+		if output, err := exec.Command("cp", "-a", seed, m.dataDir()).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, output)
+		}
+	}
+	m.start()
+	return m
+}
+
+// newLimitedDir creates a member's directory, which the end of the test removes.
+func newLimitedDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp(filepath.Split(limitedDirs))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) }) // otherwise cleanUp does
-	m := &limitedMember{t: t, name: name, dir: dir, cgroup: newMemoryCgroup(t, fmt.Sprint(limit>>20, "-", name), limit)}
-	if seed != "" {
-		if output, err := exec.Command("cp", "-a", seed, m.dataDir()).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, output)
-		}
-	}
-	m.process = testprocess.Start(t, m.cgroup.command(packagedProgram("cleatd"),
-		"--name="+name, "--data-dir="+m.dataDir(), "--socket="+m.socket(), "--advertise=127.0.0.1",
+	return dir
+}
+
+// start runs cleatd with default settings until the test ends.
+func (m *limitedMember) start() {
+	t := m.t
+	t.Helper()
+	m.process = testprocess.Start(t, m.cgroup.command(filepath.Join(m.programs, "cleatd"),
+		"--name="+m.name, "--data-dir="+m.dataDir(), "--socket="+m.socket(), "--advertise=127.0.0.1",
 		"--listen-client=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0"))
 	t.Cleanup(func() { m.process.Signal(t, syscall.SIGKILL) }) // a clean stop would flush data that nobody needs
 	m.process.Await(t, "msg=ready", 1)
 	if !slices.Contains(processesIn(m.cgroup.dir), m.process.PID()) {
-		t.Fatalf("%s does not run in %s", name, m.cgroup.dir)
+		t.Fatalf("%s does not run in %s", m.name, m.cgroup.dir)
 	}
 	m.admin = dialGRPC(t, "unix://"+m.socket(), grpc.WithTransportCredentials(insecure.NewCredentials()))
-	return m
-}
-
-// packagedProgram returns the path of a program as the packages contain it.
-func packagedProgram(name string) string {
-	return filepath.Join(newestPackages, "stage", runtime.GOARCH, "usr/bin", name)
 }
 
 func (m *limitedMember) dataDir() string { return filepath.Join(m.dir, "data") }
@@ -154,7 +167,7 @@ func (m *limitedMember) socket() string  { return filepath.Join(m.dir, "cleat.so
 
 // ctl runs cleatctl at the member's socket and returns its stdout.
 func (m *limitedMember) ctl(ctx context.Context, args ...string) (string, error) {
-	c := exec.CommandContext(ctx, packagedProgram("cleatctl"), append([]string{"--socket", m.socket()}, args...)...)
+	c := exec.CommandContext(ctx, filepath.Join(m.programs, "cleatctl"), append([]string{"--socket", m.socket()}, args...)...)
 	var stderr strings.Builder
 	c.Stderr = &stderr
 	output, err := c.Output()
