@@ -119,6 +119,28 @@ func TestWatch_UnreadSmallEventsCount(t *testing.T) {
 	})
 }
 
+func TestSnapshots_BeyondTheFirstNeedMemory(t *testing.T) {
+	begun := make(chan struct{})
+	s := startServer(t, func(c *Config) {
+		c.Snapshot = func(ctx context.Context) (Snapshot, error) {
+			close(begun)
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+	})
+	s.resize(budget.Sessions, snapshotBytes)
+	c := pb.NewMaintenanceClient(s.dial(t))
+	if _, err := c.Snapshot(t.Context(), new(pb.SnapshotRequest)); err != nil {
+		t.Fatal(err)
+	}
+	<-begun
+	second, err := c.Snapshot(t.Context(), new(pb.SnapshotRequest))
+	if err == nil {
+		_, err = second.Recv()
+	}
+	wantStatus(t, "a second snapshot", err, admission.ErrTooManyOpen)
+}
+
 func TestConnections_BeyondThePoolLearnTheReason(t *testing.T) {
 	ours, s := newAuthority(t), startServer(t, nil)
 	s.resize(budget.Sessions, 0)

@@ -7,6 +7,7 @@ import (
 	"math"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -27,6 +28,7 @@ type maintenanceServer struct {
 	metrics     *metrics
 
 	snapshotDenials denialLimiter
+	snapshots       atomic.Int64 // that are being sent
 }
 
 func (s *maintenanceServer) describe(d *description) {

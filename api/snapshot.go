@@ -24,6 +24,9 @@ type Snapshot interface {
 	io.Closer
 }
 
+// snapshotBytes is the memory of a snapshot while it is sent, for a store of up to 32 GiB.
+const snapshotBytes = 10 << 20
+
 // snapshotChunkBytes is the same as etcd's.
 const snapshotChunkBytes = 32 << 10
 
@@ -46,6 +49,13 @@ func (s *maintenanceServer) snapshot(stream *rpcStream) (err error) {
 	}
 	if s.newSnapshot == nil {
 		return status.Error(codes.Unimplemented, "cleat: this member makes no snapshots")
+	}
+	if s.snapshots.Add(1) > 1 { // one is always served, so that an overloaded member gets its backup
+		err = stream.held.Grow(snapshotBytes)
+	}
+	defer s.snapshots.Add(-1)
+	if err != nil {
+		return err
 	}
 	began := time.Now()
 	saved, err := s.newSnapshot(stream.ctx)

@@ -27,7 +27,8 @@ type Conn struct {
 	OnServed func() // called when a server accepts it or it is closed; may be called twice; may be nil
 	OnClose  func() // called when it is closed; may be called twice; may be nil
 
-	drainable *inflow.Drainable // wraps Conn if it is a guest that speaks gRPC; set before the first write
+	drainable   *inflow.Drainable // wraps Conn if a gRPC server has it; set before the first write
+	largestRead int               // only the reader uses it
 }
 
 // connUsage is what one connection has reserved.
@@ -65,33 +66,6 @@ func (a *Controller) AddConn(c *Conn) {
 	}
 	a.conns.Add(1)
 	c.Peer.usage.open.Store(true)
-}
-
-// guestTime is how long a guest may begin calls, and then how long it has to finish them.
-const guestTime = 5 * time.Second
-
-// admitGuest counts a connection like a request, for a short time. Its client can then renew
-// leases and make unary calls, and gets the reason why its watches are refused, which a closed
-// connection cannot give. The guest stays if room has become free; otherwise it is drained.
-func (c *Conn) admitGuest() bool {
-	u := c.Peer.usage
-	if !u.memory.Take(budget.Requests, budget.Spare, connBytes) {
-		return false
-	}
-	if u.meter.Load() != nil {
-		c.drainable = &inflow.Drainable{Conn: c.Conn}
-	}
-	time.AfterFunc(guestTime, func() {
-		if u.memory.Take(budget.Sessions, budget.Small, connBytes) {
-			u.memory.Give(budget.Requests, connBytes)
-			return
-		}
-		time.AfterFunc(guestTime, func() { _ = c.Close() }) // its client may have closed it
-		if c.Peer.Drain(); c.drainable != nil {
-			c.drainable.GoAway()
-		}
-	})
-	return true
 }
 
 // CloseStalled is [budget.Budget.CloseStalled].
@@ -138,9 +112,12 @@ func (c *Conn) Read(b []byte) (int, error) {
 	u := c.Peer.usage
 	meter := u.meter.Load()
 	if meter == nil { // HTTP bodies are counted by Body
-		return c.Conn.Read(b)
+		n, err := c.Conn.Read(b)
+		c.countBuffers(n)
+		return n, err
 	}
 	n, err := meter.Read(b)
+	c.countBuffers(n)
 	if errors.Is(err, inflow.ErrStalled) {
 		u.admission.shed.count(shedPartial)
 	}
@@ -185,6 +162,7 @@ func (a acceptedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 		from = bufio.NewReaderSize(from, socketReadBytes)
 	}
 	c.Peer.usage.meter.Store(inflow.NewServer(from))
+	c.drainable = &inflow.Drainable{Conn: c.Conn}
 	a.admission.AddConn(c)
 	if c.OnServed != nil {
 		c.OnServed()

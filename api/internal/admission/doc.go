@@ -27,7 +27,16 @@
 // most half of the CPUs. A read that has to wait discards what it has read, and starts
 // again. Nobody waits for memory while holding a slot or memory, so there is no deadlock.
 //
+// A read that outgrows the pool of responses moves to the oversize pool, which has all idle
+// memory and one holder at a time. Package budget explains why waiting for it cannot deadlock.
+//
 // A slot is also held while the response is sent, for at most twice as long as
 // reading it took. A fast client's response uses the CPU until it is sent;
 // a slow client's does not.
+//
+// # Large requests
+//
+// A large request that finds no spare memory for its second copy waits for a turn, and holds its
+// first copy meanwhile. The turn's copy is counted without waiting, so a holder of a turn never
+// needs the memory of those that wait for it.
 package admission

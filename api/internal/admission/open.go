@@ -21,7 +21,7 @@ const (
 	connBytes       = 32 << 10
 	openStreamBytes = 24 << 10
 	// WatcherBytes is a watcher without its keys.
-	WatcherBytes = 896
+	WatcherBytes = 640
 	// WatcherSlotBytes is what a watcher leaves in the maps of its stream, which
 	// never shrink.
 	WatcherSlotBytes = 128

@@ -49,6 +49,25 @@ func TestConnections_GuestStaysOnlyIfRoomBecomesFree(t *testing.T) {
 	})
 }
 
+func TestConnections_GrownBuffersCountAndAreDrainedBeyondThePool(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newController()
+		a.change(func(l *Limits) { l.Pools.Fix(budget.Sessions, 4*connBytes) })
+		from := func() *Peer { return a.NetworkPeer(state.Identity{Name: "alice"}, "10.0.0.1:1") }
+		first, second := a.connect(from()), a.connect(from())
+		for _, c := range []*Conn{first, first, second} {
+			c.countBuffers(recordBytes)
+		}
+		if first.Peer.Draining() || !second.Peer.Draining() {
+			t.Errorf("only the second must be drained, with %v reserved", a.memory.Used())
+		}
+		time.Sleep(guestTime)
+		if synctest.Wait(); a.memory.Used()[budget.Sessions] != 71<<10 {
+			t.Errorf("one connection holds %v", a.memory.Used())
+		}
+	})
+}
+
 func TestConnections_BeyondThePoolsAreClosed(t *testing.T) {
 	a := newController()
 	a.change(func(l *Limits) {

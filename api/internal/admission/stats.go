@@ -12,7 +12,7 @@ import (
 // Stats are the reserved bytes of each pool, and who waits. The fields are not read at
 // one instant.
 type Stats struct {
-	Open                                  int64 // sessions, without connections and leases
+	Open                                  int64 // sessions, without leases and the fixed cost of connections
 	Requests, Responses, Events, Oversize int64
 
 	FreeSlots                   int
