@@ -160,7 +160,7 @@ vitess: build ## run Vitess' topology suite on cleat
 # Without a list of packages, go test prints each trial at once.
 .PHONY: compare-memory
 compare-memory: build peers ## raise loads on etcd and cleat in the same memory cgroups, and print the table (as root); ROWS=256M/clients selects
-	cd packaging/lab && go test -tags $(TAGS),integration -v -timeout 60m -run '^TestMemory_ComparedWithEtcd$$/$(ROWS)' -compare
+	cd packaging/lab && go test -tags $(TAGS),integration -v -timeout 60m -run '^TestMemory_ComparedWithEtcd$$/$(ROWS)' -compare $(if $(UNCAPPED),-uncapped)
 
 .PHONY: long
 long: ARCHES = $(shell go env GOHOSTARCH)

@@ -10,12 +10,18 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"runtime/debug"
 	"strconv"
 	"strings"
 	"testing"
 )
 
-var compareMemory = flag.Bool("compare", false, "compare the loads that etcd and cleat serve in the same memory")
+var (
+	compareMemory = flag.Bool("compare", false, "compare the loads that etcd and cleat serve in the same memory")
+	uncapped      = flag.Bool("uncapped", false, "with -compare: also raise the loads that take long until etcd fails")
+)
+
+var comparedLimits = [...]int{256 << 20, 512 << 20, 2 << 30}
 
 // targetPercent is the part of etcd's last good load that cleat should serve.
 const targetPercent = 80
@@ -36,12 +42,13 @@ func TestMemory_ComparedWithEtcd(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root may create cgroups: sudo make compare-memory")
 	}
+	defer debug.SetGCPercent(debug.SetGCPercent(400)) // leaves more CPU time to the stores
 	var rows []row
-	for _, limit := range []int{256 << 20, 512 << 20, 2 << 30} {
+	for i, limit := range comparedLimits {
 		t.Run(fmt.Sprint(limit>>20, "M"), func(t *testing.T) {
 			wantLimitEnforced(t, limit)
 			for _, p := range patterns(t) {
-				t.Run(p.name, func(t *testing.T) { rows = append(rows, compare(t, p, limit)) })
+				t.Run(p.name, func(t *testing.T) { rows = append(rows, compare(t, p, limit, p.estimates[i])) })
 			}
 		})
 	}
@@ -55,30 +62,38 @@ type row struct {
 	etcd, cleat search
 }
 
-func compare(t *testing.T, p pattern, limit int) row {
+func compare(t *testing.T, p pattern, limit, estimate int) row {
 	r := row{pattern: p, limit: limit}
-	good := min(p.most, p.estimate(limit>>20))
-	bad := good
+	most := p.most
+	if !*uncapped {
+		most = min(most, p.enough)
+	}
+	const precision = 1.2
+	// good and overload stay at the estimate if etcd is not selected.
+	good, overload := min(most, estimate), most
+	if estimate < most {
+		overload = rounded(2 * precision * float64(estimate))
+	}
 	t.Run("etcd", func(t *testing.T) {
-		r.etcd = search{trial: newContender(t, p, limit, startEtcd).try, most: p.most}
+		r.etcd = search{trial: newContender(t, p, limit, startEtcd).try, most: most}
 		r.etcd.try(good)
-		r.etcd.narrow(1.15)
+		r.etcd.narrow(precision)
 		if r.etcd.good == 0 {
 			t.Fatalf("etcd serves no load: %s", r.etcd.failure.reason)
 		}
-		good, bad = r.etcd.good, cmp.Or(r.etcd.bad, p.most)
+		good, overload = r.etcd.good, cmp.Or(2*r.etcd.bad, most)
 	})
 	t.Run("cleat", func(t *testing.T) {
 		c := newContender(t, p, limit, startCleat)
 		c.mustSurvive = true
-		r.cleat = search{trial: c.try, most: min(p.most, 2*bad)}
+		r.cleat = search{trial: c.try, most: min(p.most, overload)}
 		// The ratio is exact at the two loads that decide a row, and coarse elsewhere.
 		for _, n := range []int{r.cleat.most, good, (good*targetPercent + 99) / 100} {
-			if r.cleat.good == 0 && n != r.cleat.bad {
+			if r.cleat.good == 0 && (r.cleat.bad == 0 || n < r.cleat.bad) {
 				r.cleat.try(n)
 			}
 		}
-		r.cleat.narrow(1.55)
+		r.cleat.narrow(1.6)
 	})
 	return r
 }
@@ -104,12 +119,15 @@ func (s *search) try(load int) {
 		return
 	}
 	s.bad, s.failure = load, o
+	if o.served > s.good {
+		s.good, s.bad = o.served, o.served+1
+	}
 }
 
 // narrow tries loads until bad is at most a factor above good. It looks for a missing bound
 // in growing steps, and then bisects. One load must have been tried.
 func (s *search) narrow(factor float64) {
-	for step := factor * factor * 0.98; ; step = min(2, step*factor) { // one bisection suffices after the first step
+	for step := factor * 0.99; ; step = min(2, step*factor) { // rounded, the first step is within the factor
 		good, bad := float64(s.good), float64(s.bad)
 		switch {
 		case s.good == s.most || s.bad == s.good+1:

@@ -94,11 +94,13 @@ type outcome struct {
 	summary string // for the table
 	reason  string
 	fatal   bool // it has failed the test
+	served  int  // the part of the load before the first refusal, if the pattern can tell
 }
 
 // try runs one load in a subtest.
 func (c *contender) try(load int) outcome {
-	o := outcome{summary: "does not start", reason: "no start", fatal: true}
+	var o outcome
+	finished := false
 	c.t.Run(strconv.Itoa(load), func(t *testing.T) {
 		if !c.pattern.sharesData {
 			c.secrets = 0
@@ -107,13 +109,13 @@ func (c *contender) try(load int) outcome {
 			}
 		}
 		began := time.Now()
-		o = c.run(t, load)
+		o, finished = c.run(t, load), true
 		t.Logf("after %v: %s", time.Since(began).Round(time.Second/10), cmp.Or(o.reason, "served"))
 		if o.fatal {
 			t.Fail()
 		}
 	})
-	if o.reason == "no start" {
+	if !finished { // the store has not started, so the search cannot go on
 		c.t.FailNow()
 	}
 	return o
@@ -121,7 +123,7 @@ func (c *contender) try(load int) outcome {
 
 var (
 	errExited = errors.New("the process has exited")
-	errHangs  = fmt.Errorf("no response within %v", testprocess.Timeout)
+	errHangs  = errors.New("the load does not finish")
 )
 
 // run starts the store, applies the load, and checks that the store serves a new client afterwards.
@@ -137,30 +139,35 @@ func (c *contender) run(t *testing.T, load int) outcome {
 	defer waiter.Wait()
 	defer tr.process.Signal(t, syscall.SIGKILL)
 
-	ctx, cancel := context.WithTimeoutCause(running, testprocess.Timeout, errHangs)
+	ctx, cancel := context.WithTimeoutCause(running, testprocess.Timeout*time.Duration(1+c.limit>>29), errHangs)
 	defer cancel()
 	err := c.pattern.run(ctx, tr, load)
 	if errors.Is(context.Cause(ctx), errHangs) {
-		return outcome{"hangs", errHangs.Error(), c.mustSurvive}
+		return c.failure("hangs", errHangs)
 	}
 	cancel()
 	tr.disconnect()
 	unhealthy := tr.awaitHealthy(running)
 	switch {
 	case c.cgroup.kills() > kills:
-		return outcome{"is killed", "killed by the kernel", c.mustSurvive}
+		return c.failure("is killed", errors.New("killed by the kernel"))
 	case unhealthy != nil:
-		return outcome{"fails", fmt.Sprint("after the load: ", unhealthy), c.mustSurvive}
+		return c.failure("fails", fmt.Errorf("after the load: %w", unhealthy))
 	case err == nil:
 		return outcome{}
 	case status.Code(err) == codes.ResourceExhausted:
-		return outcome{"refuses", err.Error(), false}
+		return outcome{summary: "refuses", reason: err.Error(), served: tr.served}
+	case status.Code(err) == codes.Unavailable && c.pattern.mayClose && !isServerTimeout(err):
+		return outcome{summary: "closes connections", reason: err.Error(), served: tr.served}
 	case isServerTimeout(err):
-		return outcome{"times out", err.Error(), false}
-	case status.Code(err) == codes.Unavailable && c.pattern.mayClose:
-		return outcome{"closes connections", err.Error(), false}
+		return outcome{summary: "times out", reason: err.Error()}
 	}
-	return outcome{"fails", err.Error(), c.mustSurvive}
+	return c.failure("fails", err)
+}
+
+// failure returns an outcome that is no clear refusal.
+func (c *contender) failure(summary string, err error) outcome {
+	return outcome{summary: summary, reason: err.Error(), fatal: c.mustSurvive}
 }
 
 // isServerTimeout reports whether the store itself has given up on a request.
@@ -173,18 +180,25 @@ type trial struct {
 	endpoint
 	t       *testing.T
 	secrets *int // the contender's
-	conns   []*grpc.ClientConn
+	served  int  // see outcome
+
+	mu    sync.Mutex // guards conns
+	conns []*grpc.ClientConn
 }
 
 // dial returns a connection with gRPC's default flow control, as etcd's client has. Its first
-// request opens it. dial must not be called concurrently.
+// request opens it.
 func (tr *trial) dial() *grpc.ClientConn {
 	conn := dialGRPC(tr.t, tr.address, grpc.WithTransportCredentials(credentials.NewTLS(tr.tls)))
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
 	tr.conns = append(tr.conns, conn)
 	return conn
 }
 
 func (tr *trial) disconnect() {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
 	for _, conn := range tr.conns {
 		_ = conn.Close() // fails only the second time
 	}

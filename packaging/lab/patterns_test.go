@@ -7,7 +7,10 @@ package lab
 import (
 	"context"
 	"fmt"
+	"math"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -26,10 +29,13 @@ type pattern struct {
 	// does not retry after a refusal.
 	run func(ctx context.Context, tr *trial, load int) error
 
-	perMiB     float64 // etcd's last good load for each MiB of the limit, as measured earlier
-	most       int     // the largest load that the time or the machine allows
-	sharesData bool    // run changes no data, so the next trial can use it again
-	mayClose   bool    // closing a connection counts as a refusal
+	// estimates has etcd's last good load for each of comparedLimits, from an earlier run.
+	// The search starts there, so a good estimate only saves time.
+	estimates  [len(comparedLimits)]int
+	enough     int  // etcd gets no larger load without -uncapped, because it would take too long
+	most       int  // no store can get a larger load
+	sharesData bool // run changes no data, so the next trial can use it again
+	mayClose   bool // closing a connection counts as a refusal
 }
 
 func patterns(t *testing.T) []pattern {
@@ -37,22 +43,30 @@ func patterns(t *testing.T) []pattern {
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
 		t.Fatal(err)
 	}
-	connections := min(16_000, max(int(files.Cur)/2, int(files.Cur)-2048)-100) // cleat reserves the rest
-	return []pattern{
-		{name: "large-list", title: "one list of 16 KiB values, in MiB", run: largeList, perMiB: 0.44, most: 1900, sharesData: true},
-		{name: "concurrent-lists", title: "concurrent lists of 4 MiB", run: concurrentLists, perMiB: 0.21, most: 1000, sharesData: true},
-		{name: "clients", title: "clients with a connection and a watcher each", run: watchingClients, perMiB: 12, most: connections, mayClose: true},
-		{name: "watchers", title: "watchers on one connection", run: manyWatchers, perMiB: 950, most: 1_000_000},
-		{name: "large-puts", title: "concurrent puts of 1 MiB", run: largePuts, perMiB: 0.42, most: 2000},
-		{name: "prefix-delete", title: "a prefix delete that a watcher gets with `prev_kv`, in MiB", run: prefixDelete, perMiB: 0.47, most: 1900},
-		{name: "lease-revocation", title: "keys of a lease that is revoked", run: leaseRevocation, perMiB: 800, most: 1_000_000},
-	}
-}
-
-// estimate returns the load at which the search starts. A good one only saves time.
-func (p pattern) estimate(limitMiB int) int {
-	const idleMiB = 32 // about what etcd needs without a load
-	return rounded(p.perMiB * float64(limitMiB-idleMiB))
+	connections := min(25_000, max(int(files.Cur)/2, int(files.Cur)-2048)-100) // cleat reserves files, and each needs a port
+	const response, unlimited = 1900, math.MaxInt32                            // a gRPC message has at most 2 GiB
+	return []pattern{{
+		name: "large-list", title: "one list of 16 KiB values, in MiB", run: largeList,
+		estimates: [...]int{103, 235, 1030}, enough: response, most: response, sharesData: true,
+	}, {
+		name: "concurrent-lists", title: "concurrent lists of 4 MiB", run: concurrentLists,
+		estimates: [...]int{52, 89, 400}, enough: 600, most: unlimited, sharesData: true,
+	}, {
+		name: "clients", title: "clients with a connection and a watcher each", run: watchingClients,
+		estimates: [...]int{2800, 6400, 26_000}, enough: 10_000, most: connections, mayClose: true,
+	}, {
+		name: "watchers", title: "watchers on one connection", run: manyWatchers,
+		estimates: [...]int{232_000, 500_000, 2_000_000}, enough: 700_000, most: unlimited,
+	}, {
+		name: "large-puts", title: "concurrent puts of 1 MiB", run: largePuts,
+		estimates: [...]int{100, 200, 600}, enough: 800, most: unlimited,
+	}, {
+		name: "prefix-delete", title: "a prefix delete that a watcher gets with `prev_kv`, in MiB", run: prefixDelete,
+		estimates: [...]int{110, 222, 980}, enough: 500, most: response,
+	}, {
+		name: "lease-revocation", title: "keys of a lease that is revoked", run: leaseRevocation,
+		estimates: [...]int{160_000, 350_000, 1_500_000}, enough: 600_000, most: unlimited,
+	}}
 }
 
 const secretsPerMiB = 1 << 20 / listValueBytes
@@ -83,20 +97,27 @@ func listSecrets(ctx context.Context, conn *grpc.ClientConn, keys int) error {
 }
 
 // watchingClients connects clients that watch one key, and sends them a change of it.
+// It stops connecting after 500 refusals: a refused client holds no memory, so more show nothing new.
 func watchingClients(ctx context.Context, tr *trial, clients int) error {
 	key, writer := []byte("config"), pb.NewKVClient(tr.dial())
 	if _, err := writer.Put(ctx, &pb.PutRequest{Key: key}); err != nil {
 		return err
 	}
-	conns, streams := make([]*grpc.ClientConn, clients), make([]pb.Watch_WatchClient, clients)
-	for n := range conns {
-		conns[n] = tr.dial()
-	}
-	refusal := each(clients, 16, func(n int) (err error) {
-		if streams[n], err = openWatch(ctx, conns[n], &pb.WatchCreateRequest{Key: key}); err != nil {
-			streams[n] = nil
+	streams := make([]pb.Watch_WatchClient, clients)
+	var refused atomic.Int64
+	refusal := each(clients, 16, func(n int) error {
+		if refused.Load() >= 500 {
+			return nil
 		}
-		return err
+		conn := tr.dial()
+		stream, err := openWatch(ctx, conn, &pb.WatchCreateRequest{Key: key})
+		if err != nil {
+			refused.Add(1)
+			_ = conn.Close() // or it would reconnect until the trial is over
+			return err
+		}
+		streams[n] = stream
+		return nil
 	})
 	if _, err := writer.Put(ctx, &pb.PutRequest{Key: key, Value: randomBytes(1 << 10)}); err != nil {
 		return err
@@ -109,10 +130,12 @@ func watchingClients(ctx context.Context, tr *trial, clients int) error {
 			return err
 		}
 	}
+	tr.served = slices.Index(streams, nil)
 	return refusal
 }
 
 // manyWatchers watches many keys on one stream, as a proxy does, and changes the last one.
+// It stops adding watchers at the first refusal.
 func manyWatchers(ctx context.Context, tr *trial, watchers int) error {
 	conn := tr.dial()
 	stream, err := pb.NewWatchClient(conn).Watch(ctx)
@@ -120,20 +143,28 @@ func manyWatchers(ctx context.Context, tr *trial, watchers int) error {
 		return err
 	}
 	const batch = 500
-	for first := 0; first < watchers; first += batch {
-		var requests []*pb.WatchCreateRequest
-		for n := first; n < min(first+batch, watchers); n++ {
-			requests = append(requests, &pb.WatchCreateRequest{Key: instanceKey(n)})
+	var created int
+	var refusal error
+	for created < watchers && refusal == nil {
+		requests := make([]*pb.WatchCreateRequest, min(batch, watchers-created))
+		for i := range requests {
+			requests[i] = &pb.WatchCreateRequest{Key: instanceKey(created + i)}
 		}
-		if err := addWatchers(stream, requests...); err != nil {
-			return err
+		if refusal = addWatchers(stream, requests...); refusal == nil {
+			created += len(requests)
 		}
 	}
-	if _, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: instanceKey(watchers - 1)}); err != nil {
+	if created == 0 {
+		return refusal
+	}
+	if _, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: instanceKey(created - 1)}); err != nil {
 		return err
 	}
-	_, err = receiveEvents(stream, 1)
-	return err
+	if _, err := receiveEvents(stream, 1); err != nil {
+		return err
+	}
+	tr.served = created
+	return refusal
 }
 
 // largePuts stores many large values at once, as a rollout of Helm releases does.
@@ -266,7 +297,7 @@ func each(n, atOnce int, call func(i int) error) error {
 	if calls.Wait() == nil {
 		return nil
 	}
-	return fmt.Errorf("%d of %d failed: %w", failed, n, worst)
+	return fmt.Errorf("%d calls failed: %w", failed, worst)
 }
 
 // receiveEvents waits for n events, and returns the size of their previous values. A
