@@ -122,28 +122,35 @@ func (c *contender) try(load int) outcome {
 }
 
 var (
-	errExited = errors.New("the process has exited")
-	errHangs  = errors.New("the load does not finish")
+	errExited   = errors.New("the process has exited")
+	errThrashes = errors.New("its anonymous memory stays above 95 % of the limit")
+	errHangs    = errors.New("the load does not finish")
 )
 
 // run starts the store, applies the load, and checks that the store serves a new client afterwards.
 func (c *contender) run(t *testing.T, load int) outcome {
 	kills := c.cgroup.kills()
 	tr := &trial{endpoint: c.start(t, c), t: t, secrets: &c.secrets}
-	running, exited := context.WithCancelCause(t.Context())
-	var waiter sync.WaitGroup
-	waiter.Go(func() {
+	running, abort := context.WithCancelCause(t.Context())
+	var monitors sync.WaitGroup
+	monitors.Go(func() {
 		tr.process.Wait()
-		exited(errExited)
+		abort(errExited)
 	})
-	defer waiter.Wait()
+	defer monitors.Wait()
 	defer tr.process.Signal(t, syscall.SIGKILL)
 
 	ctx, cancel := context.WithTimeoutCause(running, testprocess.Timeout*time.Duration(1+c.limit>>29), errHangs)
 	defer cancel()
+	if !c.mustSurvive {
+		monitors.Go(func() { abort(c.awaitThrashing(running, tr.process)) })
+	}
 	err := c.pattern.run(ctx, tr, load)
-	if errors.Is(context.Cause(ctx), errHangs) {
-		return c.failure("hangs", errHangs)
+	switch cause := context.Cause(ctx); {
+	case errors.Is(cause, errHangs):
+		return c.failure("hangs", cause)
+	case errors.Is(cause, errThrashes):
+		return c.failure("thrashes", cause)
 	}
 	cancel()
 	tr.disconnect()
@@ -163,6 +170,22 @@ func (c *contender) run(t *testing.T, load int) outcome {
 		return outcome{summary: "times out", reason: err.Error()}
 	}
 	return c.failure("fails", err)
+}
+
+// awaitThrashing returns errThrashes once the process has filled its cgroup for ten seconds, or
+// the cause of ctx. When a heap grows slowly, the kernel evicts the program's code again and
+// again, and may need many minutes to kill it. The comparison does not wait that long for etcd.
+func (c *contender) awaitThrashing(ctx context.Context, process *testprocess.Process) error {
+	hadRoom := time.Now()
+	for tick := time.Tick(50 * time.Millisecond); ctx.Err() == nil; <-tick {
+		if bytes, err := anonymousMemoryOf(process); err != nil || bytes < c.limit/100*95 {
+			hadRoom = time.Now()
+		}
+		if time.Since(hadRoom) > 10*time.Second {
+			return errThrashes
+		}
+	}
+	return context.Cause(ctx)
 }
 
 // failure returns an outcome that is no clear refusal.

@@ -252,8 +252,10 @@ func (m *limitedMember) wantMetric(name string, least, most int) error {
 
 // anonymousMemory returns the memory that the kernel cannot reclaim from the member, in bytes.
 // It fails once the member has exited.
-func (m *limitedMember) anonymousMemory() (int, error) {
-	kib, err := numberInFile(fmt.Sprintf("/proc/%d/status", m.process.PID()), "RssAnon:")
+func (m *limitedMember) anonymousMemory() (int, error) { return anonymousMemoryOf(m.process) }
+
+func anonymousMemoryOf(process *testprocess.Process) (int, error) {
+	kib, err := numberInFile(fmt.Sprintf("/proc/%d/status", process.PID()), "RssAnon:")
 	return kib << 10, err
 }
 

@@ -56,7 +56,7 @@ func patterns(t *testing.T) []pattern {
 		estimates: [...]int{2800, 6400, 26_000}, enough: 10_000, most: connections, mayClose: true,
 	}, {
 		name: "watchers", title: "watchers on one connection", run: manyWatchers,
-		estimates: [...]int{232_000, 500_000, 2_000_000}, enough: 700_000, most: unlimited,
+		estimates: [...]int{310_000, 660_000, 2_800_000}, enough: 800_000, most: unlimited,
 	}, {
 		name: "large-puts", title: "concurrent puts of 1 MiB", run: largePuts,
 		estimates: [...]int{100, 200, 600}, enough: 800, most: unlimited,
@@ -65,7 +65,7 @@ func patterns(t *testing.T) []pattern {
 		estimates: [...]int{110, 222, 980}, enough: 500, most: response,
 	}, {
 		name: "lease-revocation", title: "keys of a lease that is revoked", run: leaseRevocation,
-		estimates: [...]int{160_000, 350_000, 1_500_000}, enough: 600_000, most: unlimited,
+		estimates: [...]int{220_000, 470_000, 2_000_000}, enough: 600_000, most: unlimited,
 	}}
 }
 
