@@ -47,7 +47,7 @@ func patterns(t *testing.T) []pattern {
 	const response, unlimited = 1900, math.MaxInt32                            // a gRPC message has at most 2 GiB
 	return []pattern{{
 		name: "large-list", title: "one list of 16 KiB values, in MiB", run: largeList,
-		estimates: [...]int{103, 235, 1030}, enough: response, most: response, sharesData: true,
+		estimates: [...]int{103, 235, 867}, enough: response, most: response, sharesData: true,
 	}, {
 		name: "concurrent-lists", title: "concurrent lists of 4 MiB", run: concurrentLists,
 		estimates: [...]int{52, 89, 400}, enough: 600, most: unlimited, sharesData: true,
