@@ -84,7 +84,7 @@ func (b bench) measureCatchUp(ctx context.Context, c contender) (r catchUpStats,
 
 func (r *report) catchUpTable() table {
 	note := fmt.Sprintf("One of three members has missed %s MB, more than the logs hold, and gets a snapshot. "+
-		"Meanwhile 10 clients put 1,000 keys a second. Latency counts from when a put was due. One round.", formatCount(missedPuts*missedValue/1e6))
+		"Meanwhile 1,000 puts a second are sent over 10 connections, each when it is due. One round.", formatCount(missedPuts*missedValue/1e6))
 	return sideBySide("Catch-up of a member", note, r.CatchUps, []row[catchUpStats]{
 		{"start to first linearizable get", " s", 2, func(c catchUpStats) float64 { return c.CaughtUp }},
 		{"longest put before", " ms", 0, func(c catchUpStats) float64 { return c.MaxIdle }},

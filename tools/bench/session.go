@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -160,45 +161,41 @@ func waitUntil(ctx context.Context, moment time.Time) error {
 	}
 }
 
-// Open-loop load: 1,000 puts a second, whose latency counts from when each was
-// due. So a stalled server delays many puts, not one for each client.
+// Open-loop load: 1,000 puts a second, spread over some connections.
 const (
 	fixedRateClients = 10
-	putInterval      = 10 * time.Millisecond // of each client
+	putInterval      = time.Millisecond
 )
 
-// atFixedRate has each client put once in every interval until done is closed.
-func (s *session) atFixedRate(ctx context.Context, done <-chan struct{}, interval time.Duration, put func(ctx context.Context, client int, due time.Time) error) error {
-	group, ctx := errgroup.WithContext(ctx)
-	for i := range fixedRateClients {
-		group.Go(func() error {
-			due := time.Now().Add(time.Duration(i) * interval / fixedRateClients)
-			for {
-				select {
-				case <-done:
-					return nil
-				case <-time.After(time.Until(due)):
-				}
-				if err := put(ctx, i, due); err != nil {
-					return err
-				}
-				due = due.Add(interval)
-			}
-		})
-	}
-	return group.Wait()
+// putAtFixedRate updates existing keys until done is closed.
+func (s *session) putAtFixedRate(ctx context.Context, done <-chan struct{}) (measurement, error) {
+	return atFixedRate(ctx, done, func(ctx context.Context, i int) error {
+		return s.putWithRetry(ctx, i%fixedRateClients, existingKey(), value())
+	})
 }
 
-// putAtFixedRate updates existing keys until done is closed.
-func (s *session) putAtFixedRate(ctx context.Context, done <-chan struct{}) (p measurement, err error) {
-	latencies := make([][]time.Duration, fixedRateClients)
-	err = s.atFixedRate(ctx, done, putInterval, func(ctx context.Context, client int, due time.Time) error {
-		err := s.putWithRetry(ctx, client, existingKey(), value())
-		latencies[client] = append(latencies[client], time.Since(due))
-		return err
-	})
-	p.latencies = slices.Concat(latencies...)
-	return p, err
+// atFixedRate starts each put when it is due, whether or not earlier ones have returned, and
+// counts its latency from then. So a stalled server delays many puts, but no put waits for
+// another. After done is closed it waits for those in flight.
+func atFixedRate(ctx context.Context, done <-chan struct{}, put func(ctx context.Context, i int) error) (measurement, error) {
+	group, ctx := errgroup.WithContext(ctx)
+	var all latencies
+	for i, begin := 0, time.Now(); ; i++ {
+		due := begin.Add(time.Duration(i) * putInterval)
+		select {
+		case <-time.After(time.Until(due)):
+			group.Go(func() error {
+				err := put(ctx, i)
+				all.add(time.Since(due))
+				return err
+			})
+		case <-done:
+			err := group.Wait()
+			return measurement{latencies: all.take()}, err
+		case <-ctx.Done():
+			return measurement{}, cmp.Or(group.Wait(), ctx.Err())
+		}
+	}
 }
 
 // putWithRetry retries while the cluster has no leader, so that this time counts as

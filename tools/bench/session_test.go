@@ -3,7 +3,10 @@
 package main
 
 import (
+	"context"
+	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -31,6 +34,26 @@ func TestSession_MeasuresAllMembersOfACluster(t *testing.T) {
 	one, err := residentMemory(all[0].pid())
 	if err != nil || m.memory.fileBacked < 2*one.fileBacked {
 		t.Errorf("%+v resident in three processes, %+v in one, %v", m.memory, one, err)
+	}
+}
+
+func TestFixedRate_NoPutWaitsForAnother(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		done := make(chan struct{})
+		time.AfterFunc(time.Second-putInterval/2, func() { close(done) })
+		m, err := atFixedRate(t.Context(), done, func(ctx context.Context, _ int) error {
+			return waitUntil(ctx, time.Now().Add(80*time.Millisecond))
+		})
+		if err != nil || len(m.latencies) != 1000 || m.maxLatency() != 80 {
+			t.Errorf("%d puts, the longest of %v ms, %v", len(m.latencies), m.maxLatency(), err)
+		}
+	})
+}
+
+func TestFixedRate_StopsAtAnError(t *testing.T) {
+	refused := errors.New("refused")
+	if _, err := atFixedRate(t.Context(), nil, func(context.Context, int) error { return refused }); !errors.Is(err, refused) {
+		t.Error(err)
 	}
 }
 

@@ -229,7 +229,7 @@ func (r *report) storageTable() table {
 	}
 	note := fmt.Sprintf("%s keys of %d bytes with values of %d, loaded by %d clients in transactions of %d puts. "+
 		"Write amplification is the bytes written to disk, with all background writes, per byte of keys and values. "+
-		"A tenth of the keys have history to compact. During compaction and snapshot, 10 clients put 1,000 keys a second. One round.",
+		"A tenth of the keys have history to compact. During compaction and snapshot, 1,000 puts a second are sent over 10 connections, each when it is due. One round.",
 		formatCount(float64(r.Storage[0].Keys)), keyBytes, valueBytes, loadClients, putsPerTxn)
 	return sideBySide("Storage", note, r.Storage, []row[storageStats]{
 		{"load", " keys/s", 0, func(h storageStats) float64 { return h.LoadPerSecond }},
