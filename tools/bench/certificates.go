@@ -23,8 +23,8 @@ import (
 // its own CA. All keys are P-256, like cleat's.
 type credentials struct{ ca, cert, key string }
 
-// The users' names. Only the flood has a quiet user.
-const benchName, quietName = "bench", "quiet"
+// The users' names. Only the flood has the last two.
+const benchName, quietName, floodName = "bench", "quiet", "flood"
 
 // of returns the files of a user, which are beside that of the CA.
 func (c credentials) of(user string) credentials {
@@ -51,7 +51,8 @@ func makeCredentials(dir string) (credentials, error) {
 	return c.of(benchName), errors.Join(
 		sign(c.ca, root, root, &rootKey.PublicKey, rootKey),
 		c.issue(benchName, 2, root, rootKey),
-		c.issue(quietName, 3, root, rootKey))
+		c.issue(quietName, 3, root, rootKey),
+		c.issue(floodName, 4, root, rootKey))
 }
 
 func (c credentials) issue(user string, serial int64, root *x509.Certificate, rootKey *ecdsa.PrivateKey) error {

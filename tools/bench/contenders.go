@@ -34,8 +34,8 @@ type contender struct {
 	// clientTLS returns the client's TLS configuration, or nil for plaintext.
 	// The member's process runs by then.
 	clientTLS func(context.Context, *member) (*tls.Config, error)
-	// quietUser returns the certificate of a second user.
-	quietUser func(context.Context, *member) (credentials, error)
+	// user returns the certificate of another user.
+	user func(ctx context.Context, m *member, name string) (credentials, error)
 	// add starts a new member of a session's cluster and waits until it serves.
 	add func(context.Context, *session, *member) (caughtUp time.Time, err error)
 	// drop removes a member by its ID.
@@ -59,7 +59,9 @@ func contenders(s settings, root string) ([]contender, error) {
 	}
 	mutual := func(context.Context, *member) (*tls.Config, error) { return config, nil }
 	plaintext := func(context.Context, *member) (*tls.Config, error) { return nil, nil }
-	quiet := func(context.Context, *member) (credentials, error) { return files.of(quietName), nil }
+	user := func(_ context.Context, _ *member, name string) (credentials, error) {
+		return files.of(name), nil
+	}
 	issued := func(ctx context.Context, m *member) (*tls.Config, error) {
 		files, err := m.issueCertificate(ctx, s, benchName)
 		if err != nil {
@@ -67,12 +69,12 @@ func contenders(s settings, root string) ([]contender, error) {
 		}
 		return files.load()
 	}
-	issuedQuiet := func(ctx context.Context, m *member) (credentials, error) {
-		return m.issueCertificate(ctx, s, quietName)
+	issuedUser := func(ctx context.Context, m *member, name string) (credentials, error) {
+		return m.issueCertificate(ctx, s, name)
 	}
 	return []contender{
-		{name: cleatTLS, command: cleatCommand(s), bootstrap: bootstrapCleat(s), clientTLS: issued, quietUser: issuedQuiet, add: addCleat, drop: dropCleat},
-		{name: etcdTLS, command: etcdCommand(s, &files), bootstrap: startAll, clientTLS: mutual, quietUser: quiet, add: addEtcd, drop: dropEtcd},
+		{name: cleatTLS, command: cleatCommand(s), bootstrap: bootstrapCleat(s), clientTLS: issued, user: issuedUser, add: addCleat, drop: dropCleat},
+		{name: etcdTLS, command: etcdCommand(s, &files), bootstrap: startAll, clientTLS: mutual, user: user, add: addEtcd, drop: dropEtcd},
 		{name: etcdPlain, command: etcdCommand(s, nil), bootstrap: startAll, clientTLS: plaintext},
 	}, nil
 }

@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -15,7 +14,6 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"golang.org/x/sync/errgroup"
 )
 
 // floodStats tell how much one user's flood delays another user.
@@ -59,7 +57,7 @@ func (b bench) measureFlood(ctx context.Context, c contender) (f floodStats, err
 		return f, err
 	}
 	defer all.close()
-	s, err := newSession(ctx, b.settings, all, floodConnections)
+	s, err := newSession(ctx, b.settings, all, 4)
 	if err != nil {
 		return f, err
 	}
@@ -67,7 +65,11 @@ func (b bench) measureFlood(ctx context.Context, c contender) (f floodStats, err
 	if err := s.putObjects(ctx, 4, listedKeys, putsPerTxn, rangeKey, randomValues(listedValue)); err != nil {
 		return f, fmt.Errorf("load: %w", err)
 	}
-	files, err := c.quietUser(ctx, s.member)
+	flooding, err := c.user(ctx, s.member, floodName)
+	if err != nil {
+		return f, err
+	}
+	files, err := c.user(ctx, s.member, quietName)
 	if err != nil {
 		return f, err
 	}
@@ -80,58 +82,27 @@ func (b bench) measureFlood(ctx context.Context, c contender) (f floodStats, err
 		return f, err
 	}
 	var flooded quietResult
-	f, err = s.floodWhile(ctx, func(ctx context.Context) (err error) {
-		flooded, err = quiet.spawn(ctx)
+	var used usage
+	rates, err := flooder{s.member.address, flooding.ca, flooding.cert, flooding.key, floodConnections}.floodWhile(ctx, func(pid int) error {
+		m, err := startMeter(s.member.pid(), pid)
+		if err != nil {
+			return err
+		}
+		if flooded, err = quiet.spawn(ctx); err != nil {
+			return err
+		}
+		used, err = m.stop()
 		return err
 	})
+	f.Puts, f.Listed, f.OtherCPU = rates.Puts, rates.ListedBytes, used.otherCPU
 	f.Contender, f.Failed = c.name, alone.Failed+flooded.Failed
 	f.PutAlone, f.PutP50, f.PutP99 = alone.Put.P99, flooded.Put.P50, flooded.Put.P99
 	f.GetAlone, f.GetP50, f.GetP99 = alone.Get.P99, flooded.Get.P50, flooded.Get.P99
 	return f, err
 }
 
-// floodWhile puts on every connection and lists on one, in closed loops, while do runs.
-// It returns the rates of the flood. Requests that an overloaded member refuses do not count.
-func (s *session) floodWhile(ctx context.Context, do func(context.Context) error) (floodStats, error) {
-	flooding, stop := context.WithCancel(ctx)
-	defer stop()
-	group, flooding := errgroup.WithContext(flooding)
-	loop := func(count *atomic.Int64, request func() error) {
-		group.Go(func() error {
-			for flooding.Err() == nil {
-				if err := request(); err == nil {
-					count.Add(1)
-				} else if flooding.Err() == nil && !isTransient(err) {
-					return err
-				}
-			}
-			return nil
-		})
-	}
-	var puts, lists atomic.Int64
-	for _, client := range s.clients {
-		loop(&puts, func() error {
-			_, err := client.Put(flooding, randomKey(), value())
-			return err
-		})
-	}
-	loop(&lists, func() error {
-		r, err := s.clients[0].Get(flooding, rangePrefix, clientv3.WithPrefix())
-		if err == nil && len(r.Kvs) != listedKeys {
-			return errMissingKeys
-		}
-		return err
-	})
-	used, err := s.meterWhile(func() error { return do(flooding) })
-	stop()
-	seconds := used.elapsed.Seconds()
-	return floodStats{
-		Puts: ratio(float64(puts.Load()), seconds), Listed: ratio(float64(lists.Load()*listedKeys*listedValue), seconds), OtherCPU: used.otherCPU,
-	}, errors.Join(group.Wait(), err)
-}
-
 // A quietUser sends a few puts and linearizable gets. It runs in a process of its own,
-// because in this one it would wait in the Go run queue behind the flood's goroutines.
+// so that the garbage collector of this one does not delay it.
 type quietUser struct {
 	Address, CA, Cert, Key string
 	Warmup, Window         time.Duration
@@ -146,22 +117,28 @@ type quietResult struct {
 const quietVariable = "CLEAT_BENCH_QUIET_USER"
 
 func (q quietUser) spawn(ctx context.Context) (r quietResult, err error) {
-	self, err := os.Executable()
+	cmd, err := selfCommand(ctx, quietVariable, q)
 	if err != nil {
 		return r, err
 	}
-	encoded, err := json.Marshal(q)
-	if err != nil {
-		return r, err
-	}
-	cmd := exec.CommandContext(ctx, self)
-	cmd.Env, cmd.Stderr = append(os.Environ(), quietVariable+"="+string(encoded)), os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
 		return r, fmt.Errorf("quiet user: %w", err)
 	}
 	err = json.Unmarshal(out, &r)
 	return r, err
+}
+
+// selfCommand runs this program with an environment variable that holds a user as JSON.
+func selfCommand(ctx context.Context, variable string, user any) (*exec.Cmd, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	encoded, err := json.Marshal(user)
+	cmd := exec.CommandContext(ctx, self)
+	cmd.Env, cmd.Stderr = append(os.Environ(), variable+"="+string(encoded)), os.Stderr
+	return cmd, err
 }
 
 // runQuietUser is the main function of the process that spawn starts.
@@ -215,7 +192,7 @@ func (q quietUser) measure(ctx context.Context, client clientv3.KV) quietResult 
 }
 
 func (r *report) floodTable() table {
-	note := fmt.Sprintf("One user puts over %s connections and lists %d MB, in closed loops. Another user, in a process of its own, sends %d puts and as many linearizable gets a second, "+
+	note := fmt.Sprintf("One user puts over %s connections and lists %d MB, in closed loops, from a process with idle priority. Another user sends %d puts and as many linearizable gets a second, "+
 		"first alone and then during the flood. The users have different certificates, and share the cores with the member. One round.",
 		formatCount(floodConnections), listedKeys*listedValue/1_000_000, time.Second/quietInterval)
 	return sideBySide("A quiet user beside a flood", note, r.Floods, []row[floodStats]{

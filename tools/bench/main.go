@@ -32,11 +32,17 @@ import (
 	"syscall"
 )
 
+// clientGCPercent is high because the client's garbage collector takes CPU time from the servers.
+const clientGCPercent = 400
+
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), stopSignals()...)
 	defer stop()
 	if user := os.Getenv(quietVariable); user != "" {
 		exit(runQuietUser(ctx, user, os.Stdout))
+	}
+	if user := os.Getenv(flooderVariable); user != "" {
+		exit(runFlooder(ctx, user, os.Stdin, os.Stdout))
 	}
 	exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
 }
@@ -70,8 +76,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 		return r.render(s.tablesDir)
 	}
-	// The client's garbage collector takes CPU time from the servers.
-	debug.SetGCPercent(400)
+	debug.SetGCPercent(clientGCPercent)
 	root, err := makeDataRoot()
 	if err != nil {
 		return err
