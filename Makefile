@@ -182,7 +182,7 @@ long: setup build peers kube-apiserver helm image minio fleet dapr vitess ## lon
 
 .PHONY: bench
 bench: build peers ## measure cleat beside etcd, into docs/bench; BENCH=-h lists the flags
-	go build -o .build/tools/ ./tools/bench
+	go build -o .build/tools/ ./tools/bench ./tools/applybench
 	.build/tools/bench $(BENCH)
 	$(if $(BENCH),,.build/tools/bench -kubernetes -rounds 1)
 

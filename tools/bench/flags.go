@@ -17,12 +17,13 @@ import (
 type settings struct {
 	args                            string // as they can be given again to make bench
 	cleatd, cleatctl, etcd          string // programs
+	applybench                      string
 	tablesDir, rawDir               string
 	renderFile                      string // raw results to render instead of a run
 	workloadFilter, contenderFilter *regexp.Regexp
 	kubernetesOnly, recordOnly      bool
 	rounds                          int
-	keys                            int // of the storage workload
+	keys                            int // of the workloads storage and apply
 	nodes, pods                     int // of -kubernetes
 	objects                         int // of -record
 	warmup, window                  time.Duration
@@ -41,9 +42,10 @@ func parse(args []string) (settings, error) {
 	flags.StringVar(&s.cleatd, "cleatd", "bin/cleatd", "the cleatd to measure")
 	flags.StringVar(&s.cleatctl, "cleatctl", "bin/cleatctl", "the cleatctl that issues the client certificate")
 	flags.StringVar(&s.etcd, "etcd", ".build/peers/etcd", "the etcd to compare with")
+	flags.StringVar(&s.applybench, "applybench", ".build/tools/applybench", "the program of the workload apply")
 	flags.StringVar(&s.tablesDir, "out", "", "where to write tables (default docs/bench, or .build/bench for a partial run)")
 	flags.StringVar(&s.renderFile, "render", "", "measure nothing; write tables from this `file` of raw results")
-	flags.IntVar(&s.rounds, "rounds", 3, "rounds of each workload, except flood, storage, backup and catch-up; results are medians")
+	flags.IntVar(&s.rounds, "rounds", 3, "rounds of each workload, except apply, flood, storage, backup and catch-up; results are medians")
 	flags.BoolVar(&s.quick, "quick", false, "one round with windows of a second and a tenth of the keys")
 	flags.BoolVar(&s.kubernetesOnly, "kubernetes", false, "measure Kubernetes' workloads (pods, catch-up, control plane), into docs/bench/kubernetes")
 	flags.IntVar(&s.nodes, "nodes", publishedNodes, "how many nodes -kubernetes has")

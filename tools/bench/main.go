@@ -149,6 +149,9 @@ func (b bench) measureAll(ctx context.Context, r *report) error {
 	if err := b.runScenarios(ctx, scenarios(), r); err != nil {
 		return err
 	}
+	if err := b.apply(ctx, r); err != nil {
+		return err
+	}
 	if err := b.flood(ctx, r); err != nil {
 		return err
 	}

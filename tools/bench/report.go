@@ -27,6 +27,7 @@ type report struct {
 	NoCgroup   string            `json:"no_cgroup,omitempty"` // why the working set was not measured
 	Results    []result          `json:"rows"`
 	Ratios     []comparison      `json:"ratios"`
+	Applies    []applyStats      `json:"apply,omitempty"`
 	Floods     []floodStats      `json:"flood,omitempty"`
 	Storage    []storageStats    `json:"storage,omitempty"`
 	Backup     backupStats       `json:"backup,omitzero"`

@@ -37,6 +37,7 @@ func sampleReport() *report {
 			{cleatTLS, 1e6, 0.01, 98765, 12.3, 300e6, 350e6, 40e6, 600e6, 3.1, 40, 150, 19, 41, 0.3, 0.4, 2.5, 30e6, 35e6},
 			{etcdTLS, 1e6, 0.09, 43210, 45.6, 400e6, 850e6, 500e6, 800e6, 2.6, 19, 1243, 8, 2191, 7.2, 8, 5, 600e6, 650e6},
 		},
+		Applies:  []applyStats{{1e5, "put of a random key", 9.5, 7, 0.02}, {1e6, "put of a random key", 21, 8.5, 0.09}},
 		Floods:   []floodStats{{cleatTLS, 2, 3, 5, 1, 2, 4, 0, 4000, 150e6, 0.02}, {etcdTLS, 4, 300, 800, 2, 200, 700, 3, 2000, 50e6, 0.02}},
 		CatchUps: []catchUpStats{{cleatTLS, 3.5, 11, 33, 0.02}},
 		Kubernetes: []kubernetesStats{

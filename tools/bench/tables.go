@@ -18,7 +18,7 @@ type table struct {
 
 // tables returns all tables that have rows.
 func (r *report) tables() (all []table) {
-	for _, t := range []table{r.ratioTable(), r.resultTable(), r.floodTable(), r.storageTable(), r.backupTable(), r.podsTable(), r.catchUpTable(), r.kubernetesTable(), r.recordTable()} {
+	for _, t := range []table{r.ratioTable(), r.resultTable(), r.applyTable(), r.floodTable(), r.storageTable(), r.backupTable(), r.podsTable(), r.catchUpTable(), r.kubernetesTable(), r.recordTable()} {
 		if len(t.rows) > 0 {
 			all = append(all, t)
 		}
