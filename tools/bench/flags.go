@@ -20,6 +20,7 @@ type settings struct {
 	applybench                      string
 	tablesDir, rawDir               string
 	renderFile                      string // raw results to render instead of a run
+	publishFile                     string // likewise, to publish
 	workloadFilter, contenderFilter *regexp.Regexp
 	kubernetesOnly, recordOnly      bool
 	rounds                          int
@@ -45,6 +46,7 @@ func parse(args []string) (settings, error) {
 	flags.StringVar(&s.applybench, "applybench", ".build/tools/applybench", "the program of the workload apply")
 	flags.StringVar(&s.tablesDir, "out", "", "where to write tables (default docs/bench, or .build/bench for a partial run)")
 	flags.StringVar(&s.renderFile, "render", "", "measure nothing; write tables from this `file` of raw results")
+	flags.StringVar(&s.publishFile, "publish", "", "measure nothing; replace the published tables that this `file` of raw results has, except ratios and results")
 	flags.IntVar(&s.rounds, "rounds", 3, "rounds of each workload, except apply, flood, storage, backup and catch-up; results are medians")
 	flags.BoolVar(&s.quick, "quick", false, "one round with windows of a second and a tenth of the keys")
 	flags.BoolVar(&s.kubernetesOnly, "kubernetes", false, "measure Kubernetes' workloads (pods, catch-up, control plane), into docs/bench/kubernetes")
@@ -112,7 +114,7 @@ func (s *settings) chooseDirs(partial bool) {
 	case s.tablesDir != "":
 	case s.renderFile != "":
 		s.tablesDir = filepath.Dir(s.renderFile)
-	case partial:
+	case partial && s.publishFile == "":
 		s.tablesDir = s.rawDir
 	default:
 		s.tablesDir = filepath.Join("docs", "bench", kind)

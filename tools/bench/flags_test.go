@@ -12,6 +12,7 @@ func TestFlags_PartialRunsDoNotReplacePublishedResults(t *testing.T) {
 		"": "docs/bench", "-quick": ".build/bench", "-run=put": ".build/bench", "-contender=etcd": ".build/bench",
 		"-record": "docs/bench/record", "-record -objects=100": ".build/bench/record", "-kubernetes -pods=100": ".build/bench/kubernetes",
 		"-record -seconds=1": ".build/bench/record", "-kubernetes -seconds=60": ".build/bench/kubernetes",
+		"-publish=x": "docs/bench", "-kubernetes -publish=x": "docs/bench/kubernetes",
 		"-rounds=5": "docs/bench", "-kubernetes": "docs/bench/kubernetes", "-kubernetes -nodes=100": ".build/bench/kubernetes",
 	} {
 		s, err := parse(strings.Fields(args))

@@ -76,6 +76,13 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 		return r.render(s.tablesDir)
 	}
+	if s.publishFile != "" {
+		r, err := loadReport(s.publishFile)
+		if err != nil {
+			return err
+		}
+		return r.publish(s.tablesDir)
+	}
 	debug.SetGCPercent(clientGCPercent)
 	root, err := makeDataRoot()
 	if err != nil {

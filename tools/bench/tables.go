@@ -18,12 +18,17 @@ type table struct {
 
 // tables returns all tables that have rows.
 func (r *report) tables() (all []table) {
-	for _, t := range []table{r.ratioTable(), r.resultTable(), r.applyTable(), r.floodTable(), r.storageTable(), r.backupTable(), r.podsTable(), r.catchUpTable(), r.kubernetesTable(), r.recordTable()} {
+	for _, t := range append([]table{r.ratioTable(), r.resultTable()}, r.separateTables()...) {
 		if len(t.rows) > 0 {
 			all = append(all, t)
 		}
 	}
 	return all
+}
+
+// separateTables each come from one workload.
+func (r *report) separateTables() []table {
+	return []table{r.applyTable(), r.floodTable(), r.storageTable(), r.backupTable(), r.podsTable(), r.catchUpTable(), r.kubernetesTable(), r.recordTable()}
 }
 
 func (r *report) ratioTable() table {
@@ -115,16 +120,27 @@ func (r *report) text() string {
 // markdown returns the content of bench.md.
 func (r *report) markdown() string {
 	var b strings.Builder
-	b.WriteString("# Benchmark results\n\nMeasured by `" + r.command() + "`. " + r.environment() + ".\n\n" + r.workingSetNote() + "\n")
+	b.WriteString("# Benchmark results\n\n" + r.origin() + "\n\n" + r.workingSetNote() + "\n")
 	for _, t := range r.tables() {
-		fmt.Fprintf(&b, "\n## %s\n\n", t.title)
-		if t.note != "" {
-			b.WriteString(t.note + "\n\n")
-		}
-		fmt.Fprintf(&b, "| %s |\n|---|%s\n", strings.Join(t.head, " | "), strings.Repeat("---:|", len(t.head)-1))
-		for _, cells := range t.rows {
-			fmt.Fprintf(&b, "| %s |\n", strings.Join(cells, " | "))
-		}
+		b.WriteString(t.markdown())
+	}
+	return b.String()
+}
+
+func (r *report) origin() string {
+	return "Measured by `" + r.command() + "`. " + r.environment() + "."
+}
+
+// markdown returns a section of bench.md.
+func (t table) markdown() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "\n## %s\n\n", t.title)
+	if t.note != "" {
+		b.WriteString(t.note + "\n\n")
+	}
+	fmt.Fprintf(&b, "| %s |\n|---|%s\n", strings.Join(t.head, " | "), strings.Repeat("---:|", len(t.head)-1))
+	for _, cells := range t.rows {
+		fmt.Fprintf(&b, "| %s |\n", strings.Join(cells, " | "))
 	}
 	return b.String()
 }
