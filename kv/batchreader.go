@@ -12,10 +12,11 @@ import (
 )
 
 // batchReader reads keys for the open batch, including what the batch has written. Only the
-// batch's goroutine uses it. The first of four sources that has the key wins:
+// batch's goroutine uses it. The first of five sources that has the key wins:
 //
 //	pending       the versions that the open batch has written
 //	deletes       its large deletes
+//	prefetched    the committed records that Store.Prefetch has found, for look-ups of heads
 //	record cache  some of the newest committed records
 //	iterator      all committed data
 //
@@ -34,6 +35,8 @@ type batchReader struct {
 	// The last look-up of the open batch that reached committed data. A compare-and-swap repeats it.
 	lastKey  []byte // empty: none
 	lastHead codec.Stored
+
+	prefetched prefetched // outlasts the batch
 
 	seek []byte // buffer for keys
 }
@@ -60,11 +63,16 @@ func (b *batchReader) iterator() (diskIter, error) {
 	if b.iter.Iterator != nil {
 		return b.iter, nil
 	}
-	it, err := source{db: b.store.db, direct: true}.newIter(&pebble.IterOptions{
-		LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: b.store.db.Filters.Useful(),
-	})
+	it, err := source{db: b.store.db, direct: true}.latestIter()
 	b.iter = it
 	return it, err
+}
+
+// latestIter returns an iterator over all keys, for look-ups of single ones.
+func (src source) latestIter() (diskIter, error) {
+	return src.newIter(&pebble.IterOptions{
+		LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: src.db.Filters.Useful(),
+	})
 }
 
 // latest returns the newest record of a key, nil if there is none. With headOnly it
@@ -76,6 +84,9 @@ func (b *batchReader) latest(key []byte, headOnly bool) (codec.Stored, error) {
 	}
 	if b.deletes.revisionOf(key) != 0 {
 		return nil, nil
+	}
+	if head, known := b.prefetched[string(key)]; known && headOnly {
+		return head, nil
 	}
 	if headOnly && len(key) > 0 && bytes.Equal(key, b.lastKey) {
 		return b.lastHead, nil
@@ -142,13 +153,15 @@ func (b *batchReader) addLargeDelete(d *largeDelete) {
 	b.deletes = append(b.deletes, d)
 }
 
-// committed moves the batch's versions to the record cache. After a large delete it empties
-// the cache instead.
+// committed moves the batch's versions to the record cache, and forgets what was prefetched
+// of their keys. After a large delete it empties both instead.
 func (b *batchReader) committed() {
 	if len(b.deletes) > 0 {
 		b.store.recordCache.Reset()
+		b.prefetched = nil
 	} else if len(b.pending) > 0 {
 		b.store.recordCache.AddCommitted(b.pending)
+		b.prefetched.forget(b.pending)
 	}
 	b.discard()
 }

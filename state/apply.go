@@ -41,16 +41,18 @@ func (m *Machine) Apply(entries []Entry) [][]byte {
 	if m.failed != nil || len(entries) == 0 {
 		return nil
 	}
+	ahead := lookahead{prefetch: m.store.Prefetch}
+	defer m.store.Prefetch(nil)
 	var results [][]byte
 	for len(entries) > 0 && m.failed == nil {
-		results, entries = m.applyBatchLocked(results, entries)
+		results, entries = m.applyBatchLocked(results, entries, &ahead)
 	}
 	return results
 }
 
 // applyBatchLocked applies the first entries in one batch, appends their results
 // and returns the other entries. After an error it returns nothing.
-func (m *Machine) applyBatchLocked(results [][]byte, entries []Entry) (_ [][]byte, rest []Entry) {
+func (m *Machine) applyBatchLocked(results [][]byte, entries []Entry, ahead *lookahead) (_ [][]byte, rest []Entry) {
 	cluster, active := m.cluster.Load(), m.rules.Load()
 	a := applier{
 		machine: m, batch: m.store.NewBatch(),
@@ -72,10 +74,11 @@ func (m *Machine) applyBatchLocked(results [][]byte, entries []Entry) (_ [][]byt
 			continue
 		}
 		a.index, a.term, a.unawaited, a.entrySpent = e.Index, e.Term, e.Unawaited, 0
-		for _, c := range e.Commands {
+		for j, c := range e.Commands {
 			if m.until != 0 && a.revision() >= m.until {
 				break
 			}
+			ahead.advance(entries[i:], j)
 			a.digestCommand(c)
 			result, err := a.apply(c)
 			if err != nil {
