@@ -32,11 +32,17 @@ import (
 	"syscall"
 )
 
+// clientGCPercent is high because the client's garbage collector takes CPU time from the servers.
+const clientGCPercent = 400
+
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), stopSignals()...)
 	defer stop()
 	if user := os.Getenv(quietVariable); user != "" {
 		exit(runQuietUser(ctx, user, os.Stdout))
+	}
+	if user := os.Getenv(flooderVariable); user != "" {
+		exit(runFlooder(ctx, user, os.Stdin, os.Stdout))
 	}
 	exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
 }
@@ -70,8 +76,14 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 		return r.render(s.tablesDir)
 	}
-	// The client's garbage collector takes CPU time from the servers.
-	debug.SetGCPercent(400)
+	if s.publishFile != "" {
+		r, err := loadReport(s.publishFile)
+		if err != nil {
+			return err
+		}
+		return r.publish(s.tablesDir)
+	}
+	debug.SetGCPercent(clientGCPercent)
 	root, err := makeDataRoot()
 	if err != nil {
 		return err
@@ -142,6 +154,9 @@ func (b bench) measureAll(ctx context.Context, r *report) error {
 		return b.kubernetes(ctx, r)
 	}
 	if err := b.runScenarios(ctx, scenarios(), r); err != nil {
+		return err
+	}
+	if err := b.apply(ctx, r); err != nil {
 		return err
 	}
 	if err := b.flood(ctx, r); err != nil {
