@@ -177,7 +177,7 @@ func TestCalls_UnreadSmallResponsesLeaveRoomForOthers(t *testing.T) {
 		t.Fatal(err)
 	}
 	conn := s.startStalledCalls(t, pb.KV_Range_FullMethodName, request, calls)
-	for _, least := range []int64{calls * 12 << 10, pool / 8 * 7} {
+	for _, least := range []int64{calls * 12 << 10, pool / 4 * 3} {
 		eventually(t, func() error {
 			if used := s.admission.Stats().Requests; used < least {
 				return fmt.Errorf("%d bytes are counted", used)

@@ -68,8 +68,8 @@ func TestIdleMemory_ServesRevisionsThatExceedTheirPool(t *testing.T) {
 	s.expectReleased(t)
 }
 
-func TestIdleMemory_BurstOfLargePutsWaitsWithOneCopy(t *testing.T) {
-	const puts = 32 // two copies of each would exceed the pool
+func TestAdmission_BurstOfLargePutsWaitsInItsClients(t *testing.T) {
+	const puts = 64 // far more than the pool holds
 	s := smallServer{startServer(t, func(c *Config) { c.MemoryBytes = 128 << 20 })}
 	held, release := context.WithCancel(t.Context())
 	defer release()
@@ -99,20 +99,19 @@ func TestWatch_UnreadSmallEventsCount(t *testing.T) {
 	s := smallServer{startServer(t, nil)}
 	w := watchOn(t, s.dialNarrow(t))
 	w.create(key("k"))
-	value, events := strings.Repeat("v", 2<<10), 0
+	value, events, idle := strings.Repeat("v", 2<<10), 0, s.admission.Stats().Open
 	eventually(t, func() error {
 		s.put(t, "k", value)
-		if events++; s.admission.Stats().Events == 0 || events < 64 { // beyond the client's window
+		if events++; s.admission.Stats().Open == idle || events < 64 { // beyond the client's window
 			return fmt.Errorf("nothing is counted after %d events", events)
 		}
 		return nil
 	})
-	s.resize(budget.Events, 1<<20)
 	for events > 0 {
 		events -= len(w.receive().Events)
 	}
 	eventually(t, func() error {
-		if used := s.admission.Stats().Events; used != 0 {
+		if used := s.admission.Stats().Open - idle; used != 0 {
 			return fmt.Errorf("%d bytes are counted after all was read", used)
 		}
 		return nil

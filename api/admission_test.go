@@ -293,7 +293,7 @@ func TestAdmission_RefusesOnlyTheConnectionWithTooManyLargePuts(t *testing.T) {
 	ctx, release := context.WithCancel(t.Context())
 	s.node.fail(nodeFaults{hold: func(context.Context) error { <-ctx.Done(); return nil }})
 	flood, other := pb.NewKVClient(s.dial(t)), pb.NewKVClient(s.dial(t))
-	most := int(s.admission.Limits().Pools.Most[budget.Requests] >> 20) // of 1 MiB each
+	most := int(s.admission.Limits().Pools.Most[budget.Requests] / (2 << 20)) // of 1 MiB each, decoded and as a command
 	refused := make(chan error, 3*most)
 	var group sync.WaitGroup
 	for range 3 * most {

@@ -93,6 +93,9 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 	serve := func(_ any, ss grpc.ServerStream) error {
 		ctx, u := ss.Context(), new(unaryCall[R])
 		tracked := inflow.CallOf(ctx)
+		if err := d.admission.Pace(ctx, tracked); err != nil {
+			return err
+		}
 		arrival := tracked.Receive(func() error { return ss.RecvMsg(&u.encoded) })
 		if arrival != nil && !errors.Is(arrival, inflow.ErrNoRoom) {
 			return arrival
@@ -120,7 +123,7 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 		var reply any
 		if err == nil {
 			tracked.Received(bytes)
-			reply, err = d.admitRequest(ctx, c, tracked, bytes, waits, func(c call) (any, error) { return handle(ctx, c, P(&u.message)) })
+			reply, err = d.admitRequest(c, tracked, bytes, func() (any, error) { return handle(ctx, c, P(&u.message)) })
 			if err == nil {
 				err = d.countResponse(tracked, P(&u.message), reply)
 			}
@@ -137,28 +140,18 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 			return err
 		}
 		m.sent.Inc()
-		return ss.SendMsg(reply)
+		return ss.SendMsg(admission.ReportProgress(&c.Caller, reply))
 	}
 	to.service.Streams = append(to.service.Streams, grpc.StreamDesc{StreamName: name, Handler: serve, ClientStreams: true})
 }
 
-// admitRequest calls handle with the memory of a request. waits says that the call may wait for
-// other clients.
-func (d *dispatcher) admitRequest(ctx context.Context, c call, tracked *inflow.Call, bytes int, waits bool, handle func(call) (any, error)) (any, error) {
-	if tracked != nil && !waits && admission.IsLarge(bytes) {
-		release, err := d.admission.AdmitLarge(ctx, &c.Caller, bytes)
-		if err != nil {
-			return nil, err
-		}
-		defer release()
-		return handle(c.restarted())
-	}
+func (d *dispatcher) admitRequest(c call, tracked *inflow.Call, bytes int, handle func() (any, error)) (any, error) {
 	cost, err := d.admission.Admit(&c.Caller, tracked, bytes)
 	if err != nil {
 		return nil, err
 	}
 	defer d.admission.Release(&c.Caller, cost)
-	return handle(c)
+	return handle()
 }
 
 // countResponse counts a response that has no reservation until it is sent. If there is no room,

@@ -246,10 +246,10 @@ func New(c Config) (*Server, error) {
 	return s, nil
 }
 
-// divideMemory gives the hub up to half of the pool of events, and returns the rest.
+// divideMemory gives the hub up to a quarter of the pool of events, and returns the rest.
 func (s *Server) divideMemory(memory int64) admission.Limits {
 	l := admission.LimitsFor(cmp.Or(memory, defaultMemory), s.cores)
-	pending := min(l.Pools.Most[budget.Events]/2, watch.MaxTotalPendingBytes)
+	pending := min(l.Pools.Most[budget.Events]/4, watch.MaxTotalPendingBytes)
 	s.config.Hub.LimitPendingBytes(int(pending))
 	l.Pools.Most[budget.Events] -= pending
 	l.Pools.Total -= pending
@@ -310,8 +310,8 @@ func (s *Server) start() {
 // sweepInterval is how often the server checks calls that make no progress.
 const sweepInterval = time.Second
 
-// sweepsPerCollection is the number of sweeps in a row that find clients waiting for
-// memory, after which a garbage collection releases the responses that gRPC dropped.
+// sweepsPerCollection is the number of sweeps in a row that find memory
+// scarce, after which a garbage collection releases the responses that gRPC dropped.
 const sweepsPerCollection = 10
 
 func (s *Server) sweep() {

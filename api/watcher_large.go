@@ -24,7 +24,7 @@ import (
 // A revision that is too large for any claim cancels the watcher as if it were compacted. Clients
 // recover from that by listing the keys again; after any other error they would retry forever.
 
-var errRevisionTooLarge = errors.New("cleat: the events of one revision exceed this member's free memory: list the keys again, or raise memory-bytes")
+var errRevisionTooLarge = errors.New("cleat: the events of one revision exceed the free memory of the member or the agent: list the keys again, or raise memory-bytes")
 
 // encodeLarge is encodeBatch for the first revision of the events. It puts the others back.
 func (w *watchStream) encodeLarge(target *watcher, events []*watch.Event, fragmentLimit int) ([]wire.Buffers, error) {
@@ -85,9 +85,9 @@ type revisionSize struct {
 // next revision. It returns how much that covers.
 func (w *watchStream) claimRevision(target *watcher, revision int64) (covered int, granted bool, err error) {
 	w.claimant = target
-	w.claim, covered, granted, err = w.server.admission.ClaimRevision(&w.stream.Caller, target.large.allocated, target.large.encoded, w.claim)
+	w.claim, covered, granted, err = w.server.admission.ClaimRevision(w.stream.ctx, &w.stream.Caller, target.large.allocated, target.large.encoded, w.claim)
 	if err != nil {
-		w.server.log.Warn("watcher canceled: the events of one revision exceed the free memory; raise memory-bytes",
+		w.server.log.Warn("watcher canceled: the events of one revision exceed the free memory of this member or an agent; raise memory-bytes",
 			"revision", revision, "at_least_bytes", target.large.encoded, "user", w.stream.User(), "remote", w.stream.Host)
 		return 0, false, errors.Join(errRevisionTooLarge, &watch.CompactedError{Revision: revision + 1})
 	}

@@ -23,6 +23,10 @@ const (
 	maxBlock = 256 << 10
 )
 
+// pooledBlocks is how many blocks of a result have the sizes of the pools. Memory matters more
+// than time in a larger one.
+const pooledBlocks = 64
+
 // blockPools keep released blocks of up to 2 MiB for reuse. There is one for each
 // size that blockSize returns.
 var blockPools [37]sync.Pool
@@ -95,6 +99,8 @@ func (f *frames) newBlockSize(r codec.Stored) int {
 		return 0
 	case n == 1:
 		return max(need, minBlock)
+	case n >= pooledBlocks: // records of the same size leave nothing unused
+		return max(need, maxBlock-maxBlock%need)
 	default:
 		return max(need, min(2*cap(f.blocks[n-1]), maxBlock))
 	}

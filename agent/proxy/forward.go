@@ -112,7 +112,7 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	repeatable := sync.OnceValue(func() bool { return isRead(method, m) })
 	limits := p.budget.pools.Limits()
 	for reserved := int64(0); ; {
-		attempt, d := newDownload(ctx, down.memory, limits, reserved, repeatable)
+		attempt, d := newDownload(ctx, down.memory, limits, t.responseCopies(), reserved, repeatable)
 		err := p.invoke(attempt, t, m, d, down)
 		size := d.close()
 		if !errors.Is(err, errResponseDropped) {
@@ -217,7 +217,7 @@ func (p *Proxy) forwardStream(method string, down *call) error {
 	t := p.newTranslator(method, down)
 	ctx, cancel := p.streamContext(outgoing(down.Context()), down)
 	defer cancel(nil)
-	up, err := p.conn.NewStream(ctx, anyStream, method, callOptions...)
+	up, err := p.conn.NewStream(p.budget.withRevisionLimit(ctx), anyStream, method, callOptions...)
 	if err != nil {
 		return err
 	}

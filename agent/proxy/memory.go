@@ -4,11 +4,13 @@ package proxy
 
 import (
 	"cmp"
+	"context"
 	"math"
 	"strconv"
 	"sync"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/internal/budget"
@@ -106,6 +108,13 @@ func (b *Budget) addProxy() (_ budget.User, remove func()) {
 		defer b.mu.Unlock()
 		b.proxies--
 	})
+}
+
+// withRevisionLimit returns the context of a stream to a member, which then sends no oversize
+// revision above a 16th of the agent's memory. The agent holds up to four copies of one.
+func (b *Budget) withRevisionLimit(ctx context.Context) context.Context {
+	limit := b.pools.Limits().Most[budget.Events] / 2
+	return metadata.AppendToOutgoingContext(ctx, budget.RevisionLimitKey, strconv.FormatInt(limit, 10))
 }
 
 // weight returns the charge and the rank of a stream's message. A revision cannot be refused

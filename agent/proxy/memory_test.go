@@ -372,3 +372,38 @@ func FuzzCountOperations(f *testing.F) {
 		}
 	})
 }
+
+func TestBudget_CountsAllCopiesOfATenantsOversizeResponse(t *testing.T) {
+	m, b := startMember(t), NewBudget(smallMemory)
+	m.put(t, "tenant/a", strings.Repeat("x", 1<<20))
+	m.put(t, "tenant/b", strings.Repeat("x", 1<<20))
+	kv := pb.NewKVClient(startProxy(t, m.conn, Options{Budget: b, Namespace: "tenant/"}))
+	_, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("c")})
+	wantRefusal(t, err, errMessageMemory)
+	b.awaitUnused(t)
+}
+
+// The member has 1 GiB, and would send the revision to a client of its own.
+func TestBudget_MemberSendsNoOversizeRevisionBeyondTheAgentsMemory(t *testing.T) {
+	m := startMember(t)
+	var last int64
+	for i := range 50 {
+		last = m.put(t, fmt.Sprint("a", i), strings.Repeat("x", 1<<20))
+	}
+	stream, err := pb.NewWatchClient(startProxy(t, m.conn, Options{Budget: NewBudget(128 << 20)})).Watch(t.Context())
+	if err == nil {
+		err = stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("b"), PrevKv: true, StartRevision: last + 1}))
+	}
+	if err == nil {
+		_, err = stream.Recv()
+	}
+	if err == nil {
+		_, err = m.kv.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("b")})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r, err := stream.Recv(); !strings.Contains(r.GetCancelReason(), "memory-bytes") {
+		t.Errorf("%d events, the reason %q, %v", len(r.GetEvents()), r.GetCancelReason(), err)
+	}
+}

@@ -31,6 +31,15 @@ func (p *Proxy) newTranslator(method string, down *call) *translator {
 	return t
 }
 
+// responseCopies returns how many copies of a response are in memory at once. A translated one is
+// also joined, decoded and encoded again.
+func (t *translator) responseCopies() int64 {
+	if t.proxy.namespace != "" && translated[t.method] {
+		return 4
+	}
+	return 1
+}
+
 // leaseMethods have one response for each request, in order, and a request names one lease.
 var leaseMethods = methodSet("/etcdserverpb.Lease/", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive")
 

@@ -54,7 +54,7 @@ func (p *Proxy) openWatch(ctx context.Context, requiresLeader bool) (grpc.Client
 	if requiresLeader {
 		ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
 	}
-	return p.conn.NewStream(ctx, anyStream, pb.Watch_Watch_FullMethodName, append(slices.Clip(callOptions), grpc.WaitForReady(true))...)
+	return p.conn.NewStream(p.budget.withRevisionLimit(ctx), anyStream, pb.Watch_Watch_FullMethodName, append(slices.Clip(callOptions), grpc.WaitForReady(true))...)
 }
 
 // receive returns the member's next response. If that is of another timeline, it ends

@@ -178,6 +178,9 @@ func (b *Budget) dispatchLocked(p Pool) {
 
 // scanLocked grants the claims that fit, oldest first.
 func (b *Budget) scanLocked(p Pool) {
+	if p == Oversize {
+		b.scanLocked(Sessions) // or one holder after the other would keep them waiting
+	}
 	q := &b.queues[p]
 	if q.blocked, q.scanDue = nil, false; len(q.claims) == 0 {
 		return
@@ -197,7 +200,7 @@ func (b *Budget) scanLocked(p Pool) {
 			return true
 		}
 		q.shortfall = min(q.shortfall, shortfall)
-		if served[a.user] || p == Oversize && b.used[p] > 0 { // its turn has not come
+		if served[a.user] && p != Oversize {
 			c.since = now
 		}
 		switch {

@@ -5,7 +5,7 @@
 //
 //	least  most
 //	  1     16   Sessions   what clients keep open: connections, streams, watchers, leases
-//	  2     14   Requests   calls, from their headers until their last frame is written
+//	  2      8   Requests   calls, from their headers until their last frame is written
 //	  2      6   Responses  large responses, from reading them until they are sent
 //	  1      4   Events     what watchers have yet to receive
 //	  0     16   Oversize   one response or revision that is too large for its pool
@@ -16,8 +16,8 @@
 // # Between pools
 //
 // A pool keeps what it uses and a quarter more, but at least its minimum. What no pool keeps
-// is idle, and any pool may grow into it, up to its maximum. Responses and events have low
-// maximums because they can wait, whereas sessions and requests would be refused.
+// is idle, and any pool may grow into it, up to its maximum. Sessions have the highest maximum,
+// because they would be refused, whereas large requests, responses and events can wait.
 //
 // # Within a pool
 //
@@ -34,7 +34,8 @@
 // do not. A claim for responses or events is granted at the latest when its pool is empty, even
 // if sessions have shrunk the pool below its size. Only that one claim then exceeds the pool,
 // by at most a sixteenth of the memory, which is less than the other pools leave free. An
-// oversize claim needs idle memory, which may never come, so it is refused after a time.
+// oversize claim needs idle memory, which may never come, so it is refused after a time. A session
+// waits only for the holder of the oversize pool, and its caller sets a timeout.
 //
 // The invariant: every byte belongs to an [Account], and closing a connection's account
 // returns all its bytes. gRPC does not report the buffers that it drops.

@@ -28,13 +28,18 @@ func Divide(memory int64) Limits {
 	part := memory / 32
 	return Limits{
 		Least: Bytes{Sessions: part, Requests: 2 * part, Responses: 2 * part, Events: part},
-		Most:  Bytes{Sessions: 16 * part, Requests: 14 * part, Responses: 6 * part, Events: 4 * part, Oversize: 16 * part},
+		Most:  Bytes{Sessions: 16 * part, Requests: 8 * part, Responses: 6 * part, Events: 4 * part, Oversize: 16 * part},
 		Total: 22 * part,
 	}
 }
 
 // Caches returns the most that all caches of such a process may hold together.
 func Caches(memory int64) int64 { return memory / 16 * 2 }
+
+// RevisionLimitKey is the metadata by which an agent tells a member the size of the largest
+// oversize revision that it has the memory for. gRPC receives a message whole, so the agent
+// could not refuse one without closing the stream of all its watchers.
+const RevisionLimitKey = "cleat-max-revision-bytes"
 
 // Fix gives a pool a size that does not depend on the others.
 func (l *Limits) Fix(p Pool, bytes int64) { l.Least[p], l.Most[p] = bytes, bytes }
@@ -71,12 +76,14 @@ func (b *Budget) LargestOversize() int64 {
 	return min(max(idle, l.Least[Oversize]), l.Most[Oversize])
 }
 
+// sizeLocked never returns less than the pool keeps, even if a forced reservation has taken the
+// pools beyond their total. Otherwise that would take the room for urgent calls in all pools.
 func (b *Budget) sizeLocked(p Pool) int64 {
 	size := b.limits.Total + b.kept[p]
 	for _, kept := range b.kept {
 		size -= kept
 	}
-	return min(max(size, b.limits.Least[p]), b.limits.Most[p])
+	return min(max(size, b.kept[p]), b.limits.Most[p])
 }
 
 // keepLocked records what a pool keeps from the others, after its use has changed. The quarter

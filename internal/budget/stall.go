@@ -35,31 +35,32 @@ func (a *Account) Progress(p Pool) { a.conn.progressed[p].Store(true) }
 // the memory of all, so it is closed in any case, and so is whoever keeps such a claim waiting.
 // If that has not helped after twice the timeout, the claim is refused.
 //
-// CloseStalled must be called regularly, and reports whether any claim waits.
-func (b *Budget) CloseStalled(timeout time.Duration) (waiting bool) {
-	starved := b.refuseStarved(2 * timeout)
+// CloseStalled must be called regularly, and reports whether memory is scarce: a claim waits,
+// or the oversize pool is in use.
+func (b *Budget) CloseStalled(timeout time.Duration) (scarce bool) {
+	starved, scarce := b.refuseStarved(2*timeout), b.Used()[Oversize] > 0
 	for _, p := range []Pool{Responses, Events, Oversize} {
 		stalled, waiters := b.stalled(p, timeout), b.Waiting(p)
-		waiting = waiting || len(waiters) > 0
+		scarce = scarce || len(waiters) > 0
 		if p == Oversize || slices.ContainsFunc(append(waiters, starved...), func(w *Account) bool { return stalled[w] == nil }) {
 			for _, c := range stalled {
 				c.close()
 			}
 		}
 	}
-	return waiting
+	return scarce
 }
 
-// refuseStarved refuses the oversize claims that have had their turn for that long. It returns
-// the connections of the others that wait for idle memory, not for their turn.
+// refuseStarved visits the oversize claims that wait for idle memory, not just for their turn. It
+// refuses those that have waited for that long, and returns the connections of the others.
 func (b *Budget) refuseStarved(timeout time.Duration) (starved []*Account) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.used[Oversize] > 0 {
-		return nil
-	}
 	q := &b.queues[Oversize]
 	q.claims = slices.DeleteFunc(q.claims, func(c *Claim) bool {
+		if c.bytes <= b.sizeLocked(Oversize) {
+			return false
+		}
 		if c.refused = time.Since(c.since) >= timeout; c.refused {
 			close(c.granted)
 		} else {

@@ -18,6 +18,10 @@ const (
 	// cost. So most calls use the budget only when they begin and end.
 	FreeBytes = 2 << 10
 
+	// sizeTimeout ends the wait for a client that has closed its side without a request, which
+	// a meter does not report.
+	sizeTimeout = time.Second
+
 	// A connection stops reading while a call has no room, and is closed after stallTimeout.
 	stallTimeout, retryInterval = 5 * time.Second, 10 * time.Millisecond
 )
@@ -46,6 +50,7 @@ type Call struct {
 	unread   int64
 	fixed    int64           // the bytes that it holds besides those of unread
 	session  *budget.Account // closed at the end; may be nil
+	sized    chan struct{}   // closed when a request has announced its size, or will not; see channelLocked
 	refused  chan struct{}   // closed when a frame has found no room; see channelLocked
 	ended    chan struct{}
 }
@@ -120,14 +125,38 @@ func (c *Call) tryData(b []byte) (ended <-chan struct{}) {
 	}
 	if n := charged(unread) - charged(c.unread); n > 0 && !c.conn.Take(budget.Requests, rank, n) {
 		signalLocked(&c.refused)
+		signalLocked(&c.sized)
 		return channelLocked(&c.ended)
 	}
 	c.unread = unread
-	c.messages.Scan(b)
+	if c.messages.Scan(b); c.messages.Announced() > 0 {
+		signalLocked(&c.sized)
+	}
 	return nil
 }
 
 func charged(bytes int64) int64 { return max(bytes-FreeBytes, 0) }
+
+// AwaitSize is Announced once the call's first request has begun to arrive. It returns zero if
+// the call is canceled, if its first frame has no room, or after sizeTimeout.
+func (c *Call) AwaitSize() int64 {
+	if c == nil {
+		return 0
+	}
+	c.mu.Lock()
+	sized := channelLocked(&c.sized)
+	c.mu.Unlock()
+	if sized != closed {
+		timeout := time.NewTimer(sizeTimeout)
+		defer timeout.Stop()
+		select {
+		case <-sized:
+		case <-c.Done():
+		case <-timeout.C:
+		}
+	}
+	return c.Announced()
+}
 
 // Receive calls receive, which waits for the call's only request. If that does not fit, it
 // returns ErrNoRoom, and the handler must return without touching what receive uses. Only
@@ -168,13 +197,12 @@ func (c *Call) Received(bytes int) {
 	})
 }
 
-// Hold reserves the memory of a small response until the call ends, if it fits. It overtakes new
-// calls, because its work is done.
+// Hold reserves the memory of a small response until the call ends, if it fits.
 func (c *Call) Hold(bytes int) (fits bool) {
 	fits = true
 	if n := charged(int64(bytes)); n > 0 {
 		c.change(func() {
-			if fits = c.conn.Take(budget.Requests, budget.Urgent, n); fits {
+			if fits = c.conn.Take(budget.Requests, c.rank, n); fits {
 				c.fixed += n
 			}
 		})

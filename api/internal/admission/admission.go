@@ -45,7 +45,7 @@ type Controller struct {
 	limits          atomic.Pointer[Limits]
 	maxMessageBytes atomic.Int64 // that gRPC accepts
 	slots           *fair.Semaphore
-	copying         *fair.Semaphore // bytes of large requests whose second copy has found no spare memory
+	uploads         *fair.Semaphore // bytes of the large requests that have a turn; see Pace
 	writes          writeAdmission
 	shed            *loadShedding
 	conns           atomic.Int64 // how many are open
@@ -57,7 +57,7 @@ type Controller struct {
 // maxMessageBytes. It registers its metrics with r, unless that is nil.
 func New(l Limits, maxMessageBytes int, r prometheus.Registerer, log *slog.Logger) *Controller {
 	a := &Controller{
-		memory: budget.New(l.Pools), slots: fair.NewSemaphore(0, maxWaitingReads), copying: fair.NewSemaphore(0, math.MaxInt),
+		memory: budget.New(l.Pools), slots: fair.NewSemaphore(0, maxWaitingReads), uploads: fair.NewSemaphore(0, math.MaxInt),
 		shed: newLoadShedding(r, log),
 	}
 	a.leases = a.memory.Connect(budget.User{Name: "\x00leases"})
@@ -74,7 +74,7 @@ func (a *Controller) SetLimits(l Limits) {
 	a.limits.Store(&l)
 	a.memory.Resize(l.Pools)
 	a.slots.Resize(int64(l.Slots))
-	a.copying.Resize(int64(a.LargestRequest()))
+	a.uploads.Resize(int64(a.LargestRequest()))
 }
 
 // Limits returns the current limits.

@@ -17,8 +17,9 @@ const (
 
 // Backlog counts the small responses that gRPC has queued for a stream. gRPC itself accepts
 // 64 KiB of them, so thousands of clients that stop reading could take all memory. A stream gets
-// that much only while the pool of events has room to spare. Otherwise it waits after each step
-// until gRPC has sent it, which never makes it wait for another client.
+// that much only while the pool of sessions has room to spare. Otherwise it waits after each step
+// until gRPC has sent it, which never makes it wait for another client. A backlog is no part of
+// the pool of events, whose claims would wait for it for as long as its client likes.
 //
 // The zero value is empty. Its methods must not be called concurrently.
 type Backlog struct{ uncounted int }
@@ -31,8 +32,8 @@ func (b *Backlog) Add(from *Caller, response wire.Buffers) (sent <-chan struct{}
 		return nil
 	}
 	memory, bytes := from.usage.memory, int64(b.uncounted)
-	if b.uncounted = 0; memory.Take(budget.Events, budget.Spare, bytes) {
-		afterSending(last, func() { memory.Give(budget.Events, bytes) })
+	if b.uncounted = 0; memory.Take(budget.Sessions, budget.Spare, bytes) {
+		afterSending(last, func() { memory.Give(budget.Sessions, bytes) })
 		return nil
 	}
 	done := make(chan struct{})

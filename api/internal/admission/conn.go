@@ -27,8 +27,9 @@ type Conn struct {
 	OnServed func() // called when a server accepts it or it is closed; may be called twice; may be nil
 	OnClose  func() // called when it is closed; may be called twice; may be nil
 
-	drainable   *inflow.Drainable // wraps Conn if a gRPC server has it; set before the first write
-	largestRead int               // only the reader uses it
+	drainable   *inflow.Drainable          // wraps Conn if a gRPC server has it; set before the first write
+	timer       atomic.Pointer[time.Timer] // see after
+	largestRead int                        // only the reader uses it
 }
 
 // connUsage is what one connection has reserved.
@@ -69,7 +70,7 @@ func (a *Controller) AddConn(c *Conn) {
 }
 
 // CloseStalled is [budget.Budget.CloseStalled].
-func (a *Controller) CloseStalled(timeout time.Duration) (waiting bool) {
+func (a *Controller) CloseStalled(timeout time.Duration) (scarce bool) {
 	return a.memory.CloseStalled(timeout)
 }
 
@@ -134,6 +135,9 @@ func (c *Conn) Close() error {
 	}
 	u := c.Peer.usage
 	u.memory.Close()
+	if timer := c.timer.Load(); timer != nil {
+		timer.Stop()
+	}
 	if meter := u.meter.Load(); meter != nil {
 		meter.Close()
 	}

@@ -22,7 +22,7 @@ func (c *Conn) admitGuest() bool {
 	if !memory.Take(budget.Requests, budget.Spare, connBytes) {
 		return false
 	}
-	time.AfterFunc(guestTime, func() {
+	c.after(guestTime, func() {
 		if memory.Take(budget.Sessions, budget.Small, connBytes) {
 			memory.Give(budget.Requests, connBytes)
 			return
@@ -55,8 +55,15 @@ func (c *Conn) countBuffers(read int) {
 
 // drain tells the client to finish its calls and to connect again, and then closes the connection.
 func (c *Conn) drain() {
-	time.AfterFunc(guestTime, func() { _ = c.Close() }) // its client may have closed it
+	c.after(guestTime, func() { _ = c.Close() }) // its client has had the time to close it
 	if c.Peer.Drain(); c.drainable != nil {
 		go c.drainable.GoAway() // it returns when the connection is closed, at the latest
+	}
+}
+
+// after replaces the connection's timer. Close stops it, so that it keeps no buffers in memory.
+func (c *Conn) after(delay time.Duration, do func()) {
+	if earlier := c.timer.Swap(time.AfterFunc(delay, do)); earlier != nil {
+		earlier.Stop()
 	}
 }

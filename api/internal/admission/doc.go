@@ -33,10 +33,4 @@
 // A slot is also held while the response is sent, for at most twice as long as
 // reading it took. A fast client's response uses the CPU until it is sent;
 // a slow client's does not.
-//
-// # Large requests
-//
-// A large request that finds no spare memory for its second copy waits for a turn, and holds its
-// first copy meanwhile. The turn's copy is counted without waiting, so a holder of a turn never
-// needs the memory of those that wait for it.
 package admission

@@ -3,10 +3,13 @@
 package admission
 
 import (
+	"context"
 	"math"
 	"slices"
+	"strconv"
 
 	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/budget"
@@ -25,9 +28,10 @@ func (a *Controller) Claim(from *Caller, size int, earlier *budget.Claim) (_ *bu
 }
 
 // ClaimRevision is Claim for the events of one revision, whose size is still growing. size is
-// what they are known to take, and encoded how much of that is no padding. It claims room for
-// more, and returns the size that the claim covers. It fails with ErrTooLarge if waiting would not help.
-func (a *Controller) ClaimRevision(from *Caller, size, encoded int, earlier *budget.Claim) (_ *budget.Claim, covered int, granted bool, _ error) {
+// what they are known to take, and encoded how much of that is no padding. It returns the size that
+// the claim covers, which may be more. It fails with ErrTooLarge if waiting would not help, or if
+// the call's metadata says that an agent has no memory for the revision.
+func (a *Controller) ClaimRevision(ctx context.Context, from *Caller, size, encoded int, earlier *budget.Claim) (_ *budget.Claim, covered int, granted bool, _ error) {
 	copies := from.usage.copies
 	if most := a.mostOrdinaryEvents(copies); encoded <= most {
 		covered = max(min(2*size, most), size)
@@ -35,12 +39,16 @@ func (a *Controller) ClaimRevision(from *Caller, size, encoded int, earlier *bud
 		return c, covered, granted, nil
 	}
 	most := int(a.memory.LargestOversize() / copies)
+	for _, text := range metadata.ValueFromIncomingContext(ctx, budget.RevisionLimitKey) {
+		if limit, err := strconv.Atoi(text); err == nil {
+			most = min(most, limit)
+		}
+	}
 	if size > most || earlier.Refused() {
 		return earlier, 0, false, a.Refusal(ErrTooLarge)
 	}
-	covered = min(size+size/8, (size+most)/2)
-	c, granted := from.usage.memory.Claim(budget.Oversize, budget.Large, int64(covered)*copies, earlier)
-	return c, covered, granted, nil
+	c, granted := from.usage.memory.Claim(budget.Oversize, budget.Large, int64(size)*copies, earlier)
+	return c, size, granted, nil
 }
 
 // Trim shrinks a granted claim to the final size of its response.

@@ -185,9 +185,10 @@ func (r *read) grow(rank budget.Rank, n int64) (fits bool) {
 		fits = memory.Extend(n - r.reserved)
 	case r.admission.responsePool(n) == budget.Responses:
 		fits = memory.Take(budget.Responses, rank, n-r.reserved)
-	case memory.Take(budget.Oversize, rank, n):
-		r.from.usage.release(budget.Responses, r.reserved)
-		fits, r.oversize = true, true
+	default:
+		r.from.usage.release(budget.Responses, r.reserved) // first, so that this memory is idle
+		fits = memory.Take(budget.Oversize, rank, n)
+		r.reserved, r.oversize = 0, fits
 	}
 	if fits {
 		r.reserved = n
@@ -207,8 +208,11 @@ func (r *read) pool() budget.Pool {
 // often, but goes only halfway to the largest reservation, which needs an empty pool.
 func (r *read) wait() error {
 	r.release()
-	pool := r.admission.responsePool(r.missing)
-	if n := min(2*r.missing, (r.missing+r.admission.largest(pool))/2); n > 0 {
+	pool, n := r.admission.responsePool(r.missing), r.missing
+	if pool == budget.Responses { // nobody competes with the holder of the oversize pool
+		n = min(2*n, (n+r.admission.most(budget.Large))/2)
+	}
+	if n > 0 {
 		if err := r.from.usage.memory.Await(r.waitContext(), pool, budget.Large, n); err != nil {
 			return err
 		}

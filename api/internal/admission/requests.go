@@ -4,6 +4,7 @@ package admission
 
 import (
 	"context"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -23,10 +24,14 @@ const (
 	// requestCopies is the number of copies of a request in memory: decoded, and as a
 	// command.
 	requestCopies = 2
-	// RequestWindow is how much of a request, and of all requests of a connection, may
-	// be in flight: one of the usual limit, and some room. With a fixed window gRPC does
-	// not estimate the bandwidth, for which it would send a ping with each lone request.
+	// RequestWindow is how much of all requests of a connection may be in flight: one of
+	// the usual limit, and some room. With a fixed window gRPC does not estimate the
+	// bandwidth, for which it would send a ping with each lone request.
 	RequestWindow = 2 << 20
+	// streamWindow is how much of a request arrives before its handler asks for it.
+	streamWindow = 128 << 10
+	// uploadTurn is the longest turn of a larger request.
+	uploadTurn = 2 * time.Second
 )
 
 // ServerOptions returns the options without which the accounting of a gRPC server's
@@ -39,7 +44,7 @@ func (a *Controller) ServerOptions(urgent map[string]bool) []grpc.ServerOption {
 		}),
 		grpc.ReadBufferSize(0), // every connection has one already
 		grpc.Creds(acceptedCredentials{a}),
-		grpc.InitialWindowSize(RequestWindow), grpc.InitialConnWindowSize(RequestWindow),
+		grpc.InitialWindowSize(streamWindow), grpc.InitialConnWindowSize(RequestWindow),
 	}
 }
 
@@ -70,32 +75,27 @@ func (a *Controller) Admit(from *Caller, call *inflow.Call, bytes int) (int64, e
 	return a.admitCost(from, cost)
 }
 
-// IsLarge reports whether a request of that size may wait in AdmitLarge.
-func IsLarge(bytes int) bool { return budget.RankOf(int64(bytes)) == budget.Large }
-
-// AdmitLarge is Admit for a large request that has just returned the memory of its frames, and
-// does not wait for other clients. In a burst, only a few such requests at a time get the memory
-// for their second copy. The others wait with one, so twice as many are served.
-func (a *Controller) AdmitLarge(ctx context.Context, from *Caller, bytes int) (release func(), err error) {
-	memory, size := from.usage.memory, int64(bytes)
-	if bytes > a.LargestRequest() || !memory.Take(budget.Requests, budget.Medium, size) { // it overtakes arriving ones
-		return nil, a.RefuseRequest(size)
+// Pace makes a request that exceeds its window wait for a turn before gRPC asks for the rest of
+// it. So a burst of large puts waits in its clients, instead of being refused for lack of memory.
+// A turn lasts until the call ends or for uploadTurn, so a slow client delays others only briefly.
+// It reserves no memory, and the request is admitted like any other afterwards.
+func (a *Controller) Pace(ctx context.Context, call *inflow.Call) error {
+	size := call.AwaitSize() - inflow.MessagePrefixBytes
+	if size <= streamWindow || size > min(int64(a.LargestRequest()), a.maxMessageBytes.Load()) { // the latter is refused
+		return nil
 	}
-	both := func() { memory.Give(budget.Requests, requestCopies*size) }
-	if memory.Take(budget.Requests, budget.Spare, size) {
-		return both, nil
-	}
-	waiting, cancel := a.withTimeout(ctx)
-	defer cancel()
-	if a.copying.Acquire(waiting, fair.Client{User: from.User(), Conn: from.usage}, size) != nil {
-		memory.Give(budget.Requests, size)
-		if ctx.Err() != nil {
-			return nil, context.Cause(ctx)
+	if !a.uploads.TryAcquire(size) {
+		from, _ := connPeer(ctx) // the handler reports a refusal
+		if err := a.uploads.Acquire(ctx, fair.Client{User: from.Identity.Name, Conn: from.usage}, size); err != nil {
+			return status.FromContextError(err).Err()
 		}
-		return nil, a.TooManyRequests()
 	}
-	memory.Force(budget.Requests, size)
-	return func() { both(); a.copying.Release(size) }, nil
+	turn, cancel := context.WithTimeout(ctx, uploadTurn)
+	context.AfterFunc(turn, func() {
+		cancel()
+		a.uploads.Release(size)
+	})
+	return nil
 }
 
 func (a *Controller) admitCost(from *Caller, cost int64) (int64, error) {

@@ -4,6 +4,7 @@ package admission
 
 import (
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -98,4 +99,30 @@ func (*responsePool) Get(size int) *[]byte { b := make([]byte, size); return &b 
 func (p *responsePool) Put(*[]byte) {
 	p.cleanup.Stop()
 	p.release()
+}
+
+// progressPiece is how much of a response counts as its client's progress.
+const progressPiece = 256 << 10
+
+// ReportProgress returns a response whose last buffer, if it is large, reports its client's
+// progress piece by piece. The response of a transaction or a write is one buffer, and a client
+// that reads it slowly would otherwise count as stalled.
+func ReportProgress(from *Caller, response any) any {
+	buffers, _ := response.(wire.Buffers)
+	if len(buffers) == 0 || buffers[len(buffers)-1].Len() <= 8*progressPiece {
+		return response
+	}
+	whole, memory := buffers[len(buffers)-1], from.usage.memory
+	buffers = buffers[:len(buffers)-1]
+	for piece := range slices.Chunk(whole.ReadOnlyData(), progressPiece) {
+		whole.Ref()
+		buffers = append(buffers, mem.SliceBuffer(piece))
+		afterSending(&buffers[len(buffers)-1], func() {
+			memory.Progress(budget.Responses)
+			memory.Progress(budget.Oversize)
+			whole.Free()
+		})
+	}
+	whole.Free()
+	return buffers
 }

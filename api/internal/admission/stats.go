@@ -17,7 +17,7 @@ type Stats struct {
 
 	FreeSlots                   int
 	WaitingReads, WaitingClaims int // for a slot or the memory of a response; for that of events
-	WaitingRequests             int // for the memory of their second copy
+	WaitingRequests             int // for their turn
 }
 
 // Stats returns the current figures.
@@ -27,7 +27,7 @@ func (a *Controller) Stats() Stats {
 		Open:     used[budget.Sessions] - a.conns.Load()*connBytes - a.leases.Held()[budget.Sessions],
 		Requests: used[budget.Requests], Responses: used[budget.Responses], Events: used[budget.Events], Oversize: used[budget.Oversize],
 		FreeSlots: int(a.slots.Free()), WaitingReads: a.slots.Waiting() + len(a.memory.Waiting(budget.Responses)) + len(a.memory.Waiting(budget.Oversize)),
-		WaitingClaims: len(a.memory.Waiting(budget.Events)), WaitingRequests: a.copying.Waiting(),
+		WaitingClaims: len(a.memory.Waiting(budget.Events)), WaitingRequests: a.uploads.Waiting(),
 	}
 }
 

@@ -99,7 +99,8 @@ func Fragments(changes []Event, limit int) iter.Seq2[[]Event, bool] {
 	}
 }
 
-// eventBlockBytes is the size of a block of [EventBlocks], unless one event is larger.
+// eventBlockBytes is the largest size of a block of [EventBlocks], unless one event is larger.
+// Events of the same size fill their blocks.
 const eventBlockBytes = 256 << 10
 
 // EventBlocks encodes events one at a time, when they are too many to collect first. It
@@ -119,7 +120,7 @@ func (b *EventBlocks) Growth(c Event) int {
 			return 0
 		}
 	}
-	return max(c.Size(), eventBlockBytes)
+	return max(c.Size(), eventBlockBytes-eventBlockBytes%c.Size())
 }
 
 // Add copies an event.
