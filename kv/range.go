@@ -134,10 +134,15 @@ type collector struct {
 	chunkBytes, bytes int
 
 	counter *countcache.Counter // nil: every key is counted
+	top     *topRecords         // if set, it has the records
 }
 
 func newCollector(db database, o ReadOptions) *collector {
-	return &collector{db: db, options: o, limit: o.readLimit(), bounded: o.bounded(), framesOnly: o.framesSuffice()}
+	c := &collector{db: db, options: o, limit: o.readLimit(), bounded: o.bounded(), framesOnly: o.framesSuffice()}
+	if o.Limit > 0 && c.limit == 0 && o.sorted() {
+		c.top = newTopRecords(db, o)
+	}
+	return c
 }
 
 // keysPerCheck is the number of keys after which a read calls Reserve to ask
@@ -158,7 +163,8 @@ var (
 )
 
 func (c *collector) full() bool {
-	return c.options.CountOnly || c.limit > 0 && c.taken >= c.limit || c.chunkBytes > 0 && c.bytes >= c.chunkBytes
+	return c.options.CountOnly || c.limit > 0 && c.taken >= c.limit || c.chunkBytes > 0 && c.bytes >= c.chunkBytes ||
+		c.options.Limit > 0 && c.taken > c.options.Limit // a filtered read takes one more, to know that there are more
 }
 
 // add adds a copy of r.
@@ -169,6 +175,9 @@ func (c *collector) add(r codec.Stored) error {
 	}
 	if c.options.KeysOnly && c.options.SortTarget != pb.RangeRequest_VALUE {
 		r = r.WithoutValue()
+	}
+	if c.top != nil {
+		return c.top.add(r)
 	}
 	if size := c.frames.newBlockSize(r); size > 0 && c.options.Reserve != nil {
 		if err := c.options.Reserve(size); err != nil {
@@ -192,12 +201,15 @@ func (c *collector) result(rev int64) Result {
 	if o.CountOnly {
 		return res
 	}
-	if !o.sorted() {
-		res.Frames = c.frames.blocks
-	} else {
-		sortRecords(res.Records, o)
-	}
 	res.More = o.readLimit() > 0 && c.count > o.Limit
+	switch {
+	case c.top != nil:
+		res.Records, res.More = c.top.sorted(), c.top.cut
+	case o.sorted():
+		sortRecords(res.Records, o)
+	default:
+		res.Frames = c.frames.blocks
+	}
 	if o.Limit > 0 && int64(len(res.Records)) > o.Limit {
 		res.Records, res.More, res.Frames = res.Records[:o.Limit], true, nil
 	}
@@ -209,7 +221,9 @@ func (c *collector) result(rev int64) Result {
 	return res
 }
 
-func sortRecords(records []Record, o ReadOptions) {
+func sortRecords(records []Record, o ReadOptions) { slices.SortStableFunc(records, recordOrder(o)) }
+
+func recordOrder(o ReadOptions) func(a, b Record) int {
 	by := map[pb.RangeRequest_SortTarget]func(a, b Record) int{
 		pb.RangeRequest_KEY:     func(a, b Record) int { return bytes.Compare(a.Key(), b.Key()) },
 		pb.RangeRequest_VERSION: func(a, b Record) int { return cmp.Compare(a.Version(), b.Version()) },
@@ -218,13 +232,12 @@ func sortRecords(records []Record, o ReadOptions) {
 		pb.RangeRequest_VALUE:   func(a, b Record) int { return bytes.Compare(a.Value(), b.Value()) },
 	}[o.SortTarget]
 	if by == nil {
-		return // the API refuses unknown targets
+		return func(Record, Record) int { return 0 } // the API refuses unknown targets
 	}
-	order := 1
 	if o.SortOrder == pb.RangeRequest_DESCEND {
-		order = -1
+		return func(a, b Record) int { return by(b, a) }
 	}
-	slices.SortStableFunc(records, func(a, b Record) int { return order * by(a, b) })
+	return by
 }
 
 // Range reads keys. It fails with ErrCompacted or ErrFuture if the requested

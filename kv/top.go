@@ -1,0 +1,101 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import (
+	"bytes"
+	"cmp"
+	"container/heap"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
+)
+
+// topRecords keeps the first records in the order of a sorted read with a limit. Of equal ones,
+// those with lower keys come first in both directions, as after etcd's stable sort.
+type topRecords struct {
+	db      database
+	options ReadOptions
+	order   func(a, b Record) int
+
+	records []Record // once there are options.Limit, a heap with the last in order at its root
+	cut     bool     // there were more
+	buffer  []byte   // for values that are expanded to compare them
+
+	held, reserved int // bytes
+}
+
+// recordOverhead is about the memory of a kept record, beside its bytes.
+const recordOverhead = 64
+
+func newTopRecords(db database, o ReadOptions) *topRecords {
+	by := recordOrder(o)
+	order := func(a, b Record) int { return cmp.Or(by(a, b), bytes.Compare(a.Key(), b.Key())) }
+	return &topRecords{db: db, options: o, order: order}
+}
+
+// add copies a record if it is among the first so far.
+func (t *topRecords) add(r codec.Stored) error {
+	if int64(len(t.records)) < t.options.Limit {
+		kept, err := t.keep(r, nil)
+		if t.records = append(t.records, kept); err == nil && int64(len(t.records)) == t.options.Limit {
+			heap.Init(t)
+		}
+		return err
+	}
+	t.cut = true
+	compared, err := r.Head(), error(nil)
+	if t.options.SortTarget == pb.RangeRequest_VALUE {
+		compared, err = expandIn(t.db, &t.buffer, r)
+	}
+	if err != nil || t.order(compared, t.records[0]) > 0 {
+		return err
+	}
+	if t.records[0], err = t.keep(r, t.records[0]); err == nil {
+		heap.Fix(t, 0)
+	}
+	return err
+}
+
+// keep returns an expanded copy of r. It reuses the memory of the record that r replaces, if
+// that is about as large.
+func (t *topRecords) keep(r codec.Stored, replaced Record) (Record, error) {
+	into := replaced[:0]
+	if size := r.Size(); cap(into) < size || cap(into) > 2*size {
+		t.held += size - cap(into)
+		if err := t.reserve(t.held + (len(t.records)+1)*recordOverhead + cap(t.buffer)); err != nil {
+			return nil, err
+		}
+		into = make(Record, 0, size)
+	}
+	kept, err := r.AppendTo(into)
+	if err != nil {
+		return nil, t.db.ReadFailed(err)
+	}
+	return kept, nil
+}
+
+// reserve raises the reservation to a total, in steps that grow like the blocks of frames.
+func (t *topRecords) reserve(total int) error {
+	if total <= t.reserved || t.options.Reserve == nil {
+		return nil
+	}
+	step := max(total-t.reserved, min(t.reserved, maxBlock))
+	t.reserved += step
+	return t.options.Reserve(step)
+}
+
+func (t *topRecords) sorted() []Record {
+	slices.SortFunc(t.records, t.order)
+	return t.records
+}
+
+// These methods implement heap.Interface. The heap neither grows nor shrinks.
+
+func (t *topRecords) Len() int           { return len(t.records) }
+func (t *topRecords) Less(i, j int) bool { return t.order(t.records[i], t.records[j]) > 0 }
+func (t *topRecords) Swap(i, j int)      { t.records[i], t.records[j] = t.records[j], t.records[i] }
+func (t *topRecords) Push(any)           { panic("kv: the heap of a sorted read has a fixed size") }
+func (t *topRecords) Pop() any           { panic("kv: the heap of a sorted read has a fixed size") }
