@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/kv/internal/eventcache"
+	"github.com/cleatd/cleat/kv/internal/keyset"
 )
 
 // Batch collects the effects of whole log entries. Commit makes all of them
@@ -26,7 +27,7 @@ type Batch struct {
 	events      []eventcache.Event
 	compactions []*compaction
 	replayed    revision // the last change of Replay; zero without one
-	incomplete  bool     // the replayed history lacks changes
+	incomplete  bool     // the replayed history lacks changes, or the events are too many to cache
 	uncountable bool     // the events do not tell which keys were created and deleted
 	txns        int      // with more than one change or range, for the metrics
 	err         error    // the first disk error; Commit returns it
@@ -34,16 +35,28 @@ type Batch struct {
 	saved       int64    // see metaSaved
 	committed   bool
 
-	// deletedBytes estimates what Txn.DeleteKeys writes. largeBytes is the share of large
-	// deletes, which are not in batch.
-	deletedBytes, largeBytes int
+	// See largedelete.go.
+	arena             *keyset.Arena // nil before the first list of keys
+	deletedKeys       int64         // in all lists
+	deletedBytes      int           // about what they write
+	smallDeletedBytes int           // the part of that which is in batch
+	removed           *removedItems
 }
 
 // Revision returns the revision after the transactions so far.
 func (b *Batch) Revision() int64 { return b.revision }
 
 // Size returns about how many bytes the batch has written.
-func (b *Batch) Size() int { return b.batch.Len() + b.largeBytes }
+func (b *Batch) Size() int { return b.batch.Len() + b.largeBytes() }
+
+// largeBytes returns about how many bytes of its deletions bypass the memtable.
+func (b *Batch) largeBytes() int {
+	n := b.deletedBytes - b.smallDeletedBytes
+	if b.removed != nil {
+		n += b.removed.bytes
+	}
+	return n
+}
 
 // NewBatch starts a batch.
 func (s *Store) NewBatch() *Batch {
@@ -67,16 +80,20 @@ func (b *Batch) Upgrade() {
 // returns nil if the key is missing.
 func (b *Batch) Get(table byte, key []byte) ([]byte, error) {
 	b.store.batchSteps.Add(1)
+	key = tableKey(table, key)
+	if b.removed.contains(key) {
+		return nil, nil
+	}
 	var from pebble.Reader = b.store.db
 	if b.tables != nil {
 		from = b.tables
 	}
-	v, err := b.store.db.CopyValue(from.Get(tableKey(table, key)))
+	v, err := b.store.db.CopyValue(from.Get(key))
 	return v, b.keepError(err)
 }
 
-// Scan is [Store.Scan] including the batch's own writes. fn must not change the
-// batch.
+// Scan is [Store.Scan] including the batch's own writes. fn may delete the item that it
+// gets, and must not change the side tables otherwise.
 func (b *Batch) Scan(table byte, prefix []byte, fn func(key, value []byte) error) error {
 	return b.source().scan(table, prefix, func(key, value []byte) error {
 		b.store.batchSteps.Add(1)
@@ -86,12 +103,22 @@ func (b *Batch) Scan(table byte, prefix []byte, fn func(key, value []byte) error
 
 // Set stores a value in a side table.
 func (b *Batch) Set(table byte, key, value []byte) {
-	_ = b.keepError(b.tableWriter().Set(tableKey(table, key), value, nil)) // Commit returns it
+	key = tableKey(table, key)
+	b.removed.noteSet(key)
+	_ = b.keepError(b.tableWriter().Set(key, value, nil)) // Commit returns it
 }
 
 // Delete removes a key from a side table.
 func (b *Batch) Delete(table byte, key []byte) {
-	_ = b.keepError(b.tableWriter().Delete(tableKey(table, key), nil)) // Commit returns it
+	w, key := b.tableWriter(), tableKey(table, key)
+	if !b.deletesAreLarge() {
+		_ = b.keepError(w.Delete(key, nil)) // Commit returns it
+		return
+	}
+	if b.removed == nil {
+		b.removed = &removedItems{keys: b.keyArena().NewMap(), setAgain: make(map[string]bool)}
+	}
+	b.removed.add(key)
 }
 
 // tableWriter returns the indexed batch for side tables. Keys go to a plain
@@ -105,7 +132,9 @@ func (b *Batch) tableWriter() *pebble.Batch {
 }
 
 // source reads side tables, including the batch's own writes.
-func (b *Batch) source() source { return source{db: b.store.db, tables: b.tables, direct: true} }
+func (b *Batch) source() source {
+	return source{db: b.store.db, tables: b.tables, removed: b.removed, direct: true}
+}
 
 // keepError keeps the first error for Commit and returns err.
 func (b *Batch) keepError(err error) error {
@@ -201,7 +230,10 @@ func (b *Batch) Commit(applied uint64) error {
 }
 
 func (b *Batch) write() error {
-	if b.largeBytes > 0 {
+	if err := b.arenaError(); err != nil {
+		return err
+	}
+	if b.largeBytes() > 0 {
 		return b.ingest()
 	}
 	return b.store.db.Commit(b.batch)
@@ -260,6 +292,7 @@ func (b *Batch) Close() {
 	if !b.committed {
 		b.store.batchReader.discard()
 	}
+	b.closeArena()
 	_ = b.batch.Close() // frees memory only
 	_ = b.history.Close()
 	if b.tables != nil {

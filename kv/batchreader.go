@@ -29,7 +29,7 @@ type batchReader struct {
 	pending     map[string]codec.Versions
 	pendingKeys pendingKeys // of pending
 	mostPending int         // the most keys that this map has held
-	deletes     largeDeletes
+	deletes     *largeDeletes
 
 	// The last look-up of the open batch that reached committed data. A compare-and-swap repeats it.
 	lastKey  []byte // empty: none
@@ -130,22 +130,10 @@ func (b *batchReader) addPending(key []byte, v codec.Version) {
 	b.pending[string(key)] = p.With(v)
 }
 
-// addLargeDelete adds a version to the keys that are pending, so that those have all
-// versions from their first on.
-func (b *batchReader) addLargeDelete(d *largeDelete) {
-	for key := range d.keys.Within(everythingAndEmptyKey.interval()) {
-		b.store.batchSteps.Add(1)
-		if p, known := b.pending[string(key)]; known {
-			b.pending[string(key)] = p.With(codec.Version{Main: d.first.main})
-		}
-	}
-	b.deletes = append(b.deletes, d)
-}
-
 // committed moves the batch's versions to the record cache. After a large delete it empties
 // the cache instead.
 func (b *batchReader) committed() {
-	if len(b.deletes) > 0 {
+	if b.deletes != nil {
 		b.store.recordCache.Reset()
 	} else if len(b.pending) > 0 {
 		b.store.recordCache.AddCommitted(b.pending)
@@ -176,13 +164,9 @@ func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) erro
 	}
 	cursor := b.pendingKeys.from(r.Key, b.pending)
 	pending, more := cursor.next(r)
-	deletes := b.deletes.within(r)
-	// visit is called for each key once, with what is on disk.
+	// visit is called for each key once, with what is on disk or in a large delete.
 	visit := func(key []byte, newest int64, exists bool) error {
 		k := Visited{Key: key, Exists: exists, it: it}
-		if deleted := deletes.revisionOf(key); deleted != 0 {
-			k.Exists, newest = exists && main < deleted, deleted
-		}
 		if more && pending == string(key) {
 			p := b.pending[pending]
 			if v, found := p.At(main); found {
@@ -206,7 +190,7 @@ func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) erro
 		}
 		return nil
 	}
-	err = it.walkVersions(r, main, &b.store.batchSteps, func(key []byte, newest int64, exists bool) error {
+	err = b.deletes.walkVersions(it, r, main, &b.store.batchSteps, func(key []byte, newest int64, exists bool) error {
 		if err := flush(key); err != nil {
 			return err
 		}

@@ -38,7 +38,7 @@
 //	eventcache   the events of recent revisions
 //	countcache   the number of keys in large ranges
 //	codec        the encoding of records
-//	keyset       compact lists of keys
+//	keyset       compact lists of keys, which spill to a file
 //
 // This is an implementation package. The supported Go API is client, cleattest
 // and the protocols.

@@ -15,10 +15,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
 
 	"github.com/cleatd/cleat/kv/internal/engine"
+	"github.com/cleatd/cleat/kv/internal/keyset"
 	"github.com/cleatd/cleat/kv/internal/pebblefs"
 )
 
-// ingestDir is the directory below the store's own in which a commit builds tables.
+// ingestDir is the directory below the store's own in which a batch spills keys and builds tables.
 const ingestDir = "ingest"
 
 // ingest commits a batch with large deletes. It writes the whole batch into tables, which
@@ -35,7 +36,7 @@ func (b *Batch) ingest() (err error) {
 		return err
 	}
 	defer func() { _ = s.db.FS.RemoveAll(dir) }() // otherwise Open does
-	if err := cmp.Or(b.writeTables(w), w.Close()); err != nil {
+	if err := cmp.Or(b.writeTables(w), b.arenaError(), w.Close()); err != nil {
 		return err
 	}
 	return w.Ingest()
@@ -46,6 +47,7 @@ func (b *Batch) writeTables(w *engine.TableWriter) error {
 	if err != nil {
 		return err
 	}
+	points = slices.DeleteFunc(points, func(p pointWrite) bool { return p.key[0] == spaceTables && b.removed.contains(p.key) })
 	sources := []writeSource{func(next *pointWrite) bool {
 		if len(points) == 0 {
 			return false
@@ -53,21 +55,25 @@ func (b *Batch) writeTables(w *engine.TableWriter) error {
 		*next, points = points[0], points[1:]
 		return true
 	}}
-	for _, d := range b.store.batchReader.deletes {
-		sources = append(sources, d.writes(encodeTombstone), d.writes(encodeDeletion))
+	if deletes := b.store.batchReader.deletes; deletes != nil {
+		sources = append(sources, deletes.tombstones(), deletes.history())
 	}
+	if b.removed != nil {
+		sources = append(sources, b.removed.writes())
+	}
+	starts := slices.Sorted(maps.Keys(ranges))
 	for p := range mergeWrites(sources) {
 		b.store.batchSteps.Add(1)
-		if p.key[0] == spaceTables && len(ranges) > 0 {
+		if len(starts) > 0 && p.key[0] == spaceTables && string(p.key) >= starts[0] {
 			w.TableBytes = math.MaxUint64 // tables must not overlap
 		}
 		if err := w.Add(p.key, p.value, p.deletes); err != nil {
 			return err
 		}
 	}
-	// The last table has all writes to side tables. A range deletion there deletes only older
+	// The last table has all writes from the first range deletion on. Such a deletion deletes only older
 	// data, and none of that table's own keys.
-	for _, start := range slices.Sorted(maps.Keys(ranges)) {
+	for _, start := range starts {
 		if err := w.DeleteRange([]byte(start), ranges[start]); err != nil {
 			return err
 		}
@@ -114,25 +120,49 @@ func sortedWrites(b *pebble.Batch) (points []pointWrite, ranges map[string][]byt
 // writeSource replaces its last write by the next in key order, or returns false.
 type writeSource func(*pointWrite) bool
 
-// writes returns one write for each deleted key.
-func (d *largeDelete) writes(encode func(p *pointWrite, key []byte, at revision)) writeSource {
-	keys, at := d.keys.Reader(), d.first
+// tombstones returns the new version of each deleted key.
+func (l *largeDeletes) tombstones() writeSource {
+	keys := l.byKey.From(nil)
 	return func(p *pointWrite) bool {
 		if !keys.Next() {
 			return false
 		}
-		encode(p, keys.Key, at)
+		at := l.revisionAt(keys.Number)
+		p.key, p.value = appendVersionedKey(p.key[:0], keys.Key, encodeVersion(at.main, true)), appendVersionedValue(p.value[:0], at.sub, nil)
+		return true
+	}
+}
+
+// history returns the history entry of each deleted key.
+func (l *largeDeletes) history() writeSource {
+	var keys *keyset.Reader
+	var at revision
+	rest := l.all
+	return func(p *pointWrite) bool {
+		for keys == nil || !keys.Next() {
+			if len(rest) == 0 {
+				return false
+			}
+			keys, at, rest = rest[0].keys.Reader(), rest[0].first, rest[1:]
+		}
+		p.key, p.value = appendHistoryKey(p.key[:0], at), historyEntry{key: keys.Key, deleted: true}.appendTo(p.value[:0])
 		at.sub++
 		return true
 	}
 }
 
-func encodeTombstone(p *pointWrite, key []byte, at revision) {
-	p.key, p.value = appendVersionedKey(p.key[:0], key, encodeVersion(at.main, true)), appendVersionedValue(p.value[:0], at.sub, nil)
-}
-
-func encodeDeletion(p *pointWrite, key []byte, at revision) {
-	p.key, p.value = appendHistoryKey(p.key[:0], at), historyEntry{key: key, deleted: true}.appendTo(p.value[:0])
+// writes returns the deletion of each item.
+func (r *removedItems) writes() writeSource {
+	keys := r.keys.From(nil)
+	return func(p *pointWrite) bool {
+		for keys.Next() {
+			if !r.setAgain[string(keys.Key)] {
+				p.key, p.deletes = keys.Key, true
+				return true
+			}
+		}
+		return false
+	}
 }
 
 // mergeWrites yields the writes of all sources in key order. Each is valid until the next.

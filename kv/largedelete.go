@@ -3,91 +3,285 @@
 package kv
 
 import (
-	"slices"
+	"bytes"
+	"fmt"
+	"iter"
+	"math"
+	"sort"
+	"sync/atomic"
 
-	"github.com/cleatd/cleat/internal/keyrange"
 	"github.com/cleatd/cleat/kv/internal/eventcache"
 	"github.com/cleatd/cleat/kv/internal/keyset"
+	"github.com/cleatd/cleat/kv/internal/pebblefs"
 )
 
-// largeDelete is a deletion of so many keys that it has one entry, instead of one for each
-// key, in the batch, in its reader and in the event cache. Commit writes its tombstones
-// straight to tables (see ingest.go). Reads and stored data are the same as after a small one.
+// A deleted key takes about 1 KB in a batch, its reader and the event cache, and one log entry
+// can delete every key. So once the deletions of a batch reach Options.LargeDeleteBytes
+// together, they are large deletes: lists of keys in an arena, which spills to a file beyond
+// its limit. Commit writes their tombstones straight to tables (see ingest.go). Reads and
+// stored data are the same either way.
+//
+// Keys that the batch puts are never part of a large delete. Their number is limited by the
+// size of the log entries. So each key is in at most one list, and all its pending versions
+// are newer.
+
+// largeDelete is a list of keys that are deleted with consecutive sub-revisions.
 type largeDelete struct {
-	first revision // of the first key; the others have the next sub-revisions
-	keys  keyset.List
+	first  revision // of the first key
+	keys   *keyset.List
+	number int64 // of the first key in keys; the others have the next ones
 }
 
-const (
-	// tombstoneOverhead is about what a deletion writes, beside its key twice.
-	tombstoneOverhead = 40
-	// Several deletions of a batch count together, if each has at least this fraction of
-	// Options.LargeDeleteBytes. Reads of the batch search each one.
-	leastLargeDeleteShare = 16
-)
+// largeDeletes are those of one batch. Nil means none.
+type largeDeletes struct {
+	all   []largeDelete // oldest first
+	byKey *keyset.Map
+}
+
+// tombstoneOverhead is about what a deletion writes, beside its key twice.
+const tombstoneOverhead = 40
+
+func tombstoneBytes(key []byte) int { return 2*len(key) + tombstoneOverhead }
 
 // DeleteKeys is [Txn.Delete] for a caller that needs only the number of keys, and their
-// leases. A large range takes less memory than its keys have bytes. detach is called for each
-// key with a lease; it must not keep the key, and may use only the batch's side tables.
+// leases. Its memory is limited, whatever the range. detach is called for each key with a
+// lease; it must not keep the key, and may use only the batch's side tables.
 func (t *Txn) DeleteKeys(r Range, detach func(key []byte, lease int64)) (deleted int) {
-	b := t.batch
-	d, size := &largeDelete{first: revision{t.base + 1, t.sub}}, 0
+	b, d := t.batch, deletion{txn: t}
 	err := b.store.batchReader.walk(r, t.Revision(), b.compacted, func(k Visited) error {
 		if !k.Exists {
 			return nil
 		}
+		d.add(k.Key)
 		lease, err := k.lease()
 		if lease != 0 {
 			detach(k.Key, lease)
 		}
-		d.keys.Add(k.Key)
-		size += 2*len(k.Key) + tombstoneOverhead
 		return err
 	})
 	if b.keepError(err) != nil { // Commit returns it
 		return 0
 	}
-	if b.deletedBytes += size; t.isLarge(size) {
-		t.writeLarge(d)
-		b.largeBytes += size
-		return d.keys.Len()
-	}
-	t.reserve(d.keys.Len())
-	for key := range d.keys.Within(r.interval()) {
-		t.write(key, nil, nil)
-	}
-	return d.keys.Len()
+	return d.write()
 }
 
-// isLarge reports whether a delete of this size bypasses the memtable. None does while the
-// store is salvaged, because an ingestion reads the existing tables, which may be corrupt.
-func (t *Txn) isLarge(size int) bool {
-	s := t.batch.store
-	return t.batch.deletedBytes >= s.largeDeleteBytes && size > s.largeDeleteBytes/leastLargeDeleteShare && t.changed == nil && !s.Salvaging()
-}
-
-func (t *Txn) writeLarge(d *largeDelete) {
-	b := t.batch
-	b.store.batchReader.addLargeDelete(d)
-	event := eventcache.NewEvent(d.keys.Last(), d.first.main, true, nil)
-	event.Large = &d.keys
-	b.events, b.uncountable = append(b.events, event), true
-	t.sub += uint32(d.keys.Len())
-}
-
-// largeDeletes are those of one batch, oldest first.
-type largeDeletes []*largeDelete
-
-// revisionOf returns the first revision at which they delete a key, or zero.
-func (all largeDeletes) revisionOf(key []byte) int64 {
-	for _, d := range all {
-		if d.keys.Overlaps(keyrange.Of(key, nil)) {
-			return d.first.main
+// DeleteEach deletes those of the keys that exist, with the limited memory of [Txn.DeleteKeys].
+// keys must ascend. It may reuse their memory, and may use only the batch's side tables.
+func (t *Txn) DeleteEach(keys iter.Seq[[]byte]) (deleted int) {
+	d := deletion{txn: t}
+	for key := range keys {
+		if t.latest(key, true) != nil {
+			d.add(key)
 		}
 	}
-	return 0
+	return d.write()
 }
 
-func (all largeDeletes) within(r Range) largeDeletes {
-	return slices.DeleteFunc(slices.Clone(all), func(d *largeDelete) bool { return !d.keys.Overlaps(r.interval()) })
+// deletion collects ascending keys, because only their total tells how to write them.
+type deletion struct {
+	txn   *Txn
+	parts []deletedPart
+}
+
+// deletedPart is a list, or one key that the batch puts.
+type deletedPart struct {
+	largeDelete
+	put []byte
+}
+
+func (d *deletion) add(key []byte) {
+	b := d.txn.batch
+	if b.store.batchReader.isPending(key) || d.txn.mayRepeat(key) {
+		d.seal()
+		d.parts = append(d.parts, deletedPart{put: bytes.Clone(key)})
+		return
+	}
+	if n := len(d.parts); n == 0 || d.parts[n-1].keys == nil {
+		d.parts = append(d.parts, deletedPart{largeDelete: b.newDelete()})
+	}
+	b.addDeleted(d.parts[len(d.parts)-1].keys, key)
+}
+
+func (d *deletion) seal() {
+	if n := len(d.parts); n > 0 && d.parts[n-1].keys != nil {
+		d.parts[n-1].keys.Seal()
+	}
+}
+
+func (d *deletion) write() (deleted int) {
+	d.seal()
+	t := d.txn
+	for _, p := range d.parts {
+		if p.keys == nil {
+			t.write(p.put, nil, nil)
+			deleted++
+			continue
+		}
+		p.first = revision{t.base + 1, t.sub}
+		t.sub, deleted = t.sub+uint32(p.keys.Len()), deleted+p.keys.Len()
+		t.batch.writeDelete(p.largeDelete)
+	}
+	return deleted
+}
+
+// isPending reports whether the open batch has written a key, other than by a large delete.
+func (b *batchReader) isPending(key []byte) bool {
+	_, known := b.pending[string(key)]
+	return known
+}
+
+// newDelete begins a list. It is complete before the next begins.
+func (b *Batch) newDelete() largeDelete {
+	return largeDelete{keys: b.keyArena().NewList(), number: b.deletedKeys}
+}
+
+func (b *Batch) addDeleted(to *keyset.List, key []byte) {
+	to.Add(key, b.deletedKeys)
+	b.deletedKeys++
+	b.deletedBytes += tombstoneBytes(key)
+}
+
+// deletesAreLarge reports whether the batch's deletions bypass the memtable from now on. None
+// does while the store is salvaged, because an ingestion reads the existing tables, which may
+// be corrupt.
+func (b *Batch) deletesAreLarge() bool {
+	return b.deletedBytes >= b.store.largeDeleteBytes && !b.store.Salvaging()
+}
+
+// writeDelete deletes the keys of a sealed list.
+func (b *Batch) writeDelete(d largeDelete) {
+	if !b.deletesAreLarge() {
+		b.reserve(d.keys.Len())
+		for keys, at := d.keys.Reader(), d.first; keys.Next(); at.sub++ {
+			b.addChange(at, historyEntry{key: keys.Key, deleted: true}, nil)
+			b.smallDeletedBytes += tombstoneBytes(keys.Key)
+		}
+		d.keys.Release()
+		return
+	}
+	reader := b.store.batchReader
+	if reader.deletes == nil {
+		reader.deletes = &largeDeletes{byKey: b.arena.NewMap()}
+	}
+	reader.deletes.all = append(reader.deletes.all, d)
+	reader.deletes.byKey.AddList(d.keys)
+	event := eventcache.NewEvent(d.keys.Last(), d.first.main, true, nil)
+	event.Large = d.keys
+	b.events, b.uncountable = append(b.events, event), true
+	b.incomplete = b.incomplete || !d.keys.InMemory() // watchers read the history instead
+}
+
+// spillFile is the name of the arena's file in ingestDir.
+const spillFile = "keys"
+
+func (b *Batch) keyArena() *keyset.Arena {
+	if b.arena != nil {
+		return b.arena
+	}
+	db, limit := b.store.db, b.store.arenaBytes
+	if b.store.Salvaging() {
+		limit = math.MaxInt
+	}
+	b.arena = keyset.NewArena(limit, func() (keyset.File, error) {
+		if err := db.FS.MkdirAll(db.Path(ingestDir), 0o700); err != nil {
+			return nil, err
+		}
+		return db.FS.Create(db.FS.PathJoin(db.Path(ingestDir), spillFile), pebblefs.CommitCategory)
+	})
+	return b.arena
+}
+
+// arenaError returns the first error of the arena's file. The batch may then lack deletions.
+func (b *Batch) arenaError() error {
+	if b.arena == nil || b.arena.Err() == nil {
+		return nil
+	}
+	return fmt.Errorf("kv: spill deleted keys: %w", b.arena.Err())
+}
+
+func (b *Batch) closeArena() {
+	if b.arena != nil && b.arena.Spilled() {
+		_ = b.arena.Close()                                     // nothing is read from it any more
+		_ = b.store.db.FS.RemoveAll(b.store.db.Path(ingestDir)) // otherwise Open does
+	}
+	b.arena = nil
+}
+
+// revisionOf returns the revision at which they delete a key, or zero.
+func (l *largeDeletes) revisionOf(key []byte) int64 {
+	if l == nil {
+		return 0
+	}
+	number, found := l.byKey.Get(key)
+	if !found {
+		return 0
+	}
+	return l.revisionAt(number).main
+}
+
+func (l *largeDeletes) revisionAt(number int64) revision {
+	d := l.all[sort.Search(len(l.all), func(i int) bool { return l.all[i].number > number })-1]
+	return revision{d.first.main, d.first.sub + uint32(number-d.number)}
+}
+
+// walkVersions is [diskIter.walkVersions] with their tombstones. It includes keys that have
+// no version on disk, which a replayed history may delete.
+func (l *largeDeletes) walkVersions(it diskIter, r Range, main int64, steps *atomic.Uint64,
+	fn func(key []byte, newest int64, exists bool) error) error {
+	if l == nil {
+		return it.walkVersions(r, main, steps, fn)
+	}
+	keys, deleted := r.interval(), l.byKey.From(r.Key)
+	more := deleted.Next()
+	// flush visits the deleted keys for which before is true.
+	flush := func(before func(key []byte) bool) error {
+		for ; more && before(deleted.Key); more = deleted.Next() {
+			if err := fn(deleted.Key, l.revisionAt(deleted.Number).main, false); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	err := it.walkVersions(r, main, steps, func(key []byte, newest int64, exists bool) error {
+		if err := flush(func(k []byte) bool { return bytes.Compare(k, key) < 0 }); err != nil {
+			return err
+		}
+		if more && bytes.Equal(deleted.Key, key) {
+			newest = l.revisionAt(deleted.Number).main
+			exists, more = exists && main < newest, deleted.Next()
+		}
+		return fn(key, newest, exists)
+	})
+	if err != nil {
+		return err
+	}
+	return flush(keys.Contains)
+}
+
+// removedItems are the items of side tables that a batch deletes once its deletions are large,
+// by their keys in Pebble. They override what the batch has written before. Nil means none.
+type removedItems struct {
+	keys     *keyset.Map
+	setAgain map[string]bool // those of keys that were set afterwards
+	bytes    int             // about what they write
+}
+
+func (r *removedItems) add(key []byte) {
+	r.keys.Add(key)
+	delete(r.setAgain, string(key))
+	r.bytes += len(key) + tombstoneOverhead/2
+}
+
+func (r *removedItems) noteSet(key []byte) {
+	if r.contains(key) {
+		r.setAgain[string(key)] = true
+	}
+}
+
+func (r *removedItems) contains(key []byte) bool {
+	if r == nil {
+		return false
+	}
+	_, found := r.keys.Get(key)
+	return found && !r.setAgain[string(key)]
 }

@@ -4,12 +4,14 @@ package kv
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
 	"reflect"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -37,7 +39,32 @@ func mixedBatch(t *testing.T, s *Store, seed uint64) (read []string) {
 			b.DeleteBefore(table, slices.MinFunc([][]byte{key(), key(), key()}, bytes.Compare))
 		case n < 6:
 			read = append(read, visitAll(t, txn.Visit, Range{Key: key(), End: key()}, txn.Revision()-random.Int64N(300))...)
-		case n < 40:
+		case n < 8:
+			read = append(read, fmt.Sprint(txn.DeleteEach(func(remove func([]byte) bool) {
+				_ = b.Scan(table, key()[:3], func(key, _ []byte) error { // Commit returns the error
+					remove(key)
+					b.Delete(table, key)
+					return nil
+				})
+			})))
+		case n < 10:
+			a, z := key(), key()
+			txn.AllowRepeatsOf(func(key []byte) bool { return bytes.Equal(key, a) || bytes.Equal(key, z) })
+			txn.Put(a, key(), 0)
+			read = append(read, fmt.Sprint(txn.DeleteKeys(Range{Key: key(), End: key()}, func([]byte, int64) {})))
+			txn.Put(z, key(), 0)
+		case n < 12:
+			txn.End()
+			read = append(read, replayDeletions(b, random, key)...)
+			continue
+		case n < 22:
+			value, _ := b.Get(table, key()) // Commit returns the errors
+			first, _ := b.First(table, key(), []byte("l"))
+			before, from, _ := b.Around(table, key())
+			read = append(read, fmt.Sprint(value, first, before, from))
+		case n < 25:
+			b.Delete(table, key())
+		case n < 50:
 			b.Set(table, key(), fmt.Append(nil, random.Uint64(), random.Uint64()))
 		default:
 			read = append(read, fmt.Sprint(txn.Put(key(), key(), random.Int64N(2)).ModRevision()))
@@ -50,10 +77,29 @@ func mixedBatch(t *testing.T, s *Store, seed uint64) (read []string) {
 	return read
 }
 
+// replayDeletions replays a revision with mostly ascending keys, some of which do not exist.
+func replayDeletions(b *Batch, random *rand.Rand, key func() []byte) (read []string) {
+	keys := [][]byte{key(), key(), key(), key(), key(), key(), key(), key()}
+	slices.SortFunc(keys[:6], bytes.Compare)
+	var changes []Change
+	for i, k := range keys {
+		c := Change{Main: b.Revision() + 1, Sub: uint32(i + i/5*random.IntN(2)*i), Key: k, Deleted: random.IntN(8) > 0}
+		if !c.Deleted {
+			c.Record = NewRecord(k, nil, c.Main, c.Main, 1, 0)
+		}
+		if !slices.ContainsFunc(changes, func(other Change) bool { return bytes.Equal(other.Key, k) }) {
+			changes = append(changes, c)
+		}
+	}
+	replayed := b.ReplayAll(slices.Values(changes), func(_ Change, previous Record) { read = append(read, fmt.Sprint(previous)) })
+	return append(read, fmt.Sprint(replayed))
+}
+
 func TestLargeDelete_ReadsAndStoresTheSameAsASmallOne(t *testing.T) {
 	small, large := newStore(t), newStore(t)
 	large.largeDeleteBytes, large.db.Options.TargetFileSizes[0] = 1, 1<<10
 	for seed := range uint64(12) {
+		large.largeDeleteBytes, large.arenaBytes = 1+int(seed%2)*1000, int(seed%3)*300
 		if got, want := mixedBatch(t, large, seed), mixedBatch(t, small, seed); !slices.Equal(got, want) {
 			t.Fatalf("batch %d has read %q, want %q", seed, got, want)
 		}
@@ -90,7 +136,7 @@ func TestLargeDelete_IsAtomicAtEveryCrash(t *testing.T) {
 		}
 		return nil
 	})))
-	s.largeDeleteBytes, s.db.Options.TargetFileSizes[0] = 1, 4<<10
+	s.largeDeleteBytes, s.arenaBytes, s.db.Options.TargetFileSizes[0] = 1, 0, 4<<10
 	states := map[int64][]byte{}
 	putNumbered(t, s, keys)
 	states[s.Revision()] = checkpointOf(t, s)
@@ -147,6 +193,33 @@ func TestLargeDelete_HoldsLessThanItsKeys(t *testing.T) {
 	got := newHistoryChecksum()
 	if _, err := s.changes.hashEntries(&got, s.Revision(), s.Revision()); n != keys || got != want || err != nil {
 		t.Errorf("%d events; their hash on disk is %v, want %v: %v", n, got, want, err)
+	}
+}
+
+func TestLargeDelete_FailsWithItsSpillFile(t *testing.T) {
+	for name, kind := range map[string]errorfs.OpKind{"create": errorfs.OpCreate, "write": errorfs.OpFileWriteAt, "read": errorfs.OpFileReadAt} {
+		t.Run(name, func(t *testing.T) {
+			s, err := Open(Options{Dir: "store", LargeDeleteBytes: 1, FS: errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+				if op.Kind == kind && strings.HasSuffix(op.Path, spillFile) {
+					return errorfs.ErrInjected
+				}
+				return nil
+			}))})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer s.Close()
+			s.arenaBytes = 0
+			putNumbered(t, s, 10)
+			before, b := s.Revision(), s.NewBatch()
+			defer b.Close()
+			txn := b.Begin()
+			txn.DeleteKeys(everything, nil)
+			txn.End()
+			if err := b.Commit(2); !errors.Is(err, errorfs.ErrInjected) || s.Revision() != before {
+				t.Errorf("the commit has raised revision %d to %d: %v", before, s.Revision(), err)
+			}
+		})
 	}
 }
 

@@ -51,19 +51,21 @@ func (p *pair) someRange() Range {
 // write commits a batch of a few transactions and compares what they read.
 func (p *pair) write() {
 	p.store.largeDeleteBytes = 1 + p.rand.IntN(400)
+	p.store.arenaBytes = []int{0, 20, 1 << 20}[p.rand.IntN(3)]
 	b := p.store.NewBatch()
 	defer b.Close()
 	for range 1 + p.rand.IntN(4) {
 		txn := b.Begin()
 		touched := make(map[string]bool)
 		repeats := p.rand.IntN(4) == 0
+		put := func(key []byte) bool { return !repeats || key[1]%2 == 0 }
 		if repeats {
-			txn.AllowRepeats()
+			txn.AllowRepeatsOf(put)
 		}
 		for range p.rand.IntN(5) {
 			switch key := p.key(); p.rand.IntN(4) {
 			case 0, 1:
-				if touched[key] && !repeats {
+				if touched[key] && !repeats || !put([]byte(key)) {
 					continue
 				}
 				touched[key] = true
@@ -108,7 +110,9 @@ func (p *pair) deleteRange(txn *Txn, touched map[string]bool, repeats bool) {
 			return
 		}
 	}
-	if p.rand.IntN(3) > 0 {
+	if n := p.rand.IntN(4); n == 0 {
+		doomed = p.deleteEach(txn, doomed)
+	} else if n > 1 {
 		p.deleteKeys(txn, r, doomed)
 	} else if removed := txn.Delete(r, true); fmt.Sprintf("%x", removed) != fmt.Sprintf("%x", doomed) {
 		p.t.Fatalf("delete %q removed %q, want %q", r, removed, doomed)
@@ -129,6 +133,20 @@ func (p *pair) deleteKeys(txn *Txn, r Range, doomed []Record) {
 	if n := txn.DeleteKeys(r, func(key []byte, lease int64) { got[string(key)] = lease }); n != len(doomed) || !maps.Equal(got, want) {
 		p.t.Fatalf("delete %q removed %d keys with the leases %v, want %d and %v", r, n, got, len(doomed), want)
 	}
+}
+
+// deleteEach deletes and returns some of the records. It also names keys that do not exist.
+func (p *pair) deleteEach(txn *Txn, records []Record) (doomed []Record) {
+	var keys [][]byte
+	for _, record := range records {
+		if p.rand.IntN(2) == 0 {
+			doomed, keys = append(doomed, record), append(keys, record.Key(), fmt.Appendf(nil, "%s-missing", record.Key()))
+		}
+	}
+	if n := txn.DeleteEach(slices.Values(keys)); n != len(doomed) {
+		p.t.Fatalf("deleting %q removed %d keys, want %d", keys, n, len(doomed))
+	}
+	return doomed
 }
 
 func (p *pair) save() {

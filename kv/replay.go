@@ -3,8 +3,11 @@
 package kv
 
 import (
+	"bytes"
+	"iter"
+	"slices"
+
 	"github.com/cleatd/cleat/kv/internal/codec"
-	"github.com/cleatd/cleat/kv/internal/eventcache"
 )
 
 // Replay adds a change from another store, with the revisions that it has there.
@@ -15,30 +18,83 @@ import (
 // As with a [Loader], compacted changes may be missing, and an empty key with an
 // empty record is a revision without changes.
 func (b *Batch) Replay(c Change) (previous Record, replayed bool) {
-	if at := (revision{c.Main, c.Sub}); c.Main < b.revision || c.Main == b.revision && (b.replayed.main != c.Main || at.sub <= b.replayed.sub) {
-		return nil, false
+	replayed = b.ReplayAll(slices.Values([]Change{c}), func(_ Change, replaced Record) { previous = replaced })
+	return previous, replayed
+}
+
+// ReplayAll is [Batch.Replay] for many changes, with the limited memory of [Txn.DeleteKeys]
+// for deletions. It calls each with every change and the record that it replaces, and stops
+// at the first change that is out of order. changes may reuse the memory of keys. Both may
+// use only the batch's side tables.
+func (b *Batch) ReplayAll(changes iter.Seq[Change], each func(c Change, previous Record)) (replayed bool) {
+	r := replayer{batch: b}
+	defer r.endDelete()
+	for c := range changes {
+		if c.Main < b.revision || c.Main == b.revision && (b.replayed.main != c.Main || c.Sub <= b.replayed.sub) {
+			return false
+		}
+		previous, err := r.add(c)
+		if b.keepError(err) != nil { // Commit returns it
+			break
+		}
+		each(c, previous)
 	}
-	replaced, err := b.store.batchReader.latest(c.Key, false)
+	return true
+}
+
+// replayer collects consecutive deletions of ascending keys in lists.
+type replayer struct {
+	batch *Batch
+	open  largeDelete // without keys if there is none
+}
+
+func (r *replayer) add(c Change) (previous Record, err error) {
+	b, at := r.batch, revision{c.Main, c.Sub}
+	next := at == revision{b.replayed.main, b.replayed.sub + 1}
+	if r.open.keys != nil && (!c.Deleted || !next || bytes.Compare(c.Key, r.open.keys.Last()) <= 0) {
+		r.endDelete() // so that latest sees it
+	}
+	reader := b.store.batchReader
+	replaced, err := reader.latest(c.Key, false)
 	if err == nil {
 		previous, err = expand(b.store.db, replaced)
 	}
 	if err != nil {
-		_ = b.keepError(err) // Commit returns it
-		return nil, true
+		return nil, err
 	}
-	record := codec.Stored(c.Record)
+	if c.Deleted && len(c.Key) > 0 && !reader.isPending(c.Key) && reader.deletes.revisionOf(c.Key) == 0 {
+		if r.open.keys == nil {
+			r.open = b.newDelete()
+			r.open.first = at
+		}
+		b.addDeleted(r.open.keys, c.Key)
+	} else {
+		r.endDelete()
+		r.write(c)
+	}
+	follows := c.Main == b.revision+1 && c.Sub == 0 || c.Main == b.revision && c.Sub == b.replayed.sub+1
+	b.incomplete = b.incomplete || !follows
+	b.replayed, b.revision, b.uncountable = at, c.Main, true
+	return previous, nil
+}
+
+func (r *replayer) write(c Change) {
+	b, record := r.batch, codec.Stored(c.Record)
 	if c.Deleted {
 		record = nil
 	}
-	b.storeVersion(revision{c.Main, c.Sub}, historyEntry{key: c.Key, deleted: c.Deleted}, record)
-	b.store.batchReader.addPending(c.Key, codec.Version{Main: c.Main, Record: record})
-	follows := c.Main == b.revision+1 && c.Sub == 0 || c.Main == b.revision && c.Sub == b.replayed.sub+1
-	b.incomplete = b.incomplete || !follows
-	if len(c.Key) > 0 {
-		b.events = append(b.events, eventcache.NewEvent(c.Key, c.Main, c.Deleted, record))
+	b.addChange(revision{c.Main, c.Sub}, historyEntry{key: c.Key, deleted: c.Deleted}, record)
+	if len(c.Key) == 0 { // a revision without changes has no event
+		b.events = b.events[:len(b.events)-1]
 	}
-	b.replayed, b.revision, b.uncountable = revision{c.Main, c.Sub}, c.Main, true
-	return previous, true
+}
+
+func (r *replayer) endDelete() {
+	if r.open.keys != nil {
+		r.open.keys.Seal()
+		r.batch.writeDelete(r.open)
+		r.open = largeDelete{}
+	}
 }
 
 // MarkIncomplete notes that the replayed history lacks changes, which the revisions

@@ -13,10 +13,11 @@ import (
 
 // source is the data that a read sees. With only db set, that is the newest commit.
 type source struct {
-	db     database
-	view   *pebble.Iterator // if set, the read sees what this iterator sees
-	tables *pebble.Batch    // if set, the read includes this batch's writes
-	direct bool             // the read takes no lock; only for a batch, which never overlaps an installation
+	db      database
+	view    *pebble.Iterator // if set, the read sees what this iterator sees
+	tables  *pebble.Batch    // if set, the read includes this batch's writes
+	removed *removedItems    // and leaves out these; only with tables
+	direct  bool             // the read takes no lock; only for a batch, which never overlaps an installation
 }
 
 func (src source) newIter(o *pebble.IterOptions) (it diskIter, err error) {
@@ -24,6 +25,9 @@ func (src source) newIter(o *pebble.IterOptions) (it diskIter, err error) {
 	case src.view != nil:
 		it.Iterator, err = src.view.Clone(pebble.CloneOptions{IterOptions: o})
 	case src.tables != nil:
+		if src.removed != nil {
+			o.SkipPoint = src.removed.contains
+		}
 		it.Iterator, err = src.tables.NewIter(o)
 	case src.direct:
 		it.Iterator, err = src.db.NewIter(o)

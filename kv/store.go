@@ -49,7 +49,7 @@ type Options struct {
 	ValueSeparationBytes int   // records of at least this size are stored in blob files; zero: 256
 	EventCacheBytes      int   // size of the cache of recent events; zero: 16 MiB
 	RecordCacheBytes     int64 // size to which the cache of records may grow; zero: 64 MiB
-	LargeDeleteBytes     int   // range deletes that write this much bypass the memtable; zero: an eighth of that
+	LargeDeleteBytes     int   // the deletions of a batch that write this much bypass the memtable; zero: an eighth of that
 
 	Space Space // until SetSpace; Pebble may compact before Open returns
 
@@ -93,6 +93,7 @@ type Store struct {
 	rangeCounts *countcache.Cache
 
 	largeDeleteBytes int
+	arenaBytes       int   // the memory of a batch's lists of deleted keys
 	metaError        error // see Salvage
 
 	// Written only by Commit, in this order: data, recordCache, compacted,
@@ -134,6 +135,7 @@ func Open(o Options) (*Store, error) {
 		return nil, fmt.Errorf("open the store in %s: %w", o.Dir, err)
 	}
 	s.largeDeleteBytes = cmp.Or(o.LargeDeleteBytes, int(s.db.Options.MemTableSize/8))
+	s.arenaBytes = 2 * int(s.db.Options.MemTableSize)
 	s.batchReader = newBatchReader(s)
 	s.events = eventcache.New(cmp.Or(o.EventCacheBytes, 16<<20), s.revision.Load()+1)
 	s.rangeCounts = countcache.New(s.events)

@@ -3,6 +3,7 @@
 package kv
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/cleatd/cleat/internal/compressed"
@@ -20,9 +21,14 @@ type Txn struct {
 
 	ranges int
 
-	// changed has, after AllowRepeats, the index in batch.events of each key's
-	// change. End writes these changes.
-	changed map[string]int
+	repeated func(key []byte) bool // see AllowRepeatsOf; nil: no key
+	changed  map[string]lastChange // of the repeated keys; End writes them
+}
+
+// lastChange is the place of a key that a transaction may change again.
+type lastChange struct {
+	event int // in batch.events
+	sub   uint32
 }
 
 // Begin starts a transaction; End ends it.
@@ -31,7 +37,15 @@ func (b *Batch) Begin() *Txn { return &Txn{batch: b, base: b.revision} }
 // AllowRepeats lets the transaction change a key several times; it is called
 // before the first change. A key has one version at a revision, so only its last
 // change is stored and reported to watchers, in the place of the first.
-func (t *Txn) AllowRepeats() { t.changed = make(map[string]int) }
+func (t *Txn) AllowRepeats() { t.AllowRepeatsOf(func([]byte) bool { return true }) }
+
+// AllowRepeatsOf is [Txn.AllowRepeats] for the keys that the transaction may put, for which
+// put is true. The other keys can be part of a large delete.
+func (t *Txn) AllowRepeatsOf(put func(key []byte) bool) {
+	t.repeated, t.changed = put, make(map[string]lastChange)
+}
+
+func (t *Txn) mayRepeat(key []byte) bool { return t.repeated != nil && t.repeated(key) }
 
 // Revision returns the revision for the response header: the new one if the
 // transaction has changed something, otherwise the current one.
@@ -48,9 +62,10 @@ func (t *Txn) Compacted() int64 { return t.batch.compacted }
 // End closes the transaction and returns Revision.
 func (t *Txn) End() int64 {
 	if t.changed != nil {
-		for sub, e := range t.batch.events[len(t.batch.events)-len(t.changed):] {
+		for _, c := range slices.SortedFunc(maps.Values(t.changed), func(a, b lastChange) int { return a.event - b.event }) {
+			e := t.batch.events[c.event]
 			entry := historyEntry{key: e.Record.Head().Key(), deleted: e.Deleted} // version 1 may replace a record here
-			t.batch.storeVersion(revision{t.base + 1, uint32(sub)}, entry, e.Record)
+			t.batch.storeVersion(revision{t.base + 1, c.sub}, entry, e.Record)
 		}
 	}
 	t.batch.revision = t.Revision()
@@ -142,7 +157,7 @@ func (t *Txn) Delete(r Range, values bool) (removed []Record) {
 			removed = append(removed, copied)
 			return nil
 		})) // Commit returns it
-		t.reserve(len(removed))
+		t.batch.reserve(len(removed))
 	}
 	for _, record := range removed {
 		t.write(record.Key(), nil, nil)
@@ -151,29 +166,36 @@ func (t *Txn) Delete(r Range, values bool) (removed []Record) {
 }
 
 // reserve makes room for many changes.
-func (t *Txn) reserve(changes int) {
-	t.batch.store.batchReader.reserve(changes)
-	t.batch.events = slices.Grow(t.batch.events, changes)
+func (b *Batch) reserve(changes int) {
+	b.store.batchReader.reserve(changes)
+	b.events = slices.Grow(b.events, changes)
 }
 
 // write adds a new version of a key; a nil record deletes it. A put passes the record
 // that it replaces, if there is one, with or without its value.
 func (t *Txn) write(key []byte, record, replaced codec.Stored) {
-	b := t.batch
-	deleted := record == nil
+	b, deleted := t.batch, record == nil
+	if !t.mayRepeat(key) {
+		b.addChange(revision{t.base + 1, t.sub}, historyEntry{key: key, deleted: deleted, created: !deleted && replaced == nil}, record)
+		t.sub++
+		return
+	}
 	event := eventcache.NewEvent(key, t.base+1, deleted, record)
 	b.store.batchReader.addPending(key, codec.Version{Main: t.base + 1, Record: record})
-	if t.changed == nil {
-		entry := historyEntry{key: key, deleted: deleted, created: !deleted && replaced == nil}
-		b.storeVersion(revision{t.base + 1, t.sub}, entry, record)
-	} else if i, repeated := t.changed[string(key)]; repeated {
-		b.events[i], b.uncountable = event, true
+	if c, repeated := t.changed[string(key)]; repeated {
+		b.events[c.event], b.uncountable = event, true
 		return
-	} else {
-		t.changed[string(key)] = len(b.events)
 	}
+	t.changed[string(key)] = lastChange{len(b.events), t.sub}
 	b.events = append(b.events, event)
 	t.sub++
+}
+
+// addChange stores a version, and shows it to the batch's reads and to watchers.
+func (b *Batch) addChange(at revision, entry historyEntry, record codec.Stored) {
+	b.store.batchReader.addPending(entry.key, codec.Version{Main: at.main, Record: record})
+	b.storeVersion(at, entry, record)
+	b.events = append(b.events, eventcache.NewEvent(entry.key, at.main, entry.deleted, record))
 }
 
 // maxHistoryApart limits what Commit copies, in bytes: a batch may delete millions of

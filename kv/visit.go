@@ -57,7 +57,7 @@ func (v Visited) stored() (codec.Stored, error) {
 // transaction's own changes; zero or less is the current revision. It holds no
 // record in memory. The calls depend only on the history and its compact
 // revision, not on the progress of the compactor, on caches or on how
-// transactions were batched. fn must not use the batch. Visit fails with
+// transactions were batched. fn may use only the batch's side tables. Visit fails with
 // ErrCompacted, ErrFuture or fn's error.
 func (t *Txn) Visit(r Range, rev int64, fn func(Visited) error) error {
 	main, err := ReadOptions{Revision: rev}.readRevision(t.Revision(), t.batch.compacted)

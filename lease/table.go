@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Table is the replicated set of leases. Grant, Revoke, Attach, Detach and
+// Table is the replicated set of leases. Grant, Revoke, Remove, Attach, Detach and
 // Checkpoint are called by the goroutine that applies commands, and depend only
 // on the commands. The other methods may be called concurrently.
 type Table struct {
@@ -100,7 +100,14 @@ func (t *Table) Revoke(rw ReadWriter, id int64) ([][]byte, error) {
 	for _, key := range keys {
 		rw.Delete(attachmentKey(id, key))
 	}
-	rw.Delete(leaseKey(id))
+	t.Remove(rw, id)
+	return keys, nil
+}
+
+// Remove is [Table.Revoke] for a lease that exists, and whose keys the caller has detached
+// one by one (see [ScanKeys]).
+func (t *Table) Remove(w Writer, id int64) {
+	w.Delete(leaseKey(id))
 
 	t.mu.Lock()
 	l, changes := t.leases[id], t.changes
@@ -108,7 +115,6 @@ func (t *Table) Revoke(rw ReadWriter, id int64) ([][]byte, error) {
 	t.mu.Unlock()
 	changes.push(change{revoked: true, lease: l})
 	t.metrics.revoked.Inc()
-	return keys, nil
 }
 
 // Attach attaches a key to a lease. The caller first detaches it from its

@@ -81,13 +81,13 @@ func (m *Machine) DeleteCost(id Identity, r *pb.TxnRequest, limit int64, reserve
 // RevokeCost returns the disk space that deleting the keys of a lease would take in this
 // member's state. It is zero if the lease does not exist.
 func (m *Machine) RevokeCost(id int64) (cost int64, err error) {
-	keys, err := m.leases.Keys(leaseReader{m.store}, id)
-	if errors.Is(err, lease.ErrNotFound) {
+	if _, known := m.leases.Lookup(id); !known {
 		return 0, nil
 	}
-	for _, key := range keys {
+	err = lease.ScanKeys(leaseReader{m.store}, id, func(_ int64, key []byte) error {
 		cost += deletedKeyCost(key) + int64(len(key)) // its attachment is deleted too
-	}
+		return nil
+	})
 	return cost, err
 }
 

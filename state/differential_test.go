@@ -45,11 +45,13 @@ func (w workload) put(key int) *pb.PutRequest {
 		r.Value, r.IgnoreValue = nil, true
 	case 1:
 		r.IgnoreLease = true
-	case 2:
-		r.Lease = 1
+	case 2, 3, 4, 5, 6, 7:
+		r.Lease = w.lease()
 	}
 	return r
 }
+
+func (w workload) lease() int64 { return 1 + w.Int64N(3) }
 
 func (w workload) get() *pb.RangeRequest {
 	r := &pb.RangeRequest{Limit: w.Int64N(3) * 2, CountOnly: w.IntN(5) == 0, KeysOnly: w.IntN(3) == 0}
@@ -113,11 +115,11 @@ func (w workload) command() []byte {
 	case n < 38:
 		key, end := w.keys()
 		return DeleteRangeCommand(root, &pb.DeleteRangeRequest{Key: key, RangeEnd: end, PrevKv: w.IntN(2) == 0})
-	case n < 43:
-		return LeaseGrantCommand(root, &pb.LeaseGrantRequest{ID: 1, TTL: 10})
-	case n < 44:
-		return LeaseRevokeCommand(root, &pb.LeaseRevokeRequest{ID: 1})
-	case n < 46:
+	case n < 48:
+		return LeaseGrantCommand(root, &pb.LeaseGrantRequest{ID: w.lease(), TTL: 10})
+	case n < 51:
+		return LeaseRevokeCommand(root, &pb.LeaseRevokeRequest{ID: w.lease()})
+	case n < 53:
 		return CompactCommand(root, &pb.CompactionRequest{Revision: w.revision - w.Int64N(30)})
 	}
 	bound := w.IntN(workloadKeys)

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"math"
 	"slices"
 
@@ -228,50 +229,54 @@ func (a *applier) takeOver() (Reply, error) {
 // attachAll attaches every key to the lease that it names, if that exists. Leases are not
 // replayed in order with the keys, so a key may have arrived before its lease.
 func (a *applier) attachAll() error {
-	type attachment struct {
-		key   []byte
-		lease int64
-	}
-	var all []attachment
 	t := a.batch.Begin()
 	defer t.End()
-	err := t.Visit(kv.Range{Key: []byte{0}, End: []byte{0}}, 0, func(k kv.Visited) error {
+	return t.Visit(kv.Range{Key: []byte{0}, End: []byte{0}}, 0, func(k kv.Visited) error {
 		if !k.Exists {
 			return nil
 		}
 		record, _, err := k.Head()
-		if err == nil && record.Lease() != 0 {
-			all = append(all, attachment{slices.Clone(k.Key), record.Lease()})
-		}
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	for _, each := range all {
-		if err := a.attach(each.key, 0, each.lease); err != nil && !errors.Is(err, lease.ErrNotFound) {
+		if _, known := a.machine.leases.Lookup(record.Lease()); err != nil || !known {
 			return err
 		}
-	}
-	return nil
+		// Nearly all keys are attached already, and each write takes memory.
+		attached, err := lease.FirstKey(leaseTable{a.batch}, record.Lease(), k.Key, append(slices.Clip(k.Key), 0))
+		if err != nil || attached != nil {
+			return err
+		}
+		return a.attach(k.Key, 0, record.Lease())
+	})
 }
 
 func (a *applier) replay(body []byte) (Reply, error) {
-	after, changes, err := decodeChanges(body)
-	if err != nil {
-		return Reply{}, err
+	f := fieldReader{rest: body}
+	after := f.varint()
+	changes, first := f.rest, after+1
+	for i, c := range f.changes() { // nothing changes unless all can be decoded
+		if i == 0 {
+			first = c.Main
+		}
 	}
-	if after != a.revision() || len(changes) > 0 && changes[0].Main <= after {
+	if f.err != nil {
+		return Reply{}, f.err
+	}
+	if after != a.revision() || first <= after {
 		return Reply{}, ErrConflict
 	}
-	for _, c := range changes {
-		previous, replayed := a.batch.Replay(c)
-		if !replayed {
-			return Reply{}, fmt.Errorf("%w: revision %d.%d is out of order", ErrCommand, c.Main, c.Sub)
+	f.rest = changes
+	cloned := func(yield func(kv.Change) bool) {
+		for _, c := range f.changes() {
+			c.Record = append(kv.Record{}, c.Record...) // the command would otherwise stay in memory with each cached record
+			if !yield(c) {
+				return
+			}
 		}
-		if err := a.attach(c.Key, previous.Lease(), c.Record.Lease()); err != nil && !errors.Is(err, lease.ErrNotFound) { // an old version may name a lease that is gone
-			return Reply{}, err
-		}
+	}
+	replayed := a.batch.ReplayAll(cloned, func(c kv.Change, previous kv.Record) {
+		_ = a.attach(c.Key, previous.Lease(), c.Record.Lease()) // fails only if an old version names a lease that is gone
+	})
+	if !replayed {
+		return Reply{}, fmt.Errorf("%w: a change after revision %d is out of order", ErrCommand, a.revision())
 	}
 	return Reply{Revision: a.revision()}, nil
 }
@@ -285,30 +290,27 @@ func (a *applier) replayPartial(body []byte) (Reply, error) {
 	return a.compactReplayed(reply.Revision)
 }
 
-// decodeChanges returns changes that share no memory with the command, which would
-// otherwise stay in memory with each cached record.
-func decodeChanges(body []byte) (after int64, changes []kv.Change, err error) {
-	f := fieldReader{rest: body}
-	after = f.varint()
-	var last []byte
-	for len(f.rest) > 0 && f.err == nil {
-		c := kv.Change{Main: f.varint(), Sub: uint32(f.varint()), Deleted: f.flags() != 0}
-		if !c.Deleted {
-			c.Record = append(kv.Record{}, f.bytes()...)
-			c.Key = c.Record.Key()
-			changes = append(changes, c)
-			continue
+// changes yields the changes of a replay command with their positions. A record shares the
+// command's memory, and a deleted key is valid until the next change.
+func (f *fieldReader) changes() iter.Seq2[int, kv.Change] {
+	return func(yield func(int, kv.Change) bool) {
+		var last []byte
+		for i := 0; len(f.rest) > 0 && f.err == nil; i++ {
+			c := kv.Change{Main: f.varint(), Sub: uint32(f.varint()), Deleted: f.flags() != 0}
+			if !c.Deleted {
+				c.Record = f.bytes()
+				c.Key = c.Record.Key()
+			} else if shared := f.varint(); shared < 0 || shared > int64(len(last)) {
+				f.cut()
+			} else {
+				last = append(last[:shared], f.bytes()...)
+				c.Key = last
+			}
+			if f.err != nil || !yield(i, c) {
+				return
+			}
 		}
-		shared := f.varint()
-		if shared < 0 || shared > int64(len(last)) {
-			f.cut()
-			break
-		}
-		c.Key = slices.Concat(last[:shared], f.bytes())
-		last = c.Key
-		changes = append(changes, c)
 	}
-	return after, changes, f.err
 }
 
 func (a *applier) replayCompact(body []byte) (Reply, error) {

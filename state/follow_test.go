@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"reflect"
+	"slices"
 	"sync"
 	"testing"
 
@@ -179,6 +180,16 @@ func TestReplay_KeepsTheLastChangeOfAKey(t *testing.T) {
 			t.Errorf("%s: %v, %v", key, r.Records, err)
 		}
 	}
+}
+
+func decodeChanges(body []byte) (after int64, changes []kv.Change, err error) {
+	f := fieldReader{rest: body}
+	after = f.varint()
+	for _, c := range f.changes() {
+		c.Key = slices.Clone(c.Key)
+		changes = append(changes, c)
+	}
+	return after, changes, f.err
 }
 
 func FuzzReplay_AnyCommand(f *testing.F) {

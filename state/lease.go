@@ -44,18 +44,30 @@ func (a *applier) revokeRequest(r *pb.LeaseRevokeRequest) (Reply, error) {
 }
 
 // revoke removes a lease and deletes its keys, in key order and in one
-// revision.
-func (a *applier) revoke(id int64) (Reply, error) {
-	keys, err := a.machine.leases.Revoke(leaseTable{a.batch}, id)
+// revision. It holds them in memory only for [Machine.ObserveRevocation].
+func (a *applier) revoke(id int64) (_ Reply, err error) {
+	if _, known := a.machine.leases.Lookup(id); !known {
+		return Reply{}, lease.ErrNotFound
+	}
+	var kept [][]byte
+	observed := a.machine.revocations.observed(id)
+	t := a.batch.Begin()
+	defer t.End()
+	t.DeleteEach(func(remove func([]byte) bool) {
+		err = lease.ScanKeys(leaseTable{a.batch}, id, func(_ int64, key []byte) error {
+			if observed {
+				kept = append(kept, slices.Clone(key))
+			}
+			remove(key) // DeleteEach takes all keys
+			a.detach(key, id)
+			return nil
+		})
+	})
 	if err != nil {
 		return Reply{}, err
 	}
-	a.machine.revocations.notify(id, keys)
-	t := a.batch.Begin()
-	defer t.End()
-	for _, key := range keys {
-		t.Delete(kv.Range{Key: key}, false)
-	}
+	a.machine.leases.Remove(leaseTable{a.batch}, id)
+	a.machine.revocations.notify(id, kept)
 	return Reply{Revision: t.Revision()}, nil
 }
 
@@ -158,6 +170,12 @@ func (m *Machine) ObserveRevocation(lease int64) (stop func() [][]byte) {
 		}
 		return *keys
 	}
+}
+
+func (o *revocationObservers) observed(lease int64) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return len(o.byLease[lease]) > 0
 }
 
 func (o *revocationObservers) notify(lease int64, deleted [][]byte) {

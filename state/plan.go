@@ -56,6 +56,12 @@ func (p *plan) containsPut(d *pb.DeleteRangeRequest) bool {
 	return len(puts) > 0 && keyrange.Of(d.Key, d.RangeEnd).Contains(puts[0].Key)
 }
 
+// isPut reports whether the transaction puts a key.
+func (p *plan) isPut(key []byte) bool {
+	puts := p.putsFrom(key)
+	return len(puts) > 0 && bytes.Equal(puts[0].Key, key)
+}
+
 // repeats reports whether a key is both put and deleted.
 func (p *plan) repeats() bool {
 	return len(p.leaves) > 1 && slices.ContainsFunc(p.leaves, func(op *pb.RequestOp) bool {

@@ -189,7 +189,7 @@ func (w *txnWriter) prepare(r *pb.TxnRequest) (branches, error) {
 		if w.plan.keepsDeleted() {
 			return branches{}, ErrKeyNotFound
 		}
-		w.txn.AllowRepeats()
+		w.txn.AllowRepeatsOf(w.plan.isPut)
 	}
 	if err = w.plan.measure(v, &spending, a.compressed); overBudget(err) && !mayRefuse {
 		w.response, err = nil, nil

@@ -15,7 +15,7 @@ import (
 func TestList_FindsTheKeysOfARange(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	key := func() []byte { return fmt.Appendf(nil, "%b", random.IntN(1000)) }
-	for _, n := range []int{1, keysPerBlock, keysPerBlock + 1, 300} {
+	for _, n := range []int{1, keysPerBlock, keysPerBlock + 1, 700} {
 		var keys [][]byte
 		for len(keys) < n {
 			if k := key(); !slices.ContainsFunc(keys, keyrange.Of(k, nil).Contains) {
@@ -23,10 +23,11 @@ func TestList_FindsTheKeysOfARange(t *testing.T) {
 			}
 		}
 		slices.SortFunc(keys, bytes.Compare)
-		var list List
+		list := newArena(t, n).NewList()
 		for _, k := range keys {
-			list.Add(k)
+			list.Add(k, 0)
 		}
+		list.Seal()
 		for i := range 1000 {
 			r := keyrange.Of(key(), [][]byte{nil, {0}, key()}[i%3])
 			want := slices.DeleteFunc(slices.Clone(keys), func(k []byte) bool { return !r.Contains(k) })
@@ -34,8 +35,8 @@ func TestList_FindsTheKeysOfARange(t *testing.T) {
 			for k := range list.Within(r) {
 				got = append(got, bytes.Clone(k))
 			}
-			if !slices.EqualFunc(got, want, bytes.Equal) || list.Overlaps(r) != (len(want) > 0) {
-				t.Fatalf("%q of %d keys: %q (overlaps: %t), want %q", r, n, got, list.Overlaps(r), want)
+			if !slices.EqualFunc(got, want, bytes.Equal) {
+				t.Fatalf("%q of %d keys: %q, want %q", r, n, got, want)
 			}
 		}
 	}
