@@ -3,6 +3,7 @@
 package state
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -110,6 +111,9 @@ func sharedPrefix(a, b []byte) (n int) {
 // lastOfEachKey leaves out changes of a key that the same revision changes again.
 // etcd's check of transactions misses some such cases.
 func lastOfEachKey(changes []kv.Change) []kv.Change {
+	if keysAscend(changes) { // as in a large delete, whose copy and map would be large too
+		return changes
+	}
 	kept := make([]kv.Change, 0, len(changes))
 	for len(changes) > 0 {
 		n := 1
@@ -128,6 +132,16 @@ func lastOfEachKey(changes []kv.Change) []kv.Change {
 		changes = changes[n:]
 	}
 	return kept
+}
+
+// keysAscend reports whether the keys of each revision are in order and distinct.
+func keysAscend(changes []kv.Change) bool {
+	for i := 1; i < len(changes); i++ {
+		if changes[i-1].Main == changes[i].Main && bytes.Compare(changes[i-1].Key, changes[i].Key) >= 0 {
+			return false
+		}
+	}
+	return true
 }
 
 // CompactReplayCommand returns the command that compacts as the source has. A
