@@ -63,4 +63,8 @@ func TestLeases_ListsAreAdmittedAsReads(t *testing.T) {
 	wantStatus(t, "the leases", err, admission.ErrTooLarge)
 	_, err = leases.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: 1, Keys: true})
 	wantStatus(t, "the keys of a lease", err, admission.ErrTooLarge)
+	s.accessesOf(t, "writes", func() { _, err = leases.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: 1}) })
+	wantStatus(t, "a revocation with the access log", err, errTooManyLoggedKeys)
+	_, err = leases.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: 1})
+	wantStatus(t, "a revocation without it", err, nil)
 }

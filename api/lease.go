@@ -11,10 +11,13 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/api/internal/activity"
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/state"
 )
@@ -65,6 +68,12 @@ func (s *leaseServer) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRe
 
 func (s *leaseServer) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeRequest) (_ any, err error) {
 	if s.recorder.enabled() {
+		reserved, refusal := s.reserveLoggedKeys(ctx, c, r.ID)
+		if refusal != nil {
+			s.recorder.recordLease(c, accesslog.Access{Call: "LeaseRevoke", Write: true, Lease: r.ID}, nil, refusal)
+			return nil, refusal
+		}
+		defer reserved.Adjust(nil)
 		record := s.recorder.recordRevocation(c, r.ID)
 		defer func() { record(err) }()
 	}
@@ -82,6 +91,25 @@ func (s *leaseServer) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevoke
 	response, err := s.write(ctx, c.restarted(), state.LeaseRevokeCommand(id, r))
 	done(mayHaveRun(err))
 	return response, err
+}
+
+var errTooManyLoggedKeys = status.Error(codes.ResourceExhausted,
+	"cleat: this member has no memory to record all keys of the lease in its access log: delete them first, let the lease expire, or raise memory-bytes")
+
+// reserveLoggedKeys reserves the memory of a lease's keys, which the access log needs all at once.
+// They take about twice as much as in a response.
+func (s *leaseServer) reserveLoggedKeys(ctx context.Context, c call, id int64) (*admission.Reservation, error) {
+	reserved, err := s.admission.Read(ctx, &c.Caller, func(step func(int) error) (int, error) {
+		_, err := s.machine.ReadLeaseKeys(state.Identity{Root: true}, id, func(bytes int) error { return step(2 * bytes) })
+		if errors.Is(err, lease.ErrNotFound) { // the revocation reports that
+			err = nil
+		}
+		return 0, err
+	})
+	if errors.Is(err, admission.ErrTooLarge) {
+		err = errTooManyLoggedKeys
+	}
+	return reserved, err
 }
 
 // errRegranted makes leaseTimeToLive start over. The keys that it has read may belong to a
