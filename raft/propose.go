@@ -7,7 +7,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	hraft "github.com/hashicorp/raft"
@@ -15,8 +14,6 @@ import (
 	"github.com/cleatd/cleat/raft/internal/codec"
 	"github.com/cleatd/cleat/raft/internal/storage"
 )
-
-var proposalPool = sync.Pool{New: func() any { return &proposal{done: make(chan outcome, 1)} }}
 
 // Propose replicates a command and returns its result once this member has
 // applied it. Any member may be called: one that does not lead forwards
@@ -66,7 +63,7 @@ func (n *Node) proposeToLeader(ctx context.Context, command []byte) outcome {
 
 // proposeHere proposes at this member, the leader. A barrier has no command.
 func (n *Node) proposeHere(ctx context.Context, command []byte, barrier bool) outcome {
-	p := proposalPool.Get().(*proposal)
+	p := n.proposalPool.Get().(*proposal)
 	p.command, p.barrier = command, barrier
 	g, err := n.queue.enqueue(p)
 	if err != nil {
@@ -79,7 +76,7 @@ func (n *Node) proposeHere(ctx context.Context, command []byte, barrier bool) ou
 	case out := <-p.done:
 		if out.err == nil { // after an error submit may still read the command
 			p.command = nil
-			proposalPool.Put(p)
+			n.proposalPool.Put(p)
 		}
 		return out
 	case <-ctx.Done():
