@@ -116,6 +116,7 @@ func (s *snapshotter) sendCheckpoint(id hraft.ServerID, address string, term uin
 		s.transport.NoteCheckpointSent(id, term, bytes)
 		return pacer.Pause(ctx)
 	}}
+	watch.throttle = func(to io.Writer) io.Writer { return s.transport.Throttle(to, id, address, term, ctx.Done()) }
 	err := s.config.Network.SendCheckpoint(ctx, memberOf(id), address, watch)
 	if err != nil {
 		if cause := context.Cause(ctx); cause != nil && !errors.Is(err, cause) {
@@ -163,16 +164,17 @@ func (s *snapshotter) watchCheckpoint(ctx context.Context, l *leadership, index 
 	}
 }
 
-// watchedCheckpoint calls wrote after each write.
+// watchedCheckpoint writes through a throttle, and calls wrote after each write.
 type watchedCheckpoint struct {
 	checkpoint Checkpoint
+	throttle   func(io.Writer) io.Writer
 	to         io.Writer
 	bytes      int64
 	wrote      func(bytes int) error
 }
 
 func (w *watchedCheckpoint) WriteTo(to io.Writer) (int64, error) {
-	w.to = to
+	w.to = w.throttle(to)
 	return w.checkpoint.WriteTo(w)
 }
 

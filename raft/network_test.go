@@ -24,7 +24,7 @@ type testNetwork struct {
 	failWriteIn int // the number of the checkpoint write that fails; 0: none
 	replyLimit  int // larger replies are lost; 0: no limit
 
-	slots <-chan time.Time // if set, each slotBytes of a larger write take one; set before the first start
+	slots <-chan time.Time // if set, each slotBytes of a write take one; set before the first start
 }
 
 func newTestNetwork() *testNetwork {
@@ -257,7 +257,7 @@ const slotBytes = 16 << 10
 
 // write limits the bandwidth.
 func (w *testNetwork) write(to io.Writer, b []byte) (written int, _ error) {
-	for w.slots != nil && len(b)-written > slotBytes {
+	for w.slots != nil && len(b)-written >= slotBytes {
 		<-w.slots
 		n, err := to.Write(b[written : written+slotBytes])
 		if written += n; err != nil {

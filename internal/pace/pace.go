@@ -1,16 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package pace throttles bulk work, such as a checkpoint or a backup, while it slows down
-// the writes of clients. The work then pauses for three fifths of the time. Otherwise it
-// runs at full speed.
-//
-// Only writes that finish count. So a checkpoint is not throttled if the quorum depends on
-// its receiver: nothing is committed until it has arrived.
-//
-// The invariant: the work keeps the rest of the time, so it finishes on an overloaded
-// member too.
-//
-// Neighbours: raft measures the writes; it and daemon's backups do the work.
 package pace
 
 import (

@@ -30,21 +30,28 @@ func isHeartbeat(a *hraft.AppendEntriesRequest) bool {
 
 func (t *Transport) sendHeartbeat(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
 	t.awaitSilence(id, args.Term)
+	took, err := t.heartbeat(id, t.target(id, at), args, resp)
+	t.window(id, args.Term).Observe(took, err)
+	return err
+}
+
+// heartbeat sends one at once, and returns its round trip.
+func (t *Transport) heartbeat(id hraft.ServerID, target hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) (time.Duration, error) {
 	t.awaitUnmuted()
-	err := t.exchange(t.target(id, at), args, resp, "")
+	took, err := t.timeExchange(target, args, resp, "")
 	if errors.Is(err, ErrDeposed) { // says nothing about the member
-		return err
+		return 0, err
 	}
 	t.noteReachable(id, err)
 	switch {
 	case err != nil:
-		return err
+		return 0, err
 	case resp.Term > args.Term:
-		return ErrDeposed // hraft would ignore the term, and take the response for support
+		return 0, ErrDeposed // hraft would ignore the term, and take the response for support
 	case resp.NoRetryBackoff:
 		t.noteBusy(id, args.Term)
 	}
-	return nil
+	return took, nil
 }
 
 // silenceFactor: a leader sends heartbeats to a follower from which hraft had no

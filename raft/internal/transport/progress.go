@@ -8,6 +8,8 @@ import (
 	"time"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/internal/pace"
 )
 
 // How a transfer outlasts its timeout.
@@ -48,6 +50,7 @@ type link struct {
 	messageBytes int    // limits the next message
 	onBusy       func() // of the transfer in flight; nil: there is none
 	lag          lag
+	window       *pace.Window // nil until it is used
 }
 
 // with calls use under the lock. The link of an earlier term is a throwaway.

@@ -31,7 +31,7 @@ type streams struct {
 	closed sync.Once
 
 	replacing map[hraft.ServerAddress]bool // under mu: targets to which replace opens a stream
-	work      sync.WaitGroup               // the goroutines of replace
+	work      sync.WaitGroup               // the goroutines of replace and start
 }
 
 func newStreams(n Network, id hraft.ServerID) *streams {
@@ -205,6 +205,17 @@ func (s *streams) replace(target hraft.ServerAddress, timeout time.Duration) {
 	})
 }
 
+// start runs a function that returns once the streams are closed, unless they are already.
+func (s *streams) start(f func()) (started bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.open == nil {
+		return false
+	}
+	s.work.Go(f)
+	return true
+}
+
 // release makes a stream idle again. It closes an expiring one if there is
 // another.
 func (s *streams) release(target hraft.ServerAddress, idle *entryStream) {
@@ -257,26 +268,36 @@ func isBroken(err error) bool {
 }
 
 // exchange sends a message and waits for the reply. For hraft's own entries, follower names
-// the receiver: they are noted as sent, and do not time out while it is busy with them.
+// the receiver: they are throttled, are noted as sent, and do not time out while it is busy
+// with them.
 func (t *Transport) exchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, reply *hraft.AppendEntriesResponse, follower hraft.ServerID) error {
+	_, err := t.timeExchange(target, request, reply, follower)
+	return err
+}
+
+// timeExchange is exchange, and returns how long it took without opening a stream.
+func (t *Transport) timeExchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, reply *hraft.AppendEntriesResponse, follower hraft.ServerID) (took time.Duration, err error) {
 	if err := t.checkTerm(request.Term); err != nil {
-		return err
+		return 0, err
 	}
-	return retryBroken(func() error {
+	err = retryBroken(func() error {
 		s, err := t.streams.acquire(target, t.timeout)
 		if err != nil {
 			return err
 		}
-		message, err := t.roundTrip(s, request, follower)
+		began := time.Now()
+		message, err := t.roundTrip(s, target, request, follower)
+		took = time.Since(began)
 		if err != nil {
 			return errors.Join(err, s.Close())
 		}
 		t.streams.release(target, s)
 		return decodeEntriesReply(message, reply)
 	})
+	return took, err
 }
 
-func (t *Transport) roundTrip(s *entryStream, request *hraft.AppendEntriesRequest, follower hraft.ServerID) ([]byte, error) {
+func (t *Transport) roundTrip(s *entryStream, target hraft.ServerAddress, request *hraft.AppendEntriesRequest, follower hraft.ServerID) ([]byte, error) {
 	extend := func() { _ = s.SetDeadline(time.Now().Add(t.timeout)) } // the next write or read reports a closed stream
 	extend()
 	if follower != "" {
@@ -286,7 +307,11 @@ func (t *Transport) roundTrip(s *entryStream, request *hraft.AppendEntriesReques
 	if s.buffer = out[:0]; cap(out) > maxBufferBytes {
 		s.buffer = nil
 	}
-	if _, err := s.Write(out); err != nil {
+	var to io.Writer = s
+	if follower != "" && !t.window(follower, request.Term).Fits(len(out)) {
+		to = t.throttle(s, follower, target, request.Term, t.closed)
+	}
+	if _, err := to.Write(out); err != nil {
 		return nil, err
 	}
 	if follower != "" {

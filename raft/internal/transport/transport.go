@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	hraft "github.com/hashicorp/raft"
 
+	"github.com/cleatd/cleat/internal/pace"
 	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
@@ -84,6 +85,7 @@ type Transport struct {
 	lastHeartbeat atomic.Int64   // when the transport last responded to one itself, in Unix nanoseconds
 	reception     reception
 	links         links
+	uplink        *pace.Uplink
 
 	unreachableMu sync.Mutex
 	unreachable   map[hraft.ServerID]chan struct{} // closed when a message arrives again
@@ -110,6 +112,7 @@ func New(c Config) *Transport {
 	t := &Transport{
 		config:       c,
 		streams:      s,
+		uplink:       pace.NewUplink(c.ElectionTimeout),
 		timeout:      messageTimeout(c.ElectionTimeout),
 		silence:      time.Duration(silenceFactor * float64(c.CommitTimeout)),
 		inbox:        make(chan hraft.RPC),
@@ -159,7 +162,11 @@ func (t *Transport) EncodePeer(id hraft.ServerID, _ hraft.ServerAddress) []byte 
 // target is the address that streams.Dial splits again. hraft's pool keeps
 // streams by target, so a member that moved gets new ones.
 func (t *Transport) target(id hraft.ServerID, address hraft.ServerAddress) hraft.ServerAddress {
-	return hraft.ServerAddress(string(id) + "@" + t.config.Resolve(id, address))
+	return targetAt(id, t.config.Resolve(id, address))
+}
+
+func targetAt(id hraft.ServerID, resolved string) hraft.ServerAddress {
+	return hraft.ServerAddress(string(id) + "@" + resolved)
 }
 
 // ErrDeposed is the error of a message from an earlier term.

@@ -1,0 +1,43 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package pace throttles bulk work while it harms a member's other work: a [Pacer] protects
+// the writes of clients, and a [Window] the heartbeats of a leader.
+//
+// The invariant: both only delay the work and leave it a minimum share, so it finishes on an
+// overloaded member or link too.
+//
+// # Pacer
+//
+// While a checkpoint or a backup slows down writes, it pauses for three fifths of the time.
+// Otherwise it runs at full speed. Only writes that finish count. So a checkpoint does not
+// pause if the quorum depends on its receiver: nothing is committed until it has arrived.
+//
+// # Window
+//
+// TCP fills the queue in front of the slowest link, and heartbeats wait in the same queue,
+// whichever member they are for. If it is deeper than the election timeout, a transfer deposes
+// its own sender. So a transfer proceeds in rounds. Each begins with a probe, a heartbeat to
+// the receiver, and spreads one window of bytes over a round trip. The next begins when
+// that probe has returned:
+//
+//	probe 1, window 1 │ probe 2, window 2 │ probe 3, window 3
+//	                    └ waits behind window 1, and so decides the size of window 3
+//
+// The target for a probe is the base, which is the shortest round trip seen, plus a fifth of
+// the election timeout. A window of n bytes whose probe took r is followed by one of
+// n × target / r. A round trip grows at most in proportion to the bytes in flight, so that
+// size does not overshoot the target. It is also above what the link holds without a queue,
+// so the link stays busy. A probe that meets no queue makes the window grow until the source
+// or TCP is the limit, and then nothing waits here.
+//
+// A probe that is an election timeout late is not awaited. That gives the minimum rate:
+// 8 KiB for each timeout and round trip.
+//
+// Other traffic may keep the queue above the target, and would get the whole link. So a queue
+// that outlasts the smallest windows for four timeouts becomes part of the base. The windows
+// of one leader share an [Uplink], so that none takes the queue of another for such traffic
+// and adds its own on top.
+//
+// Neighbours: raft measures the writes, and its transport sends the probes; raft and daemon's
+// backups do the work.
+package pace

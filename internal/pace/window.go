@@ -1,0 +1,222 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package pace
+
+import (
+	"io"
+	"sync"
+	"time"
+)
+
+const (
+	// minWindow is the first window and the smallest. It takes 66 ms at 1 Mbit/s.
+	minWindow = 8 << 10
+	// maxGrowth limits a window to a multiple of one that was measured. A shaper lets a
+	// short burst pass at any rate.
+	maxGrowth = 4
+	// roundParts is the number of writes over which a large window is spread.
+	roundParts = 8
+	// minSleep is the shortest wait that is worth a timer.
+	minSleep = time.Millisecond
+
+	// queueFraction: transfers may delay heartbeats by this part, 1/5, of the election timeout.
+	queueFraction = 5
+	// lateFraction: a heartbeat that is delayed by this part, 1/2, resets the window.
+	lateFraction = 2
+	// foreignTimeouts is how many election timeouts a queue must outlast the smallest
+	// windows before it counts as that of other traffic.
+	foreignTimeouts = 4
+)
+
+// Uplink is the way out of a leader, which its transfers to all members share.
+type Uplink struct {
+	timeout time.Duration
+
+	mu     sync.Mutex    // protects what follows, and all windows
+	filled time.Time     // when a window above the smallest last met a queue
+	delay  time.Duration // in that queue
+}
+
+// NewUplink returns the uplink of a member with that election timeout.
+func NewUplink(electionTimeout time.Duration) *Uplink { return &Uplink{timeout: electionTimeout} }
+
+// Window is how many bytes one member may be sent in a round trip. Its methods may be
+// called concurrently.
+type Window struct {
+	uplink *Uplink
+
+	size     int
+	spread   time.Duration // the round trip for which size was chosen
+	base     time.Duration // the round trip without the leader's transfers; zero: unknown
+	onTarget time.Time     // when a probe was last within the target, or a transfer began after a rest
+	probed   time.Time     // when the last probe finished
+	probing  chan struct{} // closed when the probe in flight has finished; nil: there is none
+}
+
+// NewWindow returns the window of a member about whose link nothing is known.
+func (u *Uplink) NewWindow() *Window { return &Window{uplink: u, size: minWindow} }
+
+// Fits reports whether a message needs no [Window.Writer], provided that the next one
+// waits for its response.
+func (w *Window) Fits(bytes int) bool {
+	w.uplink.mu.Lock()
+	defer w.uplink.mu.Unlock()
+	return bytes <= w.size
+}
+
+// Observe adds the outcome of a heartbeat other than a probe.
+func (w *Window) Observe(roundTrip time.Duration, err error) {
+	w.uplink.mu.Lock()
+	defer w.uplink.mu.Unlock()
+	if err != nil || w.delayLocked(roundTrip) > w.uplink.timeout/lateFraction {
+		w.size = minWindow
+	}
+}
+
+// delayLocked returns how long a heartbeat has waited in queues.
+func (w *Window) delayLocked(roundTrip time.Duration) time.Duration {
+	switch u := w.uplink; {
+	case w.base == 0 && time.Since(u.filled) < u.timeout: // else each newcomer would add its queue to the others'
+		w.base = max(roundTrip-u.delay, 1)
+	case w.base == 0 || roundTrip < w.base:
+		w.base = max(roundTrip, 1)
+	}
+	return roundTrip - w.base
+}
+
+// round is the part of a transfer between two probes.
+type round struct {
+	bytes int
+	took  time.Duration // to write them
+}
+
+// adjustLocked sets the size from the round trip of the probe that followed a round.
+func (w *Window) adjustLocked(r round, roundTrip time.Duration) {
+	u, now := w.uplink, time.Now()
+	delay, allowed := w.delayLocked(roundTrip), u.timeout/queueFraction
+	if r.bytes == 0 {
+		return
+	}
+	if r.bytes > 2*minWindow && delay > allowed/2 {
+		u.filled, u.delay = now, delay
+	}
+	if patience := foreignTimeouts * u.timeout; delay > allowed && now.Sub(w.onTarget) > patience && now.Sub(u.filled) > patience {
+		w.base, delay = roundTrip, 0
+	}
+	fitting := func(took time.Duration) int {
+		return int(float64(r.bytes) * min(float64(w.base+allowed)/float64(max(took, 1)), maxGrowth))
+	}
+	w.spread = min(roundTrip, w.base+u.timeout)
+	if delay > allowed {
+		w.size = max(min(w.size, fitting(roundTrip)), minWindow)
+		return
+	}
+	// A round that took longer than its probe was limited by its source or by TCP, and
+	// has not shown that the link takes more. The constant evens out competing windows.
+	w.size, w.onTarget = max(w.size/2, fitting(max(roundTrip, r.took))+minWindow/2, minWindow), now
+}
+
+// A Probe starts a heartbeat to the member without waiting for it. It calls done once,
+// on any goroutine.
+type Probe func(done func(roundTrip time.Duration, err error))
+
+// Writer returns a writer for one transfer, which passes on one window for each probe.
+// Once stop is closed it no longer waits. One goroutine uses it at a time.
+func (w *Window) Writer(to io.Writer, probe Probe, stop <-chan struct{}) io.Writer {
+	w.uplink.mu.Lock()
+	defer w.uplink.mu.Unlock()
+	if time.Since(w.probed) > foreignTimeouts*w.uplink.timeout {
+		w.onTarget = time.Now()
+	}
+	return &writer{window: w, to: to, probe: probe, stop: stop}
+}
+
+type writer struct {
+	window *Window
+	to     io.Writer
+	probe  Probe
+	stop   <-chan struct{}
+
+	began time.Time // the current round; zero before the first
+	sent  int       // in that round
+}
+
+func (x *writer) Write(b []byte) (written int, _ error) {
+	for written < len(b) {
+		part := min(x.awaitPart(), len(b)-written)
+		n, err := x.to.Write(b[written : written+part])
+		written, x.sent = written+n, x.sent+n
+		if err != nil {
+			return written, err
+		}
+	}
+	return written, nil
+}
+
+// awaitPart waits until the next write is due, and returns its largest size.
+func (x *writer) awaitPart() int {
+	for w := x.window; ; x.nextRound() {
+		w.uplink.mu.Lock()
+		size, spread := w.size, w.spread
+		w.uplink.mu.Unlock()
+		if !x.began.IsZero() && x.sent < size {
+			x.wait(scale(spread, float64(x.sent)/float64(size))-time.Since(x.began), nil)
+			return min(size-x.sent, max(size/roundParts, minWindow))
+		}
+	}
+}
+
+// nextRound waits for the probe in flight, and starts another.
+func (x *writer) nextRound() {
+	w, u := x.window, x.window.uplink
+	last := round{x.sent, time.Since(x.began)}
+	u.mu.Lock()
+	probing, limit := w.probing, w.base+u.timeout
+	u.mu.Unlock()
+	if probing != nil && last.bytes > 0 {
+		x.wait(limit, probing)
+	}
+	x.began, x.sent = time.Now(), 0
+	if finished := w.beginProbe(last); finished != nil {
+		x.probe(finished)
+	}
+}
+
+// beginProbe returns what records the outcome of a probe, or nil if one is in flight.
+func (w *Window) beginProbe(after round) (finished func(time.Duration, error)) {
+	u := w.uplink
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if w.probing != nil {
+		if after.bytes > 0 { // it is overdue
+			w.size = minWindow
+		}
+		return nil
+	}
+	w.probing = make(chan struct{})
+	return func(roundTrip time.Duration, err error) {
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		close(w.probing)
+		w.probing, w.probed = nil, time.Now()
+		if err != nil {
+			w.size = minWindow
+			return
+		}
+		w.adjustLocked(after, roundTrip)
+	}
+}
+
+// wait returns after a duration, or when early is closed.
+func (x *writer) wait(d time.Duration, early <-chan struct{}) {
+	if d < minSleep {
+		return
+	}
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-early:
+	case <-x.stop:
+	}
+}

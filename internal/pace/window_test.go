@@ -1,0 +1,170 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package pace
+
+import (
+	"errors"
+	"io"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+const testTimeout = 500 * time.Millisecond
+
+// queue is a link whose queue has no limit. Its time is that of a synctest bubble, so its
+// figures are exact.
+type queue struct {
+	rate      float64 // bytes a second
+	roundTrip time.Duration
+
+	mu      sync.Mutex    // protects what follows
+	foreign time.Duration // the delay that other traffic adds
+	free    time.Time     // when it is empty
+	longest time.Duration // of the delays that writes have caused
+}
+
+func (q *queue) Write(b []byte) (int, error) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	delay := max(time.Until(q.free), 0) + scale(time.Second, float64(len(b))/q.rate)
+	q.free, q.longest = time.Now().Add(delay), max(q.longest, delay)
+	return len(b), nil
+}
+
+func (q *queue) probe(done func(time.Duration, error)) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	took := max(time.Until(q.free), 0) + q.foreign + q.roundTrip
+	time.AfterFunc(took, func() { done(took, nil) })
+}
+
+func (q *queue) setForeign(delay time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.foreign = delay
+}
+
+// send writes what the link carries in a time, and returns the share of it that was used.
+func (q *queue) send(w *Window, full time.Duration) (share float64) {
+	began, part := time.Now(), make([]byte, 32<<10)
+	to := w.Writer(q, q.probe, nil)
+	for range int(q.rate*full.Seconds()) / len(part) {
+		_, _ = to.Write(part) // a queue does not fail
+	}
+	return float64(full) / float64(time.Since(began))
+}
+
+// check requires room for heartbeats, which the leader sends after up to a third of the timeout.
+func (q *queue) check(t *testing.T) {
+	t.Helper()
+	<-time.After(time.Minute) // the last probe
+	if t.Log("longest delay:", q.longest); q.longest > testTimeout*2/3 {
+		t.Errorf("heartbeats wait for up to %s", q.longest)
+	}
+}
+
+func TestWindow_FillsTheLinkButNotItsQueue(t *testing.T) {
+	for name, q := range map[string]*queue{
+		"1 Mbit/s":           {rate: 125e3, roundTrip: 30 * time.Millisecond},
+		"8 Mbit/s":           {rate: 1e6, roundTrip: 30 * time.Millisecond},
+		"8 Mbit/s, near":     {rate: 1e6, roundTrip: 200 * time.Microsecond},
+		"8 Mbit/s, far":      {rate: 1e6, roundTrip: 200 * time.Millisecond},
+		"1 Gbit/s":           {rate: 125e6, roundTrip: 200 * time.Microsecond},
+		"1 Gbit/s, far":      {rate: 125e6, roundTrip: 100 * time.Millisecond},
+		"beyond the timeout": {rate: 1e6, roundTrip: 600 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				share := q.send(NewUplink(testTimeout).NewWindow(), 2*time.Minute)
+				if t.Log("share:", share); share < 0.85 {
+					t.Errorf("it uses %.2f of the link", share)
+				}
+				q.check(t)
+			})
+		})
+	}
+}
+
+// Each must not take the queue of the others for that of foreign traffic, and add its own.
+func TestWindow_SharesTheQueueWithTheOtherMembers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q, u := &queue{rate: 1e6, roundTrip: 30 * time.Millisecond}, NewUplink(testTimeout)
+		var transfers sync.WaitGroup
+		for range 4 {
+			w := u.NewWindow()
+			transfers.Go(func() {
+				share := q.send(w, time.Minute)
+				if t.Log("share:", share); share < 0.2 {
+					t.Errorf("one of four gets %.2f of the link", share)
+				}
+			})
+			<-time.After(5 * time.Second)
+		}
+		transfers.Wait()
+		q.check(t)
+	})
+}
+
+func TestWindow_DoesNotYieldToForeignTrafficForLong(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := &queue{rate: 10e6, roundTrip: 30 * time.Millisecond}
+		time.AfterFunc(5*time.Second, func() { q.setForeign(200 * time.Millisecond) })
+		time.AfterFunc(50*time.Second, func() { q.setForeign(0) })
+		share := q.send(NewUplink(testTimeout).NewWindow(), time.Minute)
+		if t.Log("share:", share); share < 0.7 {
+			t.Errorf("it uses %.2f of the link", share)
+		}
+		q.check(t)
+	})
+}
+
+// A source that has been slow must not earn a window that fills the queue later.
+func TestWindow_GrowsOnlyByWhatWasSent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := &queue{rate: 1e6, roundTrip: 30 * time.Millisecond}
+		w := NewUplink(testTimeout).NewWindow()
+		to := w.Writer(q, q.probe, nil)
+		for range 1000 {
+			_, _ = to.Write(make([]byte, 20e3)) // a queue does not fail
+			<-time.After(50 * time.Millisecond)
+		}
+		q.send(w, 10*time.Second)
+		q.check(t)
+	})
+}
+
+func TestWindow_KeepsAMinimumRateWithoutResponses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		to := NewUplink(testTimeout).NewWindow().Writer(io.Discard, func(func(time.Duration, error)) {}, nil)
+		began := time.Now()
+		if _, err := to.Write(make([]byte, 11*minWindow)); err != nil {
+			t.Fatal(err)
+		}
+		if timeouts := time.Since(began) / testTimeout; timeouts != 10 {
+			t.Errorf("10 windows wait for %d timeouts", timeouts)
+		}
+	})
+}
+
+func TestWindow_IsResetByALateOrFailedHeartbeat(t *testing.T) {
+	for name, c := range map[string]struct {
+		roundTrip time.Duration
+		err       error
+		fits      bool
+	}{
+		"in time": {testTimeout / 4, nil, true},
+		"late":    {testTimeout, nil, false},
+		"failed":  {0, errors.New("refused"), false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			q, w := &queue{rate: 125e6, roundTrip: time.Millisecond}, NewUplink(testTimeout).NewWindow()
+			q.send(w, time.Second)
+			q.check(t)
+			if w.Observe(c.roundTrip, c.err); w.Fits(4<<20) != c.fits {
+				t.Errorf("%s: a message of 4 MiB fits: %v, want %v", name, !c.fits, c.fits)
+			}
+		})
+	}
+}

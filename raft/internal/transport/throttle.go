@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package transport
+
+import (
+	"io"
+	"net"
+	"time"
+
+	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/internal/pace"
+)
+
+// How transfers leave room for heartbeats.
+//
+// Checkpoints, and messages above a member's window, go through that window; package
+// pace has the algorithm. Its probes are ordinary heartbeats, to which every version
+// responds. They only repeat what hraft sends in the same term, and hraft never sees
+// their responses, so they extend no lease and confirm no read.
+
+// window returns that of a member in a term.
+func (t *Transport) window(id hraft.ServerID, term uint64) (w *pace.Window) {
+	t.links.with(id, term, func(l *link) {
+		if l.window == nil {
+			l.window = t.uplink.NewWindow()
+		}
+		w = l.window
+	})
+	return w
+}
+
+// Throttle returns a writer for a checkpoint to the member at a resolved address. It keeps
+// the queues on the way short, until stop is closed. Its writes fail with [ErrDeposed] once
+// this member no longer leads in the term.
+func (t *Transport) Throttle(to io.Writer, id hraft.ServerID, address string, term uint64, stop <-chan struct{}) io.Writer {
+	return t.throttle(to, id, targetAt(id, address), term, stop)
+}
+
+func (t *Transport) throttle(to io.Writer, id hraft.ServerID, target hraft.ServerAddress, term uint64, stop <-chan struct{}) io.Writer {
+	probe := func(done func(time.Duration, error)) {
+		started := t.streams.start(func() {
+			done(t.heartbeat(id, target, &hraft.AppendEntriesRequest{RPCHeader: t.Header(), Term: term}, new(hraft.AppendEntriesResponse)))
+		})
+		if !started {
+			done(0, net.ErrClosed)
+		}
+	}
+	return t.window(id, term).Writer(leaderWriter{to, t, term}, probe, stop)
+}
+
+// leaderWriter aborts the transfer of a leader that has stepped down. Heartbeats go on for as
+// long as the transfer does, and would keep the member from voting.
+type leaderWriter struct {
+	to        io.Writer
+	transport *Transport
+	term      uint64
+}
+
+func (w leaderWriter) Write(b []byte) (int, error) {
+	if r := w.transport.config.Raft(); r != nil && (r.State() != hraft.Leader || r.CurrentTerm() != w.term) {
+		return 0, ErrDeposed
+	}
+	return w.to.Write(b)
+}
