@@ -196,6 +196,36 @@ func TestByteTime_LimitsAllConnectionsOfALinkTogether(t *testing.T) {
 	}
 }
 
+func TestQueued_DelaysAWriteBehindThoseToAnotherMachine(t *testing.T) {
+	from, first, second := newTestMachine(), newTestMachine(), newTestMachine()
+	defer Inject(LinkFault{Links: []Link{{from, first}, {from, second}}, ByteTime: 10 * time.Microsecond, Queued: true})()
+	from.Start(nil, func(*Process) error {
+		l, err := net.Listen("tcp", ":80")
+		must(err)
+		for _, bytes := range []int{200_000, 1} {
+			c, err := l.Accept()
+			must(err)
+			_, err = c.Write(make([]byte, bytes))
+			must(err)
+		}
+		select {}
+	})
+	began := Now()
+	must(run(first, func(*Process) error {
+		_, err := net.Dial("tcp", from.Address.String()+":80")
+		return err
+	}))
+	err := run(second, func(*Process) error {
+		c, err := net.Dial("tcp", from.Address.String()+":80")
+		must(err)
+		_, err = c.Read(make([]byte, 1))
+		return err
+	})
+	if took := Now() - began; err != nil || took.Round(time.Second/2) != 2*time.Second {
+		t.Errorf("a byte behind 200 KB takes %s at 100 KB/s: %v", took, err)
+	}
+}
+
 func TestPowerOff_AConnectionWithoutKeepAliveStaysHalfOpen(t *testing.T) {
 	from, to := newTestMachine(), newTestMachine()
 	to.Start(nil, func(*Process) error {

@@ -20,6 +20,7 @@ type Machine struct {
 	off       bool
 	rate      float64
 	offset    time.Duration
+	queued    time.Duration // until when its uplink is busy, see LinkFault.Queued
 }
 
 var machines []*Machine

@@ -36,6 +36,7 @@ type LinkFault struct {
 	Late  time.Duration // by up to so much
 
 	ByteTime time.Duration // limits the bandwidth of each link, which its connections share
+	Queued   bool          // ByteTime is that of each machine's uplink: writes to all of its Links wait in one queue
 	ResetAt  int           // each connection breaks at this write, counted from 1
 }
 
@@ -58,6 +59,7 @@ func Inject(f LinkFault) (heal func()) {
 		for _, c := range conns {
 			if f.ByteTime > 0 && slices.Contains(f.Links, c.link) && c.link.byteTime() == 0 {
 				c.out.hurry()
+				c.link.From.queued = 0
 			}
 		}
 	}
@@ -77,11 +79,20 @@ func (l Link) byteTime() (d time.Duration) {
 	return d
 }
 
-// transmit returns when the link has sent a write. Its busy connections get equal shares.
+func (l Link) queued() bool {
+	return slices.ContainsFunc(linkFaults, func(f *LinkFault) bool { return f.Queued && slices.Contains(f.Links, l) })
+}
+
+// transmit returns when the link has sent a write. Its busy connections get equal shares,
+// unless it has a queue. That loses nothing, so each connection can add its socketBuffer.
 func (c *conn) transmit(bytes int) (sent time.Duration) {
 	now, alone := Now(), c.link.byteTime()*time.Duration(bytes)
 	if alone == 0 {
 		return now
+	}
+	if from := c.link.From; c.link.queued() {
+		from.queued = max(from.queued, now) + alone
+		return from.queued
 	}
 	c.out.busyUntil = max(c.out.busyUntil, now) + alone
 	for _, other := range conns {

@@ -4,6 +4,7 @@ package main
 
 import (
 	"slices"
+	"time"
 
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
@@ -16,6 +17,7 @@ var networkFaults = []*kind{
 	{"slow links", 1, func(i *injection) func() {
 		return host.Inject(host.LinkFault{Links: i.someLinks(), Delay: i.scale(0.002, 0.5)})
 	}},
+	{"slow uplink", 0.5, func(i *injection) func() { return i.cluster.slowUplink(i.machine, i.dice) }},
 	{"packet loss", 0.5, func(i *injection) func() {
 		return host.Inject(host.LinkFault{Links: i.someLinks(), Loss: 0.3 * i.size})
 	}},
@@ -30,6 +32,19 @@ var networkFaults = []*kind{
 }
 
 func cut(links []host.Link) func() { return host.Inject(host.LinkFault{Links: links, Cut: true}) }
+
+// The time of a byte on a slow uplink: 1 to 4 Mbit/s. One connection can then fill its queue
+// for at least half a second.
+const slowestUplink, fastestUplink = 8 * time.Microsecond, 2 * time.Microsecond
+
+// slowUplink puts all that a machine sends to other members into one queue.
+func (c *cluster) slowUplink(m *machine, d dice) (heal func()) {
+	f := host.LinkFault{ByteTime: d.duration(fastestUplink, slowestUplink), Queued: true, Delay: pick(d, 0, c.plan.timeout/30)}
+	for _, to := range allBut(c.members(), m) {
+		f.Links = append(f.Links, host.Link{From: m.Machine, To: to.Machine})
+	}
+	return host.Inject(f)
+}
 
 // companions returns how many other machines are on the machine's side of a partition.
 func (i *injection) companions() int { return i.IntN(1 + len(i.cluster.machines)/2) }

@@ -33,6 +33,9 @@ func focusOnEndurance(p *plan, d dice) {
 	if d.oneIn(2) {
 		p.addFault(e, d, fault{kind: blockedLogFault, target: leader, stays: true})
 	}
+	if d.oneIn(2) || p.wants("slow uplink") {
+		e.calm, e.drills = time.Second, []func(*cluster, dice){(*cluster).checkSlowUplink}
+	}
 }
 
 // drawClockJumps adds an episode that outlasts the tasks which a member runs once a minute.

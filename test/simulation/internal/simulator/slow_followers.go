@@ -8,11 +8,13 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/test/simulation/internal/host"
+	"github.com/cleatd/cleat/test/simulation/internal/workload"
 )
 
 const (
 	ruleSlowFollowers  = "a leader stays while only the disks of its followers are slow"
 	ruleAbsentFollower = "a follower leaves and returns without disturbing the leader"
+	ruleSlowUplink     = "a follower catches up over the leader's slow uplink without an election"
 )
 
 // checkAbsentFollower takes away a member that the leader can spare. Once it is back, it
@@ -31,6 +33,34 @@ func (c *cluster) checkAbsentFollower(d dice) {
 	c.checkMajority(c.members())
 	if now := c.leadership(); now != before {
 		c.failf(ruleAbsentFollower, "%v led in term %d, and after the return of %s %v leads in term %d", before.machine, before.term, m, now.machine, now.term)
+	}
+}
+
+// checkSlowUplink lets a follower catch up, from the log or a checkpoint, through the queue in
+// which the leader's heartbeats wait. All must have been well for a while.
+func (c *cluster) checkSlowUplink(d dice) {
+	const backlog = 2 << 20
+	leads := c.leadership().machine
+	if leads == nil {
+		return
+	}
+	m := pick(d, allBut(c.members(), leads)...)
+	m.logf("DRILL slow uplink of %s", leads)
+	restart := down(m, m.kill)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	c.workload.Fill(ctx, d.Uint64(), workload.Bulk{Bytes: backlog, Key: 16, Value: 4 << 10, Batch: c.plan.episodes[0].outage.batch, Rate: fillRate})
+	c.backlog += backlog
+	time.Sleep(c.plan.timeout) // the other followers get the last write
+
+	before, more := c.leadership(), 2*slowestUplink*time.Duration(c.backlog)
+	defer c.slowUplink(leads, d)()
+	restart()
+	c.catchUp += more
+	c.checkRecovery()
+	c.catchUp -= more
+	if now := c.leadership(); now != before {
+		c.failf(ruleSlowUplink, "%v led in term %d, and after the return of %s %v leads in term %d", before.machine, before.term, m, now.machine, now.term)
 	}
 }
 
