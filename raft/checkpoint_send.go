@@ -11,6 +11,7 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
+	"github.com/cleatd/cleat/internal/pace"
 	"github.com/cleatd/cleat/raft/internal/storage"
 	"github.com/cleatd/cleat/raft/internal/transport"
 )
@@ -111,12 +112,13 @@ func (s *snapshotter) sendCheckpoint(id hraft.ServerID, address string, term uin
 	defer stall.Stop()
 	defer s.transport.OnBusy(id, term, func() { stall.Reset(stallTimeout) })()
 	start, pacer := time.Now(), s.NewPacer()
-	watch := &watchedCheckpoint{checkpoint: c.State, wrote: func(bytes int) error {
+	watch := &watchedCheckpoint{checkpoint: c.State, wrote: func(bytes int, rested time.Duration) error {
 		stall.Reset(stallTimeout)
 		s.transport.NoteCheckpointSent(id, term, bytes)
+		pacer.Exclude(rested)
 		return pacer.Pause(ctx)
 	}}
-	watch.throttle = func(to io.Writer) io.Writer { return s.transport.Throttle(to, id, address, term, ctx.Done()) }
+	watch.throttle = func(to io.Writer) *pace.Writer { return s.transport.Throttle(to, id, address, term, ctx.Done()) }
 	err := s.config.Network.SendCheckpoint(ctx, memberOf(id), address, watch)
 	if err != nil {
 		if cause := context.Cause(ctx); cause != nil && !errors.Is(err, cause) {
@@ -167,10 +169,10 @@ func (s *snapshotter) watchCheckpoint(ctx context.Context, l *leadership, index 
 // watchedCheckpoint writes through a throttle, and calls wrote after each write.
 type watchedCheckpoint struct {
 	checkpoint Checkpoint
-	throttle   func(io.Writer) io.Writer
-	to         io.Writer
+	throttle   func(io.Writer) *pace.Writer
+	to         *pace.Writer
 	bytes      int64
-	wrote      func(bytes int) error
+	wrote      func(bytes int, rested time.Duration) error
 }
 
 func (w *watchedCheckpoint) WriteTo(to io.Writer) (int64, error) {
@@ -184,5 +186,5 @@ func (w *watchedCheckpoint) Write(b []byte) (int, error) {
 	if err != nil {
 		return written, err
 	}
-	return written, w.wrote(written)
+	return written, w.wrote(written, w.to.Rested())
 }

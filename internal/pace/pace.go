@@ -86,6 +86,9 @@ func (l *Load) NewPacer() *Pacer {
 	return p
 }
 
+// Exclude says that a part of the last step was no work, but a wait for another throttle.
+func (p *Pacer) Exclude(rested time.Duration) { p.resumed = p.resumed.Add(rested) }
+
 // Pause is called after each small step of the work. It returns ctx's cause.
 func (p *Pacer) Pause(ctx context.Context) error {
 	now := time.Now()

@@ -21,7 +21,7 @@ const (
 
 	// queueFraction: transfers may delay heartbeats by this part, 1/5, of the election timeout.
 	queueFraction = 5
-	// lateFraction: a heartbeat that is delayed by this part, 1/2, resets the window.
+	// lateFraction: a heartbeat is late if it is delayed by this part, 1/2.
 	lateFraction = 2
 	// foreignTimeouts is how many election timeouts a queue must outlast the smallest
 	// windows before it counts as that of other traffic.
@@ -56,7 +56,7 @@ type Window struct {
 // NewWindow returns the window of a member about whose link nothing is known.
 func (u *Uplink) NewWindow() *Window { return &Window{uplink: u, size: minWindow} }
 
-// Fits reports whether a message needs no [Window.Writer], provided that the next one
+// Fits reports whether a message needs no [Writer], provided that the next one
 // waits for its response.
 func (w *Window) Fits(bytes int) bool {
 	w.uplink.mu.Lock()
@@ -64,11 +64,17 @@ func (w *Window) Fits(bytes int) bool {
 	return bytes <= w.size
 }
 
-// Observe adds the outcome of a heartbeat other than a probe.
+// Observe adds the outcome of a heartbeat other than a probe. A late one resets the window
+// only between transfers: during one it has more likely lost a packet, and probes tell more.
 func (w *Window) Observe(roundTrip time.Duration, err error) {
 	w.uplink.mu.Lock()
 	defer w.uplink.mu.Unlock()
-	if err != nil || w.delayLocked(roundTrip) > w.uplink.timeout/lateFraction {
+	if err != nil {
+		w.size = minWindow
+		return
+	}
+	timeout := w.uplink.timeout
+	if w.delayLocked(roundTrip) > timeout/lateFraction && w.probing == nil && time.Since(w.probed) > timeout {
 		w.size = minWindow
 	}
 }
@@ -120,28 +126,29 @@ func (w *Window) adjustLocked(r round, roundTrip time.Duration) {
 // on any goroutine.
 type Probe func(done func(roundTrip time.Duration, err error))
 
-// Writer returns a writer for one transfer, which passes on one window for each probe.
-// Once stop is closed it no longer waits. One goroutine uses it at a time.
-func (w *Window) Writer(to io.Writer, probe Probe, stop <-chan struct{}) io.Writer {
+// NewWriter returns the writer for one transfer. Once stop is closed it no longer waits.
+func (w *Window) NewWriter(to io.Writer, probe Probe, stop <-chan struct{}) *Writer {
 	w.uplink.mu.Lock()
 	defer w.uplink.mu.Unlock()
 	if time.Since(w.probed) > foreignTimeouts*w.uplink.timeout {
 		w.onTarget = time.Now()
 	}
-	return &writer{window: w, to: to, probe: probe, stop: stop}
+	return &Writer{window: w, to: to, probe: probe, stop: stop}
 }
 
-type writer struct {
+// Writer passes on one window for each probe. One goroutine uses it at a time.
+type Writer struct {
 	window *Window
 	to     io.Writer
 	probe  Probe
 	stop   <-chan struct{}
 
-	began time.Time // the current round; zero before the first
-	sent  int       // in that round
+	began  time.Time     // the current round; zero before the first
+	sent   int           // in that round
+	rested time.Duration // since the last call of Rested
 }
 
-func (x *writer) Write(b []byte) (written int, _ error) {
+func (x *Writer) Write(b []byte) (written int, _ error) {
 	for written < len(b) {
 		part := min(x.awaitPart(), len(b)-written)
 		n, err := x.to.Write(b[written : written+part])
@@ -153,8 +160,14 @@ func (x *writer) Write(b []byte) (written int, _ error) {
 	return written, nil
 }
 
+// Rested returns how long writes have waited for the window since the last call.
+func (x *Writer) Rested() (d time.Duration) {
+	d, x.rested = x.rested, 0
+	return d
+}
+
 // awaitPart waits until the next write is due, and returns its largest size.
-func (x *writer) awaitPart() int {
+func (x *Writer) awaitPart() int {
 	for w := x.window; ; x.nextRound() {
 		w.uplink.mu.Lock()
 		size, spread := w.size, w.spread
@@ -167,7 +180,7 @@ func (x *writer) awaitPart() int {
 }
 
 // nextRound waits for the probe in flight, and starts another.
-func (x *writer) nextRound() {
+func (x *Writer) nextRound() {
 	w, u := x.window, x.window.uplink
 	last := round{x.sent, time.Since(x.began)}
 	u.mu.Lock()
@@ -208,15 +221,16 @@ func (w *Window) beginProbe(after round) (finished func(time.Duration, error)) {
 }
 
 // wait returns after a duration, or when early is closed.
-func (x *writer) wait(d time.Duration, early <-chan struct{}) {
+func (x *Writer) wait(d time.Duration, early <-chan struct{}) {
 	if d < minSleep {
 		return
 	}
-	timer := time.NewTimer(d)
+	began, timer := time.Now(), time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
 	case <-early:
 	case <-x.stop:
 	}
+	x.rested += time.Since(began)
 }

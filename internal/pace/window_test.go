@@ -49,7 +49,7 @@ func (q *queue) setForeign(delay time.Duration) {
 // send writes what the link carries in a time, and returns the share of it that was used.
 func (q *queue) send(w *Window, full time.Duration) (share float64) {
 	began, part := time.Now(), make([]byte, 32<<10)
-	to := w.Writer(q, q.probe, nil)
+	to := w.NewWriter(q, q.probe, nil)
 	for range int(q.rate*full.Seconds()) / len(part) {
 		_, _ = to.Write(part) // a queue does not fail
 	}
@@ -125,7 +125,7 @@ func TestWindow_GrowsOnlyByWhatWasSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := &queue{rate: 1e6, roundTrip: 30 * time.Millisecond}
 		w := NewUplink(testTimeout).NewWindow()
-		to := w.Writer(q, q.probe, nil)
+		to := w.NewWriter(q, q.probe, nil)
 		for range 1000 {
 			_, _ = to.Write(make([]byte, 20e3)) // a queue does not fail
 			<-time.After(50 * time.Millisecond)
@@ -137,7 +137,7 @@ func TestWindow_GrowsOnlyByWhatWasSent(t *testing.T) {
 
 func TestWindow_KeepsAMinimumRateWithoutResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		to := NewUplink(testTimeout).NewWindow().Writer(io.Discard, func(func(time.Duration, error)) {}, nil)
+		to := NewUplink(testTimeout).NewWindow().NewWriter(io.Discard, func(func(time.Duration, error)) {}, nil)
 		began := time.Now()
 		if _, err := to.Write(make([]byte, 11*minWindow)); err != nil {
 			t.Fatal(err)
@@ -167,4 +167,35 @@ func TestWindow_IsResetByALateOrFailedHeartbeat(t *testing.T) {
 			}
 		})
 	}
+}
+
+// On a fast link with a short queue, a transfer makes heartbeats lose packets.
+func TestWindow_OutlastsALateHeartbeatDuringATransfer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q, w := &queue{rate: 125e6, roundTrip: time.Millisecond}, NewUplink(testTimeout).NewWindow()
+		q.send(w, time.Second)
+		if w.Observe(testTimeout, nil); !w.Fits(4 << 20) {
+			t.Error("the window was reset")
+		}
+		q.check(t)
+	})
+}
+
+// Pauses on top of the waits would look like a slow source, and keep the window from growing.
+func TestPacer_DoesNotTakeWaitsForTheWindowAsWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var load Load
+		q := &queue{rate: 1e6, roundTrip: 30 * time.Millisecond}
+		pacer, to := load.NewPacer(), NewUplink(testTimeout).NewWindow().NewWriter(q, q.probe, nil)
+		for range 100 {
+			_, _ = to.Write(make([]byte, 32<<10)) // a queue does not fail
+			load.Commits.Observe(time.Second)
+			pacer.Exclude(to.Rested())
+			before := time.Now()
+			if err := pacer.Pause(t.Context()); err != nil || !time.Now().Equal(before) {
+				t.Fatalf("it pauses for %s: %v", time.Since(before), err)
+			}
+		}
+		q.check(t)
+	})
 }

@@ -33,11 +33,11 @@ func (t *Transport) window(id hraft.ServerID, term uint64) (w *pace.Window) {
 // Throttle returns a writer for a checkpoint to the member at a resolved address. It keeps
 // the queues on the way short, until stop is closed. Its writes fail with [ErrDeposed] once
 // this member no longer leads in the term.
-func (t *Transport) Throttle(to io.Writer, id hraft.ServerID, address string, term uint64, stop <-chan struct{}) io.Writer {
+func (t *Transport) Throttle(to io.Writer, id hraft.ServerID, address string, term uint64, stop <-chan struct{}) *pace.Writer {
 	return t.throttle(to, id, targetAt(id, address), term, stop)
 }
 
-func (t *Transport) throttle(to io.Writer, id hraft.ServerID, target hraft.ServerAddress, term uint64, stop <-chan struct{}) io.Writer {
+func (t *Transport) throttle(to io.Writer, id hraft.ServerID, target hraft.ServerAddress, term uint64, stop <-chan struct{}) *pace.Writer {
 	probe := func(done func(time.Duration, error)) {
 		started := t.streams.start(func() {
 			done(t.heartbeat(id, target, &hraft.AppendEntriesRequest{RPCHeader: t.Header(), Term: term}, new(hraft.AppendEntriesResponse)))
@@ -46,7 +46,7 @@ func (t *Transport) throttle(to io.Writer, id hraft.ServerID, target hraft.Serve
 			done(0, net.ErrClosed)
 		}
 	}
-	return t.window(id, term).Writer(leaderWriter{to, t, term}, probe, stop)
+	return t.window(id, term).NewWriter(leaderWriter{to, t, term}, probe, stop)
 }
 
 // leaderWriter aborts the transfer of a leader that has stepped down. Heartbeats go on for as
