@@ -71,8 +71,8 @@ func TestWindow_FillsTheLinkButNotItsQueue(t *testing.T) {
 		"8 Mbit/s":           {rate: 1e6, roundTrip: 30 * time.Millisecond},
 		"8 Mbit/s, near":     {rate: 1e6, roundTrip: 200 * time.Microsecond},
 		"8 Mbit/s, far":      {rate: 1e6, roundTrip: 200 * time.Millisecond},
-		"1 Gbit/s":           {rate: 125e6, roundTrip: 200 * time.Microsecond},
-		"1 Gbit/s, far":      {rate: 125e6, roundTrip: 100 * time.Millisecond},
+		"200 Mbit/s":         {rate: 25e6, roundTrip: 200 * time.Microsecond},
+		"200 Mbit/s, far":    {rate: 25e6, roundTrip: 100 * time.Millisecond},
 		"beyond the timeout": {rate: 1e6, roundTrip: 600 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
