@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/api/internal/admission"
@@ -92,6 +94,27 @@ func TestAdmission_BurstOfLargePutsWaitsInItsClients(t *testing.T) {
 	})
 	release()
 	writers.Wait()
+	s.expectReleased(t)
+}
+
+// The first frames of so many requests fill the pool while their handlers wait for a turn.
+func TestAdmission_BurstBeyondThePoolKeepsItsConnection(t *testing.T) {
+	s := smallServer{startServer(t, func(c *Config) { c.MemoryBytes = 128 << 20 })}
+	c, value := pb.NewKVClient(s.dial(t)), make([]byte, 256<<10)
+	var writers sync.WaitGroup
+	var served atomic.Int64
+	for range 400 {
+		writers.Go(func() {
+			if _, err := c.Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: value}); err == nil {
+				served.Add(1)
+			} else {
+				wantStatus(t, "a put", err, rpctypes.ErrGRPCRequestTooManyRequests)
+			}
+		})
+	}
+	if writers.Wait(); served.Load() == 0 {
+		t.Error("no put was served")
+	}
 	s.expectReleased(t)
 }
 

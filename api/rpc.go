@@ -93,10 +93,7 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 	serve := func(_ any, ss grpc.ServerStream) error {
 		ctx, u := ss.Context(), new(unaryCall[R])
 		tracked := inflow.CallOf(ctx)
-		if err := d.admission.Pace(ctx, tracked); err != nil {
-			return err
-		}
-		arrival := tracked.Receive(func() error { return ss.RecvMsg(&u.encoded) })
+		arrival := d.admission.Receive(ctx, tracked, func() error { return ss.RecvMsg(&u.encoded) })
 		if arrival != nil && !errors.Is(arrival, inflow.ErrNoRoom) {
 			return arrival
 		}

@@ -112,7 +112,7 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	repeatable := sync.OnceValue(func() bool { return isRead(method, m) })
 	limits := p.budget.pools.Limits()
 	for reserved := int64(0); ; {
-		attempt, d := newDownload(ctx, down.memory, limits, t.responseCopies(), reserved, repeatable)
+		attempt, d := newDownload(ctx, down.memory, limits, t.mayOversize(), reserved, repeatable)
 		err := p.invoke(attempt, t, m, d, down)
 		size := d.close()
 		if !errors.Is(err, errResponseDropped) {
@@ -124,7 +124,7 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 		}
 		// A read is repeated when the size of its response is reserved.
 		pool := limits.PoolFor(budget.Responses, size)
-		if pool == budget.Oversize && size > p.budget.pools.LargestOversize() {
+		if pool == budget.Oversize && (!t.mayOversize() || size > p.budget.pools.LargestOversize()) {
 			return errMessageMemory
 		}
 		if err := down.memory.Await(ctx, pool, budget.RankOf(size), size); errors.Is(err, budget.ErrNoIdleMemory) {

@@ -110,10 +110,10 @@ func (b *Budget) addProxy() (_ budget.User, remove func()) {
 	})
 }
 
-// withRevisionLimit returns the context of a stream to a member, which then sends no oversize
-// revision above a 16th of the agent's memory. The agent holds up to four copies of one.
+// withRevisionLimit returns the context of a stream to a member, which then sends no
+// revision above an eighth of the agent's memory. The agent holds up to four copies of one.
 func (b *Budget) withRevisionLimit(ctx context.Context) context.Context {
-	limit := b.pools.Limits().Most[budget.Events] / 2
+	limit := b.pools.Limits().Most[budget.Events]
 	return metadata.AppendToOutgoingContext(ctx, budget.RevisionLimitKey, strconv.FormatInt(limit, 10))
 }
 

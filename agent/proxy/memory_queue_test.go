@@ -32,7 +32,7 @@ func TestBudget_LaterReadsDoNotOvertakeAWaiter(t *testing.T) {
 		} {
 			memory := c.memory.Part()
 			memory.Force(budget.Responses, c.reserved)
-			ctx, d := newDownload(t.Context(), memory, b.pools.Limits(), 1, c.reserved, func() bool { return c.read })
+			ctx, d := newDownload(t.Context(), memory, b.pools.Limits(), true, c.reserved, func() bool { return c.read })
 			_ = d.Data(binary.BigEndian.AppendUint32([]byte{0}, uint32(c.size))) // it reports through ctx
 			if passes := ctx.Err() == nil; passes != c.passes {
 				t.Errorf("%s passes: %t", c.name, passes)

@@ -373,7 +373,7 @@ func FuzzCountOperations(f *testing.F) {
 	})
 }
 
-func TestBudget_CountsAllCopiesOfATenantsOversizeResponse(t *testing.T) {
+func TestBudget_RefusesATenantsOversizeResponse(t *testing.T) {
 	m, b := startMember(t), NewBudget(smallMemory)
 	m.put(t, "tenant/a", strings.Repeat("x", 1<<20))
 	m.put(t, "tenant/b", strings.Repeat("x", 1<<20))
@@ -384,10 +384,10 @@ func TestBudget_CountsAllCopiesOfATenantsOversizeResponse(t *testing.T) {
 }
 
 // The member has 1 GiB, and would send the revision to a client of its own.
-func TestBudget_MemberSendsNoOversizeRevisionBeyondTheAgentsMemory(t *testing.T) {
+func TestBudget_MemberSendsNoRevisionBeyondTheAgentsMemory(t *testing.T) {
 	m := startMember(t)
 	var last int64
-	for i := range 50 {
+	for i := range 30 {
 		last = m.put(t, fmt.Sprint("a", i), strings.Repeat("x", 1<<20))
 	}
 	stream, err := pb.NewWatchClient(startProxy(t, m.conn, Options{Budget: NewBudget(128 << 20)})).Watch(t.Context())

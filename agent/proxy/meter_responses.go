@@ -43,11 +43,11 @@ func DialOptions(dial func(context.Context, string) (net.Conn, error)) []grpc.Di
 // the agent may send many large ones at once. Its first bytes tell its size, so all of it is
 // reserved then, and stays reserved until the client's call ends.
 type download struct {
-	memory *budget.Account
-	limits budget.Limits
-	copies int64 // that an oversize response is counted with
-	cancel context.CancelCauseFunc
-	isRead func() bool
+	memory      *budget.Account
+	limits      budget.Limits
+	mayOversize bool
+	cancel      context.CancelCauseFunc
+	isRead      func() bool
 
 	mu       sync.Mutex // guards the fields below
 	meter    *inflow.Meter
@@ -63,8 +63,8 @@ type downloadKey struct{}
 // newDownload returns the context for a call to the member. It is canceled with
 // errResponseDropped if the response does not fit. The download takes over the bytes
 // that were reserved for it.
-func newDownload(ctx context.Context, memory *budget.Account, limits budget.Limits, copies, reserved int64, isRead func() bool) (context.Context, *download) {
-	d := &download{memory: memory, limits: limits, copies: copies, reserved: reserved, isRead: isRead}
+func newDownload(ctx context.Context, memory *budget.Account, limits budget.Limits, mayOversize bool, reserved int64, isRead func() bool) (context.Context, *download) {
+	d := &download{memory: memory, limits: limits, mayOversize: mayOversize, reserved: reserved, isRead: isRead}
 	ctx, d.cancel = context.WithCancelCause(ctx)
 	return context.WithValue(ctx, downloadKey{}, d), d
 }
@@ -96,9 +96,6 @@ func (d *download) keep(m *message) bool {
 // reserveLocked raises the reservation to a size, or returns all of it. A large read yields to
 // those that wait, unless it has had its turn. A write does not, because it cannot be retried.
 func (d *download) reserveLocked(size int64) bool {
-	if d.poolFor(size) == budget.Oversize { // the other pools leave room for further copies
-		size *= d.copies
-	}
 	d.size = max(d.size, size)
 	missing, held, fits := d.size-d.reserved, d.poolFor(d.reserved), false
 	switch {
@@ -107,7 +104,7 @@ func (d *download) reserveLocked(size int64) bool {
 	case held == budget.Oversize:
 		fits = d.memory.Extend(missing)
 	case d.poolFor(d.size) == budget.Oversize:
-		if fits = d.memory.Take(budget.Oversize, budget.Large, d.size); fits {
+		if fits = d.mayOversize && d.memory.Take(budget.Oversize, budget.Large, d.size); fits {
 			d.memory.Give(held, d.reserved)
 		}
 	default:
@@ -125,7 +122,7 @@ func (d *download) reserveLocked(size int64) bool {
 
 func (d *download) poolFor(size int64) budget.Pool { return d.limits.PoolFor(budget.Responses, size) }
 
-// close returns the memory that the response needs, if any of it has arrived.
+// close returns the size of the response, if any of it has arrived.
 func (d *download) close() int64 {
 	d.cancel(nil)
 	d.mu.Lock()

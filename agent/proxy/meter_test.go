@@ -148,7 +148,7 @@ func TestDownload_IsNotAStalledClient(t *testing.T) {
 		b := budget.New(budget.Limits{Most: budget.Bytes{budget.Responses: 2 * size}, Total: 2 * size})
 		conn := b.Connect(budget.User{Name: "alice"})
 		conn.OnStall(func() { t.Error("the connection was closed") })
-		_, d := newDownload(t.Context(), conn.Part(), b.Limits(), 1, 0, func() bool { return true })
+		_, d := newDownload(t.Context(), conn.Part(), b.Limits(), true, 0, func() bool { return true })
 		defer d.close()
 		_ = d.Data(binary.BigEndian.AppendUint32([]byte{0}, size))
 		waiting, _ := b.Connect(budget.User{Name: "bob"}).Claim(budget.Responses, budget.Large, size, nil)
@@ -171,7 +171,7 @@ func TestDownload_SmallResponsesDoNotHideAStalledClient(t *testing.T) {
 		conn, closed := b.Connect(budget.User{Name: "alice"}), false
 		conn.OnStall(func() { closed = true })
 		arrive := func(bytes uint32) {
-			_, d := newDownload(t.Context(), conn.Part(), b.Limits(), 1, 0, func() bool { return true })
+			_, d := newDownload(t.Context(), conn.Part(), b.Limits(), true, 0, func() bool { return true })
 			defer d.close()
 			_ = d.Data(binary.BigEndian.AppendUint32([]byte{0}, bytes))
 		}

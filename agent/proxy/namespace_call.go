@@ -31,14 +31,9 @@ func (p *Proxy) newTranslator(method string, down *call) *translator {
 	return t
 }
 
-// responseCopies returns how many copies of a response are in memory at once. A translated one is
-// also joined, decoded and encoded again.
-func (t *translator) responseCopies() int64 {
-	if t.proxy.namespace != "" && translated[t.method] {
-		return 4
-	}
-	return 1
-}
+// mayOversize reports whether a response may take the idle memory. A translated one is also
+// joined, decoded and encoded again, and four copies of an oversize one never fit.
+func (t *translator) mayOversize() bool { return t.proxy.namespace == "" || !translated[t.method] }
 
 // leaseMethods have one response for each request, in order, and a request names one lease.
 var leaseMethods = methodSet("/etcdserverpb.Lease/", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive")

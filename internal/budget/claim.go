@@ -178,9 +178,6 @@ func (b *Budget) dispatchLocked(p Pool) {
 
 // scanLocked grants the claims that fit, oldest first.
 func (b *Budget) scanLocked(p Pool) {
-	if p == Oversize {
-		b.scanLocked(Sessions) // or one holder after the other would keep them waiting
-	}
 	q := &b.queues[p]
 	if q.blocked, q.scanDue = nil, false; len(q.claims) == 0 {
 		return

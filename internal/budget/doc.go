@@ -34,8 +34,7 @@
 // do not. A claim for responses or events is granted at the latest when its pool is empty, even
 // if sessions have shrunk the pool below its size. Only that one claim then exceeds the pool,
 // by at most a sixteenth of the memory, which is less than the other pools leave free. An
-// oversize claim needs idle memory, which may never come, so it is refused after a time. A session
-// waits only for the holder of the oversize pool, and its caller sets a timeout.
+// oversize claim needs idle memory, which may never come, so it is refused after a time.
 //
 // The invariant: every byte belongs to an [Account], and closing a connection's account
 // returns all its bytes. gRPC does not report the buffers that it drops.

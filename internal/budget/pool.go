@@ -37,7 +37,7 @@ func Divide(memory int64) Limits {
 func Caches(memory int64) int64 { return memory / 16 * 2 }
 
 // RevisionLimitKey is the metadata by which an agent tells a member the size of the largest
-// oversize revision that it has the memory for. gRPC receives a message whole, so the agent
+// revision that it has the memory for. gRPC receives a message whole, so the agent
 // could not refuse one without closing the stream of all its watchers.
 const RevisionLimitKey = "cleat-max-revision-bytes"
 

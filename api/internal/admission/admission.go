@@ -45,7 +45,8 @@ type Controller struct {
 	limits          atomic.Pointer[Limits]
 	maxMessageBytes atomic.Int64 // that gRPC accepts
 	slots           *fair.Semaphore
-	uploads         *fair.Semaphore // bytes of the large requests that have a turn; see Pace
+	uploads         *fair.Semaphore // bytes of the large requests that have a turn; see upload.go
+	waitingUploads  atomic.Int64
 	writes          writeAdmission
 	shed            *loadShedding
 	conns           atomic.Int64 // how many are open

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/credentials"
 
 	"github.com/cleatd/cleat/internal/budget"
@@ -38,7 +39,8 @@ type connUsage struct {
 	memory    *budget.Account
 	// copies is the number of copies of a response in memory on its way to the caller: one, but
 	// several for the gateway, which decodes it and encodes it as JSON.
-	copies int64
+	copies  int64
+	sending *semaphore.Weighted // bytes of the large requests that it sends in their turn
 
 	open  atomic.Bool                  // it is among the controller's conns
 	meter atomic.Pointer[inflow.Meter] // nil until a gRPC server has the connection

@@ -47,7 +47,7 @@ func (c *Conn) countBuffers(read int) {
 	c.largestRead = read
 	a, bytes := u.admission, int64(readBufferCopies*(read-known))
 	u.memory.Overdraw(budget.Sessions, bytes)
-	if a.memory.Used()[budget.Sessions] > a.limits.Load().Pools.Most[budget.Sessions] && !c.Peer.Draining() {
+	if a.memory.Used()[budget.Sessions] > a.limits.Load().Pools.Most[budget.Sessions] && !c.Peer.Draining() && !c.Peer.Identity.Root {
 		a.shed.count(shedConns)
 		c.drain()
 	}

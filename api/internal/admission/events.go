@@ -32,23 +32,31 @@ func (a *Controller) Claim(from *Caller, size int, earlier *budget.Claim) (_ *bu
 // the claim covers, which may be more. It fails with ErrTooLarge if waiting would not help, or if
 // the call's metadata says that an agent has no memory for the revision.
 func (a *Controller) ClaimRevision(ctx context.Context, from *Caller, size, encoded int, earlier *budget.Claim) (_ *budget.Claim, covered int, granted bool, _ error) {
+	if encoded > a.smallestRevisionLimit() && exceedsAgentsLimit(ctx, encoded) {
+		return earlier, 0, false, a.Refusal(ErrTooLarge)
+	}
 	copies := from.usage.copies
 	if most := a.mostOrdinaryEvents(copies); encoded <= most {
-		covered = max(min(2*size, most), size)
+		covered = max(min(2*size, most, size+maxClaimStep), size)
 		c, granted := a.Claim(from, covered, earlier)
 		return c, covered, granted, nil
 	}
 	most := int(a.memory.LargestOversize() / copies)
-	for _, text := range metadata.ValueFromIncomingContext(ctx, budget.RevisionLimitKey) {
-		if limit, err := strconv.Atoi(text); err == nil {
-			most = min(most, limit)
-		}
-	}
 	if size > most || earlier.Refused() {
 		return earlier, 0, false, a.Refusal(ErrTooLarge)
 	}
 	c, granted := from.usage.memory.Claim(budget.Oversize, budget.Large, int64(size)*copies, earlier)
 	return c, size, granted, nil
+}
+
+// maxClaimStep is how far a revision grows at most between two checks of its agent's limit.
+const maxClaimStep = 8 << 20
+
+func exceedsAgentsLimit(ctx context.Context, size int) bool {
+	return slices.ContainsFunc(metadata.ValueFromIncomingContext(ctx, budget.RevisionLimitKey), func(text string) bool {
+		limit, err := strconv.Atoi(text)
+		return err == nil && size > limit
+	})
 }
 
 // Trim shrinks a granted claim to the final size of its response.
@@ -69,8 +77,12 @@ const (
 
 // mostOrdinaryEvents returns the size of the largest response in the pool of events.
 func (a *Controller) mostOrdinaryEvents(copies int64) int {
-	request := min(a.maxMessageBytes.Load(), int64(a.LargestRequest()))
-	return int(max(a.eventBytes(math.MaxInt64)/copies, ordinaryRevisionBytes, ordinaryRevisionRequests*request))
+	return max(int(a.eventBytes(math.MaxInt64)/copies), a.smallestRevisionLimit())
+}
+
+// smallestRevisionLimit returns the size of the revisions that are sent in any case.
+func (a *Controller) smallestRevisionLimit() int {
+	return max(ordinaryRevisionBytes, ordinaryRevisionRequests*min(int(a.maxMessageBytes.Load()), a.LargestRequest()))
 }
 
 // eventBytes counts at most half of the pool, so that any event fits.

@@ -4,7 +4,6 @@ package admission
 
 import (
 	"context"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -33,10 +32,6 @@ const (
 	leaseBytes = 256
 )
 
-// oversizeWait is how long a session waits for the idle memory that an oversize response has
-// borrowed. After a restart, a fleet reconnects while kube-apiserver lists.
-const oversizeWait = 10 * time.Second
-
 var (
 	// ErrTooManyOpen refuses a stream, a watcher or a waiting call.
 	ErrTooManyOpen = status.Error(codes.ResourceExhausted,
@@ -61,17 +56,10 @@ func newHolding(from *Peer) *Holding {
 func (h *Holding) Grow(n int64) error { return h.take(budget.Large, n) }
 
 func (h *Holding) take(r budget.Rank, n int64) error {
-	if h.memory.Take(budget.Sessions, r, n) {
-		return nil
+	if !h.memory.Take(budget.Sessions, r, n) {
+		return h.admission.shed.refuse(shedOpen, ErrTooManyOpen)
 	}
-	if h.admission.memory.Used()[budget.Oversize] > 0 {
-		ctx, cancel := context.WithTimeout(context.Background(), oversizeWait)
-		defer cancel()
-		if h.memory.Await(ctx, budget.Sessions, r, n) == nil {
-			return nil
-		}
-	}
-	return h.admission.shed.refuse(shedOpen, ErrTooManyOpen)
+	return nil
 }
 
 // Shrink releases n bytes.

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
@@ -96,7 +97,10 @@ func (a *Controller) GatewayPeer(id state.Identity) *Peer {
 }
 
 func (a *Controller) newUsage(id state.Identity, copies int64) *connUsage {
-	return &connUsage{admission: a, copies: copies, memory: a.memory.Connect(budget.User{Name: id.Name, Administrator: id.Root})}
+	return &connUsage{
+		admission: a, copies: copies, sending: semaphore.NewWeighted(RequestWindow),
+		memory: a.memory.Connect(budget.User{Name: id.Name, Administrator: id.Root}),
+	}
 }
 
 // Drain notes that the peer's connection is about to be closed.

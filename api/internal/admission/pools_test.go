@@ -78,12 +78,12 @@ func TestPools_LeaseRenewalFindsRoomBesideAListInAShrunkenPool(t *testing.T) {
 
 func TestPools_FleetConnectsBesideOtherWork(t *testing.T) {
 	for name, work := range map[string]func(*testing.T, *Controller){
-		"one list of 100 MiB": func(t *testing.T, a *Controller) {
-			list, err := a.Read(t.Context(), a.user("apiserver"), listOf(100<<20))
+		"one list of 50 MiB": func(t *testing.T, a *Controller) {
+			list, err := a.Read(t.Context(), a.user("apiserver"), listOf(50<<20))
 			if err != nil {
 				t.Fatal(err)
 			}
-			time.AfterFunc(time.Second, func() { list.Adjust(nil) })
+			t.Cleanup(func() { list.Adjust(nil) })
 		},
 		"a burst of puts of 100 KiB": func(_ *testing.T, a *Controller) {
 			for range 450 {

@@ -4,7 +4,6 @@ package admission
 
 import (
 	"context"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -12,7 +11,6 @@ import (
 	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/api/internal/fair"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/inflow"
@@ -28,10 +26,6 @@ const (
 	// the usual limit, and some room. With a fixed window gRPC does not estimate the
 	// bandwidth, for which it would send a ping with each lone request.
 	RequestWindow = 2 << 20
-	// streamWindow is how much of a request arrives before its handler asks for it.
-	streamWindow = 128 << 10
-	// uploadTurn is the longest turn of a larger request.
-	uploadTurn = 2 * time.Second
 )
 
 // ServerOptions returns the options without which the accounting of a gRPC server's
@@ -73,29 +67,6 @@ func (a *Controller) Admit(from *Caller, call *inflow.Call, bytes int) (int64, e
 		return 0, nil
 	}
 	return a.admitCost(from, cost)
-}
-
-// Pace makes a request that exceeds its window wait for a turn before gRPC asks for the rest of
-// it. So a burst of large puts waits in its clients, instead of being refused for lack of memory.
-// A turn lasts until the call ends or for uploadTurn, so a slow client delays others only briefly.
-// It reserves no memory, and the request is admitted like any other afterwards.
-func (a *Controller) Pace(ctx context.Context, call *inflow.Call) error {
-	size := call.AwaitSize() - inflow.MessagePrefixBytes
-	if size <= streamWindow || size > min(int64(a.LargestRequest()), a.maxMessageBytes.Load()) { // the latter is refused
-		return nil
-	}
-	if !a.uploads.TryAcquire(size) {
-		from, _ := connPeer(ctx) // the handler reports a refusal
-		if err := a.uploads.Acquire(ctx, fair.Client{User: from.Identity.Name, Conn: from.usage}, size); err != nil {
-			return status.FromContextError(err).Err()
-		}
-	}
-	turn, cancel := context.WithTimeout(ctx, uploadTurn)
-	context.AfterFunc(turn, func() {
-		cancel()
-		a.uploads.Release(size)
-	})
-	return nil
 }
 
 func (a *Controller) admitCost(from *Caller, cost int64) (int64, error) {

@@ -27,7 +27,7 @@ func (a *Controller) Stats() Stats {
 		Open:     used[budget.Sessions] - a.conns.Load()*connBytes - a.leases.Held()[budget.Sessions],
 		Requests: used[budget.Requests], Responses: used[budget.Responses], Events: used[budget.Events], Oversize: used[budget.Oversize],
 		FreeSlots: int(a.slots.Free()), WaitingReads: a.slots.Waiting() + len(a.memory.Waiting(budget.Responses)) + len(a.memory.Waiting(budget.Oversize)),
-		WaitingClaims: len(a.memory.Waiting(budget.Events)), WaitingRequests: a.uploads.Waiting(),
+		WaitingClaims: len(a.memory.Waiting(budget.Events)), WaitingRequests: int(a.waitingUploads.Load()),
 	}
 }
 

@@ -1,0 +1,74 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package admission
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/api/internal/fair"
+	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/inflow"
+)
+
+// A client can send only streamWindow of a request before its handler asks for it. So larger
+// requests take turns, and a burst of them waits in its clients instead of being refused:
+//
+//	size known ── wait for its connection ── wait for a turn ── receive ── handle
+//	                       └──────────────────────────────────────────┘
+//	                                                └─────────────────────────────┘
+//
+// A connection gets turns only for what its own window lets it send at once, so a slow one
+// cannot take all. Turns reserve no memory, and a request is admitted like any other. So they
+// can simply be given up: after uploadTurn, and when too many wait.
+const (
+	streamWindow = 128 << 10
+	uploadTurn   = 2 * time.Second
+)
+
+// Receive is [inflow.Call.Receive] for the request of a unary call, in its turn.
+func (a *Controller) Receive(ctx context.Context, call *inflow.Call, receive func() error) error {
+	size := call.AwaitSize() - inflow.MessagePrefixBytes
+	if size <= streamWindow || size > min(int64(a.LargestRequest()), a.maxMessageBytes.Load()) { // the latter is refused
+		return call.Receive(receive)
+	}
+	return call.Receive(func() error { // which also interrupts the wait if a frame has no room
+		received, err := a.awaitUpload(ctx, size)
+		if err != nil {
+			return status.FromContextError(err).Err()
+		}
+		defer received()
+		return receive()
+	})
+}
+
+// awaitUpload returns the function to call when the request has arrived. The turn lasts until
+// ctx is done.
+func (a *Controller) awaitUpload(ctx context.Context, size int64) (received func(), _ error) {
+	defer a.waitingUploads.Add(-1)
+	if a.waitingUploads.Add(1)*(callBytes+streamWindow) > a.memory.Size(budget.Requests)/3 {
+		return func() {}, nil // the turns need another third
+	}
+	from, _ := connPeer(ctx) // the handler reports a refusal
+	sending, part := from.usage.sending, min(size, RequestWindow)
+	if err := sending.Acquire(ctx, part); err != nil {
+		return nil, err
+	}
+	received = sync.OnceFunc(func() { sending.Release(part) })
+	if !a.uploads.TryAcquire(size) {
+		if err := a.uploads.Acquire(ctx, fair.Client{User: from.Identity.Name, Conn: from.usage}, size); err != nil {
+			received()
+			return nil, err
+		}
+	}
+	turn, cancel := context.WithTimeout(ctx, uploadTurn)
+	context.AfterFunc(turn, func() {
+		cancel()
+		received()
+		a.uploads.Release(size)
+	})
+	return received, nil
+}
