@@ -3,6 +3,7 @@
 package kv
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -59,6 +60,27 @@ func TestRemoveOrphans_StoreOpensOnADiskThatTheyFill(t *testing.T) {
 	}
 	if r, err := s.Range(everything, ReadOptions{}); err != nil || r.Count != keys {
 		t.Errorf("%d keys, %v; want %d", r.Count, err, keys)
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestRemoveOrphans_StoreOpensOnADiskThatAnUnfinishedDeleteFills(t *testing.T) {
+	dir := t.TempDir()
+	s, err := Open(Options{Dir: dir})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	spilled := filepath.Join(dir, ingestDir, spillFile)
+	if err := errors.Join(os.Mkdir(filepath.Dir(spilled), 0o700), os.WriteFile(spilled, []byte("partial"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if s, err = Open(Options{Dir: dir, FS: orphanedDisk{vfs.Default, []string{spilled}}}); err != nil {
+		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)

@@ -162,6 +162,7 @@ func (s *Store) open(o Options) error {
 		CacheBytes: o.CacheBytes, MemtableBytes: o.MemtableBytes, TableBytes: o.TableBytes,
 		ValueSeparationBytes: o.ValueSeparationBytes, OpenFiles: o.OpenFiles, Margin: o.Space.Margin, Short: o.Space.Short,
 		KeySpace: spaceKeys, Attributes: shortAttribute, Steps: &s.batchSteps, Overlay: o.overlay,
+		Temporary: []string{restoreDir, ingestDir},
 	})
 	if err != nil {
 		return err

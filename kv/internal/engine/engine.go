@@ -46,6 +46,8 @@ type Options struct {
 	Margin int64 // see pebblefs.SpaceGuard.Set
 	Short  bool
 
+	Temporary []string // directories below Dir, which Open deletes first if the disk is nearly full
+
 	Overlay bool // FS is a pebblefs.Overlay: tables may be missing, and are read only on demand
 
 	KeySpace   byte                           // the first byte of the keys that are looked up one by one
@@ -120,7 +122,7 @@ func (d *DB) openPebble(o Options) (*pebble.DB, error) {
 	go func() {
 		d.Options = d.pebbleOptions(o)
 		d.Options.EnsureDefaults()
-		if err := pebblefs.RemoveOrphans(o.Dir, d.Options); err != nil {
+		if err := pebblefs.RemoveOrphans(o.Dir, d.Options, o.Temporary); err != nil {
 			d.log.Warn("cannot delete unused files of the store before opening it", "cause", err)
 		}
 		release := d.Scheduler.holdWhileOpening()

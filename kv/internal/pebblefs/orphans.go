@@ -18,8 +18,9 @@ const openBytes = 16 << 20
 
 // RemoveOrphans deletes the tables and blob files that the manifest does not list, if the
 // disk is nearly full. A failed flush or compaction leaves them. Pebble deletes the same
-// files when it opens a store, but only after it has written a new manifest.
-func RemoveOrphans(dir string, p *pebble.Options) (err error) {
+// files when it opens a store, but only after it has written a new manifest. It also
+// deletes the temporary directories below dir.
+func RemoveOrphans(dir string, p *pebble.Options, temporary []string) (err error) {
 	disk := p.FS
 	if usage, err := disk.GetDiskUsage(dir); err != nil || usage.AvailBytes >= openBytes {
 		return nil
@@ -35,6 +36,11 @@ func RemoveOrphans(dir string, p *pebble.Options) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
+	for _, name := range temporary {
+		if err := disk.RemoveAll(disk.PathJoin(dir, name)); err != nil {
+			return err
+		}
+	}
 	// After a power loss, an edit that was not synced would be gone, and its input needed.
 	if err := errors.Join(storeAgain(disk, desc.ManifestFilename), syncOpened(disk.OpenDir(dir))); err != nil {
 		return err
