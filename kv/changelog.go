@@ -111,6 +111,7 @@ func (l changeLog) scanHistory(r Range, from, to int64, maxBytes int, fn func([]
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	var part []change
+	partBytes := 0 // of its keys
 	keys := r.interval()
 	count, size, seen := 0, 0, int64(0)
 	for ok := it.First(); ok; ok = it.Next() {
@@ -121,15 +122,15 @@ func (l changeLog) scanHistory(r Range, from, to int64, maxBytes int, fn func([]
 		if c.main != seen && (size >= maxBytes || count >= maxChunkChanges) {
 			return c.main, fn(part)
 		}
-		if len(part) == maxChunkChanges {
+		if len(part) == maxChunkChanges || partBytes >= maxChunkBytes {
 			if err := fn(part); err != nil {
 				return 0, err
 			}
-			part = nil
+			part, partBytes = nil, 0
 		}
 		seen = c.main
 		if keys.Contains(c.key) {
-			part, count = append(part, c), count+1
+			part, partBytes, count = append(part, c), partBytes+len(c.key), count+1
 			size += len(c.key) + max(int(c.sum.Length), estimatedRecordBytes)
 		}
 	}

@@ -294,3 +294,32 @@ func TestTables_HaveNoValueBlocks(t *testing.T) {
 		}
 	}
 }
+
+// deleteLongKeys puts few keys of a total size, and returns the revision that deletes them.
+func deleteLongKeys(t *testing.T, s *Store, total int) int64 {
+	const keyBytes = 16 << 10
+	commit(t, s, func(txn *Txn) {
+		for i := range total / keyBytes {
+			txn.Put(append(leaseKey(i), make([]byte, keyBytes)...), nil, 0)
+		}
+	})
+	commit(t, s, func(txn *Txn) { txn.DeleteKeys(everything, nil) })
+	return s.Revision()
+}
+
+func TestScanRevision_LimitsTheKeysOfAPartByTheirSize(t *testing.T) {
+	s, total := newStore(t), 0
+	err := s.changes.scanRevision(deleteLongKeys(t, s, 2*maxChunkBytes), func(part []change) error {
+		size := 0
+		for _, c := range part {
+			size += len(c.key)
+		}
+		if total += size; size > maxChunkBytes+1<<20 {
+			t.Errorf("a part has %d MiB of keys", size>>20)
+		}
+		return nil
+	})
+	if err != nil || total < 2*maxChunkBytes {
+		t.Errorf("the parts have %d bytes of keys: %v", total, err)
+	}
+}
