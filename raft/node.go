@@ -30,7 +30,7 @@ type Node struct {
 	replay     *replay
 	loop       loopProbe
 
-	proposalPool       sync.Pool       // not global: a channel cannot leave the synctest bubble of its node
+	proposalPool       *sync.Pool      // not global: a channel cannot leave the synctest bubble of its node
 	submitted          chan submission // to handleRefusals
 	localProposals     inFlight        // calls of Propose, if there is a network
 	forwardedProposals inFlight        // calls of other members with their proposals
@@ -91,7 +91,7 @@ func newNode(config Config, machine Machine) *Node {
 		submitted: make(chan submission, maxUnchecked), leaderChanges: make(chan hraft.Observation, 16),
 		raftStopped: make(chan struct{}),
 	}
-	n.proposalPool.New = func() any { return &proposal{done: make(chan outcome, 1)} }
+	n.proposalPool = &sync.Pool{New: func() any { return &proposal{done: make(chan outcome, 1)} }}
 	n.core = newCore(config, machine, newMetrics(n.gauges()))
 	n.queue.large = config.ReplyBytes * largeResults / maxProposeReply
 	n.forwarder = newForwarder(n.core)
