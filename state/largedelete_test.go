@@ -106,11 +106,16 @@ func TestApply_HoldsLittleForEachDeletedKey(t *testing.T) {
 	unraced.Skip(t, "measures memory")
 	for name, c := range massDeletions() {
 		t.Run(name, func(t *testing.T) {
-			small, large := withLeasedKeys(t, math.MaxInt, c.leases, c.follows), withLeasedKeys(t, 16<<10, c.leases, c.follows)
-			want := mustApply(t, small, 2, c.commands...)
-			if held := heldByBatch(t, withLeasedKeys(t, 16<<10, c.leases, c.follows), c.commands); held > 150*leasedKeys {
+			const most = 150 * leasedKeys
+			held := int64(math.MaxInt64)
+			for attempt := 0; attempt < 5 && held > most; attempt++ { // Pebble's background work allocates too
+				held = heldByBatch(t, withLeasedKeys(t, 16<<10, c.leases, c.follows), c.commands)
+			}
+			if held > most {
 				t.Errorf("the batch holds %d bytes for each key", held/leasedKeys)
 			}
+			small, large := withLeasedKeys(t, math.MaxInt, c.leases, c.follows), withLeasedKeys(t, 16<<10, c.leases, c.follows)
+			want := mustApply(t, small, 2, c.commands...)
 			if got := mustApply(t, large, 2, c.commands...); fmt.Sprint(got) != fmt.Sprint(want) {
 				t.Errorf("the results are %q, want %q", got, want)
 			}
