@@ -36,7 +36,8 @@
 // Other traffic may keep the queue above the target, and would get the whole link. So a queue
 // that outlasts the smallest windows for four timeouts becomes part of the base. The windows
 // of one leader share an [Uplink], so that none takes the queue of another for such traffic
-// and adds its own on top.
+// and adds its own on top. That queue may also be on another member's own link. So while a
+// window is starved, the others shorten their queues until it is clear whose the delay is.
 //
 // Neighbours: raft measures the writes, and its transport sends the probes; raft and daemon's
 // backups do the work.

@@ -26,15 +26,19 @@ const (
 	// foreignTimeouts is how many election timeouts a queue must outlast the smallest
 	// windows before it counts as that of other traffic.
 	foreignTimeouts = 4
+	// yieldFraction: beside a starved window, the others aim at this part, 1/4, of the usual
+	// delay. That keeps their links busy, and does not count as a filled queue.
+	yieldFraction = 4
 )
 
 // Uplink is the way out of a leader, which its transfers to all members share.
 type Uplink struct {
 	timeout time.Duration
 
-	mu     sync.Mutex    // protects what follows, and all windows
-	filled time.Time     // when a window above the smallest last met a queue
-	delay  time.Duration // in that queue
+	mu      sync.Mutex    // protects what follows, and all windows
+	filled  time.Time     // when a window above the smallest last met a queue
+	delay   time.Duration // in that queue
+	starved time.Time     // when a window last stayed the smallest because that queue may be in its way
 }
 
 // NewUplink returns the uplink of a member with that election timeout.
@@ -106,11 +110,20 @@ func (w *Window) adjustLocked(r round, roundTrip time.Duration) {
 	if r.bytes > 2*minWindow && delay > allowed/2 {
 		u.filled, u.delay = now, delay
 	}
-	if patience := foreignTimeouts * u.timeout; delay > allowed && now.Sub(w.onTarget) > patience && now.Sub(u.filled) > patience {
-		w.base, delay = roundTrip, 0
+	if patience := foreignTimeouts * u.timeout; delay > allowed && now.Sub(w.onTarget) > patience {
+		switch {
+		case now.Sub(u.filled) > patience:
+			w.base, delay, u.starved = roundTrip, 0, time.Time{}
+		case r.bytes <= 2*minWindow:
+			u.starved = now
+		}
+	}
+	target := w.base + allowed
+	if now.Sub(u.starved) < u.timeout {
+		target = w.base + allowed/yieldFraction
 	}
 	fitting := func(took time.Duration) int {
-		return int(float64(r.bytes) * min(float64(w.base+allowed)/float64(max(took, 1)), maxGrowth))
+		return int(float64(r.bytes) * min(float64(target)/float64(max(took, 1)), maxGrowth))
 	}
 	w.spread = min(roundTrip, w.base+u.timeout)
 	if delay > allowed {

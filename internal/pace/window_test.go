@@ -120,6 +120,34 @@ func TestWindow_DoesNotYieldToForeignTrafficForLong(t *testing.T) {
 	})
 }
 
+// The two share no queue: the slow link is the other member's own.
+func TestWindow_IsNotStarvedByTheQueueOfAnotherMember(t *testing.T) {
+	for name, earlier := range map[string]time.Duration{"a far newcomer": 0, "a longer route": 20 * time.Millisecond} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				slow, far := &queue{rate: 1e6, roundTrip: 30 * time.Millisecond}, &queue{rate: 2e6, roundTrip: 150 * time.Millisecond}
+				u := NewUplink(testTimeout)
+				w := u.NewWindow()
+				if earlier > 0 {
+					w.Observe(earlier, nil)
+				}
+				var transfer sync.WaitGroup
+				transfer.Go(func() {
+					if share := slow.send(u.NewWindow(), time.Minute); share < 0.85 {
+						t.Errorf("the slow member uses %.2f of its link", share)
+					}
+				})
+				<-time.After(5 * time.Second)
+				if share := far.send(w, 30*time.Second); share < 0.7 {
+					t.Errorf("the far member uses %.2f of its link", share)
+				}
+				transfer.Wait()
+				slow.check(t)
+			})
+		})
+	}
+}
+
 // A source that has been slow must not earn a window that fills the queue later.
 func TestWindow_GrowsOnlyByWhatWasSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
