@@ -24,7 +24,7 @@
 //     (commit_broadcast.go).
 //   - Entries have their own streams and encoding (append_entries.go).
 //   - A transfer that makes progress does not time out (progress.go).
-//   - Checkpoints and large messages are throttled while they delay heartbeats (throttle.go).
+//   - Checkpoints and the entries of a catch-up are throttled while they delay heartbeats (throttle.go).
 //   - Entries wait while too many are not applied yet (backpressure.go).
 //   - The leader knows which members lag (lag.go).
 //   - A follower votes for another candidate as soon as its leader was silent

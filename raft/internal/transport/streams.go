@@ -268,7 +268,7 @@ func isBroken(err error) bool {
 }
 
 // exchange sends a message and waits for the reply. For hraft's own entries, follower names
-// the receiver: they are throttled, are noted as sent, and do not time out while it is busy
+// the receiver: they may be throttled, are noted as sent, and do not time out while it is busy
 // with them.
 func (t *Transport) exchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, reply *hraft.AppendEntriesResponse, follower hraft.ServerID) error {
 	_, err := t.timeExchange(target, request, reply, follower)
@@ -308,7 +308,7 @@ func (t *Transport) roundTrip(s *entryStream, target hraft.ServerAddress, reques
 		s.buffer = nil
 	}
 	var to io.Writer = s
-	if follower != "" && !t.window(follower, request.Term).Fits(len(out)) {
+	if follower != "" && t.isCatchUp(request) && !t.window(follower, request.Term).Fits(len(out)) {
 		to = t.throttle(s, follower, target, request.Term, t.closed)
 	}
 	if _, err := to.Write(out); err != nil {

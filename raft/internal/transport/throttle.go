@@ -14,10 +14,24 @@ import (
 
 // How transfers leave room for heartbeats.
 //
-// Checkpoints, and messages above a member's window, go through that window; package
-// pace has the algorithm. Its probes are ordinary heartbeats, to which every version
+// Checkpoints go through a member's window, and so do larger messages while it catches up;
+// package pace has the algorithm. Its probes are ordinary heartbeats, to which every version
 // responds. They only repeat what hraft sends in the same term, and hraft never sees
 // their responses, so they extend no lease and confirm no read.
+
+// catchUpTimeouts is how many election timeouts a member is behind when it catches up.
+const catchUpTimeouts = 2
+
+// isCatchUp reports whether a message begins with an entry that was committed without its
+// receiver, and is old. Others are never throttled: clients may wait for them, and heartbeats
+// are also late on a busy CPU, where a small window would only delay the writes. A wrong clock
+// changes only which committed entries are throttled.
+func (t *Transport) isCatchUp(r *hraft.AppendEntriesRequest) bool {
+	if len(r.Entries) == 0 || r.Entries[0].Index > r.LeaderCommitIndex {
+		return false
+	}
+	return time.Since(r.Entries[0].AppendedAt) > catchUpTimeouts*t.config.ElectionTimeout
+}
 
 // window returns that of a member in a term.
 func (t *Transport) window(id hraft.ServerID, term uint64) (w *pace.Window) {

@@ -1,0 +1,28 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package transport
+
+import (
+	"testing"
+	"time"
+
+	hraft "github.com/hashicorp/raft"
+)
+
+func TestThrottle_AppliesOnlyToOldCommittedEntries(t *testing.T) {
+	transport, now := &Transport{config: Config{ElectionTimeout: time.Hour}}, time.Now()
+	old := now.Add(-24 * time.Hour)
+	for name, c := range map[string]struct {
+		entries []*hraft.Log
+		want    bool
+	}{
+		"a member that catches up":       {[]*hraft.Log{{Index: 5, AppendedAt: old}, {Index: 6, AppendedAt: now}}, true},
+		"the slowest member of the rest": {[]*hraft.Log{{Index: 5, AppendedAt: now}}, false},
+		"an entry that the quorum needs": {[]*hraft.Log{{Index: 6, AppendedAt: old}}, false},
+		"a commit broadcast":             {nil, false},
+	} {
+		if got := transport.isCatchUp(&hraft.AppendEntriesRequest{Entries: c.entries, LeaderCommitIndex: 5}); got != c.want {
+			t.Errorf("%s is throttled: %t", name, got)
+		}
+	}
+}
