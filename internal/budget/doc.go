@@ -4,7 +4,7 @@
 // between users and their connections. In 32nds of the memory:
 //
 //	least  most
-//	  1     16   Sessions   what clients keep open: connections, streams, watchers, leases
+//	  1     14   Sessions   what clients keep open: connections, streams, watchers, leases
 //	  2      8   Requests   calls, from their headers until their last frame is written
 //	  2      6   Responses  large responses, from reading them until they are sent
 //	  1      4   Events     what watchers have yet to receive

@@ -28,7 +28,7 @@ func Divide(memory int64) Limits {
 	part := memory / 32
 	return Limits{
 		Least: Bytes{Sessions: part, Requests: 2 * part, Responses: 2 * part, Events: part},
-		Most:  Bytes{Sessions: 16 * part, Requests: 8 * part, Responses: 6 * part, Events: 4 * part, Oversize: 16 * part},
+		Most:  Bytes{Sessions: 14 * part, Requests: 8 * part, Responses: 6 * part, Events: 4 * part, Oversize: 16 * part},
 		Total: 22 * part,
 	}
 }

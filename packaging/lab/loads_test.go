@@ -198,11 +198,11 @@ func (o *overload) addWatchersUntilRefused() {
 	o.await("both members refuse watchers", func() error { return l.wantServed(len(conns)) })
 }
 
-// stallLists requests lists of a sixteenth of each member's limit, and never reads them. More
+// stallLists requests lists of a 32nd of each member's limit, and never reads them. More
 // would make all other large responses wait a minute, until the members close these connections.
 func (o *overload) stallLists(conns []*grpc.ClientConn) {
 	l := o.newLoad("stalled lists")
-	lists := 2 * o.limit / 16 / (listPageKeys * listValueBytes)
+	lists := 2 * o.limit / 32 / (listPageKeys * listValueBytes)
 	for n := range lists {
 		o.once(l, func(ctx context.Context) error {
 			stream, err := conns[n%len(conns)].NewStream(ctx, &grpc.StreamDesc{}, pb.KV_Range_FullMethodName)

@@ -20,8 +20,9 @@ import (
 const (
 	connBytes       = 32 << 10
 	openStreamBytes = 24 << 10
-	// WatcherBytes is a watcher without its keys.
-	WatcherBytes = 640
+	// WatcherBytes is a watcher without its keys, and half as much again: its many small objects
+	// fragment the heap, and slow down the garbage collector while other garbage piles up.
+	WatcherBytes = 896
 	// WatcherSlotBytes is what a watcher leaves in the maps of its stream, which
 	// never shrink.
 	WatcherSlotBytes = 128
@@ -102,9 +103,9 @@ func (a *Controller) OpenCall(ctx context.Context, from *Caller, urgent bool) (_
 	return h, h.Close, nil
 }
 
-// maxLeaseBytes is a quarter of the largest pool of sessions. Other members grant leases however
+// maxLeaseBytes is an eighth of the memory. Other members grant leases however
 // full this one is, so they may come on top of that pool.
-func (a *Controller) maxLeaseBytes() int64 { return a.limits.Load().Pools.Most[budget.Sessions] / 4 }
+func (a *Controller) maxLeaseBytes() int64 { return a.limits.Load().Pools.Most[budget.Sessions] * 2 / 7 }
 
 // CountLeases records how many leases exist. Other members grant them too, so it is called
 // regularly. Calls must not overlap.
