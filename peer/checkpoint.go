@@ -6,11 +6,14 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/cleatd/cleat/internal/pace"
 )
 
 // chunkBytes keeps a message within 32 KiB. For a larger one, gRPC clears a buffer of 1 MiB
@@ -25,7 +28,8 @@ func (t *Transport) SendCheckpoint(ctx context.Context, member uint64, address s
 	defer cancel()
 	stop := context.AfterFunc(t.lifetime, cancel)
 	defer stop()
-	conn, err := t.connect(new(client), peerAddress{member, address})
+	own := new(client)
+	conn, err := t.connect(own, peerAddress{member, address})
 	if err != nil {
 		return fmt.Errorf("peer: %w", err)
 	}
@@ -35,7 +39,7 @@ func (t *Transport) SendCheckpoint(ctx context.Context, member uint64, address s
 	if err != nil {
 		return fmt.Errorf("peer: send a checkpoint: %s", status.Convert(err).Message())
 	}
-	_, err = checkpoint.WriteTo(streamWriter{stream})
+	_, err = checkpoint.WriteTo(streamWriter{stream, own})
 	if err != nil && err != io.EOF { // io.EOF: the other side closed the stream, and RecvMsg returns why
 		return fmt.Errorf("peer: send a checkpoint: %w", err)
 	}
@@ -48,7 +52,19 @@ func (t *Transport) SendCheckpoint(ctx context.Context, member uint64, address s
 	return err
 }
 
-type streamWriter struct{ stream grpc.ClientStream }
+type streamWriter struct {
+	stream grpc.ClientStream
+	client *client
+}
+
+// RoundTrips implements [pace.Path] for the stream's connection.
+func (s streamWriter) RoundTrips() (shortest, recent time.Duration, known bool) {
+	c := s.client.conn.Load()
+	if path, measures := any(c).(pace.Path); measures && c != nil {
+		return path.RoundTrips()
+	}
+	return 0, 0, false
+}
 
 func (s streamWriter) Write(b []byte) (int, error) {
 	sent := 0

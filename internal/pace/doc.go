@@ -39,6 +39,13 @@
 // and adds its own on top. That queue may also be on another member's own link. So while a
 // window is starved, the others shorten their queues until it is clear whose the delay is.
 //
+// # Local networks
+//
+// A probe is also late if either member's CPU is busy, and the window would then stay at its
+// minimum for nothing. TCP's own round trips do not have that noise. So a transfer is not
+// throttled while they show a short [Path] whose queue is below half of the target. On a short
+// path they show a new queue before TCP has put much into it; on a long one that would be too late.
+//
 // Neighbours: raft measures the writes, and its transport sends the probes; raft and daemon's
 // backups do the work.
 package pace

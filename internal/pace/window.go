@@ -19,6 +19,10 @@ const (
 	// minSleep is the shortest wait that is worth a timer.
 	minSleep = time.Millisecond
 
+	// On a path whose shortest round trip is at most localRoundTrip, localPart is written
+	// between two looks at its queue.
+	localRoundTrip, localPart = 10 * time.Millisecond, 64 << 10
+
 	// queueFraction: transfers may delay heartbeats by this part, 1/5, of the election timeout.
 	queueFraction = 5
 	// lateFraction: a heartbeat is late if it is delayed by this part, 1/2.
@@ -139,6 +143,11 @@ func (w *Window) adjustLocked(r round, roundTrip time.Duration) {
 // on any goroutine.
 type Probe func(done func(roundTrip time.Duration, err error))
 
+// A Path is a connection that knows the round trips of the network alone.
+type Path interface {
+	RoundTrips() (shortest, recent time.Duration, known bool)
+}
+
 // NewWriter returns the writer for one transfer. Once stop is closed it no longer waits.
 func (w *Window) NewWriter(to io.Writer, probe Probe, stop <-chan struct{}) *Writer {
 	w.uplink.mu.Lock()
@@ -156,6 +165,9 @@ type Writer struct {
 	probe  Probe
 	stop   <-chan struct{}
 
+	// Path may be set before the first write. See "Local networks" in the package comment.
+	Path Path
+
 	began  time.Time     // the current round; zero before the first
 	sent   int           // in that round
 	rested time.Duration // since the last call of Rested
@@ -163,14 +175,31 @@ type Writer struct {
 
 func (x *Writer) Write(b []byte) (written int, _ error) {
 	for written < len(b) {
-		part := min(x.awaitPart(), len(b)-written)
-		n, err := x.to.Write(b[written : written+part])
+		part := localPart
+		if !x.isLocalAndIdle() {
+			part = x.awaitPart()
+		}
+		n, err := x.to.Write(b[written:min(written+part, len(b))])
 		written, x.sent = written+n, x.sent+n
 		if err != nil {
 			return written, err
 		}
 	}
 	return written, nil
+}
+
+// isLocalAndIdle reports whether the path is short and has no queue. The next round then
+// starts afresh, because what was written meanwhile says nothing about the window.
+func (x *Writer) isLocalAndIdle() bool {
+	if x.Path == nil {
+		return false
+	}
+	shortest, recent, known := x.Path.RoundTrips()
+	if !known || shortest > localRoundTrip || recent > x.window.uplink.timeout/(2*queueFraction) {
+		return false
+	}
+	x.began = time.Time{}
+	return true
 }
 
 // Rested returns how long writes have waited for the window since the last call.
@@ -195,7 +224,10 @@ func (x *Writer) awaitPart() int {
 // nextRound waits for the probe in flight, and starts another.
 func (x *Writer) nextRound() {
 	w, u := x.window, x.window.uplink
-	last := round{x.sent, time.Since(x.began)}
+	var last round
+	if !x.began.IsZero() {
+		last = round{x.sent, time.Since(x.began)}
+	}
 	u.mu.Lock()
 	probing, limit := w.probing, w.base+u.timeout
 	u.mu.Unlock()

@@ -227,3 +227,26 @@ func TestPacer_DoesNotTakeWaitsForTheWindowAsWork(t *testing.T) {
 		q.check(t)
 	})
 }
+
+type measuredPath struct{ shortest, recent time.Duration }
+
+func (p measuredPath) RoundTrips() (shortest, recent time.Duration, known bool) {
+	return p.shortest, p.recent, true
+}
+
+func TestWindow_IgnoresLateProbesOnALocalPathWithoutAQueue(t *testing.T) {
+	for path, throttled := range map[measuredPath]bool{
+		{time.Millisecond, time.Millisecond}:           false,
+		{time.Millisecond, 200 * time.Millisecond}:     true,
+		{30 * time.Millisecond, 30 * time.Millisecond}: true,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			never := func(func(time.Duration, error)) {}
+			w := NewUplink(500*time.Millisecond).NewWindow().NewWriter(io.Discard, never, nil)
+			w.Path = path
+			if n, _ := w.Write(make([]byte, 1<<20)); n != 1<<20 || (w.Rested() > 0) != throttled {
+				t.Errorf("%v: wrote %d bytes; want throttled: %t", path, n, throttled)
+			}
+		})
+	}
+}

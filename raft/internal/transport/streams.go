@@ -16,6 +16,8 @@ import (
 	"time"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/internal/pace"
 )
 
 // streams adapts the Network to hraft. It tracks every connection, because
@@ -309,7 +311,9 @@ func (t *Transport) roundTrip(s *entryStream, target hraft.ServerAddress, reques
 	}
 	var to io.Writer = s
 	if follower != "" && t.isCatchUp(request) && !t.window(follower, request.Term).Fits(len(out)) {
-		to = t.throttle(s, follower, target, request.Term, t.closed)
+		throttled := t.throttle(s, follower, target, request.Term, t.closed)
+		throttled.Path, _ = s.Conn.(trackedConn).Conn.(pace.Path)
+		to = throttled
 	}
 	if _, err := to.Write(out); err != nil {
 		return nil, err

@@ -48,7 +48,9 @@ func (t *Transport) window(id hraft.ServerID, term uint64) (w *pace.Window) {
 // the queues on the way short, until stop is closed. Its writes fail with [ErrDeposed] once
 // this member no longer leads in the term.
 func (t *Transport) Throttle(to io.Writer, id hraft.ServerID, address string, term uint64, stop <-chan struct{}) *pace.Writer {
-	return t.throttle(to, id, targetAt(id, address), term, stop)
+	w := t.throttle(to, id, targetAt(id, address), term, stop)
+	w.Path, _ = to.(pace.Path)
+	return w
 }
 
 func (t *Transport) throttle(to io.Writer, id hraft.ServerID, target hraft.ServerAddress, term uint64, stop <-chan struct{}) *pace.Writer {
