@@ -63,6 +63,18 @@ func TestCalls_LargeRequestIsRefusedAlone(t *testing.T) {
 	s.awaitNoRequests(t) // also those that only the server has ended
 }
 
+func TestCalls_ClosedWithoutARequestFail(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)
+	defer cancel()
+	stream, err := startServer(t, nil).dial(t).NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, pb.KV_Range_FullMethodName)
+	if err != nil || stream.CloseSend() != nil {
+		t.Fatal(err)
+	}
+	if err := stream.RecvMsg(new(pb.RangeResponse)); err == nil || ctx.Err() != nil {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestCalls_WithoutTheirRequestCount(t *testing.T) {
 	s := startServer(t, nil)
 	s.resize(budget.Requests, 1<<20)

@@ -18,10 +18,6 @@ const (
 	// cost. So most calls use the budget only when they begin and end.
 	FreeBytes = 2 << 10
 
-	// sizeTimeout ends the wait for a client that has closed its side without a request, which
-	// a meter does not report.
-	sizeTimeout = time.Second
-
 	// A connection stops reading while a call has no room, and is closed after stallTimeout.
 	stallTimeout, retryInterval = 5 * time.Second, 10 * time.Millisecond
 )
@@ -50,7 +46,7 @@ type Call struct {
 	unread   int64
 	fixed    int64           // the bytes that it holds besides those of unread
 	session  *budget.Account // closed at the end; may be nil
-	sized    chan struct{}   // closed when a request has announced its size, or will not; see channelLocked
+	sized    chan struct{}   // closed by the first call of Data; see channelLocked
 	refused  chan struct{}   // closed when a frame has found no room; see channelLocked
 	ended    chan struct{}
 }
@@ -129,16 +125,15 @@ func (c *Call) tryData(b []byte) (ended <-chan struct{}) {
 		return channelLocked(&c.ended)
 	}
 	c.unread = unread
-	if c.messages.Scan(b); c.messages.Announced() > 0 {
-		signalLocked(&c.sized)
-	}
+	c.messages.Scan(b)
+	signalLocked(&c.sized)
 	return nil
 }
 
 func charged(bytes int64) int64 { return max(bytes-FreeBytes, 0) }
 
-// AwaitSize is Announced once the call's first request has begun to arrive. It returns zero if
-// the call is canceled, if its first frame has no room, or after sizeTimeout.
+// AwaitSize is Announced once the first bytes of a request have arrived. It returns zero if they
+// have no room or do not tell the size, if the client sends no request, or if the call is canceled.
 func (c *Call) AwaitSize() int64 {
 	if c == nil {
 		return 0
@@ -146,14 +141,9 @@ func (c *Call) AwaitSize() int64 {
 	c.mu.Lock()
 	sized := channelLocked(&c.sized)
 	c.mu.Unlock()
-	if sized != closed {
-		timeout := time.NewTimer(sizeTimeout)
-		defer timeout.Stop()
-		select {
-		case <-sized:
-		case <-c.Done():
-		case <-timeout.C:
-		}
+	select {
+	case <-sized:
+	case <-c.Done():
 	}
 	return c.Announced()
 }

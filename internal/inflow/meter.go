@@ -27,7 +27,8 @@ import (
 // Stream is told about the frames of one HTTP/2 stream.
 type Stream interface {
 	// Data gets the next bytes of the stream's messages, before gRPC does. The connection
-	// waits for it, and is closed after an error.
+	// waits for it, and is closed after an error. At a server it is also called without bytes,
+	// if the client closes its side with a frame that has none.
 	Data([]byte) error
 	// End is called once, when gRPC has nothing left of the stream.
 	End()
@@ -38,6 +39,7 @@ type Meter struct {
 	from   io.Reader
 	in     position // only gRPC's reader uses it
 	opened uint32   // the stream of the last HEADERS frame that was read
+	bare   bool     // that frame has closed the sender's side
 	out    position // only gRPC's writer uses it
 	server bool
 
@@ -121,8 +123,13 @@ func (m *Meter) beginFrame() {
 		p.padding = -1
 	case p.is(http2.FrameData):
 		p.padding = 0
+		if m.server && p.payload == 0 && p.has(http2.FlagDataEndStream) {
+			if s := m.find(p.stream()); s != nil {
+				_ = s.Data(nil) // no bytes always fit
+			}
+		}
 	case p.is(http2.FrameHeaders):
-		m.opened = p.stream()
+		m.opened, m.bare = p.stream(), p.has(http2.FlagHeadersEndStream)
 	case p.is(http2.FrameRSTStream):
 		m.reset(p.stream())
 	}
@@ -185,6 +192,8 @@ func (m *Meter) Add(s Stream) (id uint32) {
 	m.mu.Unlock()
 	if !open {
 		s.End()
+	} else if m.server && m.bare {
+		_ = s.Data(nil) // as in beginFrame
 	}
 	return m.opened
 }
