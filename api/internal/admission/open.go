@@ -105,7 +105,9 @@ func (a *Controller) OpenCall(ctx context.Context, from *Caller, urgent bool) (_
 
 // maxLeaseBytes is an eighth of the memory. Other members grant leases however
 // full this one is, so they may come on top of that pool.
-func (a *Controller) maxLeaseBytes() int64 { return a.limits.Load().Pools.Most[budget.Sessions] * 2 / 7 }
+func (a *Controller) maxLeaseBytes() int64 {
+	return a.limits.Load().Pools.Most[budget.Sessions] * 2 / 7
+}
 
 // CountLeases records how many leases exist. Other members grant them too, so it is called
 // regularly. Calls must not overlap.
