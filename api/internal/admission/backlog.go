@@ -28,7 +28,8 @@ type Backlog struct{ uncounted int }
 // sends no further events until the channel is closed.
 func (b *Backlog) Add(from *Caller, response wire.Buffers) (sent <-chan struct{}) {
 	last := &response[len(response)-1]
-	if b.uncounted += cap((*last).ReadOnlyData()) + queuedMessageBytes; b.uncounted < backlogStep {
+	b.uncounted += cap((*last).ReadOnlyData()) + queuedMessageBytes
+	if b.uncounted < backlogStep {
 		return nil
 	}
 	memory, bytes := from.usage.memory, int64(b.uncounted)

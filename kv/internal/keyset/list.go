@@ -66,7 +66,8 @@ func (l *List) Add(key []byte, number int64) {
 	l.open.data = binary.AppendVarint(data, number-l.number)
 	l.last, l.number = append(l.last[:0], key...), number
 	l.count++
-	if l.openKeys++; l.openKeys == keysPerBlock || len(l.open.data) >= l.openEnd {
+	l.openKeys++
+	if l.openKeys == keysPerBlock || len(l.open.data) >= l.openEnd {
 		l.endBlock()
 	}
 }

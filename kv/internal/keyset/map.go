@@ -39,7 +39,8 @@ func (m *Map) AddList(l *List) { m.addRun(run{l, l.Reader(), true}) }
 // Add adds a key with the number zero.
 func (m *Map) Add(key []byte) {
 	m.unsorted[string(key)] = struct{}{}
-	if m.unsortedBytes += len(key) + unsortedOverhead; m.unsortedBytes > maxUnsortedBytes {
+	m.unsortedBytes += len(key) + unsortedOverhead
+	if m.unsortedBytes > maxUnsortedBytes {
 		m.sort()
 	}
 }
