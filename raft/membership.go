@@ -65,6 +65,7 @@ func (n *Node) SetAddress(ctx context.Context, member uint64, address string) er
 type membership struct {
 	*core
 	applier *applier
+	barrier func() // proposes an entry without commands, and waits for its outcome
 
 	changeSlot chan struct{} // holds one: a configuration change or a transfer is in progress
 }
@@ -118,7 +119,7 @@ func (m *membership) changeHere(ctx context.Context, op changeKind, member uint6
 		m.endChange()
 		return index, err
 	}
-	return m.awaitChange(ctx, f)
+	return m.awaitChange(ctx, op, f)
 }
 
 func (m *membership) beginChange(ctx context.Context) error {
@@ -184,10 +185,17 @@ func (m *membership) submitChange(ctx context.Context, op changeKind, member uin
 
 // awaitChange waits for a change that was passed to hraft. The next change can
 // begin when hraft has responded, even if this caller has gone.
-func (m *membership) awaitChange(ctx context.Context, f hraft.IndexFuture) (uint64, error) {
+//
+// A barrier follows a promotion. hraft sends the entry before it counts the new voter,
+// ignores an acknowledgment that arrives in between, and asks for no other. If the
+// majority needs that voter, only a later entry would commit the promotion.
+func (m *membership) awaitChange(ctx context.Context, op changeKind, f hraft.IndexFuture) (uint64, error) {
 	done := make(chan error, 1)
 	go func() { // nobody waits for it: hraft may never respond once it stops
 		defer m.endChange()
+		if op == promote {
+			m.barrier()
+		}
 		done <- f.Error()
 	}()
 	select {
