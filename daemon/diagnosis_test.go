@@ -242,17 +242,25 @@ func TestDiskFault_SnapshotWriteStopsTheMember(t *testing.T) {
 // number of acknowledged ones.
 func (m *testMember) fillDisk(size int) int {
 	m.t.Helper()
+	n, _ := m.writeUntilRefused(size)
+	return n
+}
+
+// writeUntilRefused is fillDisk, and also returns the refusal. The next write may succeed,
+// because the store frees files in the background.
+func (m *testMember) writeUntilRefused(size int) (acknowledged int, refusal error) {
+	m.t.Helper()
 	for i := range 1 << 30 / size {
 		key, err := fmt.Sprint(i), rpctypes.ErrTimeout
 		for errors.Is(err, rpctypes.ErrTimeout) { // m.put would also wait for a member that has stopped
 			_, err = m.client.Put(testContext(m.t), key, randomValue(key, size))
 		}
 		if err != nil {
-			return i
+			return i, err
 		}
 	}
 	m.t.Fatal("the member accepts every write")
-	return 0
+	return 0, nil
 }
 
 // checkWorks checks that the member accepts a write and stops in order.

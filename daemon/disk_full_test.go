@@ -61,10 +61,11 @@ func TestDiskReserve_AcceptsWritesOnASmallDisk(t *testing.T) {
 	o := testOptions(t, smallDisk(t, 200e6))
 	o.Config.ReserveBytes = -1
 	m := startMember(t, o)
-	if n := m.fillDisk(1 << 20); n == 0 {
+	n, err := m.writeUntilRefused(1 << 20)
+	if n == 0 {
 		t.Error("an empty store refuses writes")
 	}
-	if err := m.put("x", 1); !errors.Is(err, rpctypes.ErrNoSpace) {
+	if !errors.Is(err, rpctypes.ErrNoSpace) {
 		t.Errorf("on a full disk: %v, want %v", err, rpctypes.ErrNoSpace)
 	}
 	if _, err := m.client.Get(testContext(t), "0"); err != nil {
@@ -118,12 +119,12 @@ func TestDiskReserve_CompactionFreesSpace(t *testing.T) {
 	o := testOptions(t, smallDisk(t, 600<<20))
 	o.Config.ReserveBytes = -1
 	m := startMember(t, o)
-	n := m.fillDisk(1 << 20)
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
-	if err := m.put("x", 1); !errors.Is(err, rpctypes.ErrNoSpace) {
+	n, err := m.writeUntilRefused(1 << 20)
+	if !errors.Is(err, rpctypes.ErrNoSpace) {
 		t.Fatalf("after %d MiB: %v, want %v", n, err, rpctypes.ErrNoSpace)
 	}
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
 	revision := m.deleteAll(ctx, n)
 	if _, err := m.client.Compact(ctx, revision, clientv3.WithCompactPhysical()); err != nil {
 		t.Fatal(err)
