@@ -8,16 +8,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"os/exec"
-	"runtime"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/sys/unix"
 )
 
 // A flooder is the user who overloads a member. It runs in a process of its own with idle
@@ -64,22 +61,16 @@ func (f flooder) floodWhile(ctx context.Context, do func(pid int) error) (rates 
 	return rates, nil
 }
 
-// startIdle starts a process under SCHED_IDLE. All its threads inherit that from the thread
-// that starts it, which is not used again.
+// startIdle starts a process under SCHED_IDLE, which chrt sets before it executes the program.
+// Go could pass that on only from a thread that then exits, and the members that this thread
+// had started would get their parent-death signal.
 func startIdle(cmd *exec.Cmd) error {
-	var starting errgroup.Group
-	starting.Go(func() error {
-		runtime.LockOSThread()
-		if unix.Gettid() == os.Getpid() { // the main thread cannot exit, so another one does it
-			defer runtime.UnlockOSThread()
-			return startIdle(cmd)
-		}
-		if err := unix.SchedSetAttr(0, &unix.SchedAttr{Policy: unix.SCHED_IDLE}, 0); err != nil {
-			return err
-		}
-		return cmd.Start()
-	})
-	return starting.Wait()
+	chrt, err := exec.LookPath("chrt")
+	if err != nil {
+		return err
+	}
+	cmd.Path, cmd.Args = chrt, append([]string{chrt, "--idle", "0", cmd.Path}, cmd.Args[1:]...)
+	return cmd.Start()
 }
 
 // runFlooder is the main function of the process that floodWhile starts.
