@@ -77,7 +77,7 @@ func mixedBatch(t *testing.T, s *Store, seed uint64) (read []string) {
 	return read
 }
 
-// replayDeletions replays a revision with mostly ascending keys, some of which do not exist.
+// replayDeletions replays a revision with mostly ascending keys. Some do not exist.
 func replayDeletions(b *Batch, random *rand.Rand, key func() []byte) (read []string) {
 	keys := [][]byte{key(), key(), key(), key(), key(), key(), key(), key()}
 	slices.SortFunc(keys[:6], bytes.Compare)

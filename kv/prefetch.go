@@ -32,8 +32,8 @@ type prefetched map[string]codec.Stored
 // not read them one by one. It changes no result. Its reads are background reads (see
 // ErrUnreadable): after an error the batch reads the key itself, if it needs it.
 //
-// Only the goroutine that writes batches may call it. What it has found takes up to about
-// 1 KiB for each key, and serves all batches until the next call. The caller releases it with
+// Only the goroutine that writes batches may call it. The results take up to about
+// 1 KiB for each key, and serve all batches until the next call. The caller releases them with
 // Prefetch(nil) before the store is restored or loaded.
 func (s *Store) Prefetch(keys [][]byte) {
 	b := s.batchReader

@@ -60,7 +60,7 @@ func nextWindow(entries []Entry, first int) (keys [][]byte, commands int) {
 	return keys, commands
 }
 
-// appendKeys appends the single keys of which a command needs only the revisions and the
+// appendKeys appends each single key that a command reads only for its revisions and its
 // lease. Compression changes only values, so it makes no difference here.
 func appendKeys(keys [][]byte, command []byte) [][]byte {
 	k, _, body, _ := splitCommand(command) // a malformed one has no kind
