@@ -65,7 +65,6 @@ func (n *Node) SetAddress(ctx context.Context, member uint64, address string) er
 type membership struct {
 	*core
 	applier *applier
-	barrier func() // proposes an entry without commands, and waits for its outcome
 
 	changeSlot chan struct{} // holds one: a configuration change or a transfer is in progress
 }
@@ -188,13 +187,14 @@ func (m *membership) submitChange(ctx context.Context, op changeKind, member uin
 //
 // A barrier follows a promotion. hraft sends the entry before it counts the new voter,
 // ignores an acknowledgment that arrives in between, and asks for no other. If the
-// majority needs that voter, only a later entry would commit the promotion.
+// majority needs that voter, only a later entry would commit the promotion. The barrier
+// bypasses the proposal queue, which may be waiting for the commit of an earlier entry.
 func (m *membership) awaitChange(ctx context.Context, op changeKind, f hraft.IndexFuture) (uint64, error) {
 	done := make(chan error, 1)
 	go func() { // nobody waits for it: hraft may never respond once it stops
 		defer m.endChange()
 		if op == promote {
-			m.barrier()
+			_ = m.raft.ApplyLog(hraft.Log{Data: encodeGroup(nil)}, 0).Error() // if it fails, the leadership is over
 		}
 		done <- f.Error()
 	}()

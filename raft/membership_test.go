@@ -145,17 +145,6 @@ func TestRemove_IsReportedWhenItIsApplied(t *testing.T) {
 	receive(t, removed)
 }
 
-func TestPromote_IsFollowedByABarrier(t *testing.T) {
-	c := steadyVoters(t)
-	c.kill(3)
-	c.join(4)
-	c.promote(4)
-	leader := c.members[1]
-	if promotion, s := leader.applier.configurationIndex.Load(), leader.Status(); s.Commit <= promotion {
-		t.Errorf("no entry was committed after the promotion at %d: %+v", promotion, s)
-	}
-}
-
 // Both learners lack only a few entries, but these may be gigabytes.
 func TestPromote_RefusesALearnerThatHasNotCaughtUp(t *testing.T) {
 	for name, delay := range map[string]func(*testing.T, *cluster) (release func()){

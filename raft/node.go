@@ -3,7 +3,6 @@
 package raft
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -102,10 +101,7 @@ func newNode(config Config, machine Machine) *Node {
 	}
 	n.digests = &digestChecks{core: n.core, batches: newReadBatches()}
 	n.reads = &reader{core: n.core, digests: n.digests, localReads: newReadBatches(), remoteReads: newReadBatches()}
-	n.membership = &membership{
-		core: n.core, applier: n.applier, changeSlot: make(chan struct{}, 1),
-		barrier: func() { n.proposeHere(context.Background(), nil, true) },
-	}
+	n.membership = &membership{core: n.core, applier: n.applier, changeSlot: make(chan struct{}, 1)}
 	n.discovery = &discovery{core: n.core, membership: n.membership}
 	n.snapshots = &snapshotter{
 		core: n.core, applier: n.applier, digests: n.digests,
