@@ -46,6 +46,10 @@
 // throttled while they show a short [Path] whose queue is below half of the target. On a short
 // path they show a new queue before TCP has put much into it; on a long one that would be too late.
 //
+// A TCP proxy nearby makes any link look like such a path. So once a heartbeat has outlasted the
+// election timeout during an unthrottled transfer, the leader trusts no path until its transfers
+// have rested for ten minutes. That first transfer may cost its leadership.
+//
 // Neighbours: raft measures the writes, and its transport sends the probes; raft and daemon's
 // backups do the work.
 package pace

@@ -33,6 +33,10 @@ const (
 	// yieldFraction: beside a starved window, the others aim at this part, 1/4, of the usual
 	// delay. That keeps their links busy, and does not count as a filled queue.
 	yieldFraction = 4
+	// bypassTimeouts is for how many election timeouts a queue may hold what bypassed the windows.
+	bypassTimeouts = 10
+	// distrustTime is how long after the last transfer a misleading path is remembered.
+	distrustTime = 10 * time.Minute
 )
 
 // Uplink is the way out of a leader, which its transfers to all members share.
@@ -43,6 +47,21 @@ type Uplink struct {
 	filled  time.Time     // when a window above the smallest last met a queue
 	delay   time.Duration // in that queue
 	starved time.Time     // when a window last stayed the smallest because that queue may be in its way
+
+	bypassed time.Time // when a transfer last bypassed its window because its path seemed idle
+	misled   time.Time // when a heartbeat outlasted the timeout after that, or a transfer went on since
+}
+
+// mayBypass reports whether a path that seems idle can be trusted.
+func (u *Uplink) mayBypass() bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if time.Since(u.misled) < distrustTime {
+		u.misled = time.Now()
+		return false
+	}
+	u.bypassed = time.Now()
+	return true
 }
 
 // NewUplink returns the uplink of a member with that election timeout.
@@ -77,11 +96,14 @@ func (w *Window) Fits(bytes int) bool {
 func (w *Window) Observe(roundTrip time.Duration, err error) {
 	w.uplink.mu.Lock()
 	defer w.uplink.mu.Unlock()
+	timeout := w.uplink.timeout
+	if roundTrip > timeout && time.Since(w.uplink.bypassed) < roundTrip+bypassTimeouts*timeout {
+		w.uplink.misled = time.Now()
+	}
 	if err != nil {
 		w.size = minWindow
 		return
 	}
-	timeout := w.uplink.timeout
 	if w.delayLocked(roundTrip) > timeout/lateFraction && w.probing == nil && time.Since(w.probed) > timeout {
 		w.size = minWindow
 	}
@@ -196,6 +218,9 @@ func (x *Writer) isLocalAndIdle() bool {
 	}
 	shortest, recent, known := x.Path.RoundTrips()
 	if !known || shortest > localRoundTrip || recent > x.window.uplink.timeout/(2*queueFraction) {
+		return false
+	}
+	if !x.window.uplink.mayBypass() {
 		return false
 	}
 	x.began = time.Time{}

@@ -250,3 +250,27 @@ func TestWindow_IgnoresLateProbesOnALocalPathWithoutAQueue(t *testing.T) {
 		})
 	}
 }
+
+func TestWindow_DistrustsAPathThatHidAQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		uplink := NewUplink(500 * time.Millisecond)
+		check := func(when string, want bool) {
+			w := uplink.NewWindow().NewWriter(io.Discard, func(func(time.Duration, error)) {}, nil)
+			w.Path = measuredPath{time.Millisecond, time.Millisecond}
+			if _, _ = w.Write(make([]byte, 100<<10)); (w.Rested() > 0) != want {
+				t.Errorf("%s: want throttled: %t", when, want)
+			}
+		}
+		uplink.NewWindow().Observe(800*time.Millisecond, nil)
+		check("after a late heartbeat without a transfer", false)
+		uplink.NewWindow().Observe(400*time.Millisecond, nil)
+		check("after a heartbeat within the timeout", false)
+		uplink.NewWindow().Observe(800*time.Millisecond, nil)
+		for range 3 {
+			check("after a late heartbeat during a transfer", true)
+			<-time.After(distrustTime / 2)
+		}
+		<-time.After(distrustTime)
+		check("after a rest", false)
+	})
+}

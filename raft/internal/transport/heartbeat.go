@@ -47,7 +47,7 @@ func (t *Transport) heartbeat(id hraft.ServerID, target hraft.ServerAddress, arg
 	case err != nil:
 		return 0, err
 	case resp.Term > args.Term:
-		return 0, ErrDeposed // hraft would ignore the term, and take the response for support
+		return took, ErrDeposed // hraft would ignore the term, and take the response for support
 	case resp.NoRetryBackoff:
 		t.noteBusy(id, args.Term)
 	}

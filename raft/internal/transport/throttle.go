@@ -22,15 +22,20 @@ import (
 // catchUpTimeouts is how many election timeouts a member is behind when it catches up.
 const catchUpTimeouts = 2
 
-// isCatchUp reports whether a message begins with an entry that was committed without its
-// receiver, and is old. Others are never throttled: clients may wait for them, and heartbeats
-// are also late on a busy CPU, where a small window would only delay the writes. A wrong clock
-// changes only which committed entries are throttled.
+// isCatchUp reports whether a message begins with an old entry that was committed without its
+// receiver, or is of an earlier term: a leader that has restarted knows no commit index. Others
+// are never throttled: clients may wait for them, and heartbeats are also late on a busy CPU,
+// where a small window would only delay the writes. An entry from a clock that was ahead counts
+// as old.
 func (t *Transport) isCatchUp(r *hraft.AppendEntriesRequest) bool {
-	if len(r.Entries) == 0 || r.Entries[0].Index > r.LeaderCommitIndex {
+	if len(r.Entries) == 0 {
 		return false
 	}
-	return time.Since(r.Entries[0].AppendedAt) > catchUpTimeouts*t.config.ElectionTimeout
+	first := r.Entries[0]
+	if first.Term == r.Term && first.Index > r.LeaderCommitIndex {
+		return false
+	}
+	return time.Since(first.AppendedAt).Abs() > catchUpTimeouts*t.config.ElectionTimeout
 }
 
 // window returns that of a member in a term.
