@@ -291,8 +291,9 @@ func TestLearner_PromotedOnlyWhenCaughtUp(t *testing.T) {
 	o.faults.raft = func(c *raft.Config) { c.Network = lossyNetwork{c.Network, &now} }
 	one, two := startMember(t, o), startMember(t, advertisedOptions(t, "two"))
 	id := two.join(one.invite(&admin.InviteRequest{Learner: true}))
-	one.mustPut("joined", "v")
-	two.has("joined") // otherwise it serves no read after the restart
+	if _, err := two.client.Get(testContext(t), "k"); err != nil { // until it has caught up once, it serves no read
+		t.Fatal(err)
+	}
 	options := Options{Config: *two.d.config(), Level: two.d.level, Logger: two.d.log}
 	options.Config.ListenPeer = two.d.listeners.Named(listen.Peer)[0].Addr().String()
 	if err := two.shutdown(); err != nil {
