@@ -47,7 +47,6 @@ type Controller struct {
 	slots           *fair.Semaphore
 	uploads         *fair.Semaphore // bytes of the large requests that have a turn; see upload.go
 	waitingUploads  atomic.Int64
-	slowUploadBytes atomic.Int64 // of the requests that have passed their turn on early
 	writes          writeAdmission
 	shed            *loadShedding
 	conns           atomic.Int64 // how many are open

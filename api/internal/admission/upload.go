@@ -24,12 +24,8 @@ import (
 // A connection gets turns only for what its own window lets it send at once, so a slow one
 // cannot take all. Turns reserve no memory, and a request is admitted like any other. So they
 // can simply be given up: after uploadTurn, and when too many wait.
-//
-// Turns only protect the pool of requests. While that has room for a whole request, its turn
-// passes on after shortTurn. So slow clients delay the others only if they crowd the pool.
 const (
 	streamWindow = 128 << 10
-	shortTurn    = 100 * time.Millisecond
 	uploadTurn   = 2 * time.Second
 )
 
@@ -49,8 +45,8 @@ func (a *Controller) Receive(ctx context.Context, call *inflow.Call, receive fun
 	})
 }
 
-// awaitUpload returns the function to call when the request has arrived. The turn lasts at most
-// until ctx is done.
+// awaitUpload returns the function to call when the request has arrived. The turn lasts until
+// ctx is done.
 func (a *Controller) awaitUpload(ctx context.Context, size int64) (received func(), _ error) {
 	defer a.waitingUploads.Add(-1)
 	if a.waitingUploads.Add(1)*(callBytes+streamWindow) > a.memory.Size(budget.Requests)/3 {
@@ -69,29 +65,10 @@ func (a *Controller) awaitUpload(ctx context.Context, size int64) (received func
 		}
 	}
 	turn, cancel := context.WithTimeout(ctx, uploadTurn)
-	go func() {
-		defer cancel()
-		a.holdTurn(turn, size)
+	context.AfterFunc(turn, func() {
+		cancel()
 		received()
-	}()
+		a.uploads.Release(size)
+	})
 	return received, nil
-}
-
-// holdTurn returns when ctx is done. It passes the turn on earlier if the request fits into a
-// third of the pool, beside what that holds and the others that have passed their turns on.
-func (a *Controller) holdTurn(ctx context.Context, size int64) {
-	release := sync.OnceFunc(func() { a.uploads.Release(size) })
-	defer release()
-	select {
-	case <-ctx.Done():
-		return
-	case <-time.After(shortTurn):
-	}
-	if a.slowUploadBytes.Add(size)+a.memory.Used()[budget.Requests] > a.memory.Size(budget.Requests)/3 {
-		a.slowUploadBytes.Add(-size)
-	} else {
-		defer a.slowUploadBytes.Add(-size)
-		release()
-	}
-	<-ctx.Done()
 }
