@@ -22,10 +22,10 @@ func (n *Node) ReceiveCheckpoint(_ context.Context, from uint64, state io.Reader
 }
 
 func (s *snapshotter) receiveCheckpoint(from uint64, state io.Reader) error {
-	if !s.incomingCheckpoints.start() {
+	if !s.incomingCheckpoints.Start() {
 		return s.stoppedError()
 	}
-	defer s.incomingCheckpoints.done()
+	defer s.incomingCheckpoints.Done()
 	select {
 	case s.receiveSlot <- struct{}{}:
 		defer func() { <-s.receiveSlot }()

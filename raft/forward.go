@@ -246,10 +246,10 @@ func (n *Node) handleProposals(ctx context.Context, from uint64, body []byte) ([
 	if err != nil {
 		return nil, err
 	}
-	if !n.forwardedProposals.start() {
+	if !n.forwardedProposals.Start() {
 		return nil, fmt.Errorf("%w: %s is stopping", ErrNoLeader, n.id)
 	}
-	defer n.forwardedProposals.done()
+	defer n.forwardedProposals.Done()
 	if _, err := n.requireLeadership(ctx); err != nil {
 		return nil, err
 	}

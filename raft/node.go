@@ -10,6 +10,7 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
+	"github.com/cleatd/cleat/internal/inflight"
 	"github.com/cleatd/cleat/raft/internal/storage"
 	"github.com/cleatd/cleat/raft/logstore"
 )
@@ -32,8 +33,8 @@ type Node struct {
 
 	proposalPool       *sync.Pool      // not global: a channel cannot leave the synctest bubble of its node
 	submitted          chan submission // to handleRefusals
-	localProposals     inFlight        // calls of Propose, if there is a network
-	forwardedProposals inFlight        // calls of other members with their proposals
+	localProposals     inflight.Calls  // calls of Propose, if there is a network
+	forwardedProposals inflight.Calls  // calls of other members with their proposals
 
 	elections     <-chan bool            // from hraft, only its newest report: this member became the leader, or lost leadership
 	leaderChanges chan hraft.Observation // from hraft: the leader that this member knows has changed

@@ -29,10 +29,10 @@ func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 		return nil, fmt.Errorf("%w: %d bytes, the limit is %d", ErrTooLarge, len(command), maxCommandBytes)
 	}
 	if n.config.Network != nil {
-		if !n.localProposals.start() {
+		if !n.localProposals.Start() {
 			return nil, n.stoppedError()
 		}
-		defer n.localProposals.done()
+		defer n.localProposals.Done()
 	}
 	out := n.proposeToLeader(ctx, command)
 	if out.err != nil {

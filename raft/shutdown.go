@@ -5,7 +5,6 @@ package raft
 import (
 	"context"
 	"fmt"
-	"sync"
 	"time"
 )
 
@@ -72,7 +71,7 @@ func (n *Node) disconnect() {
 	if err := n.closeNetwork(); err != nil {
 		n.config.Logger.Warn("raft: network not closed", "err", err)
 	}
-	<-n.snapshots.incomingCheckpoints.close()
+	<-n.snapshots.incomingCheckpoints.Close()
 }
 
 // leaveGracefully accepts no more proposals, transfers leadership, and waits
@@ -81,9 +80,9 @@ func (n *Node) disconnect() {
 func (n *Node) leaveGracefully(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 4*n.config.ElectionTimeout)
 	defer cancel()
-	local := n.localProposals.close()
+	local := n.localProposals.Close()
 	n.StepDown(ctx)
-	for _, idle := range []<-chan struct{}{local, n.forwardedProposals.close()} {
+	for _, idle := range []<-chan struct{}{local, n.forwardedProposals.Close()} {
 		select {
 		case <-idle:
 		case <-n.stopping:
@@ -102,48 +101,5 @@ func withTimeout(timeout time.Duration, do func() error) error {
 		return err
 	case <-time.After(timeout):
 		return fmt.Errorf("still busy after %s", timeout)
-	}
-}
-
-// inFlight counts the calls that must return before a stop can continue. The zero
-// value is ready for use.
-type inFlight struct {
-	mu     sync.Mutex
-	count  int
-	closed bool
-	idle   chan struct{} // made by close; closed once no call is in flight
-}
-
-// start counts a call, which must call done. It returns false after close.
-func (c *inFlight) start() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		return false
-	}
-	c.count++
-	return true
-}
-
-func (c *inFlight) done() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.count--
-	c.checkIdleLocked()
-}
-
-// close refuses new calls. The channel is closed when all others have returned. It
-// may be called once.
-func (c *inFlight) close() (idle <-chan struct{}) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.closed, c.idle = true, make(chan struct{})
-	c.checkIdleLocked()
-	return c.idle
-}
-
-func (c *inFlight) checkIdleLocked() {
-	if c.closed && c.count == 0 {
-		close(c.idle)
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/internal/inflight"
 )
 
 // snapshotter takes snapshots, and sends and receives checkpoints (checkpoint_send.go,
@@ -26,7 +28,7 @@ type snapshotter struct {
 	receiveSlot         chan struct{}          // holds one: a checkpoint is being received
 	abortReceive        atomic.Pointer[func()] // of the last checkpoint that was received
 	received            atomic.Int64           // its bytes
-	incomingCheckpoints inFlight               // calls of ReceiveCheckpoint
+	incomingCheckpoints inflight.Calls         // calls of ReceiveCheckpoint
 }
 
 // onLogWrite is called after each write to the log.
