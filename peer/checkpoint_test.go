@@ -101,7 +101,7 @@ func (endlessReader) WriteTo(to io.Writer) (int64, error) {
 	}
 }
 
-// Close does not wait for a checkpoint that is being sent or received.
+// Close aborts a checkpoint that is being sent or received.
 func TestCheckpoint_EndsWhenTransportCloses(t *testing.T) {
 	for _, side := range []string{"sender", "receiver"} {
 		t.Run(side, func(t *testing.T) {

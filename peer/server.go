@@ -34,7 +34,7 @@ const callWorkers = 4
 func newMemberServer(s Services) *grpc.Server {
 	server := grpc.NewServer(
 		grpc.Creds(acceptedCredentials{}),
-		grpc.NumStreamWorkers(callWorkers),
+		grpc.NumStreamWorkers(callWorkers), grpc.WaitForHandlers(true),
 		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes),
 		grpc.InitialWindowSize(flowControlWindow), grpc.InitialConnWindowSize(flowControlWindow),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
@@ -68,7 +68,7 @@ func handleCall(to any, ctx context.Context, decode func(any) error, _ grpc.Unar
 // tight.
 func newJoinServer(s Services) *grpc.Server {
 	server := grpc.NewServer(
-		grpc.Creds(acceptedCredentials{}),
+		grpc.Creds(acceptedCredentials{}), grpc.WaitForHandlers(true),
 		grpc.MaxRecvMsgSize(64<<10), grpc.MaxConcurrentStreams(1), grpc.ConnectionTimeout(handshakeTimeout),
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: 3 * handshakeTimeout, MaxConnectionAgeGrace: handshakeTimeout}),
 	)

@@ -266,7 +266,8 @@ var errTooManyJoins = errors.New("peer: too many machines are joining: try again
 const closeTimeout = 100 * time.Millisecond
 
 // Close closes all listeners and connections. It sends the responses that are
-// ready, but does not wait for running calls.
+// ready, cancels the running calls, and waits for their handlers, so that the
+// caller can then close what those use. A handler must not call it.
 func (t *Transport) Close() error {
 	err := t.close()
 	t.running.Wait()
@@ -302,8 +303,8 @@ func (t *Transport) close() error {
 		errs = append(errs, c.grpc.Close())
 	}
 	if t.memberServer != nil {
-		go t.memberServer.Stop() // the handlers exit with their connections
-		go t.joinServer.Stop()
+		t.running.Go(t.memberServer.Stop) // it waits for the handlers, which may need mu
+		t.running.Go(t.joinServer.Stop)
 	}
 	return errors.Join(errs...)
 }

@@ -18,6 +18,7 @@ import (
 	"math/big"
 	"net"
 	"net/url"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -361,6 +362,43 @@ func TestTransportClose_SendsFinishedResponses(t *testing.T) {
 			t.Errorf("a response was lost: %v", err)
 		}
 	}
+}
+
+// The member closes its store after the transport. Several are closed at once, because it
+// is a race whether gRPC would wait by itself.
+func TestTransportClose_WaitsForHandlers(t *testing.T) {
+	a := newAuthority(t)
+	from, _ := start(t, &identity{authority: a, t: t, member: 1, life: time.Hour}, echo)
+	var closing sync.WaitGroup
+	for range 50 {
+		asked, closed := make(chan struct{}), make(chan struct{})
+		var returned atomic.Bool
+		to, address := start(t, &identity{authority: a, t: t, member: 2, life: time.Hour}, func(ctx context.Context, _ uint64, _ []byte) ([]byte, error) {
+			defer returned.Store(true)
+			close(asked)
+			<-ctx.Done()
+			select {
+			case <-closed:
+			case <-time.After(closeTimeout): // Close waits, as it should
+			}
+			return nil, ctx.Err()
+		})
+		ctx := timeout(t)
+		closing.Go(func() { _, _ = from.Call(ctx, 2, address, nil) }) // Close cancels it
+		closing.Go(func() {
+			defer close(closed)
+			select {
+			case <-asked:
+			case <-ctx.Done():
+				t.Error("the call did not arrive")
+				return
+			}
+			if err := to.Close(); err != nil || !returned.Load() {
+				t.Errorf("Close returned %v; the handler had returned: %v", err, returned.Load())
+			}
+		})
+	}
+	closing.Wait()
 }
 
 // CloseRevoked may run between the handshake and the registration of a connection.
