@@ -12,7 +12,6 @@ import (
 	"net"
 	"net/http"
 	"strconv"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,6 +20,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	acmeapi "github.com/smallstep/certificates/acme/api"
 
+	"github.com/cleatd/cleat/internal/inflight"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/audit"
 )
@@ -65,7 +65,6 @@ type Server struct {
 	limiter   *limiter
 	validator *validator
 	metrics   metrics
-	serving   sync.RWMutex // read-locked by each request
 
 	// policy is the current policy; never nil. Written by New and SetPolicy.
 	policy atomic.Pointer[Policy]
@@ -95,8 +94,6 @@ func (s *Server) currentPolicy() *Policy { return s.policy.Load() }
 
 // ServeHTTP serves one request.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	s.serving.RLock()
-	defer s.serving.RUnlock()
 	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 	defer cancel()
 	s.handler.ServeHTTP(w, r.WithContext(ctx))
@@ -123,7 +120,8 @@ func (s *Server) routes(more map[string]http.Handler) http.Handler {
 // waits for their handlers. If the listener is closed, it completes the requests
 // first.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
-	server := s.httpServer(ctx)
+	var handlers inflight.Calls
+	server := s.httpServer(ctx, handlers.Handler(s))
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(&listener{Listener: l, server: s, config: s.tlsConfig()}) }()
 	var err error
@@ -137,8 +135,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		_ = server.Shutdown(shutdown) // returns when ctx is done, or by the server's own timeouts
 		_ = server.Close()
 	}
-	s.serving.Lock()
-	defer s.serving.Unlock() // all handlers have returned
+	<-handlers.Close()
 	if ctx.Err() != nil || errors.Is(err, http.ErrServerClosed) || errors.Is(err, net.ErrClosed) {
 		return nil
 	}
@@ -149,9 +146,9 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 // the return of Serve. Later ones fail.
 func (s *Server) Close() { s.embedded.Close() }
 
-func (s *Server) httpServer(ctx context.Context) *http.Server {
+func (s *Server) httpServer(ctx context.Context, handler http.Handler) *http.Server {
 	return &http.Server{
-		Handler:           s,
+		Handler:           handler,
 		ReadHeaderTimeout: readTimeout, ReadTimeout: readTimeout, WriteTimeout: writeTimeout, IdleTimeout: idleTimeout,
 		MaxHeaderBytes: maxHeader,
 		ConnState:      s.trackConnection,

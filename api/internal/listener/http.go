@@ -18,6 +18,7 @@ import (
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/handoff"
+	"github.com/cleatd/cleat/internal/inflight"
 )
 
 // HTTP is the server of all connections that are not for gRPC alone. Its methods may be
@@ -29,6 +30,7 @@ type HTTP struct {
 	serving  sync.WaitGroup
 	pending  sync.WaitGroup // connections handed off and not yet accepted; added to during their handshakes
 	requests activeRequests
+	handlers inflight.Calls
 	grpc     atomic.Pointer[grpc.Server] // the last of all; written under mu
 
 	mu     sync.Mutex // guards the fields below
@@ -44,7 +46,7 @@ func NewHTTP(g *grpc.Server, handler http.Handler, log *slog.Logger) *HTTP {
 	// Browsers present the user's certificate to requests from any website.
 	ownSite := http.NewCrossOriginProtection()
 	h.server = &http.Server{
-		Handler:           refuseUnauthorized(closeDraining(ownSite.Handler(dispatchGRPC(h.grpc.Load, handler)))),
+		Handler:           h.handlers.Handler(refuseUnauthorized(closeDraining(ownSite.Handler(dispatchGRPC(h.grpc.Load, handler))))),
 		Protocols:         plainProtocols(),
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxConcurrentStreams},
 		ConnContext:       admission.WithPeer,
@@ -95,7 +97,7 @@ func (h *HTTP) Drain(ctx context.Context, timeout time.Duration) {
 // Shutdown waits for running requests, and closes their connections when ctx is done.
 func (h *HTTP) Shutdown(ctx context.Context) { shutdown(ctx, h.server) }
 
-// Close is called after Shutdown. It cancels the gRPC handlers and waits for them.
+// Close is called after Shutdown. It cancels the gRPC handlers, and waits for all handlers.
 func (h *HTTP) Close() {
 	h.mu.Lock()
 	h.closed = true
@@ -106,6 +108,7 @@ func (h *HTTP) Close() {
 		g.Stop() // GracefulStop panics on requests that came through net/http
 	}
 	h.serving.Wait()
+	<-h.handlers.Close()
 }
 
 // shutdown drains an HTTP server, and closes its connections when ctx is done.

@@ -12,6 +12,8 @@ import (
 
 	"golang.org/x/net/netutil"
 	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/internal/inflight"
 )
 
 // The metrics listener serves probes and scrapers, which show no client
@@ -28,29 +30,35 @@ const (
 
 // Metrics is the server behind all metrics listeners.
 type Metrics struct {
-	http *http.Server
-	grpc *grpc.Server // gets its requests from http
+	http     *http.Server
+	grpc     *grpc.Server // gets its requests from http
+	handlers inflight.Calls
 }
 
 // NewMetrics returns a server that passes gRPC requests to health, and all others to
 // handler.
 func NewMetrics(health *grpc.Server, handler http.Handler, log *slog.Logger) *Metrics {
-	return &Metrics{grpc: health, http: &http.Server{
-		Handler:           dispatchGRPC(func() *grpc.Server { return health }, handler),
+	m := &Metrics{grpc: health}
+	m.http = &http.Server{
+		Handler:           m.handlers.Handler(dispatchGRPC(func() *grpc.Server { return health }, handler)),
 		Protocols:         plainProtocols(),
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxMetricsStreams},
 		ReadHeaderTimeout: handshakeTimeout,
 		IdleTimeout:       2 * time.Minute,
 		MaxHeaderBytes:    16 << 10,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug), // errors of clients
-	}}
+	}
+	return m
 }
 
 // Shutdown waits for running requests, and closes their connections when ctx is done.
 func (m *Metrics) Shutdown(ctx context.Context) { shutdown(ctx, m.http) }
 
-// Close is called after Shutdown. It cancels the gRPC handlers and waits for them.
-func (m *Metrics) Close() { m.grpc.Stop() }
+// Close is called after Shutdown. It cancels the gRPC handlers, and waits for all handlers.
+func (m *Metrics) Close() {
+	m.grpc.Stop()
+	<-m.handlers.Close()
+}
 
 // ServeMetrics serves a metrics listener until Close, and then returns nil.
 func (g *Group) ServeMetrics(l net.Listener) error {
