@@ -12,6 +12,7 @@ import (
 	"net"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -175,32 +176,46 @@ func TestCalls_CompressedRequestsLeaveNothingCounted(t *testing.T) {
 	}
 }
 
-// The responses are counted after their calls have filled the pool.
+// The responses are counted after their calls have filled the pool. The calls respond one at a
+// time, because a refused one makes room only for those that respond after its end.
 func TestCalls_UnreadSmallResponsesLeaveRoomForOthers(t *testing.T) {
 	const pool, calls = 2 << 20, 120
 	s := smallServer{startServer(t, nil)}
 	s.put(t, "k", strings.Repeat("v", 15<<10))
 	s.resize(budget.Requests, pool)
-	held, release := context.WithCancel(t.Context())
-	defer release()
-	s.node.fail(nodeFaults{hold: func(context.Context) error { <-held.Done(); return nil }})
+	var arrived atomic.Int64
+	turns := make(chan struct{}, calls)
+	defer close(turns)
+	s.node.fail(nodeFaults{hold: func(context.Context) error {
+		arrived.Add(1)
+		<-turns
+		return nil
+	}})
 	request, err := proto.Marshal(&pb.RangeRequest{Key: []byte("k")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	conn := s.startStalledCalls(t, pb.KV_Range_FullMethodName, request, calls)
-	for _, least := range []int64{calls * 12 << 10, pool / 4 * 3} {
+	eventually(t, func() error {
+		if n := arrived.Load(); n < calls {
+			return fmt.Errorf("%d calls have arrived", n)
+		}
+		return nil
+	})
+	for range calls {
+		before := s.admission.Stats().Requests
+		turns <- struct{}{}
 		eventually(t, func() error {
-			if used := s.admission.Stats().Requests; used < least {
-				return fmt.Errorf("%d bytes are counted", used)
+			if s.admission.Stats().Requests == before {
+				return fmt.Errorf("%d bytes are still counted", before)
 			}
 			return nil
 		})
-		release()
 	}
-	if used := s.admission.Stats().Requests; used > pool {
+	if used := s.admission.Stats().Requests; used < pool/4*3 || used > pool {
 		t.Errorf("reads have taken %d bytes of a pool of %d", used, pool)
 	}
+	s.node.fail(nodeFaults{})
 	other := s.dial(t)
 	_, err = healthpb.NewHealthClient(other).Check(t.Context(), new(healthpb.HealthCheckRequest))
 	wantStatus(t, "a health check", err, nil)
