@@ -18,19 +18,17 @@ import (
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/handoff"
-	"github.com/cleatd/cleat/internal/inflight"
 )
 
 // HTTP is the server of all connections that are not for gRPC alone. Its methods may be
 // called concurrently.
 type HTTP struct {
-	server   *http.Server
+	server   *httpServer
 	listener *handoff.Listener
 	log      *slog.Logger
 	serving  sync.WaitGroup
 	pending  sync.WaitGroup // connections handed off and not yet accepted; added to during their handshakes
 	requests activeRequests
-	handlers inflight.Calls
 	grpc     atomic.Pointer[grpc.Server] // the last of all; written under mu
 
 	mu     sync.Mutex // guards the fields below
@@ -45,8 +43,8 @@ func NewHTTP(g *grpc.Server, handler http.Handler, log *slog.Logger) *HTTP {
 	h.ReplaceGRPC(g)
 	// Browsers present the user's certificate to requests from any website.
 	ownSite := http.NewCrossOriginProtection()
-	h.server = &http.Server{
-		Handler:           h.handlers.Handler(refuseUnauthorized(closeDraining(ownSite.Handler(dispatchGRPC(h.grpc.Load, handler))))),
+	h.server = newHTTPServer(&http.Server{
+		Handler:           refuseUnauthorized(closeDraining(ownSite.Handler(dispatchGRPC(h.grpc.Load, handler)))),
 		Protocols:         plainProtocols(),
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxConcurrentStreams},
 		ConnContext:       admission.WithPeer,
@@ -55,7 +53,7 @@ func NewHTTP(g *grpc.Server, handler http.Handler, log *slog.Logger) *HTTP {
 		MaxHeaderBytes:    MaxHeaderBytes,
 		IdleTimeout:       2 * time.Minute,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug), // errors of clients
-	}
+	})
 	return h
 }
 
@@ -95,9 +93,9 @@ func (h *HTTP) Drain(ctx context.Context, timeout time.Duration) {
 }
 
 // Shutdown waits for running requests, and closes their connections when ctx is done.
-func (h *HTTP) Shutdown(ctx context.Context) { shutdown(ctx, h.server) }
+func (h *HTTP) Shutdown(ctx context.Context) { h.server.shutdown(ctx) }
 
-// Close is called after Shutdown. It cancels the gRPC handlers, and waits for all handlers.
+// Close is called after Shutdown. It cancels the handlers and waits for them.
 func (h *HTTP) Close() {
 	h.mu.Lock()
 	h.closed = true
@@ -108,14 +106,7 @@ func (h *HTTP) Close() {
 		g.Stop() // GracefulStop panics on requests that came through net/http
 	}
 	h.serving.Wait()
-	<-h.handlers.Close()
-}
-
-// shutdown drains an HTTP server, and closes its connections when ctx is done.
-func shutdown(ctx context.Context, h *http.Server) {
-	if err := h.Shutdown(ctx); err != nil {
-		_ = h.Close() // their time is over
-	}
+	h.server.stopHandlers()
 }
 
 func plainProtocols() *http.Protocols {

@@ -12,8 +12,6 @@ import (
 
 	"golang.org/x/net/netutil"
 	"google.golang.org/grpc"
-
-	"github.com/cleatd/cleat/internal/inflight"
 )
 
 // The metrics listener serves probes and scrapers, which show no client
@@ -30,34 +28,31 @@ const (
 
 // Metrics is the server behind all metrics listeners.
 type Metrics struct {
-	http     *http.Server
-	grpc     *grpc.Server // gets its requests from http
-	handlers inflight.Calls
+	http *httpServer
+	grpc *grpc.Server // gets its requests from http
 }
 
 // NewMetrics returns a server that passes gRPC requests to health, and all others to
 // handler.
 func NewMetrics(health *grpc.Server, handler http.Handler, log *slog.Logger) *Metrics {
-	m := &Metrics{grpc: health}
-	m.http = &http.Server{
-		Handler:           m.handlers.Handler(dispatchGRPC(func() *grpc.Server { return health }, handler)),
+	return &Metrics{grpc: health, http: newHTTPServer(&http.Server{
+		Handler:           dispatchGRPC(func() *grpc.Server { return health }, handler),
 		Protocols:         plainProtocols(),
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxMetricsStreams},
 		ReadHeaderTimeout: handshakeTimeout,
 		IdleTimeout:       2 * time.Minute,
 		MaxHeaderBytes:    16 << 10,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug), // errors of clients
-	}
-	return m
+	})}
 }
 
 // Shutdown waits for running requests, and closes their connections when ctx is done.
-func (m *Metrics) Shutdown(ctx context.Context) { shutdown(ctx, m.http) }
+func (m *Metrics) Shutdown(ctx context.Context) { m.http.shutdown(ctx) }
 
-// Close is called after Shutdown. It cancels the gRPC handlers, and waits for all handlers.
+// Close is called after Shutdown. It cancels the handlers and waits for them.
 func (m *Metrics) Close() {
 	m.grpc.Stop()
-	<-m.handlers.Close()
+	m.http.stopHandlers()
 }
 
 // ServeMetrics serves a metrics listener until Close, and then returns nil.
