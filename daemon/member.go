@@ -4,7 +4,6 @@ package daemon
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"sync/atomic"
 
@@ -41,6 +40,7 @@ type member struct {
 	*tasks
 	facts   lifecycle.Facts
 	mayJoin bool // see checkInUse
+	stopped bool // shutdown was called
 
 	strayDials      chan string // holds the remote address of one; see noteStrayDial
 	admitsDiscovery atomic.Bool // checkFormerCluster has passed
@@ -234,9 +234,12 @@ func (m *member) advisor() diagnosis.Advisor {
 	return a
 }
 
-// shutdown reverses start.
-func (m *member) shutdown(ctx context.Context) error {
-	var errs []error
+// shutdown reverses start. A second call does nothing.
+func (m *member) shutdown(ctx context.Context) (err error) {
+	if m.stopped {
+		return nil
+	}
+	m.stopped = true
 	if m.node != nil { // first: clients continue at the new leader
 		transfer, cancel := context.WithTimeout(ctx, m.stopTimeout/2)
 		m.node.StepDown(transfer)
@@ -258,13 +261,15 @@ func (m *member) shutdown(ctx context.Context) error {
 	}
 	m.stopTasks() // before the node, because leader tasks may still propose
 	if m.node != nil {
-		errs = append(errs, m.node.Shutdown(ctx))
+		if err := m.node.Shutdown(ctx); err != nil {
+			// The node and the handlers of other members' calls may still run, so the store stays
+			// open and the fields stay set. The next start finds the data as after a kill.
+			return err
+		}
 	}
-	// A node that has not stopped may still use the store, which then stays open: the
-	// next start finds its data as after a kill.
-	if m.store != nil && errors.Join(errs...) == nil {
-		errs = append(errs, m.store.Close())
+	if m.store != nil {
+		err = m.store.Close()
 	}
 	m.server, m.ca, m.node, m.store, m.pki, m.peers = nil, nil, nil, nil, nil, nil
-	return errors.Join(errs...)
+	return err
 }

@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/http"
 	"sync"
@@ -31,51 +32,79 @@ func TestClose_KeepsTheStoreOpenForASlowRequest(t *testing.T) {
 			}
 		}
 	}
-	status := func(c admin.AdminClient) func(context.Context) {
-		return func(ctx context.Context) {
-			_, _ = c.Status(ctx, &admin.StatusRequest{Members: true, Metrics: []string{"slow"}})
-		}
-	}
 	for name, prepare := range map[string]func(*testMember) (request func(context.Context)){
-		"gRPC": func(m *testMember) func(context.Context) { return status(m.adminClient()) },
+		"gRPC": func(m *testMember) func(context.Context) { return slowStatus(m.adminClient()) },
 		"HTTP": func(m *testMember) func(context.Context) { return scrape(m.d.listeners.Sockets()[0].Addr()) },
 		"metrics listener": func(m *testMember) func(context.Context) {
 			return scrape(m.d.listeners.Named(listen.Metrics)[0].Addr())
 		},
-		"peer": func(m *testMember) func(context.Context) {
-			other := startMember(m.t, advertisedOptions(m.t, "other"))
-			other.join(m.invite(&admin.InviteRequest{Uses: 1}))
-			other.awaitVoter()
-			return status(other.adminClient())
-		},
+		"peer": statusThroughPeer,
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := advertisedOptions(t, "stopping")
 			o.Config.ListenMetrics = "127.0.0.1:0"
 			o.stopTimeout, o.closeTimeout = 50*time.Millisecond, testTimeout
 			m := startMember(t, o)
-			request, store := prepare(m), m.member().store
-
-			began, stopped, storeErr := make(chan struct{}), make(chan struct{}), make(chan error, 1)
-			promauto.With(m.member().registry).NewGaugeFunc(prometheus.GaugeOpts{Name: "slow"}, sync.OnceValue(func() float64 {
-				close(began)
-				select {
-				case <-stopped:
-				case <-time.After(time.Second): // the stop waits, as it should
-				}
-				_, err := store.LiveFiles()
-				storeErr <- err
-				return 0
-			}))
-			go request(testContext(t))
-			select {
-			case <-began:
-			case <-time.After(testTimeout):
-				t.Fatal("the request did not arrive")
-			}
-			err := m.shutdown()
-			close(stopped)
-			must(t, err, <-storeErr)
+			stopErr, useErr := m.stopDuring(prepare(m), time.Second)
+			must(t, stopErr, useErr)
 		})
 	}
+}
+
+// A panic in the handler would end the program that embeds the member.
+func TestClose_LeavesTheMemberUsableForARequestThatOutlastsIt(t *testing.T) {
+	o := advertisedOptions(t, "stopping")
+	o.stopTimeout, o.closeTimeout = 50*time.Millisecond, testTimeout
+	m := startMember(t, o)
+	stopErr, useErr := m.stopDuring(statusThroughPeer(m), testTimeout)
+	if stopErr == nil || useErr != nil {
+		t.Errorf("the stop returned %v, and the handler got %v; want an error only from the stop", stopErr, useErr)
+	}
+}
+
+func slowStatus(c admin.AdminClient) func(context.Context) {
+	return func(ctx context.Context) {
+		_, _ = c.Status(ctx, &admin.StatusRequest{Members: true, Metrics: []string{"slow"}})
+	}
+}
+
+func statusThroughPeer(m *testMember) func(context.Context) {
+	other := startMember(m.t, advertisedOptions(m.t, "other"))
+	other.join(m.invite(&admin.InviteRequest{Uses: 1}))
+	other.awaitVoter()
+	return slowStatus(other.adminClient())
+}
+
+// stopDuring stops the member while a request reads the metric "slow". Its handler waits for
+// the end of the stop, but at most for stall, and then uses the member.
+func (m *testMember) stopDuring(request func(context.Context), stall time.Duration) (stopErr, useErr error) {
+	m.t.Helper()
+	ctx, running := testContext(m.t), m.member()
+	began, stopped, used := make(chan struct{}), make(chan struct{}), make(chan error, 1)
+	promauto.With(running.registry).NewGaugeFunc(prometheus.GaugeOpts{Name: "slow"}, sync.OnceValue(func() float64 {
+		close(began)
+		select {
+		case <-stopped:
+		case <-time.After(stall):
+		}
+		err := errors.New("the member has no node or no store")
+		if running.node != nil && running.store != nil {
+			_, err = running.store.LiveFiles()
+		}
+		used <- err
+		return 0
+	}))
+	for arrived := false; !arrived; {
+		go request(ctx)
+		select {
+		case <-began:
+			arrived = true
+		case <-time.After(5 * time.Second): // a member asks its peers once, with a short timeout
+		case <-ctx.Done():
+			m.t.Fatal("the request did not arrive")
+		}
+	}
+	stopErr = m.shutdown()
+	close(stopped)
+	return stopErr, <-used
 }
