@@ -370,6 +370,7 @@ func TestTransportClose_WaitsForHandlers(t *testing.T) {
 	a := newAuthority(t)
 	from, _ := start(t, &identity{authority: a, t: t, member: 1, life: time.Hour}, echo)
 	var closing sync.WaitGroup
+	defer closing.Wait()
 	for range 50 {
 		asked, closed := make(chan struct{}), make(chan struct{})
 		var returned atomic.Bool
@@ -385,20 +386,18 @@ func TestTransportClose_WaitsForHandlers(t *testing.T) {
 		})
 		ctx := timeout(t)
 		closing.Go(func() { _, _ = from.Call(ctx, 2, address, nil) }) // Close cancels it
+		select {
+		case <-asked:
+		case <-ctx.Done():
+			t.Fatal("the call did not arrive")
+		}
 		closing.Go(func() {
 			defer close(closed)
-			select {
-			case <-asked:
-			case <-ctx.Done():
-				t.Error("the call did not arrive")
-				return
-			}
 			if err := to.Close(); err != nil || !returned.Load() {
 				t.Errorf("Close returned %v; the handler had returned: %v", err, returned.Load())
 			}
 		})
 	}
-	closing.Wait()
 }
 
 // CloseRevoked may run between the handshake and the registration of a connection.

@@ -34,8 +34,8 @@ type Network interface {
 	// is done.
 	SendCheckpoint(ctx context.Context, member uint64, address string, state io.WriterTo) error
 
-	// Close closes all connections. Replies that this member has sent still
-	// arrive.
+	// Close closes all connections, and waits for the handlers of incoming calls.
+	// Replies that this member has sent still arrive.
 	Close() error
 }
 
