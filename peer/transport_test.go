@@ -26,6 +26,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
@@ -385,7 +386,14 @@ func TestTransportClose_WaitsForHandlers(t *testing.T) {
 			return nil, ctx.Err()
 		})
 		ctx := timeout(t)
-		closing.Go(func() { _, _ = from.Call(ctx, 2, address, nil) }) // Close cancels it
+		closing.Go(func() { // Close cancels the call; a dial can time out on a busy machine
+			for ctx.Err() == nil {
+				if _, err := from.Call(ctx, 2, address, nil); !errors.Is(err, raft.ErrUnreachable) {
+					return
+				}
+				_ = backoff.Sleep(ctx, 10*time.Millisecond)
+			}
+		})
 		select {
 		case <-asked:
 		case <-ctx.Done():
