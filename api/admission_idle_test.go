@@ -73,6 +73,7 @@ func TestIdleMemory_ServesRevisionsThatExceedTheirPool(t *testing.T) {
 func TestAdmission_BurstOfLargePutsWaitsInItsClients(t *testing.T) {
 	const puts = 64 // far more than the pool holds
 	s := smallServer{startServer(t, func(c *Config) { c.MemoryBytes = 128 << 20 })}
+	s.limit(func(l *admission.Limits) { l.UploadTurn = time.Hour })
 	held, release := context.WithCancel(t.Context())
 	defer release()
 	s.node.fail(nodeFaults{hold: func(context.Context) error { <-held.Done(); return nil }})
@@ -87,7 +88,7 @@ func TestAdmission_BurstOfLargePutsWaitsInItsClients(t *testing.T) {
 		})
 	}
 	eventually(t, func() error {
-		if f := s.admission.Stats(); f.WaitingRequests == 0 && held.Err() == nil {
+		if f := s.admission.Stats(); f.WaitingRequests < puts/2 && held.Err() == nil {
 			return fmt.Errorf("%+v", f)
 		}
 		return nil
@@ -121,17 +122,20 @@ func TestAdmission_BurstBeyondThePoolKeepsItsConnection(t *testing.T) {
 func TestWatch_UnreadSmallEventsCount(t *testing.T) {
 	s := smallServer{startServer(t, nil)}
 	w := watchOn(t, s.dialNarrow(t))
-	w.create(key("k"))
-	value, events, idle := strings.Repeat("v", 2<<10), 0, s.admission.Stats().Open
+	const watchers = 64 // twice the client's window; many events of one watcher could form a large response
+	for range watchers {
+		w.create(key("k"))
+	}
+	idle := s.admission.Stats().Open
+	s.put(t, "k", strings.Repeat("v", 2<<10))
 	eventually(t, func() error {
-		s.put(t, "k", value)
-		if events++; s.admission.Stats().Open == idle || events < 64 { // beyond the client's window
-			return fmt.Errorf("nothing is counted after %d events", events)
+		if used := s.admission.Stats().Open - idle; used < 32<<10 {
+			return fmt.Errorf("%d bytes are counted while the events are unread", used)
 		}
 		return nil
 	})
-	for events > 0 {
-		events -= len(w.receive().Events)
+	for range watchers {
+		w.receive()
 	}
 	eventually(t, func() error {
 		if used := s.admission.Stats().Open - idle; used != 0 {

@@ -25,13 +25,14 @@ type Limits struct {
 	RequestBytes int64         // the most that one request reserves
 	Slots        int           // how many large reads run at once
 	ReadTimeout  time.Duration // how long a large read waits for a slot and for memory
+	UploadTurn   time.Duration // how long a large request keeps the next one waiting
 	slotTurn     time.Duration
 }
 
 // LimitsFor returns the limits of a process with that much memory.
 func LimitsFor(memory int64, cores int) Limits {
 	return Limits{
-		Pools: budget.Divide(memory), Slots: max(cores/2, 1), ReadTimeout: largeReadTimeout, slotTurn: slotTurn,
+		Pools: budget.Divide(memory), Slots: max(cores/2, 1), ReadTimeout: largeReadTimeout, UploadTurn: uploadTurn, slotTurn: slotTurn,
 		// Every member makes copies of a write that no pool counts, so this does not grow with idle memory.
 		RequestBytes: budget.Large.Most(memory / 8),
 	}

@@ -168,16 +168,19 @@ func TestPools_OversizeClaimIsServedOrRefused(t *testing.T) {
 }
 
 func TestConnections_ClosedGuestIsGarbage(t *testing.T) {
-	a := newController()
-	a.change(func(l *Limits) { l.Pools.Fix(budget.Sessions, 0) })
-	c := a.connect(a.user("alice").Peer)
-	guest := weak.Make(c)
-	_ = c.Close()
-	runtime.GC()
-	runtime.GC()
-	if guest.Value() != nil {
-		t.Errorf("a closed guest and its TLS buffers are still reachable, with %v reserved", a.memory.Used())
-	}
+	synctest.Test(t, func(t *testing.T) { // for a heap of timers that no other test shares
+		a := newController()
+		a.change(func(l *Limits) { l.Pools.Fix(budget.Sessions, 0) })
+		c := a.connect(a.user("alice").Peer)
+		guest := weak.Make(c)
+		_ = c.Close()
+		time.Sleep(time.Millisecond) // a stopped timer leaves the heap when another one is added
+		runtime.GC()
+		runtime.GC()
+		if guest.Value() != nil {
+			t.Errorf("a closed guest and its TLS buffers are still reachable, with %v reserved", a.memory.Used())
+		}
+	})
 }
 
 func TestReportProgress_SlowReaderOfOneLargeBufferIsNotStalled(t *testing.T) {

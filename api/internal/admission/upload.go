@@ -64,7 +64,7 @@ func (a *Controller) awaitUpload(ctx context.Context, size int64) (received func
 			return nil, err
 		}
 	}
-	turn, cancel := context.WithTimeout(ctx, uploadTurn)
+	turn, cancel := context.WithTimeout(ctx, a.limits.Load().UploadTurn)
 	context.AfterFunc(turn, func() {
 		cancel()
 		received()
