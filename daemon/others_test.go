@@ -106,10 +106,11 @@ func TestOtherClusters_OldImageOfARemovedFounderIsReported(t *testing.T) {
 	image.Config.DataDir, image.Config.Join = copyOptions(t, image).Config.DataDir, nil
 	members := startRejoining(t, options)
 	members[1].remove(members[0])
-	if err := startMember(t, image).member().joins.CheckAdmitted(testContext(t), members[1].d.dir.MemberID()); err == nil {
+	remaining := members[1].restart() // or its last dial can make the unused image yield as a wiped machine
+	if err := startMember(t, image).member().joins.CheckAdmitted(testContext(t), remaining.d.dir.MemberID()); err == nil {
 		t.Error("the old image would add a member that it has not admitted")
 	}
-	members[1].awaitFinding(doctor.Fault, image.Config.ListenPeer+" on copies")
+	remaining.awaitFinding(doctor.Fault, image.Config.ListenPeer+" on copies")
 }
 
 // recoverFirst stops all members and recovers the first.
