@@ -28,7 +28,8 @@
 // n × target / r. A round trip grows at most in proportion to the bytes in flight, so that
 // size does not overshoot the target. It is also above what the link holds without a queue,
 // so the link stays busy. A probe that meets no queue makes the window grow until the source
-// or TCP is the limit, and then nothing waits here.
+// or TCP is the limit, and then nothing waits here. Shortly after a queue was seen, the window
+// grows only by a quarter in each round, because a probe can miss the queue.
 //
 // A probe that is an election timeout late is not awaited. That gives the minimum rate:
 // 8 KiB for each timeout and round trip.

@@ -14,6 +14,9 @@ const (
 	// maxGrowth limits a window to a multiple of one that was measured. A shaper lets a
 	// short burst pass at any rate.
 	maxGrowth = 4
+	// growthNearTarget replaces it for an election timeout after a window has met a queue. A
+	// probe can overtake what waits in the transfer's socket, and then finds the link idle.
+	growthNearTarget = 1.25
 	// roundParts is the number of writes over which a large window is spread.
 	roundParts = 8
 	// minSleep is the shortest wait that is worth a timer.
@@ -148,8 +151,12 @@ func (w *Window) adjustLocked(r round, roundTrip time.Duration) {
 	if now.Sub(u.starved) < u.timeout {
 		target = w.base + allowed/yieldFraction
 	}
+	growth := float64(maxGrowth)
+	if now.Sub(u.filled) < u.timeout {
+		growth = growthNearTarget
+	}
 	fitting := func(took time.Duration) int {
-		return int(float64(r.bytes) * min(float64(target)/float64(max(took, 1)), maxGrowth))
+		return int(float64(r.bytes) * min(float64(target)/float64(max(took, 1)), growth))
 	}
 	w.spread = min(roundTrip, w.base+u.timeout)
 	if delay > allowed {

@@ -87,6 +87,27 @@ func TestWindow_FillsTheLinkButNotItsQueue(t *testing.T) {
 	}
 }
 
+// A probe has its own connection, and can overtake what TCP has not sent yet.
+func TestWindow_GrowsSlowlyAfterAQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const base, sent = 30 * time.Millisecond, 100 << 10
+		w := NewUplink(testTimeout).NewWindow()
+		w.Observe(base, nil)
+		probe := func(roundTrip time.Duration) int {
+			w.beginProbe(round{sent, base})(roundTrip, nil)
+			return w.size
+		}
+		probe(base + testTimeout/queueFraction)
+		if size := probe(base); size <= sent || size > sent*3/2 {
+			t.Errorf("%d bytes follow %d, right after a queue", size, sent)
+		}
+		<-time.After(testTimeout)
+		if size := probe(base); size < 4*sent {
+			t.Errorf("%d bytes follow %d on an idle link", size, sent)
+		}
+	})
+}
+
 // Each must not take the queue of the others for that of foreign traffic, and add its own.
 func TestWindow_SharesTheQueueWithTheOtherMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
