@@ -169,16 +169,19 @@ func (b *Bucket) unmark(ctx context.Context, key string) error {
 
 // putEmpty creates an empty object. Object Lock requires a checksum even of that.
 func (b *Bucket) putEmpty(ctx context.Context, key string) error {
-	_, err := b.client.Client.PutObject(ctx, b.at.Bucket, key, bytes.NewReader(nil), 0, minio.PutObjectOptions{SendContentMd5: true})
+	_, err := b.client.Client.PutObject(ctx, b.at.Bucket, key, bytes.NewReader(nil), 0, minio.PutObjectOptions{SendContentMd5: true, DisableContentSha256: true})
 	return err
 }
 
 // uploadOptions are for a snapshot of that size. Object Lock requires a checksum of each
 // part, and Content-MD5 is the one that all servers know. To Google, which requires none,
 // the library streams one request, and fails if it is asked for a checksum.
+//
+// Without TLS, the library would sign a body in chunks, and send an empty one without
+// Content-Length, which servers refuse. The signature covers Content-MD5 instead.
 func (b *Bucket) uploadOptions(size int64) minio.PutObjectOptions {
 	return minio.PutObjectOptions{
-		PartSize: partSize(size), ContentType: "application/octet-stream",
+		PartSize: partSize(size), ContentType: "application/octet-stream", DisableContentSha256: true,
 		SendContentMd5: !s3utils.IsGoogleEndpoint(*b.client.EndpointURL()),
 	}
 }

@@ -3,8 +3,10 @@
 package s3
 
 import (
+	"bytes"
 	"errors"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -44,6 +46,21 @@ func TestBucket_UploadsNothingThatItCannotReadBack(t *testing.T) {
 	}
 	if left := m.Keys(); len(left) != 1 || !strings.HasSuffix(left[0], mark) {
 		t.Errorf("the bucket has %v, want only a mark", left)
+	}
+}
+
+// The library encodes bodies differently without TLS.
+func TestBucket_SendsContentLengthWithoutTLS(t *testing.T) {
+	m, ctx := s3server.StartMemory(t), t.Context()
+	m.Deny(http.MethodDelete) // for the marker .verified
+	plain := httptest.NewServer(m)
+	defer plain.Close()
+	b := open(t, s3server.Server{URL: plain.URL}, keys, 1)
+	saved, err := b.Save(ctx, archive.Backup{Time: noon}, strings.NewReader("data"), never)
+	err = errors.Join(err, b.MarkDiverged(ctx, saved),
+		b.Objects().Put(ctx, "a/whole", bytes.NewReader(nil), 0), b.Objects().Put(ctx, "a/streamed", strings.NewReader(""), 1))
+	if err != nil {
+		t.Error(err)
 	}
 }
 

@@ -2,7 +2,8 @@
 
 // Package s3server is a small S3 server for tests: one bucket in memory, served over TLS,
 // with what the backups of cleat use. It knows the key of a request by its name and checks
-// no signature. Like a bucket with Object Lock, it refuses uploads without a checksum.
+// no signature. Like a bucket with Object Lock, it refuses uploads without a checksum,
+// and like S3, those without Content-Length.
 // The same tests run against a real server: see [Server].
 package s3server
 
@@ -140,6 +141,8 @@ func (m *Memory) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		m.list(w, r)
 	case slices.Contains(m.denied, r.Method) && !r.URL.Query().Has("uploadId"):
 		fail(w, http.StatusForbidden, "AccessDenied", "Access Denied.")
+	case (r.Method == http.MethodPut || r.Method == http.MethodPost) && r.Header.Get("Content-Length") == "":
+		fail(w, http.StatusLengthRequired, "MissingContentLength", "You must provide the Content-Length HTTP header.")
 	case r.Method == http.MethodPut && r.Header.Get("Content-MD5") != contentMD5(body):
 		fail(w, http.StatusBadRequest, "InvalidRequest", "Content-MD5 is missing or wrong.")
 	case r.Method == http.MethodGet || r.Method == http.MethodHead:
