@@ -3,9 +3,12 @@
 package undo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
@@ -26,11 +29,13 @@ type Result struct {
 type ConflictError = guarded.ConflictError
 
 // Apply writes the changes in one transaction of up to maxOps operations if they
-// fit, otherwise in several, in key order. It stops at the first one that fails;
-// the result says what was done. A conflict is a [ConflictError], and cannot
+// fit, otherwise in several, in the order of the keys' creation. It stops at the first
+// one that fails; the result says what was done. A conflict is a [ConflictError], and cannot
 // happen with force. Apply marks changes whose lease has expired or was revoked meanwhile.
 func (u *Undo) Apply(ctx context.Context, d *Difference, maxOps int, force bool) (Result, error) {
 	writer := guarded.Writer{Client: u.Client, Timeout: u.Timeout, MaxOps: max(maxOps, 1), Force: force, Progress: u.Progress}
+	slices.SortFunc(d.Changes, writeOrder)
+	defer slices.SortFunc(d.Changes, keyOrder)
 	writes := make([]guarded.Write, len(d.Changes))
 	for i, c := range d.Changes {
 		writes[i] = guarded.Write{Key: c.Key, Value: c.Old.GetValue(), Lease: c.lease(), Delete: c.Old == nil, Seen: c.Seen, Stored: c.stored}
@@ -56,3 +61,21 @@ func (u *Undo) Apply(ctx context.Context, d *Difference, maxOps int, force bool)
 		}
 	}
 }
+
+// writeOrder puts keys back in the order of their creation, and then deletes the added ones,
+// newest first. Applications see the state between two transactions, and a key usually
+// refers to older ones, as an object of Kubernetes does to its namespace and its owner. Deletes
+// come last so that a value that was moved to another key is never missing from both.
+func writeOrder(a, b Change) int {
+	switch {
+	case a.Old != nil && b.Old != nil:
+		return cmp.Or(cmp.Compare(a.Old.GetCreateRevision(), b.Old.GetCreateRevision()), keyOrder(a, b))
+	case a.Old != nil:
+		return -1
+	case b.Old != nil:
+		return 1
+	}
+	return cmp.Or(cmp.Compare(b.added, a.added), keyOrder(a, b))
+}
+
+func keyOrder(a, b Change) int { return strings.Compare(a.Key, b.Key) }

@@ -11,7 +11,6 @@ import (
 	"io"
 	"os"
 	"slices"
-	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
@@ -19,14 +18,15 @@ import (
 	"github.com/cleatd/cleat/backup/file"
 )
 
-// backup is the range as a snapshot has it. A snapshot is in revision order and an undo
-// writes in key order, so the values are copied to a file and indexed by key.
+// backup is the range as a snapshot has it. A snapshot is in the order of the changes, and an
+// undo writes in another, so the values are copied to a file and indexed by key.
 type backup map[string]record
 
 type record struct {
-	value *io.SectionReader
-	hash  [sha256.Size]byte
-	lease int64
+	value   *io.SectionReader
+	hash    [sha256.Size]byte
+	lease   int64
+	created int64
 }
 
 // Load makes Compare and Apply use the last state of a snapshot, whose revision is To. It
@@ -55,7 +55,7 @@ func (u *Undo) Load(snapshot *file.Reader, scratch *os.File) (deleted int64, err
 			}
 			return nil
 		}
-		u.backup[key] = record{io.NewSectionReader(scratch, offset, size), sha256.Sum256(r.GetValue()), r.GetLease()}
+		u.backup[key] = record{io.NewSectionReader(scratch, offset, size), sha256.Sum256(r.GetValue()), r.GetLease(), r.GetCreateRevision()}
 		offset += size
 		_, err = values.Write(r.GetValue())
 		return err
@@ -82,7 +82,7 @@ func (u *Undo) compareWithBackup(ctx context.Context) (d *Difference, err error)
 		for _, now := range records {
 			key := string(now.GetKey())
 			old, found := u.backup[key]
-			d.keys = append(d.keys, entry{key, now.GetModRevision()})
+			d.keys = append(d.keys, entry{key, now.GetCreateRevision(), now.GetModRevision()})
 			sameValue[key] = found && old.hash == sha256.Sum256(now.GetValue())
 			if !sameValue[key] || old.lease != now.GetLease() {
 				d.Changes = append(d.Changes, u.backup.change(key, now))
@@ -100,7 +100,7 @@ func (u *Undo) compareWithBackup(ctx context.Context) (d *Difference, err error)
 			d.Changes = append(d.Changes, u.backup.change(key, nil))
 		}
 	}
-	slices.SortFunc(d.Changes, func(a, b Change) int { return strings.Compare(a.Key, b.Key) })
+	slices.SortFunc(d.Changes, keyOrder)
 	if err := u.checkLeases(ctx, d.Changes); err != nil {
 		return nil, err
 	}
@@ -110,9 +110,9 @@ func (u *Undo) compareWithBackup(ctx context.Context) (d *Difference, err error)
 
 // change returns what puts a key back. now is nil if the key is missing.
 func (b backup) change(key string, now *mvccpb.KeyValue) Change {
-	c := Change{Key: key, Seen: now.GetModRevision()}
+	c := Change{Key: key, Seen: now.GetModRevision(), added: now.GetCreateRevision()}
 	if old, found := b[key]; found {
-		c.Old, c.stored = &mvccpb.KeyValue{Lease: old.lease}, old.value
+		c.Old, c.stored = &mvccpb.KeyValue{Lease: old.lease, CreateRevision: old.created}, old.value
 	}
 	return c
 }

@@ -70,7 +70,8 @@ type Difference struct {
 }
 
 // Change puts one key back. The key was missing at the old revision if Old is
-// nil, and is missing now if Seen is zero. From a backup, Old has only the lease.
+// nil, and is missing now if Seen is zero. From a backup, Old has only the lease and
+// the create revision.
 type Change struct {
 	Key       string
 	Old       *mvccpb.KeyValue
@@ -78,6 +79,7 @@ type Change struct {
 	LeaseGone bool  // the lease that the key had no longer exists
 
 	stored *io.SectionReader // the value from a backup
+	added  int64             // the create revision of a key to delete
 }
 
 // Kind of a change.
@@ -110,10 +112,10 @@ func (c Change) lease() clientv3.LeaseID {
 	return clientv3.LeaseID(c.Old.GetLease())
 }
 
-// entry is a key with the revision of its value.
+// entry is a key with the revisions of its creation and of its value.
 type entry struct {
-	key string
-	mod int64
+	key          string
+	created, mod int64
 }
 
 // Compare reads the range at the revision To and at the current one. It reads
@@ -139,7 +141,7 @@ func (u *Undo) Compare(ctx context.Context) (*Difference, error) {
 			oldChanged = addTo(oldChanged, i)
 			i++
 		case i == len(old) || now[j].key < old[i].key:
-			d.Changes = append(d.Changes, Change{Key: now[j].key, Seen: now[j].mod})
+			d.Changes = append(d.Changes, Change{Key: now[j].key, Seen: now[j].mod, added: now[j].created})
 			j++
 		default:
 			if old[i].mod != now[j].mod {
@@ -254,7 +256,7 @@ func (u *Undo) Changed(ctx context.Context, d *Difference) ([]string, error) {
 func (u *Undo) list(ctx context.Context, revision int64) (entries []entry, at int64, err error) {
 	at, err = u.walk(ctx, u.Range, revision, true, func(records []*mvccpb.KeyValue) {
 		for _, r := range records {
-			entries = append(entries, entry{string(r.GetKey()), r.GetModRevision()})
+			entries = append(entries, entry{string(r.GetKey()), r.GetCreateRevision(), r.GetModRevision()})
 		}
 	})
 	return entries, at, err

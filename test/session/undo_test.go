@@ -126,6 +126,35 @@ func TestUndoFrom_NeedsNoHistory(t *testing.T) {
 	u.expect(from+" --to 5", true, "Nothing to undo")
 }
 
+// The order of creation is neither that of the keys nor that of their last changes.
+func TestUndo_WritesInTheOrderOfCreation(t *testing.T) {
+	t.Parallel()
+	for _, source := range []string{"history", "backup"} {
+		u := startUndoer(t, "put /registry/c 1", "put /registry/a 1", "put /registry/d 1", "put /registry/b 1", "put /registry/c 2")
+		line := "--prefix / --yes --max-txn-ops 1 --to 6"
+		if source == "backup" {
+			line += " --from " + u.save()
+		}
+		u.do("del --prefix /", "put /registry/a again", "put /2 1", "put /1 1", "put /3 1", "put /2 2")
+		u.expect(line, true, "stop every kube-controller-manager", "Put back 7 keys in 7 transactions; --to 12")
+		if t.Failed() {
+			return // the watch would wait
+		}
+		var written []string
+		for response := range u.connect().Watch(t.Context(), "/", clientv3.WithPrefix(), clientv3.WithRev(13)) {
+			for _, e := range response.Events {
+				written = append(written, string(e.Kv.Key))
+			}
+			if len(written) == 7 {
+				break
+			}
+		}
+		if got, want := strings.Join(written, " "), "/registry/c /registry/a /registry/d /registry/b /3 /1 /2"; got != want {
+			t.Errorf("from the %s, the undo wrote %s, want %s", source, got, want)
+		}
+	}
+}
+
 // Both clusters have the same revisions with other values, and share leases as after a restore.
 func TestUndoFrom_ComparesValuesAndKeepsLiveLeases(t *testing.T) {
 	t.Parallel()

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
+	"strings"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
@@ -34,10 +36,12 @@ func undoCommand() *cli.Command {
 back, changed ones get their old value, added ones are deleted. --to takes a time or a
 revision that the cluster still keeps, by default up to one day back.
 
-The command writes one transaction if the keys fit, otherwise several. It stops if
-others have changed the keys since it showed the difference; run it again to see the new
-one, or use --force to overwrite their changes. A key whose lease is gone comes back
-without a lease.
+The command writes one transaction if the keys fit, otherwise several: it puts keys back
+in the order of their creation, and then deletes the added ones. It stops if others have
+changed the keys since it showed the difference; run it again to see the new one, or use
+--force to overwrite their changes. A key whose lease is gone comes back without a lease.
+
+For Kubernetes' keys, stop every kube-controller-manager first, and start them afterwards.
 
 --from takes the earlier state from a backup, by default its latest. It runs
 "cleatd restore --output" on this machine, which needs space for three times the data
@@ -116,6 +120,15 @@ func noteDelete(c *cli.Context, revision, deleted int64) {
 	}
 }
 
+// noteKubernetes warns of what no order of the writes prevents: the garbage collector caches
+// deleted owners as absent, and deletes their dependents even after the owners are back.
+func noteKubernetes(c *cli.Context, changes []undo.Change) {
+	if slices.ContainsFunc(changes, func(c undo.Change) bool { return strings.HasPrefix(c.Key, "/registry/") }) {
+		terminal.Note(c, "if these are Kubernetes' keys, stop every kube-controller-manager before the undo and start them afterwards, "+
+			"or the garbage collector deletes restored objects again")
+	}
+}
+
 func countDeleted(ctx context.Context, s *connect.Session, u *undo.Undo) int64 {
 	if u.To < 2 || u.Match != nil {
 		return 0
@@ -137,6 +150,7 @@ func confirmAndUndo(ctx context.Context, s *connect.Session, u *undo.Undo, to un
 	if err != nil {
 		return err
 	}
+	noteKubernetes(s.CLI, difference.Changes)
 	report := newUndoReport(to, difference)
 	show := func() error {
 		return s.Out.Print(output.Result{JSON: report, Simple: func(p *output.Printer) { report.print(p, difference.Changes) }})
