@@ -21,6 +21,7 @@ import (
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/internal/objects"
 )
 
 // BackupSettings are the settings of the backups that this member makes.
@@ -141,15 +142,18 @@ func (b *Backups) verify(ctx context.Context, found archive.Backup, done *atomic
 		return err
 	}
 	done.Store(found.Size)
-	saved, err := file.FromFile(f, found.Name(), false, done)
-	if err != nil {
-		return err
-	}
-	_, err = backup.Check(saved.Reader, 0)
-	if err := errors.Join(err, saved.Close()); err != nil {
-		return fmt.Errorf("%s: %w", found.Name(), err)
-	}
-	return nil
+	_, err = objects.Detach(ctx, filepath.Dir(f.Name()), func(objects.Gate) (any, error) { // f may be on a file server
+		saved, err := file.FromFile(f, found.Name(), false, done)
+		if err != nil {
+			return nil, err
+		}
+		_, err = backup.Check(saved.Reader, 0)
+		if err := errors.Join(err, saved.Close()); err != nil {
+			return nil, fmt.Errorf("%s: %w", found.Name(), err)
+		}
+		return nil, nil
+	})
+	return err
 }
 
 // SendProgress runs an operation that may take minutes, and streams its progress.

@@ -241,7 +241,7 @@ func TestBucket_KeepsNoPartOfABackup(t *testing.T) {
 		"stopped while it reads": {pause: func(block int) error { return map[bool]error{block > 100: stopped}[true] }, want: "stopped"},
 		"a full bucket": {begin: func(m *s3server.Memory, _ *proxy) { m.SetQuota(9 << 20) },
 			want: "The quota is exceeded. (XMinioAdminBucketQuotaExceeded): free space there, or keep fewer backups with backup-keep"},
-		"a server that changes data": {begin: func(m *s3server.Memory, _ *proxy) { m.Damage() }, want: "the server returns other data than was sent"},
+		"a server that changes data": {begin: func(m *s3server.Memory, _ *proxy) { m.Damage() }, want: "returns other data than was sent"},
 		"connections that break":     {begin: func(_ *s3server.Memory, p *proxy) { p.breaks.Store(attempts) }, want: "s3://backups/some/where: "},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -342,7 +342,7 @@ func TestBucket_FailedUploadKeepsABackupOfTheSameName(t *testing.T) {
 		}
 		_, err := b.Save(t.Context(), archive.Backup{Time: noon}, bytes.NewReader(make([]byte, archive.BlockSize)), func() error {
 			if meanwhile { // as if the other member had listed the bucket before this one's mark
-				return errors.Join(b.remove(t.Context(), b.at.key(archive.Backup{Cluster: 1, Time: noon}.Name()+mark)), saveGood(), errStalled)
+				return errors.Join(b.Objects().Remove(t.Context(), archive.Backup{Cluster: 1, Time: noon}.Name()+mark), saveGood(), errStalled)
 			}
 			return errStalled
 		})

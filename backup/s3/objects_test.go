@@ -45,9 +45,14 @@ func TestObjects_PutListGetRemove(t *testing.T) {
 		{"", "a/", []objects.Info{{Name: "b/"}, {Name: "top", Size: 1}}},
 		{"a/", "1", []objects.Info{{Name: "2 +%"}, {Name: "3", Size: int64(len(large))}}},
 		{"a/", "3", nil},
+		{"a/2", "", []objects.Info{{Name: "2 +%"}}},
+		{"t", "", []objects.Info{{Name: "top", Size: 1}}},
 		{"missing/", "", nil},
 	} {
 		got, err := s.List(ctx, c.dir, c.after)
+		for i := range got {
+			got[i].Version = ""
+		}
 		slices.SortFunc(got, func(a, b objects.Info) int { return strings.Compare(a.Name, b.Name) })
 		if err != nil || !slices.Equal(got, c.want) {
 			t.Errorf("%q after %q: %v, %v, want %v", c.dir, c.after, got, err, c.want)
@@ -105,7 +110,7 @@ func TestObjects_InterruptedUploadLeavesNothing(t *testing.T) {
 		want error
 	}{
 		{iotest.ErrReader(io.ErrUnexpectedEOF), io.ErrUnexpectedEOF},
-		{readerFunc(func([]byte) (int, error) { cancel(); return 0, io.EOF }), context.Canceled},
+		{objects.ReaderFunc(func([]byte) (int, error) { cancel(); return 0, io.EOF }), context.Canceled},
 	} {
 		if err := b.Objects().Put(ctx, "a/1", io.MultiReader(bytes.NewReader(randomSnapshot()), c.rest), 1); !errors.Is(err, c.want) {
 			t.Errorf("%v, want %v", err, c.want)
@@ -184,7 +189,7 @@ func TestObjects_CanceledUploadLeavesAHungServer(t *testing.T) {
 		m.ServeHTTP(w, r)
 	}), keys, 1).Objects()
 	ctx, cancel := context.WithCancel(t.Context())
-	err := s.Put(ctx, "a/1", readerFunc(func([]byte) (int, error) { cancel(); return 0, ctx.Err() }), 1)
+	err := s.Put(ctx, "a/1", objects.ReaderFunc(func([]byte) (int, error) { cancel(); return 0, ctx.Err() }), 1)
 	if !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}

@@ -15,35 +15,35 @@ import (
 	"github.com/cleatd/cleat/backup/archive"
 )
 
-// read copies a file, and returns its size. After a broken connection it resumes at the
-// same offset, as long as there is progress.
-func (b *Bucket) read(ctx context.Context, key string, to io.Writer, pause func() error) (done int64, err error) {
-	version, size := "", int64(0)
+// read copies a file. After a broken connection it resumes at the same offset,
+// as long as there is progress.
+func (b *Bucket) read(ctx context.Context, key string, to io.Writer) error {
+	version, size, done := "", int64(0), int64(0)
 	for {
 		options := minio.GetObjectOptions{}
 		if done > 0 {
 			if err := errors.Join(options.SetRange(done, 0), options.SetMatchETag(version)); err != nil {
-				return done, err
+				return err
 			}
 		}
 		body, info, _, err := b.client.GetObject(ctx, b.at.Bucket, key, options)
 		if err != nil {
-			return done, err
+			return err
 		}
 		if done == 0 {
 			version, size = info.ETag, info.Size
 		}
 		from := &source{from: body}
-		n, err := archive.CopyPaced(to, from, pause)
+		n, err := archive.CopyPaced(to, from, ctx.Err)
 		_ = body.Close() // it was only read
 		done += n
 		switch {
 		case err == nil && errors.Is(from.err, io.EOF) && size >= 0 && done != size:
-			return done, fmt.Errorf("the server has sent %d bytes of an object of %d: check it and the proxies before it", done, size)
-		case from.err == nil || errors.Is(from.err, io.EOF) || done == size: // err is from the writer or the pause
-			return done, err
+			return fmt.Errorf("the server has sent %d bytes of an object of %d: check it and the proxies before it", done, size)
+		case from.err == nil || errors.Is(from.err, io.EOF) || done == size: // err is from the writer or ctx
+			return err
 		case n == 0 || ctx.Err() != nil:
-			return done, from.err
+			return from.err
 		}
 	}
 }
@@ -103,14 +103,4 @@ func (w *watchdog) exempt(transfer func([]byte) (int, error)) func([]byte) (int,
 func (w *watchdog) stop() {
 	w.timer.Stop()
 	w.cancel(nil)
-}
-
-// endStalled returns a context that is canceled when pause is not called for stallTimeout.
-func endStalled(ctx context.Context, pause func() error) (_ context.Context, _ func() error, stop func()) {
-	ctx, w := newWatchdog(ctx)
-	w.progress(smallTransfer)
-	return ctx, func() error {
-		w.progress(0)
-		return pause()
-	}, w.stop
 }

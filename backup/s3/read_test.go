@@ -10,20 +10,16 @@ import (
 	"time"
 )
 
-func TestTransfer_EndsWithoutProgress(t *testing.T) {
+func TestWatchdog_WaitsWhileThereIsProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, pause, stop := endStalled(t.Context(), never)
-		defer stop()
+		ctx, w := newWatchdog(t.Context())
+		defer w.stop()
 		for range 3 {
+			w.progress(smallTransfer)
 			time.Sleep(stallTimeout - time.Second)
-			if err := errors.Join(pause(), ctx.Err()); err != nil {
-				t.Fatalf("it ends in spite of progress: %v", err)
-			}
 		}
-		time.Sleep(stallTimeout)
-		synctest.Wait()
-		if why := context.Cause(ctx); !errors.Is(why, errStalled) {
-			t.Errorf("without progress: %v", why)
+		if ctx.Err() != nil {
+			t.Errorf("it is canceled in spite of progress: %v", context.Cause(ctx))
 		}
 	})
 }

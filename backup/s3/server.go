@@ -12,6 +12,8 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 	_ "golang.org/x/crypto/x509roots/fallback" // containers have no CA certificates of a system
+
+	"github.com/cleatd/cleat/backup/archive"
 )
 
 // Server says how to reach a bucket.
@@ -68,7 +70,8 @@ func New(s Server, at Location, cluster uint64) (*Bucket, error) {
 		}
 	}
 	keys := credentials.NewStaticV4(s.Keys.id, s.Keys.secret, s.Keys.token)
-	b := &Bucket{at: at, cluster: cluster}
+	b := &Bucket{at: at}
+	b.snapshots = archive.NewStore(target{b}, cluster)
 	if !static {
 		provider, err := newTemporaryKeys(s, endpoint, transport)
 		if err != nil {

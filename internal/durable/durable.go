@@ -106,3 +106,16 @@ func SyncDir(path string) error {
 	}
 	return nil
 }
+
+// CreateUnlinked returns a temporary file in dir that has no name, so that a crash leaves
+// nothing behind. Closing it frees its space.
+func CreateUnlinked(dir string) (*os.File, error) {
+	f, err := os.CreateTemp(dir, "backup-*.tmp")
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Remove(f.Name()); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}

@@ -203,7 +203,7 @@ func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual boo
 	if err != nil {
 		return archive.Backup{}, err
 	}
-	checkSpace, left := s.spaceCheck(store), content.Size() // not before Save, which deletes abandoned files
+	checkSpace, left := s.spaceCheck(ctx, store), content.Size() // not before Save, which deletes abandoned files
 	total.Store(2 * content.Size())
 	pause := func() error {
 		done.Add(archive.BlockSize)

@@ -7,10 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"path/filepath"
 	"time"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -19,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/internal/agefile"
+	"github.com/cleatd/cleat/internal/objects"
 )
 
 // Snapshot returns a snapshot in etcd's format. It writes the temporary files of one at a
@@ -129,9 +128,9 @@ func encrypt(snapshot archive.Snapshot, recipients []string) (archive.Snapshot, 
 
 // spaceCheck returns a function that fails if a backup, with that many bytes left to write,
 // would take the reserve of the data directory.
-func (s *Service) spaceCheck(store archive.Store) func(left int64) error {
+func (s *Service) spaceCheck(ctx context.Context, store archive.Store) func(left int64) error {
 	folder, isFolder := store.(archive.Folder)
-	sharesDisk := isFolder && device(folder.Path) == device(s.dir)
+	sharesDisk := isFolder && objects.Directory(folder.Path).SharesDisk(ctx, s.dir)
 	return func(left int64) error {
 		if !sharesDisk || left <= 0 {
 			return nil
@@ -143,13 +142,4 @@ func (s *Service) spaceCheck(store archive.Store) func(left int64) error {
 		return fmt.Errorf("%w: the file needs %d MiB more than are available in %s: free disk space, or set backup-to to another disk",
 			backup.ErrNoSpace, (left-free)>>20+1, folder.Path)
 	}
-}
-
-// device returns that of a directory, or of its parent if it is yet to be created.
-func device(dir string) uint64 {
-	var info unix.Stat_t
-	if unix.Stat(dir, &info) != nil {
-		_ = unix.Stat(filepath.Dir(filepath.Clean(dir)), &info) // the backup fails with the cause
-	}
-	return uint64(info.Dev)
 }

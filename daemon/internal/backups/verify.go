@@ -123,9 +123,12 @@ func (v *verification) fetchDecrypted(ctx context.Context, b archive.Backup, don
 	if err != nil || !b.Encrypted {
 		return f, err
 	}
-	defer f.Close()
 	v.result.Decrypted = true
-	plain, err := agefile.DecryptToTemp(io.NewSectionReader(f, 0, b.Size), v.ids, v.dir, v.pauseAboveReserve(ctx))
+	pause := v.pauseAboveReserve(ctx)
+	plain, err := objects.Detach(ctx, filepath.Dir(f.Name()), func(g objects.Gate) (*os.File, error) { // f may be on a file server
+		defer f.Close()
+		return agefile.DecryptToTemp(io.NewSectionReader(f, 0, b.Size), v.ids, v.dir, g.Call(pause))
+	})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", b.Name(), err)
 	}
