@@ -3280,8 +3280,12 @@ type BackupSchedule struct {
 	// identity_unproven is set if the member encrypts its backups, and nobody has shown
 	// an identity for the present recipients with cleatctl backup verify.
 	IdentityUnproven bool `protobuf:"varint,5,opt,name=identity_unproven,json=identityUnproven,proto3" json:"identity_unproven,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// recipients is a fingerprint of backup-recipients, as in the names of bases, or "none".
+	// It is empty if the member makes no backups, or is older.
+	Recipients    string `protobuf:"bytes,6,opt,name=recipients,proto3" json:"recipients,omitempty"`
+	Keep          string `protobuf:"bytes,7,opt,name=keep,proto3" json:"keep,omitempty"` // backup-keep in a canonical form; empty in a partial status, or without every
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BackupSchedule) Reset() {
@@ -3349,6 +3353,20 @@ func (x *BackupSchedule) GetIdentityUnproven() bool {
 	return false
 }
 
+func (x *BackupSchedule) GetRecipients() string {
+	if x != nil {
+		return x.Recipients
+	}
+	return ""
+}
+
+func (x *BackupSchedule) GetKeep() string {
+	if x != nil {
+		return x.Keep
+	}
+	return ""
+}
+
 // ContinuousBackup is one member's view of the continuous backup.
 type ContinuousBackup struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3359,6 +3377,7 @@ type ContinuousBackup struct {
 	Revision      int64                `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"` // the latest restorable one; 0: there is none yet
 	Failure       string               `protobuf:"bytes,5,opt,name=failure,proto3" json:"failure,omitempty"`    // why the last attempt failed; empty: it succeeded
 	Gap           string               `protobuf:"bytes,6,opt,name=gap,proto3" json:"gap,omitempty"`            // the last gap or fork since the member started
+	Keep          *durationpb.Duration `protobuf:"bytes,7,opt,name=keep,proto3" json:"keep,omitempty"`          // missing in a partial status, or if the member is older
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3433,6 +3452,13 @@ func (x *ContinuousBackup) GetGap() string {
 		return x.Gap
 	}
 	return ""
+}
+
+func (x *ContinuousBackup) GetKeep() *durationpb.Duration {
+	if x != nil {
+		return x.Keep
+	}
+	return nil
 }
 
 // KeptData is the data directory of a former member, which was moved aside.
@@ -7223,7 +7249,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x05check\x18\x01 \x01(\tR\x05check\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x16\n" +
 	"\x06advice\x18\x03 \x01(\tR\x06advice\x12\x14\n" +
-	"\x05fault\x18\x04 \x01(\bR\x05fault\"\xf4\x01\n" +
+	"\x05fault\x18\x04 \x01(\bR\x05fault\"\xa8\x02\n" +
 	"\x0eBackupSchedule\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\tR\x02to\x12/\n" +
 	"\x05every\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05every\x122\n" +
@@ -7231,14 +7257,19 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"continuous\x18\x04 \x01(\v2 .cleat.admin.v1.ContinuousBackupR\n" +
 	"continuous\x12+\n" +
-	"\x11identity_unproven\x18\x05 \x01(\bR\x10identityUnproven\"\xd2\x01\n" +
+	"\x11identity_unproven\x18\x05 \x01(\bR\x10identityUnproven\x12\x1e\n" +
+	"\n" +
+	"recipients\x18\x06 \x01(\tR\n" +
+	"recipients\x12\x12\n" +
+	"\x04keep\x18\a \x01(\tR\x04keep\"\x81\x02\n" +
 	"\x10ContinuousBackup\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\tR\x02to\x12/\n" +
 	"\x05every\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05every\x125\n" +
 	"\bexposure\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\bexposure\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x03R\brevision\x12\x18\n" +
 	"\afailure\x18\x05 \x01(\tR\afailure\x12\x10\n" +
-	"\x03gap\x18\x06 \x01(\tR\x03gap\"f\n" +
+	"\x03gap\x18\x06 \x01(\tR\x03gap\x12-\n" +
+	"\x04keep\x18\a \x01(\v2\x19.google.protobuf.DurationR\x04keep\"f\n" +
 	"\bKeptData\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -7716,122 +7747,123 @@ var file_admin_proto_depIdxs = []int32{
 	49,  // 43: cleat.admin.v1.BackupSchedule.continuous:type_name -> cleat.admin.v1.ContinuousBackup
 	105, // 44: cleat.admin.v1.ContinuousBackup.every:type_name -> google.protobuf.Duration
 	105, // 45: cleat.admin.v1.ContinuousBackup.exposure:type_name -> google.protobuf.Duration
-	55,  // 46: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
-	56,  // 47: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
-	62,  // 48: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
-	46,  // 49: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
-	105, // 50: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
-	105, // 51: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
-	59,  // 52: cleat.admin.v1.MemberStatus.corrupt:type_name -> cleat.admin.v1.CorruptMember
-	104, // 53: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
-	104, // 54: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
-	64,  // 55: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
-	65,  // 56: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
-	105, // 57: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
-	70,  // 58: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	104, // 59: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
-	104, // 60: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
-	71,  // 61: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
-	104, // 62: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
-	70,  // 63: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	104, // 64: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
-	78,  // 65: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
-	104, // 66: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
-	104, // 67: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
-	94,  // 68: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
-	94,  // 69: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
-	94,  // 70: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
-	94,  // 71: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
-	104, // 72: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
-	104, // 73: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	101, // 74: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
-	98,  // 75: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
-	98,  // 76: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
-	98,  // 77: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
-	104, // 78: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
-	98,  // 79: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
-	98,  // 80: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
-	98,  // 81: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
-	98,  // 82: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
-	0,   // 83: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
-	45,  // 84: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
-	2,   // 85: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
-	4,   // 86: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
-	6,   // 87: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
-	9,   // 88: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
-	11,  // 89: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
-	13,  // 90: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
-	21,  // 91: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
-	51,  // 92: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
-	23,  // 93: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
-	26,  // 94: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
-	32,  // 95: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
-	33,  // 96: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
-	35,  // 97: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
-	68,  // 98: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
-	72,  // 99: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
-	74,  // 100: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
-	76,  // 101: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
-	80,  // 102: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
-	82,  // 103: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
-	84,  // 104: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
-	86,  // 105: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
-	88,  // 106: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
-	90,  // 107: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
-	15,  // 108: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
-	17,  // 109: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
-	19,  // 110: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
-	36,  // 111: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
-	38,  // 112: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
-	40,  // 113: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
-	42,  // 114: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
-	45,  // 115: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
-	92,  // 116: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
-	95,  // 117: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
-	99,  // 118: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
-	102, // 119: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
-	1,   // 120: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
-	46,  // 121: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
-	3,   // 122: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
-	5,   // 123: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
-	7,   // 124: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
-	10,  // 125: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
-	12,  // 126: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
-	14,  // 127: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
-	22,  // 128: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
-	52,  // 129: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
-	24,  // 130: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
-	27,  // 131: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
-	27,  // 132: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
-	34,  // 133: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
-	27,  // 134: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
-	69,  // 135: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
-	73,  // 136: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
-	75,  // 137: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
-	77,  // 138: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
-	81,  // 139: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
-	83,  // 140: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
-	85,  // 141: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
-	87,  // 142: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
-	89,  // 143: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
-	91,  // 144: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
-	16,  // 145: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
-	18,  // 146: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
-	20,  // 147: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
-	37,  // 148: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
-	39,  // 149: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
-	41,  // 150: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
-	43,  // 151: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
-	46,  // 152: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
-	93,  // 153: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
-	96,  // 154: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
-	100, // 155: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
-	103, // 156: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
-	120, // [120:157] is the sub-list for method output_type
-	83,  // [83:120] is the sub-list for method input_type
-	83,  // [83:83] is the sub-list for extension type_name
-	83,  // [83:83] is the sub-list for extension extendee
-	0,   // [0:83] is the sub-list for field type_name
+	105, // 46: cleat.admin.v1.ContinuousBackup.keep:type_name -> google.protobuf.Duration
+	55,  // 47: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
+	56,  // 48: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
+	62,  // 49: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
+	46,  // 50: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
+	105, // 51: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
+	105, // 52: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
+	59,  // 53: cleat.admin.v1.MemberStatus.corrupt:type_name -> cleat.admin.v1.CorruptMember
+	104, // 54: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
+	104, // 55: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
+	64,  // 56: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
+	65,  // 57: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
+	105, // 58: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
+	70,  // 59: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	104, // 60: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
+	104, // 61: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
+	71,  // 62: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
+	104, // 63: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
+	70,  // 64: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	104, // 65: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
+	78,  // 66: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
+	104, // 67: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
+	104, // 68: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
+	94,  // 69: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
+	94,  // 70: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
+	94,  // 71: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
+	94,  // 72: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
+	104, // 73: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
+	104, // 74: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	101, // 75: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
+	98,  // 76: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
+	98,  // 77: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
+	98,  // 78: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
+	104, // 79: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
+	98,  // 80: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
+	98,  // 81: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
+	98,  // 82: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
+	98,  // 83: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
+	0,   // 84: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
+	45,  // 85: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
+	2,   // 86: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
+	4,   // 87: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
+	6,   // 88: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
+	9,   // 89: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
+	11,  // 90: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
+	13,  // 91: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
+	21,  // 92: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
+	51,  // 93: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
+	23,  // 94: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
+	26,  // 95: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
+	32,  // 96: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
+	33,  // 97: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
+	35,  // 98: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
+	68,  // 99: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
+	72,  // 100: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
+	74,  // 101: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
+	76,  // 102: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
+	80,  // 103: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
+	82,  // 104: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
+	84,  // 105: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
+	86,  // 106: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
+	88,  // 107: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
+	90,  // 108: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
+	15,  // 109: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
+	17,  // 110: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
+	19,  // 111: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
+	36,  // 112: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
+	38,  // 113: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
+	40,  // 114: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
+	42,  // 115: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
+	45,  // 116: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
+	92,  // 117: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
+	95,  // 118: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
+	99,  // 119: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
+	102, // 120: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
+	1,   // 121: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
+	46,  // 122: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
+	3,   // 123: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
+	5,   // 124: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
+	7,   // 125: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
+	10,  // 126: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
+	12,  // 127: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
+	14,  // 128: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
+	22,  // 129: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
+	52,  // 130: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
+	24,  // 131: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
+	27,  // 132: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
+	27,  // 133: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
+	34,  // 134: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
+	27,  // 135: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
+	69,  // 136: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
+	73,  // 137: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
+	75,  // 138: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
+	77,  // 139: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
+	81,  // 140: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
+	83,  // 141: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
+	85,  // 142: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
+	87,  // 143: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
+	89,  // 144: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
+	91,  // 145: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
+	16,  // 146: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
+	18,  // 147: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
+	20,  // 148: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
+	37,  // 149: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
+	39,  // 150: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
+	41,  // 151: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
+	43,  // 152: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
+	46,  // 153: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
+	93,  // 154: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
+	96,  // 155: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
+	100, // 156: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
+	103, // 157: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
+	121, // [121:158] is the sub-list for method output_type
+	84,  // [84:121] is the sub-list for method input_type
+	84,  // [84:84] is the sub-list for extension type_name
+	84,  // [84:84] is the sub-list for extension extendee
+	0,   // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }

@@ -48,6 +48,8 @@ func Advise(s *admin.StatusResponse, now time.Time) Findings {
 		f.member(s, m, now)
 	}
 	f.backups(s)
+	f.backupRecipients(s)
+	f.backupRetention(s)
 	f.refused(s)
 	f.caCertificates(s, now)
 	f.rotation(s)

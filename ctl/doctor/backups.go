@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
 )
@@ -51,6 +53,72 @@ func (f *Findings) backups(s *admin.StatusResponse) {
 	if key := s.GetClusterKey(); key != nil && !key.GetExported() && makesBackups(s) {
 		f.unexportedKey(key)
 	}
+}
+
+// backupRecipients compares all members that make backups, whatever their targets are: each
+// of them saves the same data.
+func (f *Findings) backupRecipients(s *admin.StatusResponse) {
+	const advice = "set the same backup-recipients on every member, and run systemctl reload cleatd there"
+	recipients := func(own *admin.StatusResponse) string { return own.GetBackups().GetRecipients() }
+	each := differences(s, recipients)
+	if each == "" {
+		return
+	}
+	var plain []string
+	for _, m := range s.GetMembers() {
+		if recipients(m.GetStatus()) == "none" {
+			plain = append(plain, m.GetName())
+		}
+	}
+	if len(plain) > 0 {
+		f.add(Warning, "backup", advice, "backups would be written in plaintext by %s: other members have backup-recipients (%s)", strings.Join(plain, ", "), each)
+		return
+	}
+	f.add(Warning, "backup", advice, "the members have different backup-recipients, so one identity may not restore all backups: %s", each)
+}
+
+// backupRetention compares the members that name the same target. The shortest retention
+// applies to all of them, and the interval is that of the member that happens to write.
+func (f *Findings) backupRetention(s *admin.StatusResponse) {
+	for _, setting := range []struct {
+		name  string
+		value func(*admin.BackupSchedule) (to, value string)
+	}{
+		{"continuous-backup-every", func(b *admin.BackupSchedule) (string, string) {
+			return b.GetContinuous().GetTo(), durationText(b.GetContinuous().GetEvery())
+		}},
+		{"continuous-backup-keep", func(b *admin.BackupSchedule) (string, string) {
+			return b.GetContinuous().GetTo(), durationText(b.GetContinuous().GetKeep())
+		}},
+		{"backup-every", func(b *admin.BackupSchedule) (string, string) { return b.GetTo(), durationText(b.GetEvery()) }},
+		{"backup-keep", func(b *admin.BackupSchedule) (string, string) { return b.GetTo(), b.GetKeep() }},
+	} {
+		compared := map[string]bool{"": true} // a partial status hides the target
+		for _, m := range s.GetMembers() {
+			target, _ := setting.value(m.GetStatus().GetBackups())
+			if compared[target] {
+				continue
+			}
+			compared[target] = true
+			each := differences(s, func(own *admin.StatusResponse) string {
+				if to, value := setting.value(own.GetBackups()); to == target {
+					return value
+				}
+				return ""
+			})
+			if each != "" {
+				f.add(Warning, "backup", "set the same value on each, and run systemctl reload cleatd there", "the members that back up to %s differ in %s: %s", target, setting.name, each)
+			}
+		}
+	}
+}
+
+// durationText returns "" for a field that the member has not sent.
+func durationText(d *durationpb.Duration) string {
+	if d == nil {
+		return ""
+	}
+	return d.AsDuration().String()
 }
 
 func makesBackups(s *admin.StatusResponse) bool {

@@ -124,12 +124,25 @@ func (s *Service) chains(ctx context.Context) (store objects.Store, all []chain.
 // Status is Schedule with the state of the continuous backup and of the identity.
 func (s *Service) Status() *admin.BackupSchedule {
 	c, reply := s.settings.Config(), s.Schedule()
-	reply.IdentityUnproven = snapshotPlace(c) != "" && s.isUnproven(c.BackupRecipients)
+	if snapshotPlace(c) != "" {
+		reply.IdentityUnproven, reply.Recipients = s.isUnproven(c.BackupRecipients), describeRecipients(c.BackupRecipients)
+	}
+	if keep, err := archive.ParseKeep(c.BackupKeep); err == nil && reply.Every != nil {
+		reply.Keep = fmt.Sprintf("%d hourly, %d daily, %d weekly", keep.Hourly, keep.Daily, keep.Weekly)
+	}
 	if now := s.ChainStatus(); now.To != "" {
 		reply.Continuous = &admin.ContinuousBackup{
 			To: now.To, Every: durationpb.New(c.ContinuousBackupEvery), Exposure: durationpb.New(now.Exposure),
-			Revision: now.Newest.Revision, Failure: now.Failure, Gap: now.Gap,
+			Revision: now.Newest.Revision, Failure: now.Failure, Gap: now.Gap, Keep: durationpb.New(c.ContinuousBackupKeep),
 		}
 	}
 	return reply
+}
+
+// describeRecipients returns the same text for any order of the same recipients.
+func describeRecipients(recipients chain.Keys) string {
+	if len(recipients) == 0 {
+		return "none"
+	}
+	return fmt.Sprintf("%08x", recipients.Fingerprint())
 }
