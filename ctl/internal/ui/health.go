@@ -94,11 +94,12 @@ func (o *overview) add(m *admin.MemberStatus, stats top.MemberStats) {
 		}
 	}
 	if b := s.GetBackups(); b.GetEvery() != nil {
-		o.Backups = append(o.Backups, object{"member": m.GetName(), "to": b.GetTo(), "every": b.GetEvery().AsDuration().Seconds(), "newest": timeOrNull(b.GetNewest())})
+		o.Backups = append(o.Backups, object{"member": m.GetName(), "to": b.GetTo(), "every": b.GetEvery().AsDuration().Seconds(), "newest": timeOrNull(b.GetNewest()),
+			"failing": s.GetBackupFailure() != ""})
 	}
 	if c := s.GetBackups().GetContinuous(); c != nil {
 		o.Backups = append(o.Backups, object{"member": m.GetName(), "to": c.GetTo(), "every": c.GetEvery().AsDuration().Seconds(),
-			"restorable": c.GetRevision() > 0, "exposure": c.GetExposure().AsDuration().Round(time.Second).Seconds()})
+			"restorable": c.GetRevision() > 0, "exposure": c.GetExposure().AsDuration().Round(time.Second).Seconds(), "failing": c.GetFailure() != ""})
 	}
 }
 

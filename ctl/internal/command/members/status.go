@@ -208,14 +208,19 @@ func backupState(s *admin.StatusResponse, now time.Time) string {
 	text := "none yet"
 	if b.GetNewest() != nil {
 		text = "newest " + humanize.RelTime(b.GetNewest().AsTime(), now, "ago", "from now")
+	} else if why := s.GetBackupFailure(); why != "" {
+		return backupTarget(b.GetEvery().AsDuration(), b.GetTo()) + "; the newest is unknown: " + why
 	}
 	return text + ", " + backupTarget(b.GetEvery().AsDuration(), b.GetTo())
 }
 
 func continuousState(c *admin.ContinuousBackup, hasLeader bool) string {
 	text := "continuous, " + backupTarget(c.GetEvery().AsDuration(), c.GetTo())
-	if c.GetRevision() == 0 {
-		return text + "; nothing can be restored yet"
+	if c.GetRevision() == 0 && c.GetFailure() != "" { // the target may have anything
+		return text + "; what can be restored is unknown: " + c.GetFailure()
+	}
+	if c.GetRevision() == 0 { // also while the member waits for its first listing
+		return text + "; no restorable moment is known yet"
 	}
 	if !hasLeader { // the other members may accept writes
 		return fmt.Sprintf("%s; it has at least revision %d", text, c.GetRevision())

@@ -172,7 +172,7 @@ func TestStatus_DescribesTheBackups(t *testing.T) {
 
 func TestStatus_ShowsTheExposure(t *testing.T) {
 	c := &admin.ContinuousBackup{To: "/b", Every: durationpb.New(10 * time.Second), Exposure: durationpb.New(4200 * time.Millisecond)}
-	if got := continuousState(c, true); got != "continuous, every 10s to /b; nothing can be restored yet" {
+	if got := continuousState(c, true); got != "continuous, every 10s to /b; no restorable moment is known yet" {
 		t.Error(got)
 	}
 	c.Revision = 7
@@ -180,6 +180,18 @@ func TestStatus_ShowsTheExposure(t *testing.T) {
 		t.Error(got)
 	}
 	if got := continuousState(c, false); got != "continuous, every 10s to /b; it has at least revision 7" {
+		t.Error(got)
+	}
+}
+
+func TestStatus_DoesNotCallAnUnreadableTargetEmpty(t *testing.T) {
+	hourly := durationpb.New(time.Hour)
+	c := &admin.ContinuousBackup{To: "/b", Every: hourly, Failure: "wrong keys"}
+	if got := continuousState(c, true); got != "continuous, every 1h to /b; what can be restored is unknown: wrong keys" {
+		t.Error(got)
+	}
+	s := &admin.StatusResponse{Backups: &admin.BackupSchedule{To: "/b", Every: hourly}, BackupFailure: "wrong keys"}
+	if got := backupState(s, time.Now()); got != "every 1h to /b; the newest is unknown: wrong keys" {
 		t.Error(got)
 	}
 }

@@ -55,7 +55,8 @@ function cluster(o) {
 
 function newest(b) {
   if (b.restorable) return `continuous, ${b.exposure} s behind`;
-  return b.newest ? relative(b.newest) : "none yet";
+  if (b.newest) return relative(b.newest);
+  return b.failing ? "unknown" : "none yet";
 }
 
 const figure = (label, text, tone = "plain") => h(`.card.figure.${tone}`, muted(label), h("strong", text));
