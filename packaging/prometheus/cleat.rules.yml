@@ -212,6 +212,16 @@ groups:
           summary: "The continuous backup of the cleat cluster lacks the writes of the last {{ $value | humanizeDuration }}."
           description: "They would be lost with the members. cleatctl status shows the cause."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupexposure"
+      - alert: CleatBackupGap
+        # A member often finds a gap right after its start, before the first scrape: increase() misses that.
+        expr: >-
+          increase(cleat_backup_gaps_total{job="cleat"}[1h]) > 0
+          or (cleat_backup_gaps_total{job="cleat"} > 0 and time() - process_start_time_seconds{job="cleat"} < 3600)
+        labels: {severity: warning}
+        annotations:
+          summary: "cleat member {{ $labels.instance }} could not continue the continuous backup, and has begun again with a base."
+          description: "The chain has a gap, was lost, or has changes that the cluster lacks. cleatctl status says which."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupgap"
       - alert: CleatFollowLag
         expr: cleat_follow_lag_seconds{job="cleat"} > 60
         for: 5m

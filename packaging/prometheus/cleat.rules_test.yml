@@ -63,6 +63,29 @@ tests:
         exp_alerts:
           - exp_labels: {job: cleat, severity: warning}
             exp_annotations: {summary: "The continuous backup of the cleat cluster lacks the writes of the last 10m 0s.", description: "They would be lost with the members. cleatctl status shows the cause.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupexposure"}
+  - name: gaps that members find while they run, before their first scrape, and again after a restart
+    interval: 1m
+    input_series:
+      - {series: 'cleat_backup_gaps_total{job="cleat", instance="runs"}', values: '0x99 1x80'}
+      - {series: 'process_start_time_seconds{job="cleat", instance="runs"}', values: '0x180'}
+      - {series: 'cleat_backup_gaps_total{job="cleat", instance="starts"}', values: '_x100 1x80'}
+      - {series: 'process_start_time_seconds{job="cleat", instance="starts"}', values: '_x100 6000x80'}
+      - {series: 'cleat_backup_gaps_total{job="cleat", instance="restarts"}', values: '1x180'}
+      - {series: 'process_start_time_seconds{job="cleat", instance="restarts"}', values: '0x99 6000x80'}
+      - {series: 'cleat_backup_gaps_total{job="cleat", instance="no-gap"}', values: '0x180'}
+      - {series: 'process_start_time_seconds{job="cleat", instance="no-gap"}', values: '0x99 6000x80'}
+    alert_rule_test:
+      - {eval_time: 90m, alertname: CleatBackupGap, exp_alerts: []}
+      - eval_time: 105m
+        alertname: CleatBackupGap
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: runs, severity: warning}
+            exp_annotations: {summary: "cleat member runs could not continue the continuous backup, and has begun again with a base.", description: "The chain has a gap, was lost, or has changes that the cluster lacks. cleatctl status says which.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupgap"}
+          - exp_labels: {job: cleat, instance: starts, severity: warning}
+            exp_annotations: {summary: "cleat member starts could not continue the continuous backup, and has begun again with a base.", description: "The chain has a gap, was lost, or has changes that the cluster lacks. cleatctl status says which.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupgap"}
+          - exp_labels: {job: cleat, instance: restarts, severity: warning}
+            exp_annotations: {summary: "cleat member restarts could not continue the continuous backup, and has begun again with a base.", description: "The chain has a gap, was lost, or has changes that the cluster lacks. cleatctl status says which.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupgap"}
+      - {eval_time: 170m, alertname: CleatBackupGap, exp_alerts: []}
   - name: second sites whose follower runs, restarts, has stopped or has never reported, and one that takes over
     interval: 1m
     input_series:
