@@ -86,18 +86,16 @@ func (c clock) deleteExpired(ctx context.Context, now time.Time) error {
 // timeInterval is the shortest time between two records of the leader's time.
 const timeInterval = time.Second
 
-// recordTimes records when revisions were made, while this member leads in term. An
-// idle cluster records nothing, and the first change after that gets its time at once.
+// recordTimes records when keys, users and leases have changed, while this member leads in term.
+// An idle cluster records nothing, and the first change after that gets its time at once.
 func (c clock) recordTimes(ctx context.Context, term uint64) error {
 	for c.Await(ctx, c.Machine.RecordsTimes) == nil { // otherwise another member leads
-		last, err := c.Machine.LastTimed()
-		if err != nil {
+		if err := c.Machine.AwaitUntimed(ctx); ctx.Err() != nil {
+			return nil
+		} else if err != nil {
 			return err
 		}
-		if err := c.Store.Wait(ctx, last+1); err != nil {
-			return nil
-		}
-		_, err = cluster.Committed(c.Node.Propose(ctx, state.TimeCommand(term, time.Now())))
+		_, err := cluster.Committed(c.Node.Propose(ctx, state.TimeCommand(term, time.Now())))
 		if err != nil && ctx.Err() == nil {
 			c.log.Warn("cannot record the time of changes; retrying", "cause", err)
 		}

@@ -5,6 +5,7 @@
 package daemon
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -53,4 +54,23 @@ func TestTimes_ContinueUnderANewLeader(t *testing.T) {
 		}
 		moveLeader(t, members)
 	}
+}
+
+func TestTimes_FollowAChangeWithoutARevision(t *testing.T) {
+	m := startMember(t, usedOptions(t))
+	m.awaitTimed()
+	_, err := m.client.RoleAdd(testContext(t), "reader")
+	must(t, err)
+	testprocess.Eventually(t, "a time follows the role in the log", func() error {
+		timed := false
+		for e, err := range m.member().node.AppliedEntries(m.member().machine.LastChange() - 1) {
+			for _, command := range e.Commands {
+				_, timed = state.TimeOf(command, e.Term)
+			}
+			if timed || err != nil {
+				return err
+			}
+		}
+		return errors.New("the last change has none")
+	})
 }

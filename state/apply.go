@@ -97,7 +97,7 @@ func (m *Machine) applyBatchLocked(results [][]byte, entries []Entry, ahead *loo
 		return nil, nil
 	}
 	if a.lastChange != 0 {
-		m.lastChange.Store(a.lastChange)
+		m.noteChange(a.lastChange)
 	}
 	if a.clusterChanged || a.changedBuckets[followBucket] && m.Loading() {
 		if err := m.reloadCluster(); err != nil {
@@ -185,6 +185,9 @@ func (a *applier) apply(command []byte) (result []byte, err error) {
 		before := a.batch.Revision()
 		reply, err = a.dispatch(k, body)
 		a.recordUser(k, before)
+		if err == nil && k.needsTime() {
+			a.machine.untimed.Store(true)
+		}
 	}
 	if err == nil && a.response != nil {
 		return a.response.appendTo(appendReply(make([]byte, 0, 12+a.response.size), reply)), nil

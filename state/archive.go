@@ -3,6 +3,7 @@
 package state
 
 import (
+	"context"
 	"encoding/binary"
 	"math"
 	"time"
@@ -44,6 +45,35 @@ func (m *Machine) HeadCheckpoint() (*kv.Checkpoint, Head, error) {
 // LastChange returns the index of the newest entry that an idle cluster would not have. After
 // a start or a checkpoint it may be higher.
 func (m *Machine) LastChange() uint64 { return m.lastChange.Load() }
+
+func (m *Machine) noteChange(index uint64) {
+	m.lastChange.Store(index)
+	select {
+	case m.changed <- struct{}{}:
+	default:
+	}
+}
+
+// needsTime reports whether a command changes users, roles or leases. It may make no revision, so
+// the store keeps no time for it, but a replay to a time finds the [TimeCommand] in the log.
+func (k kind) needsTime() bool {
+	return k >= kindLeaseGrant && k <= kindLeaseExpire || k.isAuth() && k != kindAuthenticate
+}
+
+// AwaitUntimed returns when the log has a change that no [TimeCommand] follows. Only one
+// goroutine may wait.
+func (m *Machine) AwaitUntimed(ctx context.Context) error {
+	for {
+		if timed, err := m.LastTimed(); err != nil || timed < m.store.Revision() || m.untimed.Load() {
+			return err
+		}
+		select {
+		case <-m.changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
 
 // isRoutine reports whether a command only counts time.
 func isRoutine(k kind, body []byte) bool {

@@ -68,6 +68,8 @@ type Machine struct {
 	forgottenTerm, forgottenIndex uint64 // see ForgetLogins; guarded by mu
 
 	lastChange atomic.Uint64 // see LastChange
+	changed    chan struct{} // has a value after lastChange has grown; see AwaitUntimed
+	untimed    atomic.Bool   // no time follows the last command that needs one
 
 	digests recentDigests
 	clock   clock
@@ -110,6 +112,7 @@ func New(c Config) *Machine {
 		log:         c.Logger,
 		fatal:       c.Fatal,
 		maxFormat:   c.MaxFormat,
+		changed:     make(chan struct{}, 1),
 		compactions: make(map[int64]<-chan struct{}),
 	}
 	if m.maxFormat == 0 {

@@ -50,6 +50,7 @@ func (a *applier) recordTime(body []byte) (Reply, error) {
 	if err != nil || len(numbers) == 0 {
 		return Reply{Revision: a.revision()}, err
 	}
+	a.machine.untimed.Store(false)
 	revision, millis := a.revision(), numbers[0]
 	last, _, err := a.batch.Around(tableTime, revisionKey(revision+1))
 	if err != nil {
