@@ -212,6 +212,61 @@ func TestContinuous_FollowsItsRecipients(t *testing.T) {
 	r.awaitChainFailure("has no backup-recipients")
 }
 
+// The member stops before the base for the wrong recipients is complete.
+func TestContinuous_WritesABaseAfterAPieceForOtherRecipients(t *testing.T) {
+	o, to := usedOptions(t), t.TempDir()
+	continuously(&o, to)
+	var ids [2]*age.X25519Identity
+	for i := range ids {
+		ids[i], _ = age.GenerateX25519Identity() // crypto/rand does not fail
+	}
+	runWith := func(id *age.X25519Identity) int64 {
+		o.Config.BackupRecipients = []string{id.Recipient().String()}
+		m := startMember(t, o)
+		promised := m.awaitArchived().Newest.Revision
+		must(t, m.shutdown())
+		return promised
+	}
+	runWith(ids[0])
+	runWith(ids[1])
+	wrong, _ := filepath.Glob(fmt.Sprintf("%s/*/*-k%08x-*.verified", to, chain.Keys(o.Config.BackupRecipients).Fingerprint()))
+	for _, marker := range wrong {
+		must(t, os.Remove(marker))
+	}
+	promised := runWith(ids[0])
+	if ranges := verifiedRanges(t, to, 1, ids[0]); len(wrong) == 0 || ranges[len(ranges)-1].Last.Revision < promised {
+		t.Errorf("without %v the chain has %v, want revision %d", wrong, ranges, promised)
+	}
+}
+
+func TestContinuous_HasAllWritesAfterTheLeaderStopsFirst(t *testing.T) {
+	shared := t.TempDir()
+	members := startThreeWith(t, func(o *Options) { o.Config.ContinuousBackupTo, o.Config.ContinuousBackupEvery = shared, time.Hour })
+	members[0].takeLeadership()
+	must(t, members[0].shutdown())
+	members[2].awaitWrite()
+	acknowledged := members[2].member().store.Revision()
+	must(t, members[1].shutdown(), members[2].shutdown())
+	if ranges := verifiedRanges(t, shared, 1); ranges[len(ranges)-1].Last.Revision < acknowledged {
+		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
+	}
+}
+
+func TestContinuous_BeginsAtAStopOnlyIfTheClusterIsUsed(t *testing.T) {
+	o, to := testOptions(t, shortDir(t)), t.TempDir()
+	o.Config.ContinuousBackupTo, o.Config.ContinuousBackupEvery = to, time.Hour
+	must(t, startMember(t, o).shutdown())
+	if found, err := os.ReadDir(to); len(found) > 0 || err != nil {
+		t.Fatalf("an unused cluster has saved %v, %v", found, err)
+	}
+	m := startMember(t, o)
+	m.mustPut("k", "v")
+	must(t, m.shutdown())
+	if ranges := verifiedRanges(t, to, 1); ranges[0].Last.Revision != 2 {
+		t.Errorf("the chain has %v, want revision 2", ranges)
+	}
+}
+
 func TestContinuous_InABucketThatRefusesWrites(t *testing.T) {
 	t.Setenv("AWS_ACCESS_KEY_ID", s3server.ID)
 	t.Setenv("AWS_SECRET_ACCESS_KEY", s3server.Secret)

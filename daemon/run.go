@@ -9,6 +9,7 @@ import (
 	"os/signal"
 	"time"
 
+	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/kv"
 )
@@ -82,7 +83,7 @@ func (d *Daemon) shutdownOrAbandon(ctx context.Context) error {
 	case err := <-done:
 		d.fail(fatal)
 		return err
-	case <-time.After(d.stopTimeout + d.closeTimeout):
+	case <-time.After(d.stopTimeout + d.timeToClose()):
 	}
 	d.role = nil // Close must not stop it a second time
 	if errors.Is(fatal, ErrConfig) {
@@ -112,7 +113,7 @@ func (d *Daemon) awaitEnd(ctx context.Context) (next restart, err error) {
 
 // Close stops the member in the reverse order of Open: first the network, so
 // that no request arrives while the others finish. After the stop timeout it
-// cancels requests. After closeTimeout more, it returns an error and abandons
+// cancels requests. After timeToClose more, it returns an error and abandons
 // what still runs.
 func (d *Daemon) Close() error {
 	defer d.logs.Flush()
@@ -122,14 +123,22 @@ func (d *Daemon) Close() error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	done := make(chan error, 1)
+	done, limit := make(chan error, 1), timeout+d.timeToClose()
 	go func() { done <- d.closeInOrder(ctx) }()
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(timeout + d.closeTimeout):
-		return fmt.Errorf("stop: timeout after %v; no acknowledged write is lost", timeout+d.closeTimeout)
+	case <-time.After(limit):
+		return fmt.Errorf("stop: timeout after %v; no acknowledged write is lost", limit)
 	}
+}
+
+// timeToClose is how long a stop may take after the last request.
+func (d *Daemon) timeToClose() time.Duration {
+	if d.config().ContinuousBackupTo != "" {
+		return d.closeTimeout + backups.StopTimeout
+	}
+	return d.closeTimeout
 }
 
 func (d *Daemon) closeInOrder(ctx context.Context) error {

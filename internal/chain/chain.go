@@ -43,13 +43,14 @@ func Open(ctx context.Context, s objects.Store, id ID) (*Chain, error) {
 func (c *Chain) path(name string) string { return c.ID.String() + "/" + name }
 
 // Refresh lists again from the newest object that can be restored, or everything if that is gone.
-// It includes what later objects build on, which a slower writer may have added meanwhile.
+// It includes what later objects build on, which a slower writer may have added meanwhile, and
+// the base that follows a change of recipients.
 func (c *Chain) Refresh(ctx context.Context) error {
 	var from uint64
 	newest := c.Newest()
 	if newest != nil {
-		from = newest.To.Index
-		for _, o := range c.objects[c.search(from+1):] {
+		from = newest.awaitedBase()
+		for _, o := range c.objects[c.search(newest.To.Index+1):] {
 			from = min(from, o.From.Index)
 		}
 	}

@@ -90,7 +90,7 @@ func (s *source) open() *Chain {
 // cut returns the object that ends now.
 func (s *source) cut() (*Object, *Piece) {
 	head, p := s.machine.Head(), s.pending
-	o := &Object{From: s.tip, To: Position{head.Index, 1, head.Digest}, Moment: Moment{head.Revision, timeOf(head.Revision).Add(s.skew)}}
+	o := &Object{From: s.tip, To: Position{head.Index, 1, head.Digest, s.tip.Keys}, Moment: Moment{head.Revision, timeOf(head.Revision).Add(s.skew)}}
 	p.After, p.Revision, o.Uptime = head.Digest, head.Revision, time.Duration(head.Revision)*time.Second
 	s.tip, s.pending = o.To, Piece{Before: head.Digest}
 	return o, &p
@@ -100,6 +100,7 @@ func (s *source) piece(puts int64) *Object {
 	s.put(puts)
 	o, p := s.cut()
 	must(s.t, s.open().WritePiece(s.t.Context(), o, p, s.keys))
+	s.tip = o.To
 	return o
 }
 
@@ -431,7 +432,7 @@ func TestPrune_KeepsTheWindow(t *testing.T) {
 }
 
 func FuzzParseName(f *testing.F) {
-	o := &Object{From: Position{1, 2, 3}, To: Position{4, 5, 6}, Moment: Moment{7, noon}, Encrypted: true, Keys: 9}
+	o := &Object{From: Position{1, 2, 3, 0}, To: Position{4, 5, 6, 9}, Moment: Moment{7, noon}, Encrypted: true, Keys: 9}
 	f.Add(o.Name())
 	f.Add(o.marker())
 	f.Fuzz(func(t *testing.T, name string) {

@@ -8,9 +8,9 @@
 //	base ─ piece ─ piece ─ base ─ piece      base ─ piece
 //	└───────────── range ─────────────┘ gap  └─ range ──┘
 //
-// The names alone link the objects, so a listing needs no identity. They also have a hash of
-// the stored bytes or a random number, so two members may write at once, and no object is ever
-// overwritten. A piece that lost such a race leads nowhere, and is ignored.
+// The names alone link the objects, and tell their recipients, so a listing needs no identity.
+// They also have a hash of the stored bytes or a random number, so two members may write at once,
+// and no object is ever overwritten. A piece that lost such a race leads nowhere, and is ignored.
 //
 // The invariant: what [Chain.Replay] builds has the digest that the cluster had there.
 //

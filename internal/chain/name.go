@@ -29,14 +29,19 @@ func ParseID(name string) (id ID, ok bool) {
 
 // Position is a point in a history: after an entry of the log.
 type Position struct {
-	Index, Term uint64
+	Index uint64
+	Term  uint32 // its lower half
 	// Digest is that of the state, masked by the writer: a CRC would reveal a short value.
 	Digest uint32
+	// Keys is the [Keys.Fingerprint] of the piece that ends here, or zero.
+	Keys uint32
 }
 
-// String begins a name, which therefore sorts by the index.
+// String returns INDEX-TERM-DIGEST. It begins a name, which therefore sorts by the index. Keys
+// is the upper half of the number TERM, so that versions that do not know it still restore and
+// continue the chain: they only compare that number.
 func (p Position) String() string {
-	return fmt.Sprintf("%020d-%d-%08x", p.Index, p.Term, p.Digest)
+	return fmt.Sprintf("%020d-%d-%08x", p.Index, uint64(p.Keys)<<32|uint64(p.Term), p.Digest)
 }
 
 func indexText(index uint64) string { return fmt.Sprintf("%020d", index) }
@@ -67,7 +72,7 @@ type Object struct {
 	Encrypted bool
 	Early     bool          // a piece that was written while From could not be restored, as during the base after a gap
 	Uptime    time.Duration // of the cluster, in whole seconds; only of a base
-	Keys      uint32        // see [Keys.Fingerprint]; only of a base
+	Keys      uint32        // see [Keys.Fingerprint]; of a piece, it is To.Keys
 
 	random uint64
 	hash   [hashSize]byte
@@ -119,7 +124,10 @@ func parseName(name string) *Object {
 		n, _ := strconv.ParseUint(field(prefix), base, 64) // after any error, the names differ
 		return n
 	}
-	position := func() Position { return Position{number("", 10), number("", 10), uint32(number("", 16))} }
+	position := func() Position {
+		index, term := number("", 10), number("", 10)
+		return Position{Index: index, Term: uint32(term), Keys: uint32(term >> 32), Digest: uint32(number("", 16))}
+	}
 	o := &Object{Base: suffix == "verified", To: position()}
 	o.Revision = int64(number("r", 10))
 	o.Time, _ = time.Parse(timeFormat, field(""))
@@ -128,6 +136,7 @@ func parseName(name string) *Object {
 		o.From, o.Encrypted = o.To, o.Keys != 0
 	} else {
 		o.From, o.Early, o.Encrypted = position(), strings.HasPrefix(suffix, "early."), strings.HasSuffix(suffix, ".age")
+		o.Keys = o.To.Keys
 	}
 	hash, _ := hex.DecodeString(rest)
 	copy(o.hash[:], hash)

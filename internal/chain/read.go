@@ -67,10 +67,15 @@ var (
 )
 
 func (e *BrokenError) Error() string {
-	if e.Latest.Revision == 0 {
-		return fmt.Sprintf("%s: %v", e.Object, e.Err)
+	return fmt.Sprintf("%s: %v", e.Object, withLatest(e.Err, e.Latest))
+}
+
+// withLatest names what can be restored despite an error, if anything.
+func withLatest(err error, latest Moment) error {
+	if err == nil || latest.Revision == 0 {
+		return err
 	}
-	return fmt.Sprintf("%s: %v; the latest point that can be restored is %v", e.Object, e.Err, e.Latest)
+	return fmt.Errorf("%w; the latest point that can be restored is %v", err, latest)
 }
 
 func (e *BrokenError) Unwrap() error { return e.Err }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cleatd/cleat/internal/agefile"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -73,15 +74,19 @@ func (c *Chain) missingAfter(last *Object) *BrokenError {
 }
 
 // Replay builds the state at a moment, and calls use with it. A time after the chain's end means
-// the latest. If a base is broken, it begins at the one before.
+// the latest. If a base is broken or for other recipients, it begins at the one before.
 func (c *Chain) Replay(ctx context.Context, at Moment, o Options, use func(*state.Machine) error) (Moment, error) {
 	path, before, err := c.pathTo(at)
 	if err != nil {
 		return Moment{}, err
 	}
+	identities := &probe{Chain: c, identities: o.Identities, refusals: map[uint32]error{}}
+	if err := identities.check(ctx, path, at); err != nil {
+		return Moment{}, err
+	}
 	var broken *BrokenError
 	for i, base := range slices.Backward(path) {
-		if !base.Base || !at.reaches(base) {
+		if !base.Base || !at.reaches(base) || identities.refusal(ctx, base) != nil {
 			continue
 		}
 		r := &replay{at: at, options: o}
@@ -92,6 +97,9 @@ func (c *Chain) Replay(ctx context.Context, at Moment, o Options, use func(*stat
 		if !errors.As(err, &broken) || broken.Latest.Revision != 0 {
 			return Moment{}, err
 		}
+	}
+	if broken == nil { // a base was readable for the check
+		return Moment{}, fmt.Errorf("%v has changed while it was read: try again", c.ID)
 	}
 	broken.Latest = before
 	return Moment{}, err
@@ -131,13 +139,17 @@ func (r *replay) run(ctx context.Context, s *scratch, path []*Object, use func(*
 		if err == nil {
 			done, err = r.apply(o, p)
 		}
-		var broken *BrokenError
-		if errors.As(err, &broken) {
-			if broken.Latest = last.Moment; r.at.within(last) && broken.Err != errDiffers {
-				break
-			}
+		broken, isBroken := errors.AsType[*BrokenError](err)
+		if r.at.within(last) && (isBroken && broken.Err != errDiffers || errors.Is(err, agefile.ErrIdentity)) {
+			break // the piece is read only in case that the writer's clock was ahead
 		}
-		if err != nil {
+		switch {
+		case isBroken:
+			broken.Latest = last.Moment
+			return err
+		case errors.Is(err, agefile.ErrIdentity):
+			return withLatest(err, last.Moment)
+		case err != nil:
 			return err
 		}
 		if digest, last = p.After, o; done {

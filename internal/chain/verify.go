@@ -39,7 +39,7 @@ func (c *Chain) Verify(ctx context.Context, o Options) (replayed bool, err error
 	if len(o.Identities) == 0 {
 		return v.replayed, nil
 	}
-	return v.replayed, v.undecrypted
+	return v.replayed, withLatest(v.undecrypted, v.decrypted)
 }
 
 // verification is the result for the objects so far.
@@ -47,6 +47,7 @@ type verification struct {
 	options     Options
 	broken      *BrokenError
 	latest      Moment // that can be restored
+	decrypted   Moment // the latest that was replayed
 	replayed    bool   // the scratch store has the state after the last object
 	undecrypted error  // why it has not, unless an object is broken
 }
@@ -73,7 +74,7 @@ func (v *verification) run(ctx context.Context, s *scratch, path []*Object) erro
 			return err
 		}
 		if v.replayed = err == nil && (v.replayed || o.Base); v.replayed {
-			v.undecrypted = nil
+			v.undecrypted, v.decrypted = nil, o.Moment
 		}
 		if whole {
 			v.latest = o.Moment

@@ -7,13 +7,10 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"slices"
-	"strings"
 	"time"
 
 	"filippo.io/age"
@@ -21,18 +18,6 @@ import (
 
 	"github.com/cleatd/cleat/internal/agefile"
 )
-
-// Keys are the age recipients to which objects are encrypted. With none, they are not.
-type Keys []string
-
-// Fingerprint tells sets of recipients apart. It is zero only for none.
-func (k Keys) Fingerprint() uint32 {
-	if len(k) == 0 {
-		return 0
-	}
-	sum := sha256.Sum256([]byte(strings.Join(slices.Sorted(slices.Values(k)), ",")))
-	return binary.BigEndian.Uint32(sum[:]) | 1
-}
 
 // windowBytes is how far back the compression looks, and so bounds the memory of both sides.
 const windowBytes = 1 << 20
@@ -69,13 +54,15 @@ func (k Keys) pack(o *Object, to io.Writer, content io.WriterTo) error {
 	return err
 }
 
-// WritePiece stores a piece and reads it back. o must have its positions and its moment.
+// WritePiece stores a piece and reads it back. o must have its positions and its moment;
+// the recipients become a part of o.To.
 func (c *Chain) WritePiece(ctx context.Context, o *Object, p *Piece, k Keys) error {
 	var packed bytes.Buffer
 	if err := k.pack(o, &packed, bytes.NewReader(p.encode())); err != nil {
 		return err
 	}
 	o.Encrypted, o.Time, o.Size = len(k) > 0, wholeSecond(o.Time), int64(packed.Len())
+	o.Keys, o.To.Keys = k.Fingerprint(), k.Fingerprint()
 	if err := c.store.Put(ctx, c.path(o.Name()), bytes.NewReader(packed.Bytes()), o.Size); err != nil {
 		return err
 	}
@@ -113,5 +100,9 @@ func (c *Chain) WriteBase(ctx context.Context, o *Object, checkpoint io.WriterTo
 	if err := c.fetch(ctx, o, Options{Pause: pause}, nil); err != nil {
 		return errors.Join(fmt.Errorf("read a new base back: %w", err), c.store.Remove(ctx, name))
 	}
-	return c.store.Put(ctx, c.path(o.marker()), bytes.NewReader(nil), 0)
+	err = c.store.Put(ctx, c.path(o.marker()), bytes.NewReader(nil), 0)
+	if err != nil && c.store.Remove(ctx, c.path(o.marker())) == nil { // it may exist despite the error
+		_ = c.store.Remove(ctx, name) // or else Prune does, after the next base
+	}
+	return err
 }

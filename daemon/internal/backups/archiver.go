@@ -30,20 +30,22 @@ type archiver struct {
 	config *settings.Config
 	keys   chain.Keys
 
-	store  objects.Store // nil until the first look
-	chain  *chain.Chain
-	listed time.Time     // when all of the chain was listed last
-	salt   []byte        // see mask
-	tip    *chain.Object // the next piece begins here; nil: the chain needs a base first
-	newest *chain.Object // that can be restored; may be nil
-	lost   string        // why newest is nil, unless this is the cluster's first base
+	store      objects.Store // nil until the first look
+	chain      *chain.Chain
+	listed     time.Time     // when all of the chain was listed last
+	salt       []byte        // see mask
+	tip        *chain.Object // the next piece begins here; nil: the chain needs a base first
+	newest     *chain.Object // that a base and pieces lead to; may be nil
+	restorable *chain.Object // the newest that this member's recipients can restore; may be nil
+	lost       string        // why newest is nil, unless this is the cluster's first base
 
-	unused  bool           // see errUnused
-	looked  time.Time      // when the last step began
-	lacked  uint64         // the entry after the chain's end, if that step found it behind
-	written chain.Position // the end of this member's last object
-	writes  bool           // the last step has found that it is this member's turn
-	failure error          // of the last step
+	stopping bool           // this is the last step
+	unused   bool           // see errUnused
+	looked   time.Time      // when the last step began
+	lacked   uint64         // the entry after the chain's end, if that step found it behind
+	written  chain.Position // the end of this member's last object
+	writes   bool           // the last step has found that it is this member's turn
+	failure  error          // of the last step
 
 	job        chan error    // the result of the base or the pruning that runs; nil: none does
 	base       *chain.Object // that is being written
@@ -63,7 +65,7 @@ const (
 func (a *archiver) run(ctx context.Context) {
 	defer func() {
 		if a.job != nil {
-			<-a.job // the store stays open until then
+			a.finishJob(<-a.job) // the store stays open until then
 		}
 	}()
 	tick := time.NewTicker(time.Second)
@@ -95,6 +97,11 @@ func (a *archiver) isBehind() bool {
 	return a.tip == nil || a.Machine.LastChange() > a.tip.To.Index || a.hasBacklog()
 }
 
+// isRestorable reports whether this member's recipients can restore the chain's end.
+func (a *archiver) isRestorable() bool {
+	return a.tip != nil && a.restorable != nil && a.restorable.To == a.tip.To
+}
+
 func (a *archiver) hasBacklog() bool {
 	return a.tip != nil && a.Node.LogBytesAfter(a.tip.To.Index) > backlogBytes
 }
@@ -108,7 +115,7 @@ func (a *archiver) isDue() bool {
 		return a.writes && a.failure == nil && a.hasBacklog()
 	}
 	return a.isBehind() || a.failure != nil || time.Since(a.listed) > relistInterval ||
-		a.job == nil && (a.newest == nil || a.newest.To != a.tip.To || a.continuous.renewBase.Load() || a.writes && (a.jobFailure != nil || a.needsBase()))
+		a.job == nil && (!a.isRestorable() || a.continuous.renewBase.Load() || a.writes && (a.jobFailure != nil || a.needsBase()))
 }
 
 var errNoQuorum = errors.New("this member cannot catch up with the cluster")
@@ -129,7 +136,8 @@ func (a *archiver) step(ctx context.Context) error {
 	if tip.To.Index < change {
 		a.lacked = tip.To.Index + 1
 	}
-	a.writes = a.leads() || a.continuous.renewBase.Load() || lacked == tip.To.Index+1 || a.tip != nil && a.tip.To == a.written
+	wroteLast := a.tip != nil && a.tip.To == a.written && a.tip.IsFor(a.keys.Fingerprint())
+	a.writes = a.leads() || wroteLast || a.stopping || a.continuous.renewBase.Load() || lacked == tip.To.Index+1
 	if !a.writes {
 		a.jobFailure = nil
 		return nil
@@ -142,7 +150,7 @@ func (a *archiver) step(ctx context.Context) error {
 	if a.tip != nil && a.isBehind() {
 		err = a.writePieces(ctx)
 	}
-	if a.job != nil || time.Now().Before(a.jobAfter) {
+	if a.job != nil || time.Now().Before(a.jobAfter) || a.stopping && a.isRestorable() {
 		return err
 	}
 	return cmp.Or(err, a.startJob(ctx))
@@ -202,6 +210,9 @@ func (a *archiver) writePiecesTo(ctx context.Context, head state.Head, now time.
 		if !o.Early {
 			a.newest = o
 		}
+		if a.isRestorable() {
+			a.restorable = o
+		}
 		if a.tip, a.written = o, o.To; e.Index == head.Index {
 			break
 		}
@@ -216,9 +227,14 @@ const (
 	minPieceBytes = 64 << 20
 )
 
-// needsBase is by the last listing.
+// needsBase is by the last listing. It holds after any object for other recipients, whether
+// this member had other settings, or another member has.
 func (a *archiver) needsBase() bool {
-	base, pieces := a.chain.Tip().LastBase()
-	return a.tip == nil || base == nil || base.Keys != a.keys.Fingerprint() || pieces > max(2*base.Size, minPieceBytes) ||
+	tip := a.chain.Tip()
+	base, pieces := tip.LastBase()
+	if a.tip == nil || base == nil || base.Keys != a.keys.Fingerprint() || a.chain.NewestFor(a.keys) != tip {
+		return true
+	}
+	return pieces > max(2*base.Size, minPieceBytes) ||
 		pieces > 0 && a.Machine.Uptime()-base.Uptime > min(baseInterval, a.config.ContinuousBackupKeep)
 }

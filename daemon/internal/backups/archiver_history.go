@@ -28,7 +28,7 @@ const (
 	ours
 )
 
-// look lists the chain, and sets a.tip and a.newest.
+// look lists the chain, and sets a.tip, a.newest and a.restorable.
 func (a *archiver) look(ctx context.Context) (err error) {
 	if a.store == nil { // the file of certificates may come later
 		if a.store, err = OpenObjects(a.config, a.config.ContinuousBackupTo); err != nil {
@@ -62,7 +62,7 @@ func (a *archiver) look(ctx context.Context) (err error) {
 		a.lost = fmt.Sprintf("the continuous backup has a gap, because the objects of %v were missing: "+
 			"check that their disk is mounted, and that nothing else deletes them", a.chain.ID)
 	}
-	if a.tip, a.newest = a.chain.Tip(), a.chain.Newest(); related != ours {
+	if a.tip, a.newest, a.restorable = a.chain.Tip(), a.chain.Newest(), a.chain.NewestFor(a.keys); related != ours {
 		a.tip = nil
 	}
 	if a.base != nil && (a.tip == nil || a.tip.To.Index < a.base.To.Index) {
@@ -115,7 +115,7 @@ func (a *archiver) chooseChain(ctx context.Context) (related relation, err error
 			return 0, err
 		}
 	}
-	a.chain, a.listed, a.base, a.newest = chosen, time.Now(), nil, nil
+	a.chain, a.listed, a.base, a.newest, a.restorable = chosen, time.Now(), nil, nil, nil
 	return related, nil
 }
 
@@ -129,6 +129,9 @@ func (a *archiver) relate(ctx context.Context, o *chain.Object) (relation, error
 		return ours, nil
 	}
 	isAhead := func() bool { return o.To.Index > a.Node.Status().Applied || o.Revision > a.Store.Revision() }
+	if isAhead() && a.stopping {
+		return 0, errChainAhead
+	}
 	if isAhead() && !a.catchUp(ctx) {
 		return 0, errNoQuorum
 	}
@@ -188,5 +191,5 @@ func (a *archiver) mask(index uint64) uint32 {
 }
 
 func (a *archiver) position(index, term uint64, digest uint32) chain.Position {
-	return chain.Position{Index: index, Term: term, Digest: digest ^ a.mask(index)}
+	return chain.Position{Index: index, Term: uint32(term), Digest: digest ^ a.mask(index)}
 }

@@ -41,7 +41,7 @@ type ChainStatus struct {
 	To       string // empty: it is off
 	Chain    chain.ID
 	Exposure time.Duration // at most the changes of this time are not in the backup
-	Newest   chain.Moment  // that can be restored; zero if there is none
+	Newest   chain.Moment  // that this member's recipients can restore; zero if there is none
 	Failure  string
 	Gap      string // the last gap or fork that this process has found, for a day
 }
@@ -108,17 +108,12 @@ func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) er
 			return nil
 		}
 		a := &archiver{Service: s, config: c, keys: c.BackupRecipients, retry: backoff.Delay{Min: c.ContinuousBackupEvery, Max: backupRetry}}
-		a.run(ctx)
-		if run.Err() != nil && a.writes && a.failure == nil { // a clean stop loses nothing
-			last, cancel := context.WithTimeout(context.WithoutCancel(run), lastPieceTimeout)
-			defer cancel()
-			_ = a.writePieces(last) // the next start continues the chain
+		if a.run(ctx); run.Err() != nil {
+			a.stop(context.WithoutCancel(run))
 		}
 		return nil
 	})
 }
-
-const lastPieceTimeout = 2 * time.Second
 
 func (s *Service) registerContinuous(r prometheus.Registerer) {
 	r.MustRegister(
@@ -151,12 +146,15 @@ func (a *archiver) publish() {
 		} else if failure == "" && was != "" {
 			a.log.Info("the continuous backup works again", "to", on.status.To)
 		}
-		if on.index == 0 && a.newest != nil && a.newest.Revision < a.Store.Revision() { // it may have been behind before the start
-			on.covered = slices.MinFunc([]time.Time{on.covered, a.newest.Time.Add(-time.Second)}, time.Time.Compare)
+		if on.index == 0 && a.restorable != nil && a.restorable.Revision < a.Store.Revision() { // it may have been behind before the start
+			on.covered = slices.MinFunc([]time.Time{on.covered, a.restorable.Time.Add(-time.Second)}, time.Time.Compare)
 		}
 		on.status.Failure, on.status.Newest, on.index = failure, chain.Moment{}, 0
 		if a.newest != nil {
-			on.status.Chain, on.status.Newest, on.index = a.chain.ID, a.newest.Moment, a.newest.To.Index
+			on.status.Chain = a.chain.ID
+		}
+		if a.restorable != nil {
+			on.status.Newest, on.index = a.restorable.Moment, a.restorable.To.Index
 		}
 		if a.unused && (a.Store.Revision() == 1 || a.Machine.Loading()) {
 			on.index = change
