@@ -25,15 +25,13 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"errors"
-	"fmt"
 	"hash"
 	"io"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/internal/backupname"
 	"github.com/cleatd/cleat/internal/objects"
 )
 
@@ -68,39 +66,15 @@ const DivergedSuffix = ".diverged"
 // rule (agefile.Encrypt), so a file that another program has encrypted counts as truncated.
 func (b Backup) Truncated() bool { return !file.HasChecksum(b.Size) }
 
-const (
-	timeFormat = "20060102T150405Z"
-	manualPart = "-manual"
-	ageSuffix  = ".age"
-)
-
 // Name is the name of the file.
 func (b Backup) Name() string {
-	kind, suffix := "", ""
-	if b.Manual {
-		kind = manualPart
-	}
-	if b.Encrypted {
-		suffix = ageSuffix
-	}
-	return fmt.Sprintf("cleat-%016x-%s%s-r%d.db%s", b.Cluster, b.Time.UTC().Format(timeFormat), kind, b.Revision, suffix)
+	return backupname.Name{Cluster: b.Cluster, Time: b.Time, Revision: b.Revision, Manual: b.Manual, Encrypted: b.Encrypted}.String()
 }
 
 // ParseName returns false for a file that is no backup.
 func ParseName(name string) (b Backup, ok bool) {
-	text, isBackup := strings.CutPrefix(name, "cleat-")
-	text, b.Encrypted = strings.CutSuffix(text, ageSuffix)
-	before, after, manual := strings.Cut(text, manualPart)
-	b.Manual = manual
-	parts := strings.Split(strings.TrimSuffix(before+after, ".db"), "-")
-	if !isBackup || len(parts) != 3 {
-		return b, false
-	}
-	var clusterErr, timeErr, revisionErr error
-	b.Cluster, clusterErr = strconv.ParseUint(parts[0], 16, 64)
-	b.Time, timeErr = time.Parse(timeFormat, parts[1])
-	b.Revision, revisionErr = strconv.ParseInt(strings.TrimPrefix(parts[2], "r"), 10, 64)
-	return b, errors.Join(clusterErr, timeErr, revisionErr) == nil && b.Name() == name
+	n, ok := backupname.Parse(name)
+	return Backup{Cluster: n.Cluster, Time: n.Time, Revision: n.Revision, Manual: n.Manual, Encrypted: n.Encrypted}, ok && n.String() == name
 }
 
 // Sort sorts backups, the oldest first: by revision, and then by time.

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/cleatd/cleat/internal/backupname"
 )
 
 // errSyntax is replaced by a message with examples.
@@ -51,9 +53,8 @@ func FormatMoment(t time.Time) string {
 
 var (
 	agoSuffix = regexp.MustCompile(`(?i) ago$`)
-	unixTime  = regexp.MustCompile(`^@(-?\d{1,12})(\.\d+)?$|^(\d{10})(\.\d{6})$`) // the second is journalctl's short-unix
-	// basicTime is ISO 8601's basic format, alone or in the name of a backup.
-	basicTime = regexp.MustCompile(`^(?:.*cleat-[0-9a-f]{16}-)?(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)(?:(Z)(?:-manual)?-r\d+\S*|(Z|[+-]\d{4}))?$`)
+	unixTime  = regexp.MustCompile(`^@(-?\d{1,12})(\.\d+)?$|^(\d{10})(\.\d{6})$`)            // the second is journalctl's short-unix
+	basicTime = regexp.MustCompile(`^(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)(Z|[+-]\d{4})?$`) // ISO 8601's basic format
 	// remark follows the time in systemctl status and in JavaScript's dates.
 	remark    = regexp.MustCompile(`;( .* ago)?$| \(([A-Za-z ]+)\)$`)
 	hasYear   = regexp.MustCompile(`\d{4}`)
@@ -73,7 +74,10 @@ func parseMoment(text string, now time.Time) (time.Time, error) {
 		fraction, _ := time.ParseDuration("0" + found[2] + found[4] + "s")
 		return time.Unix(seconds, int64(fraction)), nil
 	}
-	text = basicTime.ReplaceAllString(text, "$1-$2-$3 $4:$5:$6$7$8")
+	if backup, ok := backupname.Parse(text); ok {
+		text = backup.Time.Format(time.RFC3339)
+	}
+	text = basicTime.ReplaceAllString(text, "$1-$2-$3 $4:$5:$6$7")
 	w, ok := splitWithRemark(isoDay.ReplaceAllString(text, "$1 $2"))
 	if !ok {
 		return time.Time{}, errSyntax

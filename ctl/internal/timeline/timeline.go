@@ -10,7 +10,6 @@ package timeline
 import (
 	"context"
 	"fmt"
-	"regexp"
 	"strconv"
 	"time"
 
@@ -23,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/internal/backupname"
 	"github.com/cleatd/cleat/internal/duration"
 )
 
@@ -32,10 +32,6 @@ type Point struct {
 	Time     time.Time // zero: only the revision is given
 	cluster  uint64    // of a backup, which has both
 }
-
-// backupName captures a backup's cluster and revision. Its time is truncated to the second,
-// and so may be before that revision.
-var backupName = regexp.MustCompile(`^.*cleat-([0-9a-f]{16})-\d{8}T\d{6}Z(?:-manual)?-r([1-9]\d{0,17})(?:[^\d\s]\S*)?\s*$`)
 
 // backupSlack is how much later than the time in its name a backup's revision may be dated.
 const backupSlack = time.Minute
@@ -64,10 +60,9 @@ func ParsePoint(name, text string) (*Point, error) {
 	if err != nil {
 		return nil, cmdline.Errorf("invalid %s: %v, or a revision", name, err)
 	}
-	if found := backupName.FindStringSubmatch(text); found != nil {
-		cluster, _ := strconv.ParseUint(found[1], 16, 64) // the pattern allows only numbers that fit
-		revision, _ := strconv.ParseInt(found[2], 10, 64)
-		return &Point{revision, when, cluster}, nil
+	// The time in a name is truncated to the second, and so may be before its revision.
+	if backup, ok := backupname.Parse(text); ok && backup.Cluster != 0 && backup.Revision > 0 {
+		return &Point{backup.Revision, when, backup.Cluster}, nil
 	}
 	if when.After(now) {
 		return nil, cmdline.Errorf("%s %s is in the future", name, FormatTime(when))
