@@ -8,6 +8,7 @@ import (
 	"io"
 
 	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -19,11 +20,11 @@ type content struct {
 
 // copyContent copies a state of at most size bytes.
 func (s *Source) copyContent(size int64) (*content, error) {
-	keys, err := createUnlinked(s.Dir)
+	keys, err := durable.CreateUnlinked(s.Dir)
 	if err != nil {
 		return nil, err
 	}
-	tables, err := createUnlinked(s.Dir)
+	tables, err := durable.CreateUnlinked(s.Dir)
 	if err != nil {
 		return nil, errors.Join(err, keys.Close())
 	}

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -57,7 +58,7 @@ func Save(s Source) (*Snapshot, error) {
 	if err := s.requireSpace(stream.Size()); err != nil {
 		return nil, err
 	}
-	unlinked, err := createUnlinked(s.Dir)
+	unlinked, err := durable.CreateUnlinked(s.Dir)
 	if err != nil {
 		return nil, err
 	}
@@ -78,17 +79,6 @@ func (s *Snapshot) ReadAt(b []byte, at int64) (int, error) { return s.file.ReadA
 
 // Close frees the disk space.
 func (s *Snapshot) Close() error { return s.file.Close() }
-
-func createUnlinked(dir string) (*os.File, error) {
-	f, err := os.CreateTemp(dir, "backup-*.tmp")
-	if err != nil {
-		return nil, fmt.Errorf("backup: %w", err)
-	}
-	if err := os.Remove(f.Name()); err != nil {
-		return nil, errors.Join(fmt.Errorf("backup: %w", err), f.Close())
-	}
-	return f, nil
-}
 
 // spareBytes must be free beyond the content.
 const spareBytes = 1 << 20

@@ -16,6 +16,8 @@ import (
 	"strings"
 
 	"filippo.io/age"
+
+	"github.com/cleatd/cleat/internal/durable"
 )
 
 // ErrIdentity means that no identity was given, or that none fits.
@@ -89,11 +91,11 @@ func DecryptToTemp(from io.Reader, ids []age.Identity, dir string, pause func() 
 	if err != nil {
 		return nil, err
 	}
-	to, err := os.CreateTemp(dir, "backup-*.tmp")
+	to, err := durable.CreateUnlinked(dir)
 	if err != nil {
 		return nil, err
 	}
-	for err = os.Remove(to.Name()); err == nil; {
+	for err == nil {
 		if _, err = io.CopyN(to, plain, 128<<10); err == nil && pause != nil {
 			err = pause()
 		}

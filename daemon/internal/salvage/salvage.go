@@ -14,7 +14,6 @@ package salvage
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -28,6 +27,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cleatd/cleat/backup"
+	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -278,10 +278,7 @@ func (a *attempt) write(ctx context.Context, file string) error {
 	if err != nil {
 		return err
 	}
-	sum := sha256.New()
-	if _, err = io.Copy(io.MultiWriter(f, sum), stream); err == nil {
-		_, err = f.Write(sum.Sum(nil))
-	}
+	_, err = io.Copy(f, archive.WithChecksum(stream))
 	return errors.Join(err, f.Sync(), f.Close())
 }
 

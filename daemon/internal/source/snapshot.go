@@ -18,6 +18,7 @@ import (
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/daemon/internal/packaged"
 	"github.com/cleatd/cleat/internal/agefile"
+	"github.com/cleatd/cleat/internal/durable"
 )
 
 // snapshot is an open snapshot, or none.
@@ -134,14 +135,7 @@ func (r *Request) createUnlinked() (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	f, err := os.CreateTemp(parent(scratch), "backup-*.tmp")
-	if err != nil {
-		return nil, err
-	}
-	if err := os.Remove(f.Name()); err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return f, nil
+	return durable.CreateUnlinked(parent(scratch))
 }
 
 // parent differs from filepath.Dir, which would misplace link/../file.

@@ -14,7 +14,6 @@ package source
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -192,11 +191,8 @@ func Write(ctx context.Context, r Request, path string) (_ *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	sum := sha256.New()
-	if _, err = archive.CopyPaced(io.MultiWriter(to, sum, counter{r.Done}), io.NewSectionReader(result.file, 0, result.Size()), ctx.Err); err == nil {
-		_, err = to.Write(sum.Sum(nil))
-	}
-	if err != nil {
+	content := archive.WithChecksum(io.NewSectionReader(result.file, 0, result.Size()))
+	if _, err := archive.CopyPaced(io.MultiWriter(to, counter{r.Done}), content, ctx.Err); err != nil {
 		return nil, errors.Join(err, to.Discard())
 	}
 	return result, to.Commit()
