@@ -193,3 +193,14 @@ func readCheckpoint(from io.Reader, fn func(key, value []byte) error) error {
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// ScanCheckpoint calls fn with each item of one side table in a checkpoint, and needs no store.
+// The slices are valid only during the call.
+func ScanCheckpoint(from io.Reader, table byte, fn func(key, value []byte) error) error {
+	return readCheckpoint(from, func(key, value []byte) error {
+		if len(key) <= 2 || key[0] != spaceTables || key[1] != table {
+			return nil
+		}
+		return fn(key[2:len(key)-1], value)
+	})
+}

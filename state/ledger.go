@@ -196,7 +196,7 @@ func (a *applier) ledgerCommit(body []byte) (Reply, error) {
 		return Reply{}, err
 	}
 	for _, op := range ops {
-		if err := a.ledgerCheck(now, op); err != nil {
+		if err := checkCondition(a.batch, now, op); err != nil {
 			return Reply{}, err
 		}
 	}
@@ -211,11 +211,11 @@ func (a *applier) ledgerCommit(body []byte) (Reply, error) {
 	return Reply{Revision: a.revision()}, nil
 }
 
-func (a *applier) ledgerCheck(now int64, op Op) error {
+func checkCondition(from getter, now int64, op Op) error {
 	if op.If == Always {
 		return nil
 	}
-	expires, value, err := getItem(a.batch, ledgerKey(op.Bucket, op.Key))
+	expires, value, err := getItem(from, ledgerKey(op.Bucket, op.Key))
 	if err != nil {
 		return err
 	}

@@ -201,3 +201,14 @@ func (m *Machine) lastTimedBefore(end int64) (int64, error) {
 	revision, _, err := decodeTime(last)
 	return revision, err
 }
+
+// LastChangeTime returns the newest time that a store has recorded for a revision. It is zero
+// if there is none, or if that is unreadable.
+func LastChangeTime(store *kv.Store) time.Time {
+	last, _, err := store.Around(tableTime, revisionKey(math.MaxInt64))
+	if err != nil || last.Key == nil {
+		return time.Time{}
+	}
+	_, when, _ := decodeTime(last) // zero after an error
+	return when
+}
