@@ -4,6 +4,7 @@ package pki
 
 import (
 	"crypto/x509"
+	"math/big"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -30,12 +31,20 @@ import (
 type Backup struct {
 	ca      []byte
 	holders map[string]string // by serial number, as Holders returns them
-	revoked map[string]bool
+	issued  map[string]bool
+	revoked map[string]time.Time // when the record expires; zero: never
+	outside map[string]bool      // the revoked certificates of outside CAs
+	issuers map[string]bool      // the key IDs of present and former intermediates
+	crls    map[string]*big.Int  // the number of each issuer's list
+	keys    map[string][]byte    // the items of clusterkey.Bucket
 }
 
 // NewBackup returns a Backup to which items are given by Scan.
 func NewBackup() *Backup {
-	return &Backup{holders: make(map[string]string), revoked: make(map[string]bool)}
+	return &Backup{
+		holders: map[string]string{}, issued: map[string]bool{}, revoked: map[string]time.Time{}, outside: map[string]bool{},
+		issuers: map[string]bool{}, crls: map[string]*big.Int{}, keys: map[string][]byte{},
+	}
 }
 
 // Restorable reports whether the items of a bucket stay true in a restored cluster
@@ -57,16 +66,37 @@ func (b *Backup) Scan(bucket string, key, value []byte, now time.Time) {
 	switch bucket {
 	case ledger.CABucket:
 		if string(key) == ledger.CAKey {
-			b.ca = slices.Clone(value)
+			b.scanCA(value)
 		}
+	case clusterkey.Bucket:
+		b.keys[string(key)] = slices.Clone(value)
+	case revocation.CRLBucket:
+		b.issuers[string(key)], b.crls[string(key)] = true, revocation.CRLNumber(value)
+	case revocation.OutsideBucket:
+		b.outside[string(key)] = true
 	case stepdb.RevokedBucket:
-		b.revoked[string(key)] = true
+		b.revoked[string(key)] = stepdb.Expiry(bucket, value)
 	case stepdb.CertificatesBucket:
+		b.issued[string(key)] = true
 		leaf, err := x509.ParseCertificate(value)
 		if err != nil || len(leaf.URIs) != 0 || !now.Before(leaf.NotAfter) {
 			return // not a client's or service's, or expired
 		}
 		b.holders[string(key)] = holderOf(leaf)
+	}
+}
+
+func (b *Backup) scanCA(raw []byte) {
+	b.ca = slices.Clone(raw)
+	record, _ := decodeCA(b.ca) // CheckClusterKey reports the error
+	intermediates := [][]byte{record.Intermediate}
+	if record.Rotation != nil {
+		intermediates = append(intermediates, record.Rotation.Other.Intermediate)
+	}
+	for _, der := range intermediates {
+		if c, err := x509.ParseCertificate(der); err == nil {
+			b.issuers[revocation.KeyID(c)] = true
+		}
 	}
 }
 
@@ -86,7 +116,7 @@ func holderOf(leaf *x509.Certificate) string {
 func (b *Backup) Holders() []string {
 	var names []string
 	for serial, name := range b.holders {
-		if !b.revoked[serial] {
+		if _, revoked := b.revoked[serial]; !revoked {
 			names = append(names, name)
 		}
 	}
