@@ -16,6 +16,7 @@ import (
 
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/source"
@@ -24,6 +25,7 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/agefile"
 	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/internal/usertext"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -32,8 +34,9 @@ import (
 // RestoreOptions configures a restore.
 type RestoreOptions struct {
 	// File is a snapshot of etcd or cleat, a chain of continuous backups, or a directory of
-	// these. Of a directory, the backup with the highest revision is restored. All may be in
-	// a bucket, as s3://BUCKET/PREFIX. "-" is standard input.
+	// these. Of a directory, the backup with the highest revision is restored, and of several
+	// clusters that of the replaced member. All may be in a bucket, as s3://BUCKET/PREFIX. "-"
+	// is standard input.
 	File          string
 	SkipHashCheck bool             // accept a file without a checksum, such as a copy of etcd's database
 	Progress      *RestoreProgress // may be nil
@@ -63,12 +66,6 @@ type RestoreOptions struct {
 // which is read several times.
 type RestoreProgress struct{ Done, Total atomic.Int64 }
 
-// revisionMargin exceeds what a cluster can have written after its last backup. It grows faster
-// than a cluster writes, so a restore also starts above an earlier one that saved no backup.
-func revisionMargin() int64 {
-	return max(1e9, int64(time.Since(time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC))/(10*time.Microsecond)))
-}
-
 // RestoreResult describes the restored cluster.
 type RestoreResult struct {
 	File            string // the snapshot
@@ -85,6 +82,7 @@ type RestoreResult struct {
 
 	CAKept             bool     // the cluster continues the CA of the snapshot
 	CertificateHolders []string // names with a valid certificate of the snapshot's CA
+	AddedRevocations   int      // from other histories and the replaced directory
 }
 
 // Restore creates a new cluster of one member, with the keys, leases, users and
@@ -108,27 +106,30 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 		return datadir.ScratchPath(o.Config.DataDir), err
 	})
 	// Reading the source may take an hour, so the lock comes first. A bad file creates no directory.
+	var replaced *datadir.Dir
 	if _, missing := os.Stat(o.Config.DataDir); missing == nil {
 		if _, err := lock(); err != nil {
 			return done, err
 		}
+		replaced = target.Dir
 	}
-	snapshot, err := r.openSource(&o.Config, lock)
+	snapshot, err := r.openSource(&o.Config, replaced, lock)
 	if err != nil {
 		return done, source.Advise(err)
 	}
 	defer snapshot.Close()
-	found, trust, err := r.check(snapshot)
+	found, err := r.check(snapshot)
 	if err != nil {
 		return done, source.Advise(fmt.Errorf("%s: %w", snapshot.Name, err))
 	}
 	if _, err := lock(); err != nil {
 		return done, err
 	}
-	if err := target.ask(r.findClusterKey(target.Dir, trust)); err != nil {
+	r.installKey = r.findClusterKey(target.Dir, snapshot.CA)
+	if err := target.ask(r.caveats(snapshot)); err != nil {
 		return done, err
 	}
-	revision, err := m.restoreInto(target.Dir, snapshot.Reader, found, r)
+	revision, err := m.restoreInto(target.Dir, snapshot, found, r)
 	if err != nil {
 		return done, m.toRepeat(err)
 	}
@@ -137,65 +138,91 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 		Cluster: m.dir.ClusterID(), Member: m.dir.MemberID(), Revision: revision,
 		Changes: found.Changes, Leases: len(found.Leases), Users: len(found.Auth.Users), Roles: len(found.Auth.Roles),
 		SourceRevision: found.Revision, SourceTime: snapshot.Reached.Time, Warnings: snapshot.Warnings,
-		CAKept: r.installKey != nil, CertificateHolders: trust.Holders(),
+		CAKept: r.installKey != nil, CertificateHolders: snapshot.CA.Holders(), AddedRevocations: snapshot.Revocations,
 	}, nil
 }
 
-func (r *RestoreOptions) openSource(c *settings.Config, scratch func() (string, error)) (_ *source.Result, err error) {
+// openSource reads the replaced directory, which may be nil, and then the source.
+func (r *RestoreOptions) openSource(c *settings.Config, replaced *datadir.Dir, scratch func() (string, error)) (_ *source.Result, err error) {
 	request := source.Request{
-		Name: r.File, At: source.Moment{Revision: r.AtRevision, Time: r.AtTime}, SkipHashCheck: r.SkipHashCheck,
+		Name: r.File, At: source.Moment{Revision: r.AtRevision, Time: r.AtTime}, SkipHashCheck: r.SkipHashCheck, ClusterKey: r.ClusterKey,
 		Config: c, Done: &r.Progress.Done, Total: &r.Progress.Total, Scratch: scratch,
+		Opens: func(ca *pki.Backup) bool {
+			if r.ClusterKey != nil {
+				return ca.CheckClusterKey(r.ClusterKey) == nil
+			}
+			return r.findClusterKey(replaced, ca) != nil
+		},
 	}
 	if r.Identity != nil {
 		if request.Identities, err = agefile.ParseIdentities(r.Identity); err != nil {
 			return nil, fmt.Errorf("%w: identity: %w", ErrConfig, err)
 		}
 	}
+	if replaced != nil {
+		if request.Member, err = source.ReadMember(context.Background(), replaced); err != nil {
+			return nil, err
+		}
+	}
 	return source.Open(context.Background(), request)
 }
 
 // check reads the whole snapshot, and sets r.BumpRevision if the source calls for one.
-func (r *RestoreOptions) check(snapshot *source.Result) (backup.Contents, *pki.Backup, error) {
+func (r *RestoreOptions) check(snapshot *source.Result) (backup.Contents, error) {
 	found, err := backup.Check(snapshot.Reader, r.BumpRevision)
 	if err != nil {
-		return found, nil, err
+		return found, err
 	}
-	if r.BumpRevision == 0 && !r.KeepHistory && snapshot.Highest > 0 {
-		if snapshot.Highest > 1<<60 { // a file's name may have any number
-			return found, nil, fmt.Errorf("%w above %d", backup.ErrRevisionBump, snapshot.Highest)
+	if r.BumpRevision == 0 && !r.KeepHistory && snapshot.Start > 0 {
+		if snapshot.Start > 1<<60 { // a file's name may have any number
+			return found, fmt.Errorf("%w to %d", backup.ErrRevisionBump, snapshot.Start)
 		}
-		r.BumpRevision = max(snapshot.Highest-found.Revision, 0) + revisionMargin()
+		r.BumpRevision = max(snapshot.Start-found.Revision, 1)
 	}
-	trust, err := checkCA(snapshot.Reader, *r)
-	return found, trust, err
+	if r.ClusterKey != nil {
+		err = snapshot.CA.CheckClusterKey(r.ClusterKey)
+	}
+	return found, err
 }
 
-// findClusterKey sets r.installKey, or returns a warning. It prefers this machine's keys to
-// r.ClusterKey, so that a key that systemd provides never reaches the disk in plain text.
-func (r *RestoreOptions) findClusterKey(dir *datadir.Dir, trust *pki.Backup) (warning string) {
+// findClusterKey returns what installs the key of a CA, or nil. It prefers this machine's keys to
+// r.ClusterKey, so that a key that systemd provides never reaches the disk in plain text. dir may be nil.
+func (r *RestoreOptions) findClusterKey(dir *datadir.Dir, trust *pki.Backup) func(pkiDir string) error {
 	path, _ := credential.Path(credential.ClusterKey)
 	provided, _ := os.ReadFile(path) // usually there is none
 	if trust.CheckClusterKey(provided) == nil {
-		r.installKey = func(string) error { return nil }
-		return ""
+		return func(string) error { return nil }
 	}
-	for _, text := range dir.ClusterKeys() { // after a rotation, the credential seals the key in the file
+	var saved [][]byte
+	if dir != nil {
+		saved = dir.ClusterKeys()
+	}
+	for _, text := range saved { // after a rotation, the credential seals the key in the file
 		if trust.CheckClusterKey(slices.Concat(provided, []byte("\n"), text)) == nil {
-			r.installKey = func(to string) error {
+			return func(to string) error {
 				return errors.Join(durable.MkdirAll(to), durable.WriteFile(filepath.Join(to, "cluster.key"), text))
 			}
-			return ""
 		}
 	}
-	if r.ClusterKey != nil {
-		r.installKey = func(to string) error { return pki.InstallClusterKey(to, r.ClusterKey) }
-		return ""
+	if r.ClusterKey == nil {
+		return nil
 	}
-	return " No cluster key on this machine fits the snapshot: without --cluster-key, every client of the cluster CA needs a new certificate."
+	return func(to string) error { return pki.InstallClusterKey(to, r.ClusterKey) }
+}
+
+// caveats returns what a person must know before the old member is replaced.
+func (r *RestoreOptions) caveats(snapshot *source.Result) (text string) {
+	for _, warning := range snapshot.Warnings {
+		text += " Warning: " + usertext.Line(warning) + "."
+	}
+	if r.installKey == nil {
+		text += " No cluster key on this machine fits the snapshot: without --cluster-key, every client of the cluster CA needs a new certificate."
+	}
+	return text
 }
 
 // restoreInto builds the new member beside the old one, and then replaces that.
-func (m *offline) restoreInto(target *datadir.Dir, snapshot *file.Reader, found backup.Contents, r RestoreOptions) (int64, error) {
+func (m *offline) restoreInto(target *datadir.Dir, snapshot *source.Result, found backup.Contents, r RestoreOptions) (int64, error) {
 	var err error
 	if m.dir, err = target.BeginRestore(m.config().RaftLog); err != nil {
 		return 0, err
@@ -228,11 +255,11 @@ func countVoters(snapshot *file.Reader) (n int) {
 // restore fills the store and begins the raft log with the entry that names the
 // new cluster. The log lacks the restored data, so members that join later start
 // with a checkpoint.
-func (m *offline) restore(snapshot *file.Reader, found backup.Contents, r RestoreOptions) (revision int64, err error) {
-	if revision, err = backup.Restore(snapshot, found, m.store, m.machine, r.BumpRevision); err != nil {
+func (m *offline) restore(snapshot *source.Result, found backup.Contents, r RestoreOptions) (revision int64, err error) {
+	if revision, err = backup.Restore(snapshot.Reader, found, m.store, m.machine, r.BumpRevision); err != nil {
 		return 0, err
 	}
-	if err := m.restoreLedger(snapshot, r.installKey); err != nil {
+	if err := m.restoreLedger(snapshot, r); err != nil {
 		return 0, err
 	}
 	if err := splitbrain.NoteRestore(m.machine, m.dir.ClusterID(), found.Members); err != nil {
@@ -242,26 +269,33 @@ func (m *offline) restore(snapshot *file.Reader, found backup.Contents, r Restor
 	return revision, err
 }
 
-// checkCA reads what the snapshot has of the CA, and checks that the cluster key
-// decrypts it.
-func checkCA(snapshot *file.Reader, r RestoreOptions) (*pki.Backup, error) {
-	found, now := pki.NewBackup(), time.Now()
-	err := backup.WalkLedger(snapshot, func(i state.LedgerItem) error {
-		found.Scan(i.Bucket, i.Key, i.Value, now)
-		return nil
-	})
-	if err == nil && r.ClusterKey != nil {
-		err = found.CheckClusterKey(r.ClusterKey)
-	}
-	return found, err
-}
-
 // restoreLedger restores the CA and installs its cluster key, or without a key, only what
 // does not depend on the CA. The member gets its certificate at the first start.
-func (m *offline) restoreLedger(snapshot *file.Reader, installKey func(string) error) error {
-	if installKey == nil {
-		return backup.RestoreLedger(snapshot, m.machine, func(i state.LedgerItem) bool { return pki.RestorableWithoutCA(i.Bucket) })
+func (m *offline) restoreLedger(snapshot *source.Result, r RestoreOptions) error {
+	var items []state.LedgerItem
+	restorable := pki.RestorableWithoutCA
+	if r.installKey != nil {
+		restorable = pki.Restorable
+		for _, op := range snapshot.CA.ExportRecord(r.ClusterKey != nil, time.Now()) {
+			items = append(items, source.Item(op))
+		}
 	}
-	err := backup.RestoreLedger(snapshot, m.machine, func(i state.LedgerItem) bool { return pki.Restorable(i.Bucket) })
-	return errors.Join(err, installKey(m.pkiDir()))
+	items = append(items, snapshot.Proofs...)
+	for i := range snapshot.Ledger.Items {
+		if restorable(i.Bucket) || backups.IsProof(i) {
+			items = append(items, i)
+		}
+	}
+	err := m.machine.LoadLedger(func(add func(state.LedgerItem) error) error {
+		for _, i := range items {
+			if err := add(i); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil || r.installKey == nil {
+		return err
+	}
+	return r.installKey(m.pkiDir())
 }

@@ -24,6 +24,7 @@ import (
 
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/packaged"
 	"github.com/cleatd/cleat/daemon/internal/source"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -57,8 +58,9 @@ it reads a snapshot from standard input. The new cluster has a new ID and one me
 others join it with cleatd join. The backup is checked before anything is replaced.
 
 --at restores an earlier moment. The CA does not go back with the keys: it comes from
-the newest backup, so revoked certificates stay revoked. --output writes the moment
-as an etcd snapshot instead, and touches no member.
+the newest backup. A certificate stays revoked if a backup in the same place or the
+replaced member has its revocation. --output writes the moment as an etcd snapshot
+instead, and changes no member.
 
 Clients that remember revisions, such as Kubernetes, must not see one twice. With --at
 or a continuous backup, the new cluster therefore starts far above the revisions of all
@@ -72,9 +74,11 @@ both. Without --cluster-key, it keeps the CA if the old member's key fits.
 ` + offlineHelp + `
 
 Of a directory or a bucket with backups that members have made (backup-to or
-continuous-backup-to), the one with the moment or the highest revision is restored. To
-choose another, append its name. The keys for a bucket come from AWS_ACCESS_KEY_ID and
-AWS_SECRET_ACCESS_KEY, or under sudo from /etc/credstore/cleatd.s3-keys.
+continuous-backup-to), the one with the moment or the highest revision is restored. Of
+several clusters, it takes that of the replaced member, unless another one may have later
+writes. To choose another backup, append its name. The keys for a bucket come from
+AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or under sudo from
+/etc/credstore/cleatd.s3-keys.
 
 Examples:
   sudo systemctl stop cleatd.service 'cleatd*.socket'
@@ -194,7 +198,7 @@ func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
 	end := reportProgress(c.Int(progressFlag), o.Progress)
 	r, err := source.Write(context.Background(), source.Request{
 		Name: o.File, At: source.Moment{Revision: o.AtRevision, Time: o.AtTime}, Identities: identities, SkipHashCheck: o.SkipHashCheck,
-		Config: &m.config, Done: &o.Progress.Done, Total: &o.Progress.Total, KeysOnly: c.IsSet(progressFlag), // for cleatctl undo
+		Member: outputMember(c, m), Config: &m.config, Done: &o.Progress.Done, Total: &o.Progress.Total, KeysOnly: c.IsSet(progressFlag), // for cleatctl undo
 	}, path)
 	if end(); err != nil {
 		return source.Advise(err)
@@ -210,6 +214,18 @@ func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
 		result["cluster_id"] = fmt.Sprintf("%x", r.Cluster)
 	}
 	return printJSON(c, result, "time", r.Reached.Time)
+}
+
+// outputMember returns the cluster whose backups --output prefers. cleatctl undo names the one that
+// it is connected to in a variable, which an older cleatd ignores.
+func outputMember(c *cli.Context, m offline) (member source.Member) {
+	if !c.IsSet(progressFlag) {
+		member.Cluster, member.Superseded = datadir.ClusterOf(m.config.DataDir)
+		return member
+	}
+	_ = json.Unmarshal([]byte(os.Getenv("CLEAT_UNDO_CLUSTER")), &member) // an older cleatctl names none
+	member.Running = true
+	return member
 }
 
 // printJSON adds a time to a result, unless it is unknown.
@@ -259,6 +275,9 @@ func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
 		fmt.Fprintf(c.App.Writer, "The keys are those of %s in %s.\n", source.Describe(source.Moment{Revision: r.SourceRevision, Time: r.SourceTime}), r.File)
 	} else if r.File != c.Args().First() {
 		fmt.Fprintf(c.App.Writer, "The newest backup was %s.\n", r.File)
+	}
+	if r.CAKept && r.AddedRevocations > 0 {
+		fmt.Fprintf(c.App.Writer, "Revocations added from other backups and the replaced member: %d.\n", r.AddedRevocations)
 	}
 	fmt.Fprintln(c.App.Writer, describeCA(r))
 	return nil

@@ -23,8 +23,8 @@ import (
 var exitWithParent *syscall.SysProcAttr
 
 // RunRestore runs "cleatd restore" on this machine, and shows the progress that cleatd
-// writes to file descriptor 3.
-func RunRestore(ctx context.Context, c *cli.Context, stdout, stderr io.Writer, source string, flags []string) error {
+// writes to file descriptor 3. env has more variables for it.
+func RunRestore(ctx context.Context, c *cli.Context, stdout, stderr io.Writer, source string, flags []string, env ...string) error {
 	daemon, err := FindCleatd()
 	if err != nil {
 		return err
@@ -37,7 +37,7 @@ func RunRestore(ctx context.Context, c *cli.Context, stdout, stderr io.Writer, s
 	var said bytes.Buffer // printed at the end, so that it does not mix with the progress line
 	run := exec.CommandContext(ctx, daemon, slices.Concat([]string{"restore"}, flags, []string{"--progress-fd", "3", "--", source})...)
 	run.Stdin, run.Stdout, run.Stderr, run.ExtraFiles = os.Stdin, stdout, &said, []*os.File{writing}
-	run.SysProcAttr = exitWithParent
+	run.SysProcAttr, run.Env = exitWithParent, append(os.Environ(), env...)
 	err = run.Start()
 	_ = writing.Close() // this program's copy, so that the pipe ends with cleatd
 	if err != nil {

@@ -19,8 +19,29 @@ import (
 // proofBucket has an item for each set of recipients for which an operator has shown an identity.
 const proofBucket = "backup"
 
-func proofKey(recipients []string) []byte {
-	return fmt.Appendf(nil, "identity/%x", chain.Keys(recipients).Fingerprint())
+func proofKey(recipients []string) []byte { return Proof(chain.Keys(recipients).Fingerprint()).Key }
+
+// Proof returns the item which says that an identity fits the recipients with a fingerprint.
+func Proof(fingerprint uint32) state.LedgerItem {
+	return state.LedgerItem{Bucket: proofBucket, Key: fmt.Appendf(nil, "identity/%x", fingerprint), Value: []byte{1}}
+}
+
+// IsProof reports whether an item is from Proof. Those stay true in a restored cluster.
+func IsProof(i state.LedgerItem) bool {
+	return i.Bucket == proofBucket && bytes.HasPrefix(i.Key, []byte("identity/"))
+}
+
+// Fits reports whether one of the identities decrypts what is encrypted to the recipients.
+func Fits(ids []age.Identity, recipients []string) bool {
+	var probe bytes.Buffer
+	to, err := agefile.ParseRecipients(recipients)
+	if err == nil {
+		_, err = age.Encrypt(&probe, to...)
+	}
+	if err == nil {
+		_, err = age.Decrypt(&probe, ids...) // it reads only the header
+	}
+	return err == nil
 }
 
 func (s *Service) isUnproven(recipients []string) bool {
@@ -36,11 +57,7 @@ func (s *Service) prove(ctx context.Context, ids []age.Identity) (proven bool, w
 	if err != nil || len(to) == 0 || len(ids) == 0 {
 		return false, ""
 	}
-	var probe bytes.Buffer
-	if _, err = age.Encrypt(&probe, to...); err == nil {
-		_, err = age.Decrypt(&probe, ids...) // it reads only the header
-	}
-	if err != nil {
+	if !Fits(ids, recipients) {
 		return false, "the identity fits none of the present backup-recipients, and cannot decrypt new backups: run the command again with one that does"
 	}
 	if s.isUnproven(recipients) {

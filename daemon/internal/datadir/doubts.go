@@ -20,3 +20,14 @@ func Doubts(path string, knowsMember func(id uint64) bool) (reasons []string) {
 	}
 	return reasons
 }
+
+// ClusterOf returns the cluster of the member in a directory, or zero if that is unknown, and
+// whether the member knows that another cluster has replaced it. It takes no lock.
+func ClusterOf(path string) (cluster uint64, superseded bool) {
+	d := &Dir{path: path}
+	if d.readMember() != nil {
+		return 0, false
+	}
+	_, superseded, _ = d.ReadNote(SupersededNote) // a restore then decides by the times
+	return d.ClusterID(), superseded
+}

@@ -11,7 +11,6 @@ import (
 	"slices"
 
 	"github.com/cleatd/cleat/backup"
-	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/daemon/internal/packaged"
 	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/internal/diskspace"
@@ -36,12 +35,29 @@ func (p *place) listChains(ctx context.Context, store objects.Store) error {
 		if err != nil {
 			return err
 		}
-		if c.Tip() != nil {
-			p.all = insert(p.all, &candidate{name: id.String(), cluster: id.Cluster, end: c.End(), chain: c})
+		if c.Tip() == nil {
+			continue
 		}
+		found := &candidate{name: id.String(), cluster: id.Cluster, end: c.End(), chain: c}
+		if base, pieces := c.Newest().LastBase(); base != nil {
+			found.size = base.Size + pieces
+		}
+		p.all = insert(p.all, found)
 	}
 	return nil
 }
+
+// start returns the first moment of a backup that its names show.
+func (c *candidate) start() Moment {
+	if c.isChain() {
+		if oldest := c.chain.Oldest(); oldest != nil {
+			return oldest.Moment
+		}
+	}
+	return c.end
+}
+
+func hasChain(all []*candidate) bool { return slices.ContainsFunc(all, (*candidate).isChain) }
 
 // covers reports whether c is a chain that has a moment between its ends.
 func (c *candidate) covers(at Moment) bool {
@@ -52,20 +68,9 @@ func (c *candidate) covers(at Moment) bool {
 
 // replay returns the state of a chain at the moment as a snapshot.
 func (p *place) replay(ctx context.Context, c *candidate) (s snapshot, reached Moment, err error) {
-	p.last = c.end.Revision
-	var ledger snapshot
-	if p.wantsEnd(c) || c.covers(p.At) { // otherwise the replay fails at once
-		if ledger, err = p.newestLedger(ctx, c); err != nil {
-			return s, reached, err
-		}
-		defer ledger.Close()
-	}
 	s, err = p.build(2, func(f *os.File) error {
 		var stream *backup.Stream
 		reached, err = p.withState(ctx, c, p.At, func(from backup.Source) (err error) {
-			if ledger.Reader != nil {
-				from.Ledger = walkLedger(ledger.Reader)
-			}
 			stream, err = backup.NewStream(from)
 			return err
 		})
@@ -83,17 +88,6 @@ func (p *place) replay(ctx context.Context, c *candidate) (s snapshot, reached M
 // wantsEnd reports whether the request is for all that a chain has.
 func (r *Request) wantsEnd(c *candidate) bool {
 	return r.At == Moment{} || r.At.Time.After(c.end.Time)
-}
-
-// ledgerOf returns a snapshot that has at least the ledger of a backup.
-func (p *place) ledgerOf(ctx context.Context, c *candidate) (snapshot, error) {
-	if !c.isChain() {
-		return p.open(ctx, c, 0)
-	}
-	return p.build(0, func(f *os.File) error {
-		_, err := p.withState(ctx, c, c.limit, func(from backup.Source) error { return finishWithLedger(file.NewWriter(f), from.View.Ledger) })
-		return err
-	})
 }
 
 // replayReserve stops a replay before Pebble finds the disk full. It is two memtables.

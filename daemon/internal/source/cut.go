@@ -3,8 +3,8 @@
 package source
 
 import (
+	"bytes"
 	"cmp"
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -24,12 +24,7 @@ import (
 
 // cut returns a snapshot without the changes after the moment. Users, roles and leases have
 // no history, and stay as they were saved.
-func (p *place) cut(ctx context.Context, c *candidate) (_ snapshot, reached Moment, err error) {
-	whole, err := p.open(ctx, c, 2)
-	if err != nil {
-		return snapshot{}, reached, err
-	}
-	defer whole.Close()
+func (p *place) cut(whole snapshot, c *candidate) (_ snapshot, reached Moment, err error) {
 	found, err := backup.Check(whole.Reader, 0)
 	if err == nil {
 		reached, err = locate(whole.Reader, found, p.At)
@@ -37,15 +32,10 @@ func (p *place) cut(ctx context.Context, c *candidate) (_ snapshot, reached Mome
 	if err != nil {
 		return snapshot{}, reached, fmt.Errorf("%s: %w", p.path(c), err)
 	}
-	p.last, p.highest = found.Revision, max(p.highest, found.Revision)
-	ledger, err := p.newestLedger(ctx, c)
-	if err != nil {
-		return snapshot{}, reached, err
+	if c.end.Revision = found.Revision; c.cluster == 0 { // its name has no time
+		c.end, _ = locate(whole.Reader, found, Moment{}) // it has just been read
 	}
-	defer ledger.Close()
-	s, err := p.build(2, func(f *os.File) error {
-		return writeCut(file.NewWriter(f), whole.Reader, cmp.Or(ledger.Reader, whole.Reader), reached.Revision)
-	})
+	s, err := p.build(2, func(f *os.File) error { return writeCut(file.NewWriter(f), whole.Reader, reached.Revision) })
 	return s, reached, err
 }
 
@@ -84,7 +74,7 @@ func locate(s *file.Reader, found backup.Contents, at Moment) (reached Moment, e
 
 var errPastCut = errors.New("past the cut")
 
-func writeCut(w *file.Writer, s, ledger *file.Reader, revision int64) error {
+func writeCut(w *file.Writer, s *file.Reader, revision int64) error {
 	leased := map[string]int64{}
 	var record mvccpb.KeyValue
 	_ = w.Bucket(file.Key) // the writer keeps its first error, here and below
@@ -103,7 +93,7 @@ func writeCut(w *file.Writer, s, ledger *file.Reader, revision int64) error {
 		err = nil
 	}
 	for _, name := range s.Buckets() {
-		if err != nil || name == file.Key || name == file.Ledger {
+		if err != nil || name == file.Key {
 			continue
 		}
 		switch _ = w.Bucket(name); name {
@@ -117,7 +107,8 @@ func writeCut(w *file.Writer, s, ledger *file.Reader, revision int64) error {
 			err = s.Walk(name, w.Put)
 		}
 	}
-	return cmp.Or(err, finishWithLedger(w, walkLedger(ledger)))
+	_, closeErr := w.Close()
+	return cmp.Or(err, closeErr)
 }
 
 func writeLineage(w *file.Writer, s *file.Reader, revision int64) error {
@@ -148,16 +139,25 @@ func writeLeases(w *file.Writer, s *file.Reader, leased map[string]int64) error 
 	return err
 }
 
-// ledgerWalk is [state.View.Ledger].
-type ledgerWalk = func(fn func(key, value []byte) error) error
-
-func walkLedger(s *file.Reader) ledgerWalk {
-	return func(fn func(key, value []byte) error) error { return s.Walk(file.Ledger, fn) }
-}
-
-func finishWithLedger(w *file.Writer, ledger ledgerWalk) error {
-	_ = w.Bucket(file.Ledger) // the writer keeps its first error
-	err := ledger(w.Put)
-	_, closeErr := w.Close()
-	return cmp.Or(err, closeErr)
+// storeLedger replaces the snapshot of a result by one that has its Ledger, unless it has that already.
+func (r *Request) storeLedger(result *Result) error {
+	old := result.snapshot
+	stored := state.LedgerCopy{}
+	if err := old.Walk(file.Ledger, stored.Put); err != nil || maps.EqualFunc(stored, result.Ledger, bytes.Equal) {
+		return err
+	}
+	defer old.Close()
+	var err error
+	result.snapshot, err = r.build(0, func(f *os.File) (err error) {
+		w := file.NewWriter(f)
+		for _, name := range old.Buckets() {
+			if name != file.Ledger {
+				err = cmp.Or(err, w.Bucket(name), old.Walk(name, w.Put))
+			}
+		}
+		err = cmp.Or(err, w.Bucket(file.Ledger), result.Ledger.Walk(w.Put))
+		_, closeErr := w.Close()
+		return cmp.Or(err, closeErr)
+	})
+	return err
 }

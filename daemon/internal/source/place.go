@@ -13,8 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
-
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/s3"
 	"github.com/cleatd/cleat/daemon/internal/backups"
@@ -36,8 +34,6 @@ type place struct {
 	all    []*candidate // the oldest first
 	family []*candidate // those that share the chosen one's history
 
-	highest    int64 // revision in the place
-	last       int64 // revision of the chosen backup
 	datedLater string
 	warnings   []string
 }
@@ -48,10 +44,10 @@ type candidate struct {
 	name     string
 	cluster  uint64
 	end      Moment
-	size     int64
+	size     int64 // of a chain, from its last base on
 	diverged bool
 	chain    *chain.Chain
-	limit    Moment // up to which a broken chain is read
+	ledger   *ledger // nil until it is read
 }
 
 func (c *candidate) isChain() bool { return c.chain != nil }
@@ -83,7 +79,7 @@ func openPlace(ctx context.Context, r Request) (*place, error) {
 		p.named = snapshotCandidate(b)
 	}
 	_, isChain := chain.ParseID(name)
-	if isChain || isBackup && r.At != (Moment{}) {
+	if isChain || isBackup && r.At != (Moment{}) || name != "-" && !r.KeysOnly {
 		err = p.list(ctx)
 	}
 	switch i := slices.IndexFunc(p.all, func(c *candidate) bool { return c.name == name }); {
@@ -91,7 +87,7 @@ func openPlace(ctx context.Context, r Request) (*place, error) {
 		p.named = p.all[i]
 	case isChain:
 		return nil, cmp.Or(err, fmt.Errorf("%w: %s is missing or empty; name the folder above it", ErrWhich, p.Name))
-	case err != nil && !r.KeysOnly:
+	case err != nil && isBackup && !r.KeysOnly:
 		p.warn("cannot look for newer backups, so repeat the revocations since this one: %v", err)
 	}
 	return p, nil
@@ -132,7 +128,9 @@ func (p *place) split() (name string, err error) {
 func (p *place) path(c *candidate) string { return p.dir + c.name }
 
 func (p *place) warn(format string, args ...any) {
-	p.warnings = append(p.warnings, fmt.Sprintf(format, args...))
+	if text := fmt.Sprintf(format, args...); !slices.Contains(p.warnings, text) {
+		p.warnings = append(p.warnings, text)
+	}
 }
 
 func (p *place) list(ctx context.Context) error {
@@ -151,34 +149,31 @@ func (p *place) list(ctx context.Context) error {
 	for _, b := range snapshots {
 		p.all = append(p.all, snapshotCandidate(b))
 	}
-	err = p.listChains(ctx, store.Objects())
-	for _, c := range p.all {
-		p.highest = max(p.highest, c.end.Revision)
-	}
-	return err
+	return p.listChains(ctx, store.Objects())
 }
 
 // choose returns the backup that has the moment, or else the closest one, and sets p.family.
-func (p *place) choose() (*candidate, error) {
+func (p *place) choose(ctx context.Context) (*candidate, error) {
 	if p.named != nil {
 		p.findFamily()
 		return p.named, nil
 	}
-	if err := p.refuseMixture(p.all); err != nil {
+	family, why := p.chooseHistory(ctx)
+	if err := p.refuseMixture(ctx, family, why); err != nil {
 		return nil, err
 	}
-	p.family = p.all
-	chosen := p.all[len(p.all)-1]
+	p.family = family
+	chosen := family[len(family)-1]
 	if p.At == (Moment{}) {
-		if latest := latestDated(p.all); !latest.isChain() && !chosen.isChain() && latest.end.Time.After(chosen.end.Time) {
+		if latest := latestDated(family); !latest.isChain() && !chosen.isChain() && latest.end.Time.After(chosen.end.Time) {
 			p.datedLater = latest.name
 		}
 		return chosen, nil
 	}
-	if i := slices.IndexFunc(p.all, func(c *candidate) bool { return c.covers(p.At) }); i >= 0 {
-		return p.all[i], nil
+	if i := slices.IndexFunc(family, func(c *candidate) bool { return c.covers(p.At) }); i >= 0 {
+		return family[i], nil
 	}
-	for _, c := range slices.Backward(p.all) { // the first snapshot after the moment is the least compacted
+	for _, c := range slices.Backward(family) { // the first snapshot after the moment is the least compacted
 		if before(c.end, p.At) {
 			break
 		}
@@ -199,49 +194,9 @@ func latestDated(all []*candidate) *candidate {
 // findFamily looks for the named backup's history beside it.
 func (p *place) findFamily() {
 	p.family = slices.DeleteFunc(slices.Clone(p.all), func(c *candidate) bool { return c.cluster != p.named.cluster })
-	if !slices.Contains(p.family, p.named) || p.refuseMixture(p.family) != nil {
+	if !slices.Contains(p.family, p.named) || isMixed(p.family) {
 		p.family = []*candidate{p.named}
 	}
-	if latest := latestDated(slices.Concat(p.family, p.all)); !p.KeysOnly && !slices.Contains(p.family, latest) {
-		p.warn("%s is dated later, but has another history: if it continues this CA, repeat its revocations", latest.name)
-	}
-}
-
-// refuseMixture refuses to choose between clusters, and between the histories of a cluster
-// that has lost changes.
-func (p *place) refuseMixture(all []*candidate) error {
-	type history struct {
-		cluster  uint64
-		diverged bool
-	}
-	var choice, markers []string
-	clusters, histories, chains := map[uint64]bool{}, map[history]bool{}, 0
-	for _, c := range slices.Backward(all) {
-		h, remark := history{c.cluster, c.diverged}, ""
-		if c.diverged {
-			remark = ", may have changes that the cluster lost"
-			markers = append(markers, c.name+archive.DivergedSuffix)
-		}
-		if c.isChain() {
-			choice, chains = append(choice, fmt.Sprintf("%s %v", c.name, c.chain.Ranges())), chains+1
-		} else if !histories[h] {
-			choice = append(choice, fmt.Sprintf("%s (%s%s)", c.name, humanize.Bytes(uint64(c.size)), remark))
-		}
-		clusters[c.cluster], histories[h] = true, true
-	}
-	const forked = "%w: %s has those of a cluster that went back to an earlier revision; append the name of one: %s"
-	switch names := strings.Join(choice, ", "); {
-	case len(all) == 0:
-		return fmt.Errorf("%w: %s has none; name the folder or the file of a backup", ErrWhich, p.Name)
-	case len(clusters) > 1:
-		return fmt.Errorf("%w: %s has those of %d clusters; append the name of one, which has its time and revision: %s", ErrWhich, p.Name, len(clusters), names)
-	case chains > 1:
-		return fmt.Errorf(forked, ErrWhich, p.Name, names)
-	case len(histories) > 1:
-		return fmt.Errorf(forked+"; if only one member ran from an old disk image and the cluster lost nothing, delete these markers there instead: %s",
-			ErrWhich, p.Name, names, strings.Join(markers, ", "))
-	}
-	return nil
 }
 
 // alternatives continues the error about a moment that the chosen backup lacks.
@@ -252,6 +207,11 @@ func (p *place) alternatives(chosen *candidate) (text string) {
 			text += fmt.Sprintf("; %s has %v", c.name, c.chain.Ranges())
 		} else if c != chosen && before(c.end, p.At) {
 			earlier = fmt.Sprintf("; the closest earlier snapshot, %s, has revision %d", c.name, c.end.Revision)
+		}
+	}
+	for _, h := range p.histories() {
+		if h.cluster != chosen.cluster && p.Member.continues(h.cluster) {
+			earlier += fmt.Sprintf("; %s, of the same lineage, ends at %s", h.newest().name, h.newest().end)
 		}
 	}
 	return text + earlier

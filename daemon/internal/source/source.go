@@ -5,8 +5,10 @@
 //	snapshot → fetch, decrypt → cut the history ─┐
 //	chain    → replay         → backup.Stream ───┴→ an unlinked file → a new member, or [Write]
 //
-// The invariant: the keys go back to the moment, but the CA does not. The ledger comes from
-// the newest readable backup of the cluster, so a revoked certificate stays revoked.
+// The invariant: the keys go back to the moment, but the CA does not. A certificate stays
+// revoked if a readable backup in the place, or the replaced data directory, has its revocation
+// (ledger.go). Of several histories, that of the [Member] is chosen, unless another one may
+// have later writes (history.go). No revision repeats (revision.go).
 //
 // Under sudo, it reads the source as the caller and writes as the service's user. Package
 // daemon loads the snapshot.
@@ -21,9 +23,9 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"slices"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"filippo.io/age"
 
@@ -37,6 +39,7 @@ import (
 	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/state"
 )
 
 // Moment is a revision with its time, which may be unknown. In a request, one field is set,
@@ -57,9 +60,12 @@ type Request struct {
 	At            Moment
 	Identities    []age.Identity
 	SkipHashCheck bool
-	KeysOnly      bool             // the result may have the CA of the moment, which saves a replay
-	Config        *settings.Config // for a bucket
-	Done, Total   *atomic.Int64    // bytes; Total includes two reads of the result
+	Member        Member
+	ClusterKey    []byte                 // must open the CA; may be nil
+	Opens         func(*pki.Backup) bool // whether a cluster key for that CA is at hand; may be nil
+	KeysOnly      bool                   // the result needs no ledger
+	Config        *settings.Config       // for a bucket
+	Done, Total   *atomic.Int64          // bytes; Total includes two reads of the result
 
 	// Scratch returns the path of a directory that may be created and deleted. Unlinked files
 	// are beside it. It is not called for a plain local snapshot without At.
@@ -73,34 +79,94 @@ type Result struct {
 	DatedLater string // a snapshot that was passed over although its name has a later time
 	Cluster    uint64 // 0: unknown
 	Reached    Moment // zero for a snapshot without At
-	Highest    int64  // the highest revision in or beside the source; 0 for only snapshots without At
+	Start      int64  // the first revision that repeats none; 0 for only snapshots without At
 	Warnings   []string
+
+	// Ledger replaces that of the snapshot. These are zero with KeysOnly.
+	Ledger      state.LedgerCopy
+	CA          *pki.Backup        // of Ledger
+	Revocations int                // that were added to those of the CA's backup
+	Proofs      []state.LedgerItem // see [backups.Proof]
 }
 
 // Open checks only the checksum of a snapshot that it does not cut.
-func Open(ctx context.Context, r Request) (*Result, error) {
+func Open(ctx context.Context, r Request) (_ *Result, err error) {
 	var p *place
 	if err := packaged.AsCaller(func() (err error) { p, err = openPlace(ctx, r); return err }); err != nil {
 		return nil, err
 	}
-	chosen, err := p.choose()
+	chosen, err := p.choose(ctx)
 	if err != nil {
 		return nil, err
 	}
 	result := &Result{Name: p.path(chosen), Cluster: chosen.cluster, DatedLater: p.datedLater}
-	if r.At == (Moment{}) && !chosen.isChain() {
-		result.snapshot, err = p.open(ctx, chosen, 2)
-	} else {
-		err = p.convert(ctx, chosen, result)
+	defer func() {
+		if err != nil {
+			result.Close()
+		}
+	}()
+	if !chosen.isChain() {
+		if result.snapshot, err = p.open(ctx, chosen, 2); err != nil {
+			return nil, err
+		}
 	}
-	if err != nil {
+	if err := p.checkSecrets(ctx, chosen, result); err != nil {
 		return nil, err
 	}
-	if r.At != (Moment{}) || slices.ContainsFunc(p.family, (*candidate).isChain) {
-		result.Highest = p.highest
+	if !p.isWhole(chosen) {
+		if err := p.convert(ctx, chosen, result); err != nil {
+			return nil, err
+		}
 	}
+	if !r.KeysOnly {
+		if err := p.finishLedger(ctx, chosen, result); err != nil {
+			return nil, err
+		}
+	}
+	p.compareMember(chosen, result)
+	result.Start = p.raise(chosen, time.Now())
 	result.Warnings = p.warnings
 	return result, nil
+}
+
+// isWhole reports whether the request is for a snapshot as it is.
+func (r *Request) isWhole(c *candidate) bool { return r.At == Moment{} && !c.isChain() }
+
+// checkSecrets finds a wrong cluster key, or the lack of the newest backup's identity, before
+// the replay or the cut. A replay checks the identity of its own objects first.
+func (p *place) checkSecrets(ctx context.Context, chosen *candidate, result *Result) (err error) {
+	switch {
+	case p.KeysOnly:
+		return nil
+	case !chosen.isChain():
+		if chosen.ledger, err = snapshotLedger(result.Name, result.Reader); err != nil {
+			return err
+		}
+	case p.wantsEnd(chosen) && p.ClusterKey == nil, !p.wantsEnd(chosen) && !chosen.covers(p.At): // the latter fails at once
+		return nil
+	}
+	l, err := p.chooseCA(ctx, chosen)
+	if err != nil {
+		return err
+	}
+	return p.checkKey(l)
+}
+
+// compareMember warns of what the replaced directory has and the result lacks.
+func (p *place) compareMember(chosen *candidate, result *Result) {
+	m, end := p.Member, chosen.end.Revision
+	if m.warning != "" {
+		p.warn("%s", m.warning)
+	}
+	same := chosen.cluster == m.Cluster
+	if chosen.cluster == 0 { // a snapshot's lineage has its own cluster, too
+		lineage, _ := backup.ReadLineage(result.Reader, maxRevision) // backup.Check reports a corrupt file
+		end, same = lineage[m.Cluster]
+	}
+	if same && p.At == (Moment{}) && m.Cluster != 0 && end > 0 && m.revision > end {
+		p.warn("the replaced member has revision %d of cluster %016x, but the backup only %d: to save the later changes, run cleatd salvage on its data, which moves to kept/",
+			m.revision, m.Cluster, end)
+	}
 }
 
 // convert makes the snapshot of the requested moment.
@@ -108,7 +174,9 @@ func (p *place) convert(ctx context.Context, chosen *candidate, result *Result) 
 	if chosen.isChain() {
 		result.snapshot, result.Reached, err = p.replay(ctx, chosen)
 	} else {
-		result.snapshot, result.Reached, err = p.cut(ctx, chosen)
+		whole := result.snapshot
+		result.snapshot, result.Reached, err = p.cut(whole, chosen)
+		whole.Close()
 	}
 	if errors.Is(err, chain.ErrOutOfRange) {
 		return fmt.Errorf("%w%s", err, p.alternatives(chosen))
@@ -116,7 +184,7 @@ func (p *place) convert(ctx context.Context, chosen *candidate, result *Result) 
 	if broken, ok := errors.AsType[*chain.BrokenError](err); ok {
 		return p.adviseOnBroken(broken)
 	}
-	if err == nil && !p.At.Time.IsZero() && result.Reached.Revision >= p.last && (p.named != nil || chosen == p.all[len(p.all)-1]) {
+	if err == nil && !p.At.Time.IsZero() && result.Reached.Revision >= chosen.end.Revision && (p.named != nil || chosen == p.family[len(p.family)-1]) {
 		p.warn("the backup has no change after %s, so its latest state was restored", result.Reached)
 	}
 	return err
@@ -136,30 +204,6 @@ func (p *place) adviseOnBroken(err *chain.BrokenError) error {
 	return fmt.Errorf("%w: %w; %s", settings.ErrConfig, err, advice)
 }
 
-// newestLedger returns a snapshot with the ledger of the newest readable backup. It returns
-// none if that is not newer than what the chosen backup has at the moment.
-func (p *place) newestLedger(ctx context.Context, chosen *candidate) (snapshot, error) {
-	for rest := slices.Clone(p.family); len(rest) > 0 && !p.KeysOnly; {
-		c := rest[len(rest)-1]
-		if c == chosen && (!c.isChain() || p.wantsEnd(c)) || !slices.Contains(rest, chosen) && before(c.end, p.At) {
-			break
-		}
-		rest = rest[:len(rest)-1]
-		s, err := p.ledgerOf(ctx, c)
-		broken, isBroken := errors.AsType[*chain.BrokenError](err)
-		switch locked := errors.Is(err, agefile.ErrIdentity); {
-		case locked && p.named == nil:
-			return s, fmt.Errorf("%w; if that key is lost, accept an older CA by restoring %q", err, p.path(chosen))
-		case isBroken && broken.Latest.Revision != 0 && c.limit == Moment{}: // by time, because a revocation raises no revision
-			rest = insert(rest, &candidate{name: c.name, chain: c.chain, end: broken.Latest, limit: Moment{Time: broken.Latest.Time}})
-		case !locked && !isBroken && !errors.Is(err, file.ErrDamaged) && !errors.Is(err, file.ErrNoChecksum) && !errors.Is(err, file.ErrNotSnapshot):
-			return s, err
-		}
-		p.warn("the CA may lack its last changes, so repeat recent revocations: %v", err)
-	}
-	return snapshot{}, nil
-}
-
 // Write saves the snapshot of a request as a new file, which exists only after a success. The
 // scratch files are beside it.
 func Write(ctx context.Context, r Request, path string) (_ *Result, err error) {
@@ -177,10 +221,13 @@ func Write(ctx context.Context, r Request, path string) (_ *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	defer result.Close()
+	defer func() { result.Close() }() // storeLedger may replace the snapshot
 	found, err := backup.Check(result.Reader, 0)
 	if err == nil && result.Reached.Revision == 0 {
 		result.Reached, err = locate(result.Reader, found, Moment{})
+	}
+	if err == nil && !r.KeysOnly {
+		err = r.storeLedger(result)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", result.Name, err)
@@ -229,7 +276,7 @@ func Advise(err error) error {
 		{backup.ErrNewerVersion, "; install a newer cleatd"},
 		{backup.ErrRevisionBump, "; use a smaller --bump-revision"},
 		{pki.ErrNoCA, ": it is from etcd or an old version of cleat; without --cluster-key the new cluster creates a new CA"},
-		{pki.ErrClusterKey, "; --cluster-key needs the key that was in use when the snapshot was saved, or with --at, the newest backup"},
+		{pki.ErrClusterKey, "; --cluster-key needs the key that was in use when the newest backup was saved"},
 		{pki.ErrSealed, "; copy it again, or use an older one"},
 		{pki.ErrFormat, "; install a newer cleatd"},
 		{ErrWhich, ""},

@@ -146,7 +146,7 @@ func TestWrite_ConsidersTheNeighboursOfANamedSnapshot(t *testing.T) {
 	if _, err := write(t, Request{Name: dir, At: Moment{Revision: 3}}); !errors.Is(err, ErrWhich) {
 		t.Errorf("of two clusters: %v", err)
 	}
-	if w, err := write(t, Request{Name: named, At: Moment{Revision: 3}}); err != nil || w.Highest != 5000 || !strings.Contains(fmt.Sprint(w.Warnings), other) {
+	if w, err := write(t, Request{Name: named, At: Moment{Revision: 3}}); err != nil || w.Start <= 5000+minStep || !strings.Contains(fmt.Sprint(w.Warnings), other) {
 		t.Errorf("%+v, %v", w.Result, err)
 	}
 	if w, err := write(t, Request{Name: named, At: Moment{Revision: 3}, KeysOnly: true}); err != nil || w.Warnings != nil {
@@ -199,12 +199,12 @@ func TestWrite_LedgerOfAnEncryptedOrCorruptSnapshot(t *testing.T) {
 		t.Errorf("only the keys: %+v with ledger %s, %v", w.Result, w.ledger, err)
 	}
 	r := Request{Name: dir, At: Moment{Revision: 3}, Identities: []age.Identity{right}}
-	if w, err := write(t, r); err != nil || w.ledger != "8" || w.Highest != 8 || w.Warnings != nil {
+	if w, err := write(t, r); err != nil || w.ledger != "8" || w.Start <= minStep || w.Warnings != nil {
 		t.Errorf("%+v with ledger %s, %v", w.Result, w.ledger, err)
 	}
 	encrypted[len(encrypted)/2]++
 	must(t, os.WriteFile(newest, encrypted, 0o600))
-	if w, err := write(t, r); err != nil || w.ledger != "6" || w.Highest != 8 || !strings.Contains(fmt.Sprint(w.Warnings), filepath.Base(newest)) {
+	if w, err := write(t, r); err != nil || w.ledger != "6" || w.Start <= minStep || !strings.Contains(fmt.Sprint(w.Warnings), filepath.Base(newest)) {
 		t.Errorf("with a corrupt newest snapshot: %+v with ledger %s, %v", w.Result, w.ledger, err)
 	}
 }

@@ -24,6 +24,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
@@ -45,8 +46,30 @@ type scratchRestore struct {
 	Source  string `json:"source"`
 	Cluster string `json:"cluster_id"` // not every backup names it
 
+	connected        lineage
 	snapshot, values *os.File
 	stderr           strings.Builder
+}
+
+// lineage tells cleatd which of several histories to read.
+type lineage struct {
+	Cluster   uint64
+	Ancestors map[uint64]int64 // the last kept revision of each; nil: cleatd reads them in the backups
+}
+
+func readLineage(ctx context.Context, s *connect.Session, cluster uint64) lineage {
+	l := lineage{Cluster: cluster}
+	reply, err := admin.NewSourceClient(s.ActiveConnection()).Lineage(ctx, new(admin.LineageRequest))
+	if err != nil { // as of etcd
+		return l
+	}
+	l.Ancestors = map[uint64]int64{}
+	for _, h := range reply.GetHistories() {
+		if h.GetClusterId() != cluster {
+			l.Ancestors[h.GetClusterId()] = h.GetRevision()
+		}
+	}
+	return l
 }
 
 func undoFromBackup(c *cli.Context, u *undo.Undo) error {
@@ -66,7 +89,7 @@ func undoFromBackup(c *cli.Context, u *undo.Undo) error {
 		if _, err := s.RoleGet(limited, "root"); err != nil && strings.Contains(err.Error(), "only the keys below") {
 			return errors.New("the agent limits you to a namespace, but a backup has the cluster's full keys: run the command as root, with the namespace before KEY")
 		}
-		var r scratchRestore
+		r := scratchRestore{connected: readLineage(limited, s, reply.Header.GetClusterId())}
 		defer func() { _, _ = r.snapshot.Close(), r.values.Close() }() // they may be nil or closed
 		if err = r.run(c, point); err == nil {
 			u.Client, u.To = s.Client, r.Revision
@@ -112,7 +135,8 @@ func (r *scratchRestore) run(c *cli.Context, point *timeline.Point) (err error) 
 		flags = append(flags, "--at", point.Time.UTC().Format(time.RFC3339Nano))
 	}
 	var result bytes.Buffer
-	err = connect.RunRestore(ctx, c, &result, &r.stderr, c.String("from"), flags)
+	connected, _ := json.Marshal(r.connected) // it has only numbers
+	err = connect.RunRestore(ctx, c, &result, &r.stderr, c.String("from"), flags, "CLEAT_UNDO_CLUSTER="+string(connected))
 	if _, _ = ownFlags.WriteString(c.App.ErrWriter, r.stderr.String()); err != nil { // standard error may be closed
 		return err
 	}
