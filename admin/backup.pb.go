@@ -69,9 +69,11 @@ type ListBackupsResponse struct {
 	// backups are sorted, the oldest first.
 	Backups []*SavedBackup `protobuf:"bytes,4,rep,name=backups,proto3" json:"backups,omitempty"`
 	// ranges are those of this cluster's chains in continuous-backup-to, the oldest first.
-	Ranges        []*BackupRange `protobuf:"bytes,5,rep,name=ranges,proto3" json:"ranges,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Ranges []*BackupRange `protobuf:"bytes,5,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	// other_histories are sorted by the time of their last backup, the oldest first.
+	OtherHistories []*OtherHistory `protobuf:"bytes,6,rep,name=other_histories,json=otherHistories,proto3" json:"other_histories,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ListBackupsResponse) Reset() {
@@ -135,6 +137,13 @@ func (x *ListBackupsResponse) GetBackups() []*SavedBackup {
 func (x *ListBackupsResponse) GetRanges() []*BackupRange {
 	if x != nil {
 		return x.Ranges
+	}
+	return nil
+}
+
+func (x *ListBackupsResponse) GetOtherHistories() []*OtherHistory {
+	if x != nil {
+		return x.OtherHistories
 	}
 	return nil
 }
@@ -500,14 +509,15 @@ var File_backup_proto protoreflect.FileDescriptor
 
 const file_backup_proto_rawDesc = "" +
 	"\n" +
-	"\fbackup.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x14\n" +
-	"\x12ListBackupsRequest\"\xde\x01\n" +
+	"\fbackup.proto\x12\x0ecleat.admin.v1\x1a\vadmin.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x14\n" +
+	"\x12ListBackupsRequest\"\xa5\x02\n" +
 	"\x13ListBackupsResponse\x12\x16\n" +
 	"\x06folder\x18\x01 \x01(\tR\x06folder\x12/\n" +
 	"\x05every\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05every\x12\x12\n" +
 	"\x04keep\x18\x03 \x01(\tR\x04keep\x125\n" +
 	"\abackups\x18\x04 \x03(\v2\x1b.cleat.admin.v1.SavedBackupR\abackups\x123\n" +
-	"\x06ranges\x18\x05 \x03(\v2\x1b.cleat.admin.v1.BackupRangeR\x06ranges\"\xaf\x02\n" +
+	"\x06ranges\x18\x05 \x03(\v2\x1b.cleat.admin.v1.BackupRangeR\x06ranges\x12E\n" +
+	"\x0fother_histories\x18\x06 \x03(\v2\x1c.cleat.admin.v1.OtherHistoryR\x0eotherHistories\"\xaf\x02\n" +
 	"\vBackupRange\x12\x14\n" +
 	"\x05chain\x18\x01 \x01(\tR\x05chain\x129\n" +
 	"\n" +
@@ -562,27 +572,29 @@ var file_backup_proto_goTypes = []any{
 	(*VerifyBackupRequest)(nil),   // 5: cleat.admin.v1.VerifyBackupRequest
 	(*BackupProgress)(nil),        // 6: cleat.admin.v1.BackupProgress
 	(*durationpb.Duration)(nil),   // 7: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*OtherHistory)(nil),          // 8: cleat.admin.v1.OtherHistory
+	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
 }
 var file_backup_proto_depIdxs = []int32{
 	7,  // 0: cleat.admin.v1.ListBackupsResponse.every:type_name -> google.protobuf.Duration
 	3,  // 1: cleat.admin.v1.ListBackupsResponse.backups:type_name -> cleat.admin.v1.SavedBackup
 	2,  // 2: cleat.admin.v1.ListBackupsResponse.ranges:type_name -> cleat.admin.v1.BackupRange
-	8,  // 3: cleat.admin.v1.BackupRange.first_time:type_name -> google.protobuf.Timestamp
-	8,  // 4: cleat.admin.v1.BackupRange.last_time:type_name -> google.protobuf.Timestamp
-	8,  // 5: cleat.admin.v1.SavedBackup.time:type_name -> google.protobuf.Timestamp
-	3,  // 6: cleat.admin.v1.BackupProgress.backup:type_name -> cleat.admin.v1.SavedBackup
-	0,  // 7: cleat.admin.v1.Backup.List:input_type -> cleat.admin.v1.ListBackupsRequest
-	4,  // 8: cleat.admin.v1.Backup.Save:input_type -> cleat.admin.v1.SaveBackupRequest
-	5,  // 9: cleat.admin.v1.Backup.Verify:input_type -> cleat.admin.v1.VerifyBackupRequest
-	1,  // 10: cleat.admin.v1.Backup.List:output_type -> cleat.admin.v1.ListBackupsResponse
-	6,  // 11: cleat.admin.v1.Backup.Save:output_type -> cleat.admin.v1.BackupProgress
-	6,  // 12: cleat.admin.v1.Backup.Verify:output_type -> cleat.admin.v1.BackupProgress
-	10, // [10:13] is the sub-list for method output_type
-	7,  // [7:10] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	8,  // 3: cleat.admin.v1.ListBackupsResponse.other_histories:type_name -> cleat.admin.v1.OtherHistory
+	9,  // 4: cleat.admin.v1.BackupRange.first_time:type_name -> google.protobuf.Timestamp
+	9,  // 5: cleat.admin.v1.BackupRange.last_time:type_name -> google.protobuf.Timestamp
+	9,  // 6: cleat.admin.v1.SavedBackup.time:type_name -> google.protobuf.Timestamp
+	3,  // 7: cleat.admin.v1.BackupProgress.backup:type_name -> cleat.admin.v1.SavedBackup
+	0,  // 8: cleat.admin.v1.Backup.List:input_type -> cleat.admin.v1.ListBackupsRequest
+	4,  // 9: cleat.admin.v1.Backup.Save:input_type -> cleat.admin.v1.SaveBackupRequest
+	5,  // 10: cleat.admin.v1.Backup.Verify:input_type -> cleat.admin.v1.VerifyBackupRequest
+	1,  // 11: cleat.admin.v1.Backup.List:output_type -> cleat.admin.v1.ListBackupsResponse
+	6,  // 12: cleat.admin.v1.Backup.Save:output_type -> cleat.admin.v1.BackupProgress
+	6,  // 13: cleat.admin.v1.Backup.Verify:output_type -> cleat.admin.v1.BackupProgress
+	11, // [11:14] is the sub-list for method output_type
+	8,  // [8:11] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_backup_proto_init() }
@@ -590,6 +602,7 @@ func file_backup_proto_init() {
 	if File_backup_proto != nil {
 		return
 	}
+	file_admin_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -211,6 +211,7 @@ func (m *member) startOutwardTasks(run context.Context) error {
 		m.backups.Unused = m.handover().isUnused
 		m.supervise(run, "backups", func(ctx context.Context) error { return m.backups.Run(ctx, m.registry) })
 		m.supervise(run, "continuous backup", func(ctx context.Context) error { return m.backups.RunContinuous(ctx, m.registry) })
+		m.supervise(run, "search for foreign backups", m.backups.RunSurveys)
 		m.supervise(run, "search for other clusters", func(ctx context.Context) error { return m.detector.Run(ctx, m.pki) })
 		m.supervise(run, "repair", m.repairs.Run)
 		m.supervise(run, "addresses for a repair", m.repairs.KeepPeersNoted)

@@ -28,6 +28,9 @@ func partial(s *admin.StatusResponse) *admin.StatusResponse {
 	const why = "cleatctl status on its machine shows why"
 	if b := s.Backups; b != nil {
 		p.Backups = &admin.BackupSchedule{Every: b.Every, Newest: b.Newest, IdentityUnproven: b.IdentityUnproven, Recipients: b.Recipients}
+		for _, h := range b.ForeignWriters {
+			p.Backups.ForeignWriters = append(p.Backups.ForeignWriters, &admin.OtherHistory{ClusterId: h.ClusterId, LastTime: h.LastTime, Foreign: h.Foreign})
+		}
 		if c := b.Continuous; c != nil {
 			p.Backups.Continuous = &admin.ContinuousBackup{Every: c.Every, Exposure: c.Exposure, Revision: c.Revision, Failure: hidden(c.Failure, why), Gap: hidden(c.Gap, "the continuous backup has a gap")}
 		}

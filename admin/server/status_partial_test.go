@@ -15,7 +15,8 @@ func TestPartialStatus_HidesTheMachines(t *testing.T) {
 			Name: "one", Raft: &admin.Raft{Leader: 7},
 			Doors: &admin.Doors{Socket: "secret"}, Process: &admin.Process{DataDir: "secret"}, ClusterKey: &admin.ClusterKey{Id: "secret"},
 			Kept: []*admin.KeptData{{Path: "secret"}}, Refused: []*admin.RefusedIncarnation{{Address: "secret"}},
-			Backups:       &admin.BackupSchedule{To: "secret", Continuous: &admin.ContinuousBackup{To: "secret", Failure: "secret", Gap: "secret"}},
+			Backups: &admin.BackupSchedule{To: "secret", Continuous: &admin.ContinuousBackup{To: "secret", Failure: "secret", Gap: "secret"},
+				ForeignWriters: []*admin.OtherHistory{{To: "secret", Failure: "secret"}}},
 			BackupFailure: "secret", ReloadFailure: "secret", Superseded: "secret", Rotation: "secret",
 		}
 	}
@@ -26,7 +27,7 @@ func TestPartialStatus_HidesTheMachines(t *testing.T) {
 		t.Errorf("it discloses too much: %v", p)
 	}
 	if first := p.Members[0].Status; !p.Partial || p.Superseded == "" || first.BackupFailure == "" || first.Backups.Continuous.Failure == "" || first.ReloadFailure == "" || first.Raft.Leader != 7 ||
-		!strings.Contains(first.Backups.Continuous.Gap, "gap") || p.Members[1].Status != nil {
+		!strings.Contains(first.Backups.Continuous.Gap, "gap") || len(first.Backups.ForeignWriters) != 1 || p.Members[1].Status != nil {
 		t.Errorf("it lacks the state of the cluster: %v", p)
 	}
 }

@@ -50,6 +50,7 @@ func Advise(s *admin.StatusResponse, now time.Time) Findings {
 	f.backups(s)
 	f.backupRecipients(s)
 	f.backupRetention(s)
+	f.foreignWriters(s)
 	f.refused(s)
 	f.caCertificates(s, now)
 	f.rotation(s)

@@ -3,6 +3,9 @@
 package doctor
 
 import (
+	"cmp"
+	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -119,6 +122,28 @@ func durationText(d *durationpb.Duration) string {
 		return ""
 	}
 	return d.AsDuration().String()
+}
+
+// foreignWriters reports each other cluster once, with its last write.
+func (f *Findings) foreignWriters(s *admin.StatusResponse) {
+	last := map[uint64]*admin.OtherHistory{}
+	for _, m := range s.GetMembers() {
+		for _, h := range m.GetStatus().GetBackups().GetForeignWriters() {
+			if h.GetLastTime().AsTime().After(last[h.GetClusterId()].GetLastTime().AsTime()) {
+				last[h.GetClusterId()] = h
+			}
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(last)) {
+		who := fmt.Sprintf("another cluster, %x,", id)
+		if id == s.GetClusterId() {
+			who = "another cluster that runs on copies of this one's disks"
+		}
+		f.add(Warning, "backup", "stop it, or give it a target of its own; this warning clears a day after its last write, "+
+			"or when you move its backups away: cleatctl backup list names them",
+			"%s has written to %s while this one was in use, last seen at %s",
+			who, cmp.Or(last[id].GetTo(), "the backup target"), last[id].GetLastTime().AsTime().Format(time.RFC3339))
+	}
 }
 
 func makesBackups(s *admin.StatusResponse) bool {

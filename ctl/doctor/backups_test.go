@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
 )
@@ -60,6 +61,19 @@ func TestAdvise_AcceptsSupportedBackupSetups(t *testing.T) {
 	} {
 		if got := adviseBackups(change); len(got) > 0 {
 			t.Errorf("%s: %q", name, got)
+		}
+	}
+}
+
+func TestAdvise_ReportsEachForeignWriterOnce(t *testing.T) {
+	for want, id := range map[string]uint64{"another cluster, d1, has written to /c": 0xd1, "copies of this one's disks has written to /c": 0xc1} {
+		got := adviseBackups(func(b *admin.BackupSchedule) {
+			b.ForeignWriters = []*admin.OtherHistory{
+				{To: "/s", ClusterId: id, LastTime: &timestamppb.Timestamp{Seconds: 1}}, {To: "/c", ClusterId: id, LastTime: &timestamppb.Timestamp{Seconds: 2}},
+			}
+		})
+		if len(got) != 1 || !strings.Contains(got[0], want) {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }

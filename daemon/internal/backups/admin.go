@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -76,7 +77,7 @@ func (s *Service) Register(r grpc.ServiceRegistrar) {
 	admin.RegisterBackupServer(r, &adminService{Backups: s.Admin(), service: s})
 }
 
-// List returns the snapshots, and the ranges of the chains.
+// List returns the snapshots, the ranges of the chains, and the other histories.
 func (a *adminService) List(ctx context.Context, r *admin.ListBackupsRequest) (*admin.ListBackupsResponse, error) {
 	reply, err := a.Backups.List(ctx, r)
 	if err != nil {
@@ -86,6 +87,9 @@ func (a *adminService) List(ctx context.Context, r *admin.ListBackupsRequest) (*
 		reply.Every, reply.Keep = nil, ""
 	}
 	store, all, err := a.service.chains(ctx)
+	if err != nil {
+		return nil, err
+	}
 	for _, id := range all {
 		c, err := chain.Open(ctx, store, id)
 		if err != nil {
@@ -103,7 +107,23 @@ func (a *adminService) List(ctx context.Context, r *admin.ListBackupsRequest) (*
 			reply.Ranges = append(reply.Ranges, &admin.BackupRange{Chain: id.String(), LastTime: timestamppb.New(end.Time), LastRevision: end.Revision, Broken: true})
 		}
 	}
+	reply.OtherHistories, err = a.service.otherHistories(ctx)
 	return reply, err
+}
+
+// otherHistories surveys the targets now, which also updates the status.
+func (s *Service) otherHistories(ctx context.Context) ([]*admin.OtherHistory, error) {
+	c := s.settings.Config()
+	for _, target := range targets(c) {
+		store, err := OpenObjects(c, target)
+		if err == nil {
+			err = s.survey(ctx, store, target, true)
+		}
+		if err != nil {
+			return nil, status.Errorf(codes.Internal, "cleat: list %s: %v", target, err)
+		}
+	}
+	return s.surveys.otherHistories(targets(c)), nil
 }
 
 // chains returns this cluster's chains in continuous-backup-to, the current one last.
@@ -121,7 +141,8 @@ func (s *Service) chains(ctx context.Context) (store objects.Store, all []chain.
 	return store, all, nil
 }
 
-// Status is Schedule with the state of the continuous backup and of the identity.
+// Status is Schedule with the state of the continuous backup and of the identity, and the
+// foreign writers. It never waits for a target.
 func (s *Service) Status() *admin.BackupSchedule {
 	c, reply := s.settings.Config(), s.Schedule()
 	if snapshotPlace(c) != "" {
@@ -130,6 +151,7 @@ func (s *Service) Status() *admin.BackupSchedule {
 	if keep, err := archive.ParseKeep(c.BackupKeep); err == nil && reply.Every != nil {
 		reply.Keep = fmt.Sprintf("%d hourly, %d daily, %d weekly", keep.Hourly, keep.Daily, keep.Weekly)
 	}
+	reply.ForeignWriters = s.surveys.foreignWriters(targets(c), time.Now())
 	if now := s.ChainStatus(); now.To != "" {
 		reply.Continuous = &admin.ContinuousBackup{
 			To: now.To, Every: durationpb.New(c.ContinuousBackupEvery), Exposure: durationpb.New(now.Exposure),

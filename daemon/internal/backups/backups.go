@@ -49,6 +49,7 @@ type Service struct {
 	log      *slog.Logger
 
 	continuous continuous
+	surveys    surveys
 
 	snapshotSlot chan struct{}                 // full while a snapshot is made
 	metrics      atomic.Pointer[backupMetrics] // nil until Run

@@ -35,6 +35,10 @@ Example:
 				Description: `The simple format lists the file, its time, revision and size, the highest revision last.
 A continuous backup follows, with one line for each range of moments that can be restored.
 
+Standard error names the other histories in the same place, the oldest first: those from before
+a restore or a recovery, and those of a foreign writer, which has written there while this
+cluster was in use. In JSON they are "other_histories".
+
 Example:
   cleatctl backup list -w table`,
 				Action: connect.Action(output.ListFormats, connect.ChooseSocket, backupList),
@@ -119,6 +123,35 @@ func (r backupRange) cells() []string {
 	return []string{r.Chain, r.FirstTime.Format(time.RFC3339) + " to " + last, fmt.Sprint(r.FirstRevision, " to ", r.LastRevision), size}
 }
 
+// otherHistory is a chain or the snapshots of another cluster in JSON.
+type otherHistory struct {
+	Folder       string    `json:"folder"`
+	Name         string    `json:"name"`
+	LastTime     time.Time `json:"last_time,omitzero"`
+	LastRevision int64     `json:"last_revision,omitzero"`
+	Foreign      bool      `json:"foreign"`
+	Failure      string    `json:"failure,omitempty"`
+}
+
+func newOtherHistory(h *admin.OtherHistory) otherHistory {
+	o := otherHistory{Folder: h.GetTo(), Name: h.GetName(), LastRevision: h.GetLastRevision(), Foreign: h.GetForeign(), Failure: h.GetFailure()}
+	if h.GetLastTime() != nil {
+		o.LastTime = h.GetLastTime().AsTime()
+	}
+	return o
+}
+
+func (h otherHistory) String() string {
+	if h.LastTime.IsZero() {
+		return fmt.Sprintf("other history: %s in %s cannot be listed: %s", h.Name, h.Folder, h.Failure)
+	}
+	text := fmt.Sprintf("%s in %s, up to %s, revision %d", h.Name, h.Folder, h.LastTime.Format(time.RFC3339), h.LastRevision)
+	if h.Foreign {
+		return "FOREIGN WRITER: " + text + ": another cluster wrote it while this one was in use"
+	}
+	return "earlier history: " + text
+}
+
 // backupFolder is the result of backup list in JSON.
 type backupFolder struct {
 	Folder  string        `json:"folder"`
@@ -126,6 +159,8 @@ type backupFolder struct {
 	Keep    string        `json:"keep"`
 	Backups []savedBackup `json:"backups"`
 	Ranges  []backupRange `json:"ranges,omitempty"`
+
+	OtherHistories []otherHistory `json:"other_histories,omitempty"`
 }
 
 func backupList(ctx context.Context, s *connect.Session) error {
@@ -134,9 +169,9 @@ func backupList(ctx context.Context, s *connect.Session) error {
 		return err
 	}
 	folder := backupFolder{reply.GetFolder(), reply.GetEvery().AsDuration().String(), reply.GetKeep(),
-		output.Map(reply.GetBackups(), newSavedBackup), output.Map(reply.GetRanges(), newBackupRange)}
+		output.Map(reply.GetBackups(), newSavedBackup), output.Map(reply.GetRanges(), newBackupRange), output.Map(reply.GetOtherHistories(), newOtherHistory)}
 	table := append(output.TableOf(folder.Backups, savedBackup.cells, "file", "time", "revision", "size"), output.Map(folder.Ranges, backupRange.cells)...)
-	return s.Out.Print(output.Result{
+	err = s.Out.Print(output.Result{
 		JSON: folder,
 		Simple: func(p *output.Printer) {
 			for _, cells := range table[1:] {
@@ -145,6 +180,14 @@ func backupList(ctx context.Context, s *connect.Session) error {
 		},
 		Table: table,
 	})
+	if err != nil || s.Out.Format == output.JSONFormat {
+		return err
+	}
+	// Scripts take each line of standard output for a backup of this cluster.
+	for _, h := range folder.OtherHistories {
+		terminal.Note(s.CLI, "%v", h)
+	}
+	return nil
 }
 
 func backupNow(c *cli.Context) error {
