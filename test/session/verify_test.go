@@ -157,3 +157,28 @@ func TestBackupVerify_RenewsADeletedChain(t *testing.T) {
 	}
 	m.await("backup verify", `Good: cleat-\w+-chain1, revision 2, `)
 }
+
+func TestBackupVerify_TestsTheIdentityAndTheTargetOfANewCluster(t *testing.T) {
+	t.Parallel()
+	id, right := newIdentityFile(t)
+	_, wrong := newIdentityFile(t)
+	m := startChainMember(t, "--backup-recipients="+id.Recipient().String())
+	m.expect("backup list", true, "no backups yet: this cluster has stored nothing")
+	m.expect("backup verify", true, "Ready: .*--identity FILE")
+	m.expect("backup verify --identity "+wrong, false, "fits none of the present backup-recipients")
+	m.expect("status", true, "no identity was tested")
+	m.expect("backup verify --identity "+right, true, "Ready: this member can write and read "+m.target+", and the identity fits.*no backup yet")
+	if out := m.expect("status", true, "no restorable moment"); strings.Contains(out, "identity") {
+		t.Errorf("the warning stays:\n%s", out)
+	}
+	if err := os.Remove(m.target); err != nil { // so it is empty
+		t.Fatal(err)
+	}
+	if err := os.Symlink(filepath.Join(m.data, "not", "mounted"), m.target); err != nil {
+		t.Fatal(err)
+	}
+	m.expect("backup verify --identity "+right, false, "backups to "+m.target+" would fail")
+	m.expect("put foo bar", true, "OK")
+	m.await("status", "what can be restored is unknown")
+	m.expect("backup verify", false, "has no backup, and this member cannot save one")
+}

@@ -107,6 +107,7 @@ func (a *adminService) List(ctx context.Context, r *admin.ListBackupsRequest) (*
 			reply.Ranges = append(reply.Ranges, &admin.BackupRange{Chain: id.String(), LastTime: timestamppb.New(end.Time), LastRevision: end.Revision, Broken: true})
 		}
 	}
+	reply.Unused = a.service.hasStoredNothing(ctx)
 	reply.OtherHistories, err = a.service.otherHistories(ctx)
 	return reply, err
 }

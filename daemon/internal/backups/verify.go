@@ -3,6 +3,7 @@
 package backups
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -70,7 +71,29 @@ func (a *adminService) Verify(r *admin.VerifyBackupRequest, stream grpc.ServerSt
 	}
 	snapshots := v.Admin()
 	snapshots.Fetch = v.fetchDecrypted
-	return snapshots.Verify(r, v)
+	err = snapshots.Verify(r, v)
+	if status.Code(err) != codes.NotFound || r.GetName() != "" {
+		return err
+	}
+	if !v.hasStoredNothing(ctx) {
+		return v.explainNoBackup(err)
+	}
+	if !r.GetProbe() {
+		return err
+	}
+	return v.probeTargets(ctx)
+}
+
+// explainNoBackup is for a cluster that should have a backup.
+func (v *verification) explainNoBackup(notFound error) error {
+	now := v.ChainStatus()
+	if why := cmp.Or(now.Failure, v.Failure()); why != "" {
+		return status.Errorf(codes.NotFound, "cleat: this cluster has no backup, and this member cannot save one: %s", why)
+	}
+	if now.To != "" {
+		return status.Errorf(codes.NotFound, "cleat: %s has no backup of this cluster yet: try again when cleatctl backup list shows the first base", now.To)
+	}
+	return notFound
 }
 
 func (v *verification) Send(p *admin.BackupProgress) error {
@@ -88,6 +111,9 @@ func (v *verification) verifyChain(ctx context.Context, store objects.Store, id 
 		}
 		v.RenewBase()
 		return nil, fmt.Errorf("%w; this member now writes a new base, from which later moments can be restored", err)
+	}
+	if c != nil && c.Newest() == nil && errors.As(err, new(*chain.BrokenError)) {
+		return nil, fmt.Errorf("%w; cleatctl status shows whether one is being written", err)
 	}
 	if err != nil {
 		return nil, err
