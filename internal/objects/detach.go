@@ -28,8 +28,8 @@ var abandoned sync.Map
 
 // Detach runs an operation on a directory in a goroutine, because nothing interrupts a
 // system call on a network file system whose server is away. If ctx is done and the
-// operation does not return within a second, Detach abandons it. While too many abandoned
-// operations hang in the directory, it starts no other.
+// operation does not return within a second, or another hangs already, Detach abandons it.
+// While too many abandoned operations hang in the directory, it starts no other.
 //
 // An abandoned operation may continue at any time, when the caller has closed its store or
 // reused its buffers. So it must reach all that is the caller's through the gate.
@@ -56,10 +56,12 @@ func Detach[T any](ctx context.Context, dir string, operation func(Gate) (T, err
 		return result, err
 	case <-ctx.Done():
 	}
-	select {
-	case <-done:
-		return result, err
-	case <-time.After(grace):
+	if hanging.Load() == 0 { // otherwise each step of a stop would wait again
+		select {
+		case <-done:
+			return result, err
+		case <-time.After(grace):
+		}
 	}
 	gate.busy <- struct{}{} // waits for a call in flight; later ones see that ctx is done
 	<-gate.busy

@@ -99,12 +99,16 @@ func TestDetach_AbandonedOperationNeverCallsItsCaller(t *testing.T) {
 func TestDetach_LimitsAbandonedOperationsOfEachDirectory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release, started := make(chan struct{}), make(chan struct{}, 2*maxAbandoned)
+		began := time.Now() // the clock is a fake one
 		for range 2 * maxAbandoned {
 			ctx, cancel := context.WithCancel(t.Context())
 			_, err := Detach(ctx, "/hung", func(Gate) (any, error) { started <- struct{}{}; cancel(); return <-release, nil })
 			if cancel(); err == nil {
 				t.Fatal("a hung operation succeeds")
 			}
+		}
+		if waited := time.Since(began); waited != grace {
+			t.Errorf("they have waited %v in all", waited)
 		}
 		quick := func(Gate) (any, error) { return nil, nil }
 		if _, err := Detach(t.Context(), "/other", quick); err != nil || len(started) != maxAbandoned {
