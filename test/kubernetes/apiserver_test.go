@@ -68,6 +68,14 @@ func startAPIServer(t testing.TB, dir string, s store, more ...string) *apiserve
 	return a
 }
 
+// startControllers starts kube-controller-manager with some of its controllers.
+func (a *apiserver) startControllers(t testing.TB, names string) *process {
+	t.Helper()
+	a.writeKubeconfig(t, a.dir)
+	return start(t, filepath.Join(a.dir, "controllers.log"), program(t, ".build/kubernetes/kube-controller-manager", "kube-apiserver"),
+		"--kubeconfig", filepath.Join(a.dir, "kubeconfig"), "--secure-port", "0", "--leader-elect=false", "--kube-api-qps", "200", "--controllers", names)
+}
+
 // noRetries hides Retry-After from client-go. It would repeat requests whose first
 // attempt may have changed something, and tests could not tell a doubled write.
 type noRetries struct{ next http.RoundTripper }

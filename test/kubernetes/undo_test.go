@@ -3,6 +3,7 @@
 package kubernetes
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -19,6 +21,7 @@ import (
 	v1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 )
 
 // An age key pair that protects nothing else.
@@ -36,8 +39,16 @@ var shopObjects = map[string]string{
 		"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "web", "image": "web"}]}}}`,
 }
 
-// A namespace is deleted, and kube-apiserver compacts the history twice. One command brings
-// it back from an encrypted continuous backup, while clients write to another namespace.
+// shopControllers delete what a namespace or an owner leaves behind, and create the service
+// account of a namespace. Others would change the objects that the test compares.
+const shopControllers = "namespace-controller,garbage-collector-controller,serviceaccount-controller"
+
+// shopDependents is the number of ConfigMaps that the Deployment owns. They need several
+// transactions, and their keys precede those of the owner and the namespace.
+const shopDependents = 130
+
+// A namespace is deleted, and kube-apiserver compacts the history twice. The steps of the manual
+// bring it back from an encrypted continuous backup, while clients write to another namespace.
 func TestUndo_BringsBackANamespaceFromABackup(t *testing.T) {
 	c := newCluster(t)
 	backups, identity := filepath.Join(c.dir, "backups"), filepath.Join(c.dir, "identity.txt")
@@ -50,15 +61,16 @@ func TestUndo_BringsBackANamespaceFromABackup(t *testing.T) {
 	c.start(t)
 	m, a := c.members[0], startAPIServer(t, c.dir, c.store(c.issueCertificate(t)), "--etcd-compaction-interval", "3s")
 	objects := a.newNamespace(t)
-	watcher, writers := startWatcher(t, objects), startWriters(t, objects)
 	undo := []string{"undo", "--prefix", "/registry/", "--match", `/shop/[^/]+$|/namespaces/shop$`, "--from", backups, "--identity", identity}
 
+	controllers := a.startControllers(t, shopControllers)
 	a.createShop(t)
 	var want map[string]string
 	eventually(t, "the namespace exists", func(ctx context.Context) (err error) {
 		want, err = a.readShop(ctx)
 		return err
 	})
+	watcher, writers := startWatcher(t, objects), startWriters(t, objects)
 	m.awaitBackup(t, undo) // the first base may be later than the start
 	before := time.Now().Format(time.RFC3339Nano)
 	writers.await(t, 100)
@@ -67,7 +79,10 @@ func TestUndo_BringsBackANamespaceFromABackup(t *testing.T) {
 	m.awaitCompaction(t)
 	m.awaitBackup(t, undo)
 
+	controllers.end(syscall.SIGTERM)
 	t.Log(m.ctl(t, append(undo, "--to", before, "--yes")...))
+	a.startControllers(t, shopControllers)
+	a.awaitGarbageCollector(t)
 	eventually(t, "the namespace is back", func(ctx context.Context) error {
 		got, err := a.readShop(ctx)
 		if err == nil && !maps.Equal(got, want) {
@@ -96,12 +111,50 @@ func (a *apiserver) createShop(t *testing.T) {
 	for collection, fields := range shopObjects {
 		create(collection, `{"metadata": {"name": "web"}, `+fields+`}`)
 	}
+	web, err := a.client.AppsV1().Deployments("shop").Get(t.Context(), "web", metav1.GetOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range shopDependents {
+		a.createDependent(t, "shop", fmt.Sprint("owned-", i), web.UID)
+	}
+}
+
+// createDependent creates a ConfigMap that the Deployment web owns.
+func (a *apiserver) createDependent(t *testing.T, namespace, name string, owner types.UID) {
+	t.Helper()
+	meta := metav1.ObjectMeta{Name: name, OwnerReferences: []metav1.OwnerReference{{APIVersion: "apps/v1", Kind: "Deployment", Name: "web", UID: owner}}}
+	if _, err := a.client.CoreV1().ConfigMaps(namespace).Create(t.Context(), &v1.ConfigMap{ObjectMeta: meta}, metav1.CreateOptions{}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// awaitGarbageCollector waits until it has deleted an object without an owner. It has then
+// seen all older ConfigMaps.
+func (a *apiserver) awaitGarbageCollector(t *testing.T) {
+	t.Helper()
+	a.createDependent(t, metav1.NamespaceDefault, "orphan", "absent")
+	eventually(t, "the garbage collector runs", func(ctx context.Context) error {
+		_, err := a.client.CoreV1().ConfigMaps(metav1.NamespaceDefault).Get(ctx, "orphan", metav1.GetOptions{})
+		return gone(err)
+	})
+}
+
+// gone returns nil for the error of a request for a missing object.
+func gone(err error) error {
+	if apierrors.IsNotFound(err) {
+		return nil
+	}
+	return cmp.Or(err, errors.New("it still exists"))
 }
 
 // readShop returns the namespace and its objects from the apiserver's cache, with all
 // fields but their resource versions.
 func (a *apiserver) readShop(ctx context.Context) (map[string]string, error) {
-	paths, found := []string{"/api/v1/namespaces/shop"}, map[string]string{}
+	paths, found := []string{"/api/v1/namespaces/shop", "/api/v1/namespaces/shop/serviceaccounts/default"}, map[string]string{}
+	for i := range shopDependents {
+		paths = append(paths, fmt.Sprint("/api/v1/namespaces/shop/configmaps/owned-", i))
+	}
 	for collection := range shopObjects {
 		paths = append(paths, collection+"/web")
 	}
@@ -117,25 +170,15 @@ func (a *apiserver) readShop(ctx context.Context) (map[string]string, error) {
 	return found, nil
 }
 
-// deleteShop deletes the namespace, and does what the namespace controller would then do.
 func (a *apiserver) deleteShop(t *testing.T) {
 	t.Helper()
-	ctx, namespaces := t.Context(), a.client.CoreV1().Namespaces()
-	err := namespaces.Delete(ctx, "shop", metav1.DeleteOptions{})
-	for collection := range shopObjects {
-		err = errors.Join(err, a.client.RESTClient().Delete().AbsPath(collection).Do(ctx).Error())
-	}
-	shop, unread := namespaces.Get(ctx, "shop", metav1.GetOptions{})
-	if err := errors.Join(err, unread); err != nil {
+	if err := a.client.CoreV1().Namespaces().Delete(t.Context(), "shop", metav1.DeleteOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	shop.Spec.Finalizers = nil
-	if _, err := namespaces.Finalize(ctx, shop, metav1.UpdateOptions{}); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := namespaces.Get(ctx, "shop", metav1.GetOptions{}); !apierrors.IsNotFound(err) {
-		t.Fatalf("the namespace is not deleted: %v", err)
-	}
+	eventually(t, "the namespace is deleted", func(ctx context.Context) error {
+		_, err := a.client.CoreV1().Namespaces().Get(ctx, "shop", metav1.GetOptions{})
+		return gone(err)
+	})
 }
 
 // awaitCompaction waits until the current revision is compacted.
@@ -162,9 +205,12 @@ func (m *member) awaitBackup(t *testing.T, undo []string) {
 	}
 	eventually(t, "the backup has caught up", func(ctx context.Context) error {
 		var preview struct{ To struct{ Revision int64 } }
-		out, err := exec.CommandContext(ctx, program(t, "bin/cleatctl", "build"), append(undo, "--socket", m.socket(), "--dry-run", "--json")...).CombinedOutput()
+		var said strings.Builder
+		command := exec.CommandContext(ctx, program(t, "bin/cleatctl", "build"), append(undo, "--socket", m.socket(), "--dry-run", "--json")...)
+		command.Stderr = &said
+		out, err := command.Output()
 		if err != nil || json.Unmarshal(out, &preview) != nil || preview.To.Revision < now.Header.Revision {
-			return fmt.Errorf("want revision %d: %v, %s", now.Header.Revision, err, out)
+			return fmt.Errorf("want revision %d: %v, %s%s", now.Header.Revision, err, out, &said)
 		}
 		return nil
 	})
