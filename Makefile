@@ -67,7 +67,7 @@ minio: toolchain ## build MinIO, a real S3 server (the first time 7 minutes of C
 
 # The version is in the linker's flags, because clients such as helm ask for it.
 .PHONY: kube-apiserver
-kube-apiserver: toolchain ## build the real kube-apiserver (the first time 8 minutes on two cores)
+kube-apiserver: toolchain ## build the real kube-apiserver and kube-controller-manager (the first time over 8 minutes on two cores)
 	cd test/kubernetes && export GOFLAGS='-buildvcs=false -trimpath' && \
 		version=$$(go list -m -f '{{.Version}}' k8s.io/kubernetes) && minor=$${version#v1.} && \
 		from=k8s.io/component-base/version && \
@@ -82,7 +82,7 @@ helm: toolchain ## build the real helm, which renders and tests the chart
 	$(FOREIGN_GO) build -C test/tools -ldflags '-s -w' -o ../../.build/ helm.sh/helm/v4/cmd/helm
 
 .PHONY: chart
-chart: helm ## render packaging/kubernetes/cleat.yaml from the chart
+chart: helm ## render the plain manifests in packaging/kubernetes from the chart
 	@sh packaging/kubernetes/render.sh
 
 .PHONY: faulty

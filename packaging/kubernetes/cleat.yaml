@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 2cc3190e3b355dd584051b0d27dade1d7426b39b56e2db1f1f305a834cfdf8d8
+# 3374590e14a9b19f1732b6509c3f04ecd013eebba6e8a6a8fba6c9b672c8abe4
 
 ---
 # Source: cleat/templates/service.yaml
@@ -22,7 +22,6 @@ spec:
     matchLabels:
       app.kubernetes.io/name: cleat
       app.kubernetes.io/instance: cleat
-
 ---
 # Source: cleat/templates/access.yaml
 # A member asks whether its StatefulSet has been scaled down.
@@ -33,7 +32,6 @@ metadata:
   labels:
     app.kubernetes.io/name: cleat
     app.kubernetes.io/instance: cleat
-
 ---
 # Source: cleat/templates/access.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -48,7 +46,6 @@ rules:
     resources: [statefulsets]
     resourceNames: [cleat]
     verbs: [get]
-
 ---
 # Source: cleat/templates/access.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -61,7 +58,6 @@ metadata:
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: cleat }
 subjects:
   - { kind: ServiceAccount, name: cleat, namespace: "default" }
-
 ---
 # Source: cleat/templates/service.yaml
 # It gives each member a name. Members need the names of others that are not ready yet.
@@ -83,7 +79,6 @@ spec:
     - { name: peer, port: 2380 }
     - { name: ca, port: 2381 }
     - { name: metrics, port: 2382 }
-
 ---
 # Source: cleat/templates/statefulset.yaml
 apiVersion: apps/v1
@@ -106,6 +101,8 @@ spec:
       labels:
         app.kubernetes.io/name: cleat
         app.kubernetes.io/instance: cleat
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: scratch
     spec:
       serviceAccountName: cleat
       terminationGracePeriodSeconds: 3600
@@ -178,10 +175,13 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/cleat }
             - { name: socket, mountPath: /run/cleat }
+            - { name: scratch, mountPath: /tmp }
             - { name: cluster-token, mountPath: /run/secrets/cleat, readOnly: true }
       volumes:
         - name: socket
           emptyDir: { medium: Memory }
+        - name: scratch # on a disk: cleatctl undo --from needs three times the data
+          emptyDir: {}
         - name: cluster-token
           secret: { secretName: cleat-cluster-token, defaultMode: 0440 }
   volumeClaimTemplates:

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -25,8 +26,9 @@ import (
 )
 
 const (
-	chart     = "../../packaging/kubernetes/cleat"
-	manifests = "../../packaging/kubernetes/cleat.yaml"
+	chart      = "../../packaging/kubernetes/cleat"
+	manifests  = "../../packaging/kubernetes/cleat.yaml"
+	restoreJob = "../../packaging/kubernetes/restore/job.yaml"
 )
 
 // tryHelm runs helm with files below dir.
@@ -99,7 +101,7 @@ func TestChart_PlainManifestsAreTheSame(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, body, _ := strings.Cut(string(got), "\n\n"); body != want { // after the comment
+	if _, body, _ := strings.Cut(string(got), "\n\n"); body != regexp.MustCompile(`\n+`).ReplaceAllString(want, "\n") { // after the comment
 		t.Error("packaging/kubernetes/cleat.yaml is not rendered from the chart: run make chart")
 	}
 }
@@ -206,6 +208,7 @@ func TestChart_KeepsClientCertificatesInSecrets(t *testing.T) {
 		t.Fatal(err)
 	}
 	a.dryRun(t, string(plain))
+	a.dryRun(t, string(readFile(t, restoreJob)))
 	a.dryRun(t, helm(t, dir, append([]string{"template", "cleat", chart}, values...)...))
 	helm(t, dir, append([]string{"install", "cleat", chart}, values...)...)
 	secret := func(name string) *corev1.Secret {

@@ -3,6 +3,7 @@
 package kubernetes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -75,12 +77,16 @@ func pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// podman runs podman with storage and networks of its own.
-func (k *kubelet) podman(ctx context.Context, args ...string) (string, error) {
+// command returns podman with storage and networks of its own.
+func (k *kubelet) command(ctx context.Context, args ...string) *exec.Cmd {
 	storage := filepath.Join(k.dir, "storage")
-	c := exec.CommandContext(ctx, "podman", append([]string{"--root", storage, "--runroot", storage + "-run", "--network-config-dir", storage + "-networks",
+	return exec.CommandContext(ctx, "podman", append([]string{"--root", storage, "--runroot", storage + "-run", "--network-config-dir", storage + "-networks",
 		"--runtime", "runc", "--cgroup-manager", "cgroupfs", "--storage-driver", "vfs"}, args...)...)
-	out, err := c.Output()
+}
+
+// podman runs the command, and returns its stdout.
+func (k *kubelet) podman(ctx context.Context, args ...string) (string, error) {
+	out, err := k.command(ctx, args...).Output()
 	if failed := new(exec.ExitError); errors.As(err, &failed) {
 		err = fmt.Errorf("podman %s: %w: %s", strings.Join(args, " "), err, failed.Stderr)
 	}
@@ -119,6 +125,9 @@ func (k *kubelet) run(ctx context.Context, pod *corev1.Pod) error {
 			return err
 		}
 	}
+	if pod.Spec.RestartPolicy == corev1.RestartPolicyNever {
+		return k.runOnce(ctx, pod)
+	}
 	address, err := k.podman(ctx, "inspect", "--format", "{{.NetworkSettings.Networks."+podNetwork+".IPAddress}}", containerName(pod, pod.Spec.Containers[0]))
 	if err != nil {
 		return err
@@ -151,6 +160,30 @@ func (k *kubelet) run(ctx context.Context, pod *corev1.Pod) error {
 			return err
 		}
 		reported = status
+	}
+	return nil
+}
+
+// runOnce reports how the only container of a Job's pod exits.
+func (k *kubelet) runOnce(ctx context.Context, pod *corev1.Pod) error {
+	pods := k.api.client.CoreV1().Pods(pod.Namespace)
+	for ; ctx.Err() == nil; pause(ctx, kubeletInterval) {
+		now, err := pods.Get(ctx, pod.Name, metav1.GetOptions{})
+		if err != nil {
+			return gone(err) // a pod that has finished needs no kubelet for its deletion
+		}
+		if now.DeletionTimestamp != nil {
+			return k.end(ctx, now)
+		}
+		state, err := k.podman(ctx, "inspect", "--format", "{{.State.Running}} {{.State.ExitCode}}", containerName(pod, pod.Spec.Containers[0]))
+		if err != nil {
+			return err
+		}
+		phase := cmp.Or(map[string]corev1.PodPhase{"true 0": corev1.PodRunning, "false 0": corev1.PodSucceeded}[state], corev1.PodFailed)
+		status := fmt.Sprintf(`{"status": {"phase": %q}}`, phase)
+		if _, err := pods.Patch(ctx, pod.Name, types.StrategicMergePatchType, []byte(status), metav1.PatchOptions{}, "status"); err != nil || phase != corev1.PodRunning {
+			return err
+		}
 	}
 	return nil
 }
@@ -216,12 +249,12 @@ func (k *kubelet) startContainer(ctx context.Context, pod *corev1.Pod, c corev1.
 		return fmt.Errorf("%s: %w", host, err)
 	}
 	user := pod.Spec.SecurityContext
-	args := []string{"run", "--detach", "--pull", "never", "--name", containerName(pod, c), "--hostname", pod.Spec.Hostname, "--network", podNetwork,
+	args := []string{"run", "--detach", "--pull", "never", "--name", containerName(pod, c), "--hostname", cmp.Or(pod.Spec.Hostname, pod.Name), "--network", podNetwork,
 		"--ulimit", "nofile=20000:20000", "--ulimit", "nproc=1000:1000", "--cap-drop", "all", "--read-only", "--read-only-tmpfs=false",
 		"--dns-option", "timeout:1", "--dns-option", "attempts:1", // podman's DNS does not answer for a stopped pod
 		"--user", fmt.Sprintf("%d:%d", *user.RunAsUser, *user.RunAsGroup),
 		"--env", "KUBERNETES_SERVICE_HOST=" + serviceIP, "--env", "KUBERNETES_SERVICE_PORT=" + port}
-	if c.Name == pod.Spec.Containers[0].Name {
+	if c.Name == pod.Spec.Containers[0].Name && pod.Spec.Subdomain != "" {
 		args = append(args, "--network-alias", hostName(pod))
 	}
 	if len(c.Command) > 0 {
@@ -230,8 +263,15 @@ func (k *kubelet) startContainer(ctx context.Context, pod *corev1.Pod, c corev1.
 	values := map[string]string{}
 	for _, v := range c.Env {
 		value := os.Expand(strings.NewReplacer("$(", "${", ")", "}").Replace(v.Value), func(name string) string { return values[name] })
-		if v.ValueFrom != nil {
-			value = map[string]string{"metadata.name": pod.Name, "metadata.namespace": pod.Namespace}[v.ValueFrom.FieldRef.FieldPath]
+		switch from := v.ValueFrom; {
+		case from != nil && from.SecretKeyRef != nil:
+			secret, err := k.api.client.CoreV1().Secrets(pod.Namespace).Get(ctx, from.SecretKeyRef.Name, metav1.GetOptions{})
+			if err != nil {
+				return err
+			}
+			value = string(secret.Data[from.SecretKeyRef.Key])
+		case from != nil:
+			value = map[string]string{"metadata.name": pod.Name, "metadata.namespace": pod.Namespace}[from.FieldRef.FieldPath]
 		}
 		values[v.Name] = value
 		args = append(args, "--env", v.Name+"="+value)
@@ -263,7 +303,11 @@ func (k *kubelet) volume(ctx context.Context, pod *corev1.Pod, name string) (str
 			if err != nil {
 				return "", err
 			}
-			files = secret.Data
+			for key, content := range secret.Data {
+				if len(v.Secret.Items) == 0 || slices.Contains(v.Secret.Items, corev1.KeyToPath{Key: key, Path: key}) {
+					files[key] = content
+				}
+			}
 		case v.PersistentVolumeClaim != nil:
 			claim, err := k.api.client.CoreV1().PersistentVolumeClaims(pod.Namespace).Get(ctx, v.PersistentVolumeClaim.ClaimName, metav1.GetOptions{})
 			if err != nil {

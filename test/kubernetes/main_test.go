@@ -9,12 +9,13 @@
 // be there once, and watches must deliver each change once and in order.
 //
 // That control plane also runs the Helm chart, with podman containers as pods
-// (kubelet_test.go), while its StatefulSet is scaled and upgraded and loses a volume.
+// (kubelet_test.go), while its StatefulSet is scaled and upgraded, loses a volume, and
+// is restored from a backup.
 //
 // The package is part of the module that builds kube-apiserver, because it needs
 // Kubernetes' client. Run it with
 //
-//	make build kube-apiserver helm image && cd test/kubernetes && go test -v .
+//	make build kube-apiserver helm image minio && cd test/kubernetes && go test -v .
 package kubernetes
 
 import (

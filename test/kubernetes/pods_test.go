@@ -21,10 +21,6 @@ import (
 	"google.golang.org/grpc"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/client-go/informers"
-	"k8s.io/klog/v2"
-	"k8s.io/kubernetes/pkg/controller/statefulset"
-	"k8s.io/kubernetes/pkg/controller/volume/pvcprotection"
 )
 
 const isolated = "CLEAT_TEST_ISOLATED"
@@ -42,6 +38,7 @@ func isolate(t *testing.T) bool {
 	}
 	if os.Getenv(isolated) == t.Name() {
 		run(t, "mount", "-t", "proc", "proc", "/proc")
+		run(t, "mount", "-t", "tmpfs", "run", "/run") // podman's DNS server keeps its process ID there
 		run(t, "ip", "link", "set", "lo", "up")
 		run(t, "ip", "address", "add", serviceIP+"/32", "dev", "lo")
 		return true
@@ -57,24 +54,6 @@ func isolate(t *testing.T) bool {
 	return false
 }
 
-// runControllers runs Kubernetes' own controllers of StatefulSets and volume claims.
-func (a *apiserver) runControllers(t testing.TB) {
-	t.Helper()
-	ctx, stop := context.WithCancel(klog.NewContext(t.Context(), klog.Logger{})) // silent: they log each conflict that they repeat
-	var running sync.WaitGroup
-	t.Cleanup(func() { stop(); running.Wait() })
-	shared := informers.NewSharedInformerFactory(a.client, 0)
-	core, apps := shared.Core().V1(), shared.Apps().V1()
-	sets := statefulset.NewStatefulSetController(ctx, core.Pods(), apps.StatefulSets(), core.PersistentVolumeClaims(), apps.ControllerRevisions(), a.client)
-	claims, err := pvcprotection.NewPVCProtectionController(klog.Background(), core.PersistentVolumeClaims(), core.Pods(), a.client)
-	if err != nil {
-		t.Fatal(err)
-	}
-	shared.Start(ctx.Done())
-	running.Go(func() { sets.Run(ctx, 1) })
-	running.Go(func() { claims.Run(ctx, 1) })
-}
-
 // release is the chart, installed with one client.
 type release struct {
 	t       *testing.T
@@ -84,12 +63,12 @@ type release struct {
 	image   string
 }
 
-// install installs the chart with the image in dist.
-func install(t *testing.T) *release {
+// newRelease prepares a node with the image in dist.
+func newRelease(t *testing.T) *release {
 	t.Helper()
 	c := startCluster(t)
 	r := &release{t: t, api: startAPIServer(t, c.dir, c.store(c.issueCertificate(t)), "--bind-address", "0.0.0.0"), dir: tempDir(t)}
-	r.api.runControllers(t)
+	r.api.startControllers(t, "statefulset-controller,job-controller,persistentvolumeclaim-protection-controller,garbage-collector-controller")
 	r.kubelet = startKubelet(t, r.api, r.dir)
 	images, err := filepath.Glob("../../dist/cleat_*_image.tar")
 	if err != nil || len(images) != 1 {
@@ -101,7 +80,6 @@ func install(t *testing.T) *release {
 	}
 	r.image = strings.TrimPrefix(loaded, "Loaded image: ")
 	r.api.writeKubeconfig(t, r.dir)
-	r.helm("install")
 	return r
 }
 
@@ -130,7 +108,7 @@ func (r *release) awaitReady(pods int32) {
 }
 
 func (r *release) checkReady(ctx context.Context) error {
-	list, err := r.api.client.CoreV1().Pods(metav1.NamespaceDefault).List(ctx, metav1.ListOptions{})
+	list, err := r.api.client.CoreV1().Pods(metav1.NamespaceDefault).List(ctx, metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=cleat"})
 	if err != nil {
 		return err
 	}
@@ -240,7 +218,8 @@ func TestPods_OutliveWhatHappensToThem(t *testing.T) {
 	if !isolate(t) {
 		return
 	}
-	r := install(t)
+	r := newRelease(t)
+	r.helm("install")
 	r.awaitReady(3)
 	client := r.connect("cleat-0", "cleat-1", "cleat-2")
 	first := r.members(client)

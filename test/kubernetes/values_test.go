@@ -23,6 +23,9 @@ func TestChart_RendersValues(t *testing.T) {
 		{[]string{`--set-json=settings={"quota-backend-bytes":8e9}`}, `value: "8000000000"`, "e+09"},
 		{[]string{"--set=serverSecret=s,settings.reserve-bytes=0"}, `value: "0"`, "<no value>"},
 		{[]string{"--set=trustedCAs=null,clientCRL=null,serverSecret=null,settings=null"}, "CLEATD_JOIN", "CLEATD_TRUSTED"},
+		{[]string{"--set=restore=null,backupClaim=null,scratchVolume=null"}, "emptyDir: {}", "kind: Job"},
+		{[]string{`--set-json=scratchVolume={"ephemeral":{}}`}, "ephemeral: {}", "emptyDir: {}"},
+		{[]string{"--set=replicas=0", `--set-json=restore={"from":"/b","at":6e12}`}, `"--at=6000000000000"`, "--identity"},
 		{[]string{"--set=trustedCAs[0].secret=ca"}, `"/run/secrets/trusted-ca-0/ca.crt=*"`, "tls.key"},
 		{[]string{"--set=trustedCAs[0].secret=ca,trustedCAs[0].users[0]=$(B)"}, `ca.crt=$$(B)"`, "ca.crt=*"},
 		{[]string{"--set=clients[0].user=App_1"}, `- "App_1=cleat-app-1"`, "cleat-App_1"},
@@ -41,6 +44,9 @@ func TestChart_RefusesUnusableValues(t *testing.T) {
 		"clients[0].user=App_1,clients[1].user=app-1": `is taken by user "App_1"`,
 		"clients[0].user=cluster-token":               "is taken by the release itself",
 		"clients[0].user=app,clients[0].secret=App_1": "values don't meet the specifications",
+
+		"restore.from=/b":          "restore needs replicas=0",
+		"replicas=0,restore.at=14": "values don't meet the specifications",
 
 		"clients[0].user=server,serverSecret=cleat-server":     "is taken by the release itself",
 		"clients[0].user=ca,trustedCAs[0].secret=cleat-ca":     "is taken by the release itself",

@@ -38,12 +38,14 @@ func TestChart_IsRenderedAndVersioned(t *testing.T) {
 		}
 		_, _ = checksum.Write(text) // never fails
 	}
-	manifests, err := os.ReadFile(filepath.Join(kubernetes, "cleat.yaml"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !strings.Contains(string(manifests), fmt.Sprintf("%x", checksum.Sum(nil))) {
-		t.Error("packaging/kubernetes/cleat.yaml is not rendered from this chart: make chart")
+	for _, name := range []string{"cleat.yaml", "restore/job.yaml"} {
+		manifests, err := os.ReadFile(filepath.Join(kubernetes, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !strings.Contains(string(manifests), fmt.Sprintf("%x", checksum.Sum(nil))) {
+			t.Errorf("packaging/kubernetes/%s is not rendered from this chart: make chart", name)
+		}
 	}
 
 	version, err := os.ReadFile("../../VERSION")
@@ -77,6 +79,7 @@ func TestChart_KeepsWhatUpgradesAndSchedulingNeed(t *testing.T) {
 		"podManagementPolicy: Parallel":           "the field is immutable, and a first member is not ready alone",
 		"terminationGracePeriodSeconds: 3600":     "a pod waits while the quorum needs it",
 		"--scaled-down, --command-timeout, 3590s": "so does its hook",
+		"{ name: scratch, mountPath: /tmp }":      "undo --from needs a writable directory",
 		"nodeTaintsPolicy: Honor":                 "pods stay Pending beside a tainted node",
 	} {
 		if !strings.Contains(string(manifests), line) {

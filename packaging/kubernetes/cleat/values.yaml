@@ -22,6 +22,17 @@ clusterTokenSecret: ""
 # settings.backup-s3-credentials names another source, and in ca.crt the CA of a private server.
 backupSecret: ""
 
+# For a directory instead: a PersistentVolumeClaim with ReadWriteMany. The pods mount it at
+# /var/backups/cleat, which continuous-backup-to then names.
+backupClaim: ""
+
+# Restores a backup into the first volume while replicas is 0. Follow docs/operate/restore-helm.md.
+#   from: s3://BUCKET/PREFIX, or /var/backups/cleat
+#   at: a time (in UTC unless it has an offset) or a revision; default: the latest
+#   identitySecret: a Secret with identity.txt, if the backup is encrypted
+#   clusterKeySecret: a Secret with cluster-key.age and passphrase.txt, if the volume lacks the key
+restore: {}
+
 # For settings.backup-s3-credentials: web-identity. With a roleARN or an audience, the pods get
 # a projected token of their service account. Leave it empty if a webhook injects the token.
 backupWebIdentity:
@@ -51,6 +62,10 @@ serverSecret: ""
 storage:
   size: 8Gi
   className: "" # empty: the default class
+
+# The volume at /tmp, where cleatctl undo --from needs three times the data. Empty: an emptyDir
+# on the node's disk. If that is small, use {ephemeral: {volumeClaimTemplate: ...}}.
+scratchVolume: {}
 
 resources:
   requests: { cpu: 250m, memory: 512Mi }

@@ -1,12 +1,5 @@
 {{- /* helm upgrade --reuse-values has no values that an older chart lacked. */ -}}
 {{- $grace := .Values.terminationGracePeriodSeconds | default 3600 | int -}}
-{{- $outside := include "cleat.outside" . | fromJson -}}
-{{- $credentials := get (.Values.settings | default dict) "backup-s3-credentials" | default "keys" -}}
-{{- $identity := .Values.backupWebIdentity | default dict -}}
-{{- $projected := or $identity.roleARN $identity.audience -}}
-{{- if and $projected (ne $credentials "web-identity") }}
-{{- fail "backupWebIdentity has no effect: set settings.backup-s3-credentials to web-identity" }}
-{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -21,24 +14,12 @@ spec:
   template:
     metadata:
       labels: {{- include "cleat.labels" . | nindent 8 }}
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: scratch
     spec:
       serviceAccountName: {{ .Release.Name }}
       terminationGracePeriodSeconds: {{ $grace }}
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      {{- with .Values.affinity }}
-      affinity: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "cleat.placement" . }}
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
@@ -46,57 +27,14 @@ spec:
           nodeTaintsPolicy: Honor # or a tainted node counts as one with room
           labelSelector:
             matchLabels: {{- include "cleat.labels" . | nindent 14 }}
-      securityContext:
-        runAsNonRoot: true
-        {{- if include "cleat.fixedUser" . }}
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        {{- end }}
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
+      {{- include "cleat.podSecurity" . }}
       containers:
         - name: cleatd
           image: {{ .Values.image }}
           env:
             - name: CLEATD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - name: NAMESPACE
-              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
-            - name: CLEATD_ADVERTISE
-              value: {{ include "cleat.host" (dict "root" . "member" "$(CLEATD_NAME)") }}
-            - name: CLEATD_JOIN # the first founds the cluster when the others are new, too
-              value: {{ range $i := until (min .Values.replicas 3 | default 3 | int) }}{{ if $i }},{{ end }}{{ include "cleat.host" (dict "root" $ "member" (printf "%s-%d" $.Release.Name $i)) }}:2380{{ end }}
-            - name: CLEATD_CLUSTER_TOKEN_FILE
-              value: /run/secrets/cleat/token
-            - name: CLEATD_ON_REMOVAL # its volume is used again when the set is scaled up
-              value: rejoin
-            - name: CLEATD_LISTEN_METRICS
-              value: ":2382"
-            {{- with .Values.backupSecret }}
-            {{- if eq $credentials "keys" }}
-            - name: AWS_ACCESS_KEY_ID
-              valueFrom: { secretKeyRef: { name: {{ . }}, key: AWS_ACCESS_KEY_ID } }
-            - name: AWS_SECRET_ACCESS_KEY
-              valueFrom: { secretKeyRef: { name: {{ . }}, key: AWS_SECRET_ACCESS_KEY } }
-            {{- end }}
-            - name: SSL_CERT_DIR # in place of the public CAs, if there is a ca.crt
-              value: /run/secrets/backup
-            {{- end }}
-            {{- if $projected }}
-            - name: AWS_WEB_IDENTITY_TOKEN_FILE
-              value: /run/secrets/backup-identity/token
-            {{- end }}
-            {{- range $name, $value := dict "AWS_ROLE_ARN" $identity.roleARN "AWS_ENDPOINT_URL_STS" $identity.stsEndpoint }}
-            {{- if $value }}
-            - name: {{ $name }}
-              value: {{ quote $value }}
-            {{- end }}
-            {{- end }}
-            {{- range $name, $value := merge $outside.settings (.Values.settings | default dict) }}
-            - name: CLEATD_{{ $name | upper | replace "-" "_" }}
-              value: {{ include "cleat.setting" $value | quote }}
-            {{- end }}
+            {{- include "cleat.env" . }}
           ports:
             - { name: client, containerPort: 2379 }
             - { name: peer, containerPort: 2380 }
@@ -125,18 +63,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
           volumeMounts:
-            - { name: data, mountPath: /var/lib/cleat }
-            - { name: socket, mountPath: /run/cleat }
-            - { name: cluster-token, mountPath: /run/secrets/cleat, readOnly: true }
-            {{- if .Values.backupSecret }}
-            - { name: backup, mountPath: /run/secrets/backup, readOnly: true }
-            {{- end }}
-            {{- if $projected }}
-            - { name: backup-identity, mountPath: /run/secrets/backup-identity, readOnly: true }
-            {{- end }}
-            {{- range $name, $_ := $outside.volumes }}{{/* The kubelet would not update a subPath. */}}
-            - { name: {{ $name }}, mountPath: /run/secrets/{{ $name }}, readOnly: true }
-            {{- end }}
+            {{- include "cleat.mounts" . }}
         {{- if .Values.clients }}
         - name: certificates
           image: {{ .Values.image }}
@@ -157,35 +84,7 @@ spec:
             - { name: socket, mountPath: /run/cleat }
         {{- end }}
       volumes:
-        - name: socket
-          emptyDir: { medium: Memory }
-        - name: cluster-token
-          secret: { secretName: {{ include "cleat.tokenSecret" . }}, defaultMode: 0440 }
-        {{- with .Values.backupSecret }}
-        - name: backup
-          secret: { secretName: {{ . }}, defaultMode: 0440, optional: true, items: [{ key: ca.crt, path: ca.crt }] }
-        {{- end }}
-        {{- if $projected }}
-        - name: backup-identity
-          projected:
-            sources:
-              - serviceAccountToken: { path: token, audience: {{ $identity.audience | default "sts.amazonaws.com" | quote }} }
-        {{- end }}
-        {{- range $name, $volume := $outside.volumes }}
-        - name: {{ $name }}
-          {{- if .from.secret }}
-          secret:
-            secretName: {{ quote .from.secret }}
-          {{- else }}
-          configMap:
-            name: {{ quote .from.configMap }}
-          {{- end }}
-            defaultMode: 0440
-            items:
-              {{- range .keys }}
-              - { key: {{ quote . }}, path: {{ quote . }} }
-              {{- end }}
-        {{- end }}
+        {{- include "cleat.volumes" . }}
   volumeClaimTemplates:
     - metadata:
         name: data
