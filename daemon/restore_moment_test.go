@@ -5,6 +5,7 @@ package daemon
 import (
 	"bytes"
 	"crypto/tls"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"os"
@@ -22,8 +23,10 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/source"
+	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/internal/s3server"
 	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/pki"
 )
 
 // mishap is a lost cluster with an encrypted chain and encrypted snapshots. After the revision
@@ -111,8 +114,24 @@ func (h mishap) check(t *testing.T, r RestoreOptions) RestoreResult {
 	}
 	checkClientAccess(t, m, h.issued, true)
 	m.checkRefusedAsRevoked(h.revoked)
+	proof := backups.Proof(chain.Keys{h.identity.Recipient().String()}.Fingerprint())
+	proven, err := m.member().machine.LedgerGet(time.Now(), proof.Bucket, proof.Key)
+	if exported := m.member().pki.ClusterKeyStatus().Exported; proven == nil || !exported {
+		t.Errorf("the restore has used both secrets, but tested: %v, exported: %v, %v", proven, exported, err)
+	}
 	must(t, m.shutdown())
 	return done
+}
+
+// checkWrongKey expects the refusal before the replay, which would create the data directory.
+func (h mishap) checkWrongKey(t *testing.T) {
+	block, _ := pem.Decode(h.clusterKey)
+	block.Bytes[0]++
+	o, key := testOptions(t, shortDir(t)), pem.EncodeToMemory(block)
+	_, err := Restore(o, RestoreOptions{File: h.chains, Identity: []byte(h.identity.String()), ClusterKey: key})
+	if _, missing := os.Stat(o.Config.DataDir); !errors.Is(err, pki.ErrClusterKey) || missing == nil {
+		t.Errorf("with a wrong cluster key: %v; the data directory: %v", err, missing)
+	}
 }
 
 // checkBucket copies the chain to a bucket twice, as if the cluster had forked.
@@ -185,6 +204,7 @@ func TestRestore_GoesBackWithoutRevivingCertificatesOrRevisions(t *testing.T) {
 	if done, err := Restore(testOptions(t, shortDir(t)), latest); err != nil || done.SourceRevision != h.last || done.Revision < h.last+1e9 {
 		t.Errorf("the latest: %+v, %v", done, err)
 	}
+	h.checkWrongKey(t)
 	h.checkBucket(t)
 	must(t, os.WriteFile(h.lastPieces[0], []byte("corrupt"), 0o600))
 	piece := filepath.Base(h.lastPieces[0])

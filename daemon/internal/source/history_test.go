@@ -1,0 +1,95 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package source
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cleatd/cleat/backup/archive"
+	"github.com/cleatd/cleat/state"
+)
+
+func minute(n int) time.Time { return time.Date(2026, 6, 1, 0, n, 0, 0, time.UTC) }
+
+// span is a cluster with two snapshots: of a revision at the first minute, and ten later at the last.
+type span struct {
+	cluster     uint64
+	revision    int64
+	first, last int
+	ancestors   state.Lineage
+}
+
+func placeOf(r Request, spans ...span) *place {
+	p := &place{Request: r}
+	for _, s := range spans {
+		items := state.LedgerCopy{}
+		_ = s.ancestors.Encode(func(key, value []byte) error {
+			items.Set(state.LedgerItem{Bucket: "lineage", Key: key, Value: value})
+			return nil
+		})
+		for i, at := range []int{s.first, s.last} {
+			c := snapshotCandidate(archive.Backup{Cluster: s.cluster, Revision: s.revision + 10*int64(i), Time: minute(at)})
+			c.ledger = newLedger(c.name, items)
+			p.all = insert(p.all, c)
+		}
+	}
+	return p
+}
+
+func TestChoose_History(t *testing.T) {
+	of1 := state.Lineage{1: 15}
+	production := span{1, 10, 0, 100, nil}
+	drill, longDrill := span{2, 2e9, 50, 110, of1}, span{2, 2e9, 50, 300, of1}
+	successor, foreign := span{3, 3e9, 120, 200, of1}, span{4, 5, 20, 100, nil}
+	for name, c := range map[string]struct {
+		member Member
+		at     Moment
+		spans  []span
+		want   uint64 // zero: it refuses
+	}{
+		"no member":                          {Member{}, Moment{}, []span{production, drill}, 0},
+		"an unknown cluster":                 {Member{Cluster: 9}, Moment{}, []span{production, drill}, 0},
+		"a drill that outlasts production":   {Member{Cluster: 1}, Moment{}, []span{production, drill}, 1},
+		"one that outlasts it by hours":      {Member{Cluster: 1}, Moment{}, []span{production, longDrill}, 0},
+		"a drill while production was idle":  {Member{Cluster: 1, active: minute(190)}, Moment{}, []span{production, successor}, 1},
+		"a foreign writer":                   {Member{Cluster: 1}, Moment{}, []span{production, foreign}, 1},
+		"a member from before a restore":     {Member{Cluster: 1}, Moment{}, []span{production, successor}, 0},
+		"a superseded member":                {Member{Cluster: 1, Superseded: true}, Moment{}, []span{production, drill}, 0},
+		"an old member, and its own moment":  {Member{Cluster: 1}, Moment{Revision: 12}, []span{production, successor}, 1},
+		"an old member, and a later moment":  {Member{Cluster: 1}, Moment{Time: minute(150)}, []span{production, successor}, 0},
+		"undo, whatever else there is":       {Member{Cluster: 1, Running: true}, Moment{}, []span{production, longDrill, successor}, 1},
+		"a restored member":                  {Member{Cluster: 3}, Moment{}, []span{production, drill, successor}, 3},
+		"one that has saved no backup":       {Member{Cluster: 9, Ancestors: of1}, Moment{}, []span{production, drill}, 1},
+		"its parent, not its grandparent":    {Member{Cluster: 9, Ancestors: state.Lineage{1: 15, 3: 3e9}}, Moment{}, []span{production, successor}, 3},
+		"a drill without backups, outdated":  {Member{Cluster: 9, Ancestors: of1, active: minute(300)}, Moment{}, []span{production, successor}, 0},
+		"the directory of an earlier drill":  {Member{Cluster: 2}, Moment{}, []span{production, {2, 2e9, 50, 60, of1}}, 0},
+		"a cluster founded on a lost disk":   {Member{Cluster: 5}, Moment{}, []span{production, {5, 2, 110, 120, nil}}, 0},
+		"a revision before the restore":      {Member{Cluster: 3}, Moment{Revision: 12}, []span{production, successor}, 1},
+		"a revision that the restore undid":  {Member{Cluster: 3}, Moment{Revision: 18}, []span{production, successor}, 1},
+		"a time before the restore":          {Member{Cluster: 3, Running: true}, Moment{Time: minute(90)}, []span{production, successor}, 1},
+		"a time whose backups were deleted":  {Member{Cluster: 3}, Moment{Time: minute(110)}, []span{production, successor}, 3},
+		"a revision that both clusters have": {Member{Cluster: 3}, Moment{Revision: 18}, []span{production, {3, 30, 120, 200, of1}}, 3},
+	} {
+		chosen, err := placeOf(Request{Member: c.member, At: c.at}, c.spans...).choose(t.Context())
+		if c.want == 0 && !errors.Is(err, ErrWhich) || c.want != 0 && (err != nil || chosen.cluster != c.want) {
+			t.Errorf("%s: %+v, %v, want cluster %d", name, chosen, err, c.want)
+		}
+	}
+}
+
+func TestChoose_DescribesHistoriesByTime(t *testing.T) {
+	spans := []span{{1, 10, 0, 100, nil}, {2, 2e9, 50, 60, state.Lineage{1: 15}}}
+	_, err := placeOf(Request{}, spans...).choose(t.Context())
+	lines := strings.Split(fmt.Sprint(err), "\n")
+	if len(lines) != 3 || !strings.Contains(lines[1], "revision 20 of") || !strings.HasSuffix(lines[2], "continues revision 15 of cluster 0000000000000001") {
+		t.Error(err)
+	}
+	p := placeOf(Request{Member: Member{Cluster: 1}}, spans...)
+	if _, err := p.choose(t.Context()); err != nil || !strings.Contains(fmt.Sprint(p.warnings), "cleat-0000000000000002-") {
+		t.Errorf("the drill is passed over silently: %q, %v", p.warnings, err)
+	}
+}
