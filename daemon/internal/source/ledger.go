@@ -24,6 +24,7 @@ import (
 //
 //   - The CA comes from the newest backup of the chosen cluster, or of the member's cluster if
 //     that has continued the CA since. A drill's backups therefore cannot replace production's CA.
+//     A rotation revokes a whole generation, so one that only the replaced member has counts, too.
 //   - The revocations are the union of all readable ledgers with that CA: those of each history
 //     in the place, and those of the replaced directory. A union is the same in every order, so
 //     it depends on no clock, and on no choice between histories.
@@ -111,6 +112,9 @@ func (p *place) chooseCA(ctx context.Context, chosen *candidate) (*ledger, error
 		line[0].last().After(latestDated(p.family).end.Time.Add(-time.Second)) && !isMixed(line[0].backups) {
 		l = p.preferNewer(l, p.newestOf(ctx, line[0].backups))
 	}
+	if own := p.Member.ledgers; len(own) > 0 && own[0].ca.RotatedSince(l.ca) {
+		l = p.preferNewer(l, own[0])
+	}
 	return l, nil
 }
 
@@ -126,8 +130,10 @@ func (p *place) preferNewer(older, newer *ledger) *ledger {
 // mergeRevocations returns l with the revocations of all other ledgers.
 func (p *place) mergeRevocations(ctx context.Context, l *ledger, chosen *candidate) (merged *ledger, added int) {
 	merged = newLedger(l.name, maps.Clone(l.items))
+	warned := false
 	add := func(other *ledger) {
-		if other.ca.RotatedSince(merged.ca) {
+		if !warned && other.ca.RotatedSince(merged.ca) {
+			warned = true
 			p.warn("%s has rotated the CA, but the restored cluster has an earlier one, and accepts its certificates: if that was no drill, rotate the CA again", other.name)
 		}
 		var lacking []state.LedgerItem

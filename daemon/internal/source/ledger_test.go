@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -77,6 +78,24 @@ func TestWrite_TakesTheCAOfTheMembersClusterButNotOfADrill(t *testing.T) {
 		if w, err := write(t, Request{Name: named, Member: Member{Cluster: cluster}}); err != nil || w.ledger != want {
 			t.Errorf("for cluster %d: %q, %v", cluster, w.ledger, err)
 		}
+	}
+}
+
+func TestWrite_KeepsARotationThatOnlyTheReplacedMemberHas(t *testing.T) {
+	generation := func(version int) state.LedgerCopy {
+		items := ledgerWith("A")
+		record := fmt.Appendf(nil, `{"format":1,"version":%d,"intermediate":"AAA%[1]d"}`, version)
+		items.Set(state.LedgerItem{Bucket: "pki/ca", Key: []byte("current"), Value: record})
+		return items
+	}
+	own := newLedger("directory", generation(2))
+	r := Request{Name: saveLedger(t, t.TempDir(), 1, 2, generation(1)), Member: Member{ledgers: []*ledger{own}}}
+	if w, err := write(t, r); err != nil || own.ca.RotatedSince(w.CA) || w.Warnings != nil {
+		t.Errorf("%+v, %v", w.Result, err)
+	}
+	r.Opens = func(ca *pki.Backup) bool { return ca != own.ca }
+	if w, err := write(t, r); err != nil || !own.ca.RotatedSince(w.CA) || !strings.Contains(fmt.Sprint(w.Warnings), "rotate the CA again") {
+		t.Errorf("with only the old cluster key: %+v, %v", w.Result, err)
 	}
 }
 
