@@ -51,7 +51,7 @@ func (b Build) Main(args []string, stderr io.Writer) int {
 	if err == nil {
 		return 0
 	}
-	daemon.PrintError(stderr, err)
+	printError(stderr, err)
 	if errors.Is(err, daemon.ErrConfig) {
 		return 2
 	}

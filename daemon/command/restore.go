@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -248,6 +249,19 @@ func (b Build) restoreWithProgress(c *cli.Context, config settings.Config, optio
 		}
 	}
 	return daemon.Restore(b.options(config, max(config.LogLevel, slog.LevelError)), options)
+}
+
+// printError prints an error as one line, except for a list of the backups to choose from.
+func printError(w io.Writer, err error) {
+	if !errors.Is(err, source.ErrWhich) {
+		daemon.PrintError(w, err)
+		return
+	}
+	lines := strings.Split(err.Error(), "\n")
+	daemon.PrintError(w, errors.New(lines[0]))
+	for _, line := range lines[1:] {
+		fmt.Fprintf(w, "  %s\n", usertext.Line(strings.TrimSpace(line)))
+	}
 }
 
 func printWarnings(datedLater string, others []string) {

@@ -3,6 +3,7 @@
 package command
 
 import (
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -37,5 +38,20 @@ func TestRestore_RefusesFlagsBeforeItReads(t *testing.T) {
 		if code != 2 || !strings.Contains(stderr.String(), says) {
 			t.Errorf("%q exits with %d: %s", args, code, &stderr)
 		}
+	}
+}
+
+func TestRestore_ListsEachHistoryOnALine(t *testing.T) {
+	dir := t.TempDir()
+	latest, drill := "cleat-0000000000000007-20260102T000000Z-r42.db", "cleat-0000000000000008-20260101T000000Z-r1000000000.db"
+	for _, name := range []string{latest, drill} {
+		if err := os.WriteFile(filepath.Join(dir, name), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var stderr strings.Builder
+	code := Build{}.Main([]string{"cleatd", "restore", "--data-dir", filepath.Join(t.TempDir(), "data"), dir}, &stderr)
+	if lines := strings.Split(stderr.String(), "\n"); code != 2 || len(lines) != 4 || !strings.HasPrefix(lines[1], "  "+latest) || !strings.HasPrefix(lines[2], "  "+drill) {
+		t.Errorf("it exits with %d: %s", code, &stderr)
 	}
 }
