@@ -174,6 +174,22 @@ func TestContinuous_ReportsAGap(t *testing.T) {
 	m.awaitGap(1, "were missing")
 }
 
+func TestContinuous_ReportsAChainThatVanishedDuringAStop(t *testing.T) {
+	o := usedOptions(t)
+	continuously(&o, filepath.Join(t.TempDir(), "backups"))
+	m := startMember(t, o)
+	m.awaitArchived()
+	testprocess.Eventually(t, "the ledger names the target", func() error {
+		key := fmt.Appendf(nil, "target/%x/%x", m.member().view.ClusterID, m.member().view.Self)
+		if target, err := m.member().machine.LedgerGet(time.Time{}, "backup", key); target == nil {
+			return fmt.Errorf("it has none: %v", err)
+		}
+		return nil
+	})
+	must(t, m.shutdown(), os.RemoveAll(o.Config.ContinuousBackupTo))
+	startMember(t, o).awaitGap(1, "were missing")
+}
+
 func TestContinuous_FindsItsChainOnADiskThatIsMountedLate(t *testing.T) {
 	o, disk := withShortLog(testOptions(t, shortDir(t))), t.TempDir()
 	mount, away := filepath.Join(disk, "mount"), filepath.Join(disk, "away")

@@ -58,7 +58,8 @@ func (a *archiver) look(ctx context.Context) (err error) {
 	}
 	if a.chain.Newest() != nil {
 		a.lost = ""
-	} else if a.newest != nil {
+		a.noteTarget(ctx)
+	} else if a.newest != nil || a.lost == "" && a.hadChain() {
 		a.lost = fmt.Sprintf("the continuous backup has a gap, because the objects of %v were missing: "+
 			"check that their disk is mounted, and that nothing else deletes them", a.chain.ID)
 	}
@@ -162,11 +163,36 @@ func (a *archiver) relate(ctx context.Context, o *chain.Object) (relation, error
 	return foreign, nil
 }
 
-const saltBucket, saltKey = "backup", "salt"
+// targetKey names the last target in which this member has found a restorable chain. It is in
+// the ledger, because the chain may vanish while the member is stopped. Each member has its own,
+// since one path may be another disk on each machine.
+func (a *archiver) targetKey() []byte { return fmt.Appendf(nil, "target/%x/%x", a.ClusterID, a.Self) }
+
+func (a *archiver) hadChain() bool {
+	target, _ := a.Machine.LedgerGet(time.Time{}, ledgerBucket, a.targetKey()) // the store reports its own failure
+	return string(target) == a.target()
+}
+
+// target includes the server, which a bucket's URL does not name.
+func (a *archiver) target() string {
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(a.config.ContinuousBackupTo+" "+a.config.BackupS3Endpoint)))
+}
+
+func (a *archiver) noteTarget(ctx context.Context) {
+	if a.stopping || a.hadChain() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	defer cancel()
+	note := state.Op{Bucket: ledgerBucket, Key: a.targetKey(), Value: []byte(a.target())}
+	_, _ = a.Node.Propose(ctx, state.LedgerCommand(time.Time{}, []state.Op{note})) // the next look tries again
+}
+
+const ledgerBucket, saltKey = "backup", "salt"
 
 // loadSalt creates the salt if the cluster has none.
 func (a *archiver) loadSalt(ctx context.Context) (err error) {
-	if a.salt, err = a.Machine.LedgerGet(time.Time{}, saltBucket, []byte(saltKey)); a.salt != nil || err != nil {
+	if a.salt, err = a.Machine.LedgerGet(time.Time{}, ledgerBucket, []byte(saltKey)); a.salt != nil || err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
@@ -174,11 +200,11 @@ func (a *archiver) loadSalt(ctx context.Context) (err error) {
 	if a.Await(ctx, a.Machine.HasDigest) != nil {
 		return errors.New("a member is too old for continuous backups: upgrade all of them")
 	}
-	create := state.Op{Bucket: saltBucket, Key: []byte(saltKey), Value: []byte(rand.Text()), If: state.Absent}
+	create := state.Op{Bucket: ledgerBucket, Key: []byte(saltKey), Value: []byte(rand.Text()), If: state.Absent}
 	if _, err := cluster.Committed(a.Node.Propose(ctx, state.LedgerCommand(time.Time{}, []state.Op{create}))); err != nil {
 		return errNoQuorum
 	}
-	a.salt, err = a.Machine.LedgerGet(time.Time{}, saltBucket, []byte(saltKey))
+	a.salt, err = a.Machine.LedgerGet(time.Time{}, ledgerBucket, []byte(saltKey))
 	return err
 }
 
