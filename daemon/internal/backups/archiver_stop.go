@@ -14,14 +14,18 @@ import (
 // it has applied, whoever leads and with or without a quorum. So each write is saved at the latest
 // by the member that acknowledged it, in whatever order the members stop.
 
-// StopTimeout is how long the continuous backup may delay a stop.
-const StopTimeout = 10 * time.Second
+const (
+	lastStepTimeout = 10 * time.Second
+	// StopTimeout is how long the continuous backup may delay a stop. It includes the time to
+	// abandon operations on a directory that hangs.
+	StopTimeout = lastStepTimeout + 3*time.Second
+)
 
 var errChainAhead = errors.New("another member has saved more than this one has applied")
 
 // stop saves what the chain lacks, or logs that it cannot. The next start continues the chain.
 func (a *archiver) stop(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, StopTimeout)
+	ctx, cancel := context.WithTimeout(ctx, lastStepTimeout)
 	defer cancel()
 	if !a.lacksChanges() || a.Node.Status().Replaying { // then it has acknowledged nothing
 		return
