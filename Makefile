@@ -127,8 +127,9 @@ faults: setup build faulty ## break members, disks, clocks and networks for long
 	@$(GO_TEST) -v ./test/faults -for 10m
 
 .PHONY: fleet
-fleet: setup build ## run SEQUENCES (300) of random operator and fleet events on real members
+fleet: setup build ## run SEQUENCES of random operator and fleet events (300) and of restores (100) on real members
 	@$(GO_TEST) ./test/fleet -run Fleet_ -seed 1 -sequences $(or $(SEQUENCES),300) -at-once 16
+	@$(GO_TEST) ./test/fleet -run Backups_ -seed 1 -sequences $(or $(SEQUENCES),100)
 
 # Without this, the simulator skips itself on a Go that its runtime patch does not fit.
 simulate reach mutants: export CLEAT_REQUIRE_SIMULATOR := 1

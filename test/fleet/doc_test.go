@@ -5,7 +5,14 @@
 // Package fleet runs random sequences of operator and fleet events on real cleatd
 // processes: reboots, restored disk images, lost volumes, clones, duplicate names,
 // removals, recoveries, restores and new addresses, with writes in between. Any
-// command may fail, and a cluster may lose its quorum. Four rules must hold.
+// command may fail, and a cluster may lose its quorum. Rules 1 to 4 must hold in
+// these sequences, which TestFleet runs.
+//
+// TestBackups runs sequences over one backup target: drills, restores, recoveries,
+// stops, outages of the target and changes of recipients, between writes, changes of
+// users and revocations. The test keeps its own record of what production has
+// acknowledged. After each event it reads the status, restores the latest state on a
+// copy of a member's disk, and starts the result. Rules 3 to 7 must hold.
 //
 // # Rule 1: cleat deletes no acknowledged write from its last disk
 //
@@ -48,6 +55,32 @@
 // A member that logs its removal was named in a member remove, was replaced by a new
 // machine with its name, or has asked for its repair.
 //
+// # Rule 5: a restore gives what status has promised
+//
+// The restored keys and users are a state that production has had. For the latest
+// state, it includes the revision that status has reported, each change older than the
+// reported exposure, and after a clean stop of all members, each change. For a time, a
+// revision or a snapshot, it is the state of that moment.
+//
+// On a data directory of the wanted cluster, the command needs no name of a history,
+// unless a drill has written to the target after that cluster. Otherwise it may refuse,
+// and must then list the chain of that cluster.
+//
+// Status promises nothing while a running member has a recipient whose identity nobody
+// has. Until the backup has caught up after that, the command may fail, and must then
+// name a revision that has the writes of the last promise. Status must report members
+// whose recipients differ.
+//
+// # Rule 6: no revision repeats
+//
+// A restore starts above each revision that production has returned, and stays far
+// below 14 digits. A named snapshot without --at is exempt.
+//
+// # Rule 7: a revoked certificate stays revoked
+//
+// It works on no member of production, and after no restore, if status has promised
+// that the target has the revocation or if the replaced data directory has it.
+//
 // # Running it
 //
 //	make build && go test -tags integration ./test/fleet -v -seed 1 -sequences 20
@@ -55,7 +88,7 @@
 // A failure prints the seed, the events with their outcomes and the end of each log,
 // and keeps the directories. The seed repeats the events, not the timing of the
 // processes. To shorten a sequence, edit the printed list and pass it to -events;
-// event_test.go describes each event.
+// event_test.go and backup_event_test.go describe each event.
 //
 // The network is never cut, and a kill loses no unsynced data. Packages faults and
 // simulation cover those.
@@ -72,7 +105,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 19, "seed of the first sequence; the others count up from it")
-	sequences = flag.Int("sequences", 6, "number of sequences")
+	sequences = flag.Int("sequences", 0, "number of sequences; 0: a few")
 	atOnce    = flag.Int("at-once", 6, "number of sequences that run at the same time")
 	script    = flag.String("events", "", "run these `events`, separated by commas, in place of random ones")
 	programs  = flag.String("programs", "", "`directory` with cleatd and cleatctl, in place of bin")

@@ -5,6 +5,7 @@
 package fleet
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/base64"
 	"fmt"
@@ -21,10 +22,13 @@ import (
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
-func TestFleet_KeepsItsWritesAndReportsASecondCluster(t *testing.T) {
+func TestFleet_KeepsItsWritesAndReportsASecondCluster(t *testing.T) { runSequences(t, 6, draw, run) }
+
+// runSequences runs the sequences that the flags select, or else a few.
+func runSequences(t *testing.T, few int, draw func(seed uint64) []string, run func(t *testing.T, seed uint64, events []string)) {
 	slots := make(chan struct{}, *atOnce) // t.Parallel allows one per core, but sequences mostly wait
 	var running sync.WaitGroup
-	for i := range uint64(*sequences) {
+	for i := range uint64(cmp.Or(*sequences, few)) {
 		seed := *firstSeed + i
 		events := draw(seed)
 		if *script != "" {
@@ -45,12 +49,13 @@ func run(t *testing.T, seed uint64, events []string) {
 	for _, event := range events {
 		do, err := parse(event)
 		f.must(err)
-		f.journal = append(f.journal, time.Now().Format("15:04:05.000 ")+event)
+		f.begin(event)
 		if err := do(f); err != nil {
 			f.note("%v", err)
 		}
 	}
 	f.checkWrites()
+	t.Logf("%d events; of %d writes, %d were acknowledged and %d are protected", len(events), f.writes, f.acknowledged, len(f.protected))
 }
 
 // founders are the machines that form the first cluster, and the only member names.
@@ -133,7 +138,6 @@ func (f *fleet) close(seed uint64, events []string) {
 		f.t.Logf("events:\n%s", strings.Join(f.journal, "\n"))
 	}
 	if !f.t.Failed() {
-		f.t.Logf("%d events; of %d writes, %d were acknowledged and %d are protected", len(events), f.writes, f.acknowledged, len(f.protected))
 		f.must(os.RemoveAll(f.dir))
 		return
 	}
@@ -141,7 +145,13 @@ func (f *fleet) close(seed uint64, events []string) {
 		lines := strings.Split(strings.TrimSpace(m.log()), "\n")
 		f.t.Logf("the log of machine %s ends:\n%s", m.label, strings.Join(lines[max(0, len(lines)-8):], "\n"))
 	}
-	f.t.Logf("the files are in %s; repeat with -sequences 1 and -seed %d or -events '%s'", f.dir, seed, strings.Join(events, ", "))
+	test, _, _ := strings.Cut(f.t.Name(), "_")
+	f.t.Logf("the files are in %s; repeat with -run %s -sequences 1 and -seed %d or -events '%s'", f.dir, test, seed, strings.Join(events, ", "))
+}
+
+// begin adds an event to the journal.
+func (f *fleet) begin(event string) {
+	f.journal = append(f.journal, time.Now().Format("15:04:05.000 ")+event)
 }
 
 // note adds an outcome to the current event.

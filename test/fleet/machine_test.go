@@ -5,6 +5,7 @@
 package fleet
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -36,6 +37,9 @@ type machine struct {
 	name  string // of its member
 	host  string // "": it has no network
 
+	settings        string // further lines of its settings file
+	electionTimeout string // "": a short one
+
 	process *exec.Cmd
 	exited  chan struct{} // closed when the process has exited
 	join    []string      // the setting when the process started
@@ -54,13 +58,13 @@ func (m *machine) writeSettings() string {
 	if m.host == "" {
 		text += "election-timeout = \"50ms\"\nlisten-client = \"127.0.0.1:0\"\nlisten-peer = \"127.0.0.1:0\"\nlisten-ca = \"127.0.0.1:0\"\n"
 	} else {
-		text += fmt.Sprintf("election-timeout = \"200ms\"\nadvertise = %q\nlisten-client = %q\nlisten-peer = %q\nlisten-ca = %q\non-removal = %q\n",
-			m.host, m.host+clientPort, m.host+peerPort, m.host+caPort, f.onRemoval)
+		text += fmt.Sprintf("election-timeout = %q\nadvertise = %q\nlisten-client = %q\nlisten-peer = %q\nlisten-ca = %q\non-removal = %q\n",
+			cmp.Or(m.electionTimeout, "200ms"), m.host, m.host+clientPort, m.host+peerPort, m.host+caPort, f.onRemoval)
 	}
 	if m.host != "" && len(f.join) > 0 {
 		text += fmt.Sprintf("cluster-token-file = %q\njoin = [\"%s\"]\n", f.path("token"), strings.Join(f.join, peerPort+`", "`)+peerPort)
 	}
-	f.must(os.WriteFile(m.path(".toml"), []byte(text), 0o600))
+	f.must(os.WriteFile(m.path(".toml"), []byte(text+m.settings), 0o600))
 	return m.path(".toml")
 }
 
