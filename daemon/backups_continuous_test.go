@@ -268,6 +268,26 @@ func TestContinuous_HasAllWritesAfterTheLeaderStopsFirst(t *testing.T) {
 	}
 }
 
+func TestContinuous_IsNotCutByTheStopOfAFollowerWithOtherRecipients(t *testing.T) {
+	shared, started := t.TempDir(), 0
+	var ids [3]*age.X25519Identity
+	members := startThreeWith(t, func(o *Options) {
+		ids[started], _ = age.GenerateX25519Identity() // crypto/rand does not fail
+		o.Config.ContinuousBackupTo, o.Config.ContinuousBackupEvery = shared, time.Hour
+		o.Config.BackupRecipients = []string{ids[started/2*2].Recipient().String()} // the third differs
+		started++
+	})
+	members[0].takeLeadership()
+	members[0].awaitWrite()
+	must(t, members[1].shutdown()) // it saves the first base, unless the leader has
+	members[2].awaitWrite()
+	acknowledged := members[2].member().store.Revision()
+	must(t, members[2].shutdown(), members[0].shutdown())
+	if ranges := verifiedRanges(t, shared, 1, ids[0]); ranges[len(ranges)-1].Last.Revision < acknowledged {
+		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
+	}
+}
+
 func TestContinuous_BeginsAtAStopOnlyIfTheClusterIsUsed(t *testing.T) {
 	o, to := testOptions(t, shortDir(t)), t.TempDir()
 	o.Config.ContinuousBackupTo, o.Config.ContinuousBackupEvery = to, time.Hour

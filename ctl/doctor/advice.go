@@ -49,6 +49,7 @@ func Advise(s *admin.StatusResponse, now time.Time) Findings {
 	}
 	f.backups(s)
 	f.backupRecipients(s)
+	f.backupTargets(s)
 	f.backupRetention(s)
 	f.foreignWriters(s)
 	f.refused(s)

@@ -80,6 +80,21 @@ func (f *Findings) backupRecipients(s *admin.StatusResponse) {
 	f.add(Warning, "backup", advice, "the members have different backup-recipients, so one identity may not restore all backups: %s", each)
 }
 
+// backupTargets compares continuous-backup-to. A clean stop leaves a write only in the target of
+// the member that acknowledged it.
+func (f *Findings) backupTargets(s *admin.StatusResponse) {
+	each := differences(s, func(own *admin.StatusResponse) string {
+		if b := own.GetBackups(); b != nil && b.GetContinuous() == nil {
+			return "none"
+		}
+		return own.GetBackups().GetContinuous().GetTo()
+	})
+	if each != "" {
+		f.add(Warning, "backup", "set the same continuous-backup-to on every member, and run systemctl reload cleatd there; a directory may be another disk on each",
+			"the members have different targets, so one may lack the last writes after a stop: %s", each)
+	}
+}
+
 // backupRetention compares the members that name the same target. The shortest retention
 // applies to all of them, and the interval is that of the member that happens to write.
 func (f *Findings) backupRetention(s *admin.StatusResponse) {

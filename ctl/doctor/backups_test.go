@@ -37,7 +37,9 @@ func TestAdvise_ReportsBackupSettingsThatDiffer(t *testing.T) {
 	minute := durationpb.New(time.Minute)
 	for want, change := range map[string]func(*admin.BackupSchedule){
 		"in plaintext by three: other members have backup-recipients": func(b *admin.BackupSchedule) { b.Recipients = "none" },
-		"in plaintext by three": func(b *admin.BackupSchedule) { b.Recipients, b.To, b.Continuous = "none", "/own", nil },
+		"in plaintext by three":                                                     func(b *admin.BackupSchedule) { b.Recipients, b.To = "none", "/own" },
+		"after a stop: /c on one, two; none on three":                               (*admin.BackupSchedule).Reset,
+		"after a stop: /c on one, two; /typo on three":                              func(b *admin.BackupSchedule) { b.Continuous.To = "/typo" },
 		"one identity may not restore all backups: aa on one, two; bb on three":     func(b *admin.BackupSchedule) { b.Recipients = "bb" },
 		"to /c differ in continuous-backup-keep: 1h0m0s on one, two; 1m0s on three": func(b *admin.BackupSchedule) { b.Continuous.Keep = minute },
 		"to /c differ in continuous-backup-every: 1m0s on three; 1s on one, two":    func(b *admin.BackupSchedule) { b.Continuous.Every = minute },
@@ -52,12 +54,10 @@ func TestAdvise_ReportsBackupSettingsThatDiffer(t *testing.T) {
 
 func TestAdvise_AcceptsSupportedBackupSetups(t *testing.T) {
 	for name, change := range map[string]func(*admin.BackupSchedule){
-		"equal settings":           func(*admin.BackupSchedule) {},
-		"a member without backups": (*admin.BackupSchedule).Reset,
-		"an older member":          func(b *admin.BackupSchedule) { b.Recipients, b.Keep, b.Continuous.Keep = "", "", nil },
-		"a target of its own": func(b *admin.BackupSchedule) {
-			b.To, b.Keep, b.Continuous.To, b.Continuous.Keep = "/own", "2 hourly", "/own", durationpb.New(time.Minute)
-		},
+		"equal settings":       func(*admin.BackupSchedule) {},
+		"a hidden target":      func(b *admin.BackupSchedule) { b.Continuous.To = "" },
+		"an older member":      func(b *admin.BackupSchedule) { b.Recipients, b.Keep, b.Continuous.Keep = "", "", nil },
+		"snapshots of its own": func(b *admin.BackupSchedule) { b.To, b.Keep = "/own", "2 hourly" },
 	} {
 		if got := adviseBackups(change); len(got) > 0 {
 			t.Errorf("%s: %q", name, got)

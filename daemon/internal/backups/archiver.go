@@ -39,13 +39,14 @@ type archiver struct {
 	restorable *chain.Object // the newest that this member's recipients can restore; may be nil
 	lost       string        // why newest is nil, unless this is the cluster's first base
 
-	stopping bool           // this is the last step
-	unused   bool           // see errUnused
-	looked   time.Time      // when the last step began
-	lacked   uint64         // the entry after the chain's end, if that step found it behind
-	written  chain.Position // the end of this member's last object
-	writes   bool           // the last step has found that it is this member's turn
-	failure  error          // of the last step
+	stopping  bool           // this is the last step
+	unused    bool           // see errUnused
+	looked    time.Time      // when the last step began
+	lacked    uint64         // the entry after the chain's end, if that step found it behind
+	written   chain.Position // the end of this member's last object
+	displaced time.Time      // when it last continued an object for other recipients
+	writes    bool           // the last step has found that it is this member's turn
+	failure   error          // of the last step
 
 	job        chan error    // the result of the base or the pruning that runs; nil: none does
 	base       *chain.Object // that is being written
@@ -58,6 +59,9 @@ type archiver struct {
 
 const (
 	relistInterval = time.Hour // also that of pruning
+	// displaceInterval is how often a follower takes over from other recipients. Each time costs
+	// a base, and another one if the leader takes the chain back.
+	displaceInterval = time.Hour
 	// backlogBytes is how much log is archived without waiting for the interval, or for a change.
 	backlogBytes = 32 << 20
 )
@@ -136,17 +140,33 @@ func (a *archiver) step(ctx context.Context) error {
 	if tip.To.Index < change {
 		a.lacked = tip.To.Index + 1
 	}
-	wroteLast := a.tip != nil && a.tip.To == a.written && a.tip.IsFor(a.keys.Fingerprint())
-	a.writes = a.leads() || wroteLast || a.stopping || a.continuous.renewBase.Load() || lacked == tip.To.Index+1
-	if !a.writes {
-		a.jobFailure = nil
+	displaces := !tip.IsFor(a.keys.Fingerprint())
+	stalled := lacked == tip.To.Index+1 && (!displaces || time.Since(a.displaced) > displaceInterval)
+	if a.stopping {
+		stalled = a.newest == nil
+	}
+	wroteLast := a.tip != nil && a.tip.To == a.written && !displaces
+	if a.writes = a.leads() || wroteLast || stalled || a.continuous.renewBase.Load(); !a.writes {
+		if a.jobFailure = nil; a.stopping {
+			return a.appendAtStop(ctx, change)
+		}
 		return nil
 	}
 	if tip.Encrypted && len(a.keys) == 0 {
 		a.writes = false
 		return fmt.Errorf("%v is encrypted, and this member has no backup-recipients: set them, or set continuous-backup-to to another place", a.chain.ID)
 	}
-	var err error
+	before := a.written
+	err := a.write(ctx)
+	if displaces && a.written != before {
+		a.displaced = time.Now()
+		a.noteTarget(ctx) // any change makes idle members look again
+	}
+	return err
+}
+
+// write archives the log, and starts the job that is due.
+func (a *archiver) write(ctx context.Context) (err error) {
 	if a.tip != nil && a.isBehind() {
 		err = a.writePieces(ctx)
 	}

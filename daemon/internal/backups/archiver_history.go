@@ -58,7 +58,9 @@ func (a *archiver) look(ctx context.Context) (err error) {
 	}
 	if a.chain.Newest() != nil {
 		a.lost = ""
-		a.noteTarget(ctx)
+		if !a.stopping && !a.hadChain() {
+			a.noteTarget(ctx)
+		}
 	} else if a.newest != nil || a.lost == "" && a.hadChain() {
 		a.lost = fmt.Sprintf("the continuous backup has a gap, because the objects of %v were missing: "+
 			"check that their disk is mounted, and that nothing else deletes them", a.chain.ID)
@@ -179,9 +181,6 @@ func (a *archiver) target() string {
 }
 
 func (a *archiver) noteTarget(ctx context.Context) {
-	if a.stopping || a.hadChain() {
-		return
-	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	note := state.Op{Bucket: ledgerBucket, Key: a.targetKey(), Value: []byte(a.target())}

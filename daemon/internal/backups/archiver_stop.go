@@ -12,7 +12,8 @@ import (
 // A clean stop of all members loses no acknowledged write. A member acknowledges a write only
 // after it has applied it. It stops serving before it stops its archiver, and then saves all that
 // it has applied, whoever leads and with or without a quorum. So each write is saved at the latest
-// by the member that acknowledged it, in whatever order the members stop.
+// by the member that acknowledged it, in whatever order the members stop, provided that they
+// have the same target and recipients. The status warns if they do not.
 
 const (
 	lastStepTimeout = 10 * time.Second
@@ -39,6 +40,21 @@ func (a *archiver) stop(ctx context.Context) {
 		a.log.Error("the continuous backup lacks the last changes, unless another member saves them: keep the data directory",
 			"to", a.config.ContinuousBackupTo, "revision", a.Store.Revision(), "cause", err)
 	}
+}
+
+// appendAtStop is the last step of a member whose turn it is not. It writes no base, and nothing
+// after an object for other recipients: either would cut the chain that its writer can still
+// continue, and the writer may be left without the quorum that a repair needs.
+func (a *archiver) appendAtStop(ctx context.Context, change uint64) error {
+	if a.tip != nil && a.tip.IsFor(a.keys.Fingerprint()) && a.isBehind() {
+		if err := a.writePieces(ctx); err != nil {
+			return err
+		}
+	}
+	if a.newest.To.Index < change {
+		return errors.New("this member cannot continue the chain: its log does not reach back, or its backup-recipients differ")
+	}
+	return nil
 }
 
 func (a *archiver) lacksChanges() bool {

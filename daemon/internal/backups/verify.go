@@ -112,6 +112,10 @@ func (v *verification) verifyChain(ctx context.Context, store objects.Store, id 
 		v.RenewBase()
 		return nil, fmt.Errorf("%w; this member now writes a new base, from which later moments can be restored", err)
 	}
+	if errors.Is(err, agefile.ErrIdentity) && v.result.IdentityProven && id == v.ChainStatus().Chain {
+		v.RenewBase() // the archiver cannot tell if an earlier version has written the piece
+		return nil, fmt.Errorf("%w; this member now writes a new base, from which later moments can be restored", err)
+	}
 	if c != nil && c.Newest() == nil && errors.As(err, new(*chain.BrokenError)) {
 		return nil, fmt.Errorf("%w; cleatctl status shows whether one is being written", err)
 	}
