@@ -45,7 +45,7 @@ func Detach[T any](ctx context.Context, dir string, operation func(Gate) (T, err
 	var result T
 	var err error
 	gate, done := Gate{ctx, make(chan struct{}, 1)}, make(chan struct{})
-	user, _ := unix.SetfsuidRetUid(-1) // only reads it
+	user := fileSystemUser()
 	go func() {
 		defer close(done)
 		accessAs(user)
@@ -71,6 +71,16 @@ func Detach[T any](ctx context.Context, dir string, operation func(Gate) (T, err
 		hanging.Add(-1)
 	}()
 	return none, fmt.Errorf("%s does not respond: %w", dir, context.Cause(ctx))
+}
+
+// fileSystemUser returns that of the calling thread. Only a process with two users changes it,
+// and the service's sandbox forbids even the question.
+func fileSystemUser() int {
+	if os.Getuid() == os.Geteuid() {
+		return os.Geteuid()
+	}
+	user, _ := unix.SetfsuidRetUid(-1) // only reads it
+	return user
 }
 
 // accessAs gives a goroutine the file system user of its caller's thread: a restore reads

@@ -39,6 +39,7 @@ func (d Directory) List(ctx context.Context, prefix, after string) ([]Info, erro
 			}
 			switch info, err := os.Stat(d.path(dir + e.Name())); {
 			case errors.Is(err, fs.ErrNotExist): // another member has deleted it
+			case err != nil && e.Type()&fs.ModeSymlink != 0: // to a place that this user may not read
 			case err != nil:
 				return nil, d.explain(err)
 			case info.IsDir():

@@ -153,3 +153,13 @@ func TestDirectory_FollowsALinkBeforeTwoDots(t *testing.T) {
 		t.Errorf("%v, %v", found, err)
 	}
 }
+
+func TestDirectory_ListsPastALinkThatCannotBeFollowed(t *testing.T) {
+	dir := t.TempDir()
+	if err := errors.Join(os.Symlink("loop", filepath.Join(dir, "loop")), os.WriteFile(filepath.Join(dir, "object"), nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if found, err := Directory(dir).List(t.Context(), "", ""); err != nil || len(found) != 1 || found[0].Name != "object" {
+		t.Errorf("%v, %v", found, err)
+	}
+}
