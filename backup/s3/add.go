@@ -39,6 +39,7 @@ func (l listing) incomplete(name string) bool { return l.has(name+mark) && !l.ha
 // Add implements objects.Target. It needs the memory of one part. The error includes
 // [archive.ErrUndeletable] if the remains of a failed upload must stay.
 func (t target) Add(ctx context.Context, d objects.Draft) (objects.Info, error) {
+	t.patient = true
 	l, err := t.list(ctx, d.Prefix, "")
 	if err != nil {
 		return objects.Info{}, err
@@ -117,7 +118,7 @@ func (t target) removeIncomplete(ctx context.Context, name string) error {
 		return err
 	}
 	b := t.bucket
-	aborting, w := newWatchdog(ctx)
+	aborting, w := newWatchdog(ctx, t.patient)
 	defer w.stop()
 	aborted := undeletable(b.client.RemoveIncompleteUpload(aborting, b.at.Bucket, b.at.key(name)))
 	if err := cmp.Or(t.Remove(ctx, name), aborted); err != nil {

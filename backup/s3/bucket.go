@@ -38,11 +38,11 @@ type Bucket struct {
 type snapshots = archive.MarkingStore
 
 // Objects returns the objects at the bucket's location, whichever cluster they belong to.
-func (b *Bucket) Objects() objects.Store { return target{b} }
+func (b *Bucket) Objects() objects.Store { return target{bucket: b} }
 
 // OpenFile fetches a file of any name as Open does.
 func (b *Bucket) OpenFile(ctx context.Context, name, dir string, pause func() error) (*os.File, error) {
-	return target{b}.Open(ctx, name, dir, pause)
+	return target{bucket: b}.Open(ctx, name, dir, pause)
 }
 
 // Size returns the size of a file.
@@ -52,7 +52,10 @@ func (b *Bucket) Size(ctx context.Context, name string) (int64, error) {
 }
 
 // target implements objects.Target.
-type target struct{ bucket *Bucket }
+type target struct {
+	bucket  *Bucket
+	patient bool // with a snapshot, whose next attempt is minutes away
+}
 
 // cleanupTimeout limits the requests that continue after their context is done.
 const cleanupTimeout = 10 * time.Second
@@ -71,7 +74,7 @@ func (t target) List(ctx context.Context, prefix, after string) (found []objects
 // list includes the incomplete objects.
 func (t target) list(ctx context.Context, prefix, after string) (listing, error) {
 	b, l := t.bucket, listing{}
-	ctx, w := newWatchdog(ctx)
+	ctx, w := newWatchdog(ctx, t.patient)
 	defer w.stop()
 	dir, _ := path.Split(prefix)
 	options := minio.ListObjectsOptions{Prefix: b.at.key(prefix)}
@@ -107,7 +110,7 @@ func (t target) Put(ctx context.Context, name string, content io.Reader, size in
 // put stores at most limit bytes, and returns their ETag.
 func (t target) put(ctx context.Context, name string, content io.Reader, limit int64) (etag string, err error) {
 	b := t.bucket
-	ctx, w := newWatchdog(ctx)
+	ctx, w := newWatchdog(ctx, t.patient)
 	defer w.stop()
 	options := b.uploadOptions(limit)
 	options.Progress = objects.ReaderFunc(func(sent []byte) (int, error) {
@@ -191,7 +194,7 @@ func (t target) abortAbandoned(ctx context.Context, dir string) {
 // Get implements objects.Store.
 func (t target) Get(ctx context.Context, name string, to io.Writer) error {
 	b := t.bucket
-	ctx, w := newWatchdog(ctx)
+	ctx, w := newWatchdog(ctx, t.patient)
 	defer w.stop()
 	err := b.read(ctx, b.at.key(name), objects.WriterFunc(w.exempt(to.Write)))
 	// The library also reports NoSuchKey for a 404 without S3's XML, as from a proxy.
@@ -203,6 +206,7 @@ func (t target) Get(ctx context.Context, name string, to io.Writer) error {
 
 // Open implements objects.Target.
 func (t target) Open(ctx context.Context, name, dir string, pause func() error) (*os.File, error) {
+	t.patient = true
 	to, err := durable.CreateUnlinked(dir)
 	if err != nil {
 		return nil, err
@@ -217,7 +221,7 @@ func (t target) Open(ctx context.Context, name, dir string, pause func() error) 
 // server refuses.
 func (t target) Remove(ctx context.Context, name string) error {
 	b := t.bucket
-	ctx, w := newWatchdog(ctx)
+	ctx, w := newWatchdog(ctx, t.patient)
 	defer w.stop()
 	err := b.client.RemoveObject(ctx, b.at.Bucket, b.at.key(name), minio.RemoveObjectOptions{})
 	if minio.ToErrorResponse(err).Code == minio.NoSuchKey { // from Google

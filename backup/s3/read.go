@@ -77,9 +77,14 @@ type watchdog struct {
 	bytes  atomic.Int64
 }
 
-func newWatchdog(ctx context.Context) (context.Context, *watchdog) {
+// newWatchdog treats even a small transfer as costly if it is patient.
+func newWatchdog(ctx context.Context, patient bool) (context.Context, *watchdog) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	return ctx, &watchdog{timer: time.AfterFunc(smallStallTimeout, func() { cancel(errStalled) }), cancel: cancel}
+	w := &watchdog{timer: time.AfterFunc(smallStallTimeout, func() { cancel(errStalled) }), cancel: cancel}
+	if patient {
+		w.progress(smallTransfer)
+	}
+	return ctx, w
 }
 
 func (w *watchdog) progress(bytes int) {

@@ -12,7 +12,7 @@ import (
 
 func TestWatchdog_WaitsWhileThereIsProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, w := newWatchdog(t.Context())
+		ctx, w := newWatchdog(t.Context(), false)
 		defer w.stop()
 		for range 3 {
 			w.progress(smallTransfer)
@@ -27,7 +27,7 @@ func TestWatchdog_WaitsWhileThereIsProgress(t *testing.T) {
 func TestWatchdog_CountsOnlyTheServersTime(t *testing.T) {
 	for size, timeout := range map[int]time.Duration{1: smallStallTimeout, smallTransfer: stallTimeout} {
 		synctest.Test(t, func(t *testing.T) {
-			ctx, w := newWatchdog(t.Context())
+			ctx, w := newWatchdog(t.Context(), false)
 			defer w.stop()
 			_, _ = w.exempt(func([]byte) (int, error) { time.Sleep(time.Hour); return size, nil })(nil) // never fails
 			began := time.Now()
@@ -37,4 +37,15 @@ func TestWatchdog_CountsOnlyTheServersTime(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestWatchdog_IsPatientWithASmallSnapshot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, w := newWatchdog(t.Context(), true)
+		defer w.stop()
+		w.progress(1)
+		if time.Sleep(stallTimeout - time.Second); ctx.Err() != nil {
+			t.Error(context.Cause(ctx))
+		}
+	})
 }

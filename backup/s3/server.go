@@ -71,7 +71,7 @@ func New(s Server, at Location, cluster uint64) (*Bucket, error) {
 	}
 	keys := credentials.NewStaticV4(s.Keys.id, s.Keys.secret, s.Keys.token)
 	b := &Bucket{at: at}
-	b.snapshots = archive.NewStore(target{b}, cluster)
+	b.snapshots = archive.NewStore(target{bucket: b}, cluster)
 	if !static {
 		provider, err := newTemporaryKeys(s, endpoint, transport)
 		if err != nil {
