@@ -120,7 +120,7 @@ func (p *probe) check(ctx context.Context, path []*Object, at Moment) error {
 	if i := slices.IndexFunc(path, at.within); i >= 0 {
 		end = path[i]
 		for _, o := range path[i:] { // a later base may have the same revision
-			if o.Base && at.reaches(o) {
+			if o.Base && at.reaches(o) && p.refusal(ctx, o) == nil {
 				end = o
 			}
 		}

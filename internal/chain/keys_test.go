@@ -86,6 +86,19 @@ func TestKeys_ABaseForOtherRecipientsIsPassedOver(t *testing.T) {
 	s.wantReplay(Moment{}, 3, ours)
 }
 
+func TestKeys_TheNamedRevisionCanBeRestored(t *testing.T) {
+	s := newSource(t)
+	ours := s.encrypt()
+	s.base()
+	s.piece(1)
+	s.encrypt()
+	s.piece(0) // it makes no revision
+	s.base()
+	_, err := s.replay(Moment{}, ours)
+	s.wantRefusal(err, 2)
+	s.wantReplay(Moment{Revision: 2}, 2, ours)
+}
+
 func TestKeys_ARefusalNamesALaterMomentIfThereIsNoEarlierOne(t *testing.T) {
 	s := newSource(t)
 	s.encrypt()
