@@ -10,10 +10,12 @@
 package guarded
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -216,6 +218,9 @@ func refused(err error) bool {
 func describe(step []Write) string {
 	if len(step) == 1 {
 		return fmt.Sprintf("%q", step[0].Key)
+	}
+	if !slices.IsSortedFunc(step, func(a, b Write) int { return cmp.Compare(a.Key, b.Key) }) { // they are no range
+		return fmt.Sprintf("%d keys, beginning with %q", len(step), step[0].Key)
 	}
 	return fmt.Sprintf("%d keys from %q to %q", len(step), step[0].Key, step[len(step)-1].Key)
 }

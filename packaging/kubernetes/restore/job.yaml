@@ -5,7 +5,7 @@
 # volumes with which your members reach their backups.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 3374590e14a9b19f1732b6509c3f04ecd013eebba6e8a6a8fba6c9b672c8abe4
+# 1db9847a12e5f48fe6ff2c8e090408f726314239ed577e03a61528dc4cc082fa
 
 ---
 # Source: cleat/templates/restore.yaml

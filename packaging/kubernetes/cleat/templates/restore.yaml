@@ -38,7 +38,7 @@ checks that use lookup see nothing if the chart is rendered without the API serv
 {{- end }}
 {{- end }}
 {{- if and (has $first $old) (without $old $first) }}
-{{- fail (printf "%s is restored, but other volumes would start the old cluster beside it: run %s delete pvc %s" $first $kubectl (without $old $first | join " ")) }}
+{{- fail (printf "%s is restored, but other volumes would start the old cluster beside it: run %s delete pvc %s; or to go back to the old cluster, if those are a majority of it, delete only %s" $first $kubectl (without $old $first | join " ") $first) }}
 {{- end }}
 {{- end }}
 {{- end }}
