@@ -255,9 +255,22 @@ func TestContinuous_WritesABaseAfterAPieceForOtherRecipients(t *testing.T) {
 	}
 }
 
+// startThreeThatSaveAtStops returns a cluster with a chain, and an interval that never ends.
+func startThreeThatSaveAtStops(t *testing.T, shared string, change func(*Options)) []*testMember {
+	return startThreeWith(t, func(o *Options) {
+		change(o)
+		if continuously(o, shared); o.Config.Name == "one" {
+			founder := startMember(t, *o)
+			founder.awaitArchived()
+			must(t, founder.shutdown())
+		}
+		o.Config.ContinuousBackupEvery = time.Hour
+	})
+}
+
 func TestContinuous_HasAllWritesAfterTheLeaderStopsFirst(t *testing.T) {
 	shared := t.TempDir()
-	members := startThreeWith(t, func(o *Options) { o.Config.ContinuousBackupTo, o.Config.ContinuousBackupEvery = shared, time.Hour })
+	members := startThreeThatSaveAtStops(t, shared, func(*Options) {})
 	members[0].takeLeadership()
 	must(t, members[0].shutdown())
 	members[2].awaitWrite()
@@ -271,17 +284,15 @@ func TestContinuous_HasAllWritesAfterTheLeaderStopsFirst(t *testing.T) {
 func TestContinuous_IsNotCutByTheStopOfAFollowerWithOtherRecipients(t *testing.T) {
 	shared, started := t.TempDir(), 0
 	var ids [3]*age.X25519Identity
-	members := startThreeWith(t, func(o *Options) {
+	members := startThreeThatSaveAtStops(t, shared, func(o *Options) {
 		ids[started], _ = age.GenerateX25519Identity() // crypto/rand does not fail
-		o.Config.ContinuousBackupTo, o.Config.ContinuousBackupEvery = shared, time.Hour
 		o.Config.BackupRecipients = []string{ids[started/2*2].Recipient().String()} // the third differs
 		started++
 	})
 	members[0].takeLeadership()
+	must(t, members[1].shutdown())
 	members[0].awaitWrite()
-	must(t, members[1].shutdown()) // it saves the first base, unless the leader has
-	members[2].awaitWrite()
-	acknowledged := members[2].member().store.Revision()
+	acknowledged := members[0].member().store.Revision()
 	must(t, members[2].shutdown(), members[0].shutdown())
 	if ranges := verifiedRanges(t, shared, 1, ids[0]); ranges[len(ranges)-1].Last.Revision < acknowledged {
 		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
