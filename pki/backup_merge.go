@@ -22,6 +22,8 @@ import (
 //   - the certificate, which names the holder and the issuer, and may be newer than the backup;
 //   - the number of the issuer's CRL, because a verifier keeps the list with the highest one.
 //
+// The other certificates are added, too: they work, and are revoked by the names in their records.
+//
 // Tokens need nothing, since none is restored. Nor do removed members: a member's certificate
 // names its cluster, and the restored one has a new ID.
 
@@ -44,7 +46,8 @@ func (b *Backup) RotatedSince(older *Backup) bool {
 	return err == nil && olderErr == nil && b.SameCA(older) && now.Version > then.Version && (dropped || !bytes.Equal(now.Intermediate, then.Intermediate))
 }
 
-// Lacks reports whether an item of another ledger belongs to a revocation that b does not have.
+// Lacks reports whether an item of another ledger belongs to a revocation or a certificate
+// that b does not have.
 // All items of that ledger must have been given to other.Scan. If the CAs differ, only the
 // revocations of outside certificates count.
 func (b *Backup) Lacks(other *Backup, bucket string, key, value []byte) bool {
@@ -52,12 +55,11 @@ func (b *Backup) Lacks(other *Backup, bucket string, key, value []byte) bool {
 		return !b.outside[string(key)]
 	}
 	own, has := b.revoked[string(key)]
-	_, revoked := other.revoked[string(key)]
 	switch bucket {
 	case stepdb.RevokedBucket: // a record without an expiry covers all certificates with the number
 		return b.SameCA(other) && (!has || !own.IsZero() && other.revoked[string(key)].IsZero())
 	case stepdb.CertificatesBucket, stepdb.DataBucket:
-		return revoked && !b.issued[string(key)] && b.SameCA(other)
+		return !b.issued[string(key)] && b.SameCA(other)
 	case revocation.CRLBucket:
 		number := b.crls[string(key)]
 		if number == nil {

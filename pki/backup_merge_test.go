@@ -26,7 +26,7 @@ func scanLedger(c Config) (b *Backup, items []Op) {
 	return b, items
 }
 
-func TestBackup_LacksAllThatARevocationConsistsOf(t *testing.T) {
+func TestBackup_LacksRevocationsAndCertificates(t *testing.T) {
 	c, foreign := testConfig(t), testConfig(t)
 	a := open(t, c)
 	open(t, foreign)
@@ -50,7 +50,7 @@ func TestBackup_LacksAllThatARevocationConsistsOf(t *testing.T) {
 			t.Errorf("another CA or the same ledger lacks %s %s", i.Bucket, i.Key)
 		}
 	}
-	want := []string{revocation.CRLBucket, stepdb.RevokedBucket, stepdb.CertificatesBucket, stepdb.DataBucket}
+	want := []string{revocation.CRLBucket, stepdb.RevokedBucket, stepdb.CertificatesBucket, stepdb.CertificatesBucket, stepdb.DataBucket, stepdb.DataBucket}
 	if slices.Sort(lacking); !slices.Equal(lacking, want) {
 		t.Errorf("the older ledger lacks %q, want %q", lacking, want)
 	}

@@ -39,6 +39,40 @@ func (h history) first() Moment {
 	return first
 }
 
+// A cluster that was restored or recovered from another one is its successor if that one had
+// ended when it began. Otherwise it ran beside it, as a drill does. Nothing else tells the two
+// apart, and a wrong guess loses writes or certificates. So only a successor stands in for its
+// ancestor, whether for the keys ([place.rivals]) or for the CA ([place.successors]).
+//
+// Times are in whole seconds, and a restore may take less than one.
+func succeeds(began, ended time.Time) bool { return ended.Sub(began) < time.Second }
+
+// ended returns the last time at which the cluster of a history is known to have run.
+func (p *place) ended(h history) time.Time {
+	if h.cluster == p.Member.Cluster {
+		return later(h.last(), p.Member.active)
+	}
+	return h.last()
+}
+
+// began returns a time by which the cluster of a history existed.
+func (p *place) began(h history) time.Time {
+	if m := p.Member; h.cluster == m.Cluster && !m.began.IsZero() && m.began.Before(h.first().Time) {
+		return m.began
+	}
+	return h.first().Time
+}
+
+// historyOf returns the history that has a backup, which may be all that is known of it.
+func (p *place) historyOf(c *candidate) history {
+	for _, h := range p.histories() {
+		if h.cluster == c.cluster {
+			return h
+		}
+	}
+	return history{c.cluster, []*candidate{c}}
+}
+
 // histories returns those of the place, the one with the latest backup first.
 func (p *place) histories() (all []history) {
 	for _, c := range p.all {
@@ -89,15 +123,12 @@ func (p *place) chooseHistory(ctx context.Context) (_ []*candidate, why string) 
 	for i+1 < len(line) && p.precedes(line[i], line[i+1]) {
 		i++
 	}
-	if p.Member.Running {
-		return line[i].backups, ""
-	}
 	var others []string
 	for _, h := range all {
 		if why := p.rivals(ctx, h, line, line[i]); why != "" {
 			return p.all, fmt.Sprintf("cluster %016x %s", h.cluster, why)
 		}
-		if !p.Member.continues(h.cluster) {
+		if !p.Member.continues(h.cluster) && !p.Member.Running {
 			others = append(others, fmt.Sprintf("%s (up to %s)", h.newest().name, h.newest().end))
 		}
 	}
@@ -129,40 +160,80 @@ const (
 	// maxOverlap is how long a drill may outlast the member's cluster. After that it may be
 	// the successor of a cluster that was not stopped in time.
 	maxOverlap = time.Hour
-	// forgotten is how long after its last backup an unrelated cluster no longer matters.
+	// forgotten is how long a cluster must outlast another one to be taken for production anyway.
 	forgotten = 7 * 24 * time.Hour
 )
 
 // rivals returns why h may have the writes that matter, although the member has another history.
-//
-// A drill and a successor both descend from the member's cluster, and both have higher revisions.
-// They differ in that a drill begins while the cluster is still committing entries. Times are in
-// whole seconds, so a tie counts as a reason. With wrong clocks, the caller's warning remains.
+// With wrong clocks, the caller's warning remains.
 func (p *place) rivals(ctx context.Context, h history, line []history, chosen history) string {
-	m, active := p.Member, line[0].last()
-	if line[0].cluster == m.Cluster {
-		active = later(active, m.active)
-	}
+	m, own := p.Member, line[0]
+	active := p.ended(own)
+	recent := active.Sub(h.last()) <= forgotten
 	switch {
-	case h.cluster == chosen.cluster || h.cluster == line[0].cluster:
+	case h.cluster == chosen.cluster || h.cluster == own.cluster:
+		return ""
+	case !m.continues(h.cluster) && p.isCloser(h, chosen):
+		return "is closer to that moment than this member's"
+	case m.Running:
 		return ""
 	case m.continues(h.cluster):
-		if h.last().After(active) && chosen.cluster == line[0].cluster {
-			return "has outlasted this member's, which was restored or recovered from it and may have been a drill"
+		if chosen.cluster == own.cluster && recent && !succeeds(p.began(own), h.last()) {
+			return "ran beside this member's, which was restored or recovered from it and may have been a drill"
 		}
 		return ""
+	case recent && !h.first().Time.After(line[len(line)-1].first().Time) && p.isUnrelated(ctx, h):
+		// A member that has lost its disk founds an empty cluster, to which clients may then write.
+		return "is older than this member's, which does not continue it"
 	case p.At != Moment{} && !before(chosen.newest().end, p.At):
 		return ""
-	case m.Superseded, !h.first().Time.Before(active), h.last().Sub(active) > maxOverlap:
+	case m.Superseded, succeeds(h.first().Time, active), h.last().Sub(active) > maxOverlap:
 		return "may have replaced this member's, and have later writes"
-	case h.first().Time.After(line[len(line)-1].first().Time), active.Sub(h.last()) > forgotten:
-		return ""
-	}
-	// A member that has lost its disk founds an empty cluster, to which clients may then write.
-	if l := p.ledgerOf(ctx, h.newest()); l.items != nil && !related(h.cluster, l.items.Ancestors(), m.Cluster, m.Ancestors) {
-		return "is older than this member's, which does not continue it"
 	}
 	return ""
+}
+
+// isCloser reports whether the chosen history lacks the requested moment, and h has it or has
+// writes between the chosen one's end and it.
+func (p *place) isCloser(h, chosen history) bool {
+	if at := p.At.Revision; at != 0 {
+		has := func(h history) bool { return h.first().Revision <= at && at <= h.newest().end.Revision }
+		return has(h) && !has(chosen)
+	}
+	at, end := p.At.Time, p.ended(chosen)
+	if at.IsZero() || at.Before(h.first().Time) {
+		return false
+	}
+	if at.Before(chosen.first().Time) {
+		return !at.After(h.last())
+	}
+	stillRuns := p.Member.Running && chosen.cluster == p.Member.Cluster // an idle cluster saves nothing
+	return !stillRuns && at.After(end) && h.last().After(end)
+}
+
+func (p *place) isUnrelated(ctx context.Context, h history) bool {
+	l := p.ledgerOf(ctx, h.newest())
+	return l.items != nil && !related(h.cluster, l.items.Ancestors(), p.Member.Cluster, p.Member.Ancestors)
+}
+
+// successors returns the histories that followed the backup's one after the other, and when the
+// last one ended. Of those that ran beside each other, it prefers the member's and its ancestors.
+func (p *place) successors(ctx context.Context, c *candidate, ancestors state.Lineage) (next []history, end time.Time) {
+	line, others := p.line(ctx), p.histories()
+	slices.Reverse(line)
+	slices.SortStableFunc(others, func(a, b history) int { return a.first().Time.Compare(b.first().Time) })
+	end = p.ended(p.historyOf(c))
+	seen := map[uint64]bool{c.cluster: true}
+	for _, h := range slices.Concat(line, others) {
+		if seen[h.cluster] || !succeeds(p.began(h), end) || isMixed(h.backups) {
+			continue
+		}
+		seen[h.cluster] = true
+		if related(h.cluster, p.newestOf(ctx, h.backups).items.Ancestors(), c.cluster, ancestors) {
+			next, end = append(next, h), p.ended(h)
+		}
+	}
+	return next, end
 }
 
 // refuseMixture refuses to choose between clusters, and between the histories of a cluster

@@ -45,39 +45,67 @@ func TestChoose_History(t *testing.T) {
 	production := span{1, 10, 0, 100, nil}
 	drill, longDrill := span{2, 2e9, 50, 110, of1}, span{2, 2e9, 50, 300, of1}
 	successor, foreign := span{3, 3e9, 120, 200, of1}, span{4, 5, 20, 100, nil}
+	siblings := []span{production, successor, {6, 4e9, 210, 220, of1}}
 	for name, c := range map[string]struct {
 		member Member
 		at     Moment
 		spans  []span
 		want   uint64 // zero: it refuses
 	}{
-		"no member":                          {Member{}, Moment{}, []span{production, drill}, 0},
-		"an unknown cluster":                 {Member{Cluster: 9}, Moment{}, []span{production, drill}, 0},
-		"a drill that outlasts production":   {Member{Cluster: 1}, Moment{}, []span{production, drill}, 1},
-		"one that outlasts it by hours":      {Member{Cluster: 1}, Moment{}, []span{production, longDrill}, 0},
-		"a drill while production was idle":  {Member{Cluster: 1, active: minute(190)}, Moment{}, []span{production, successor}, 1},
-		"a foreign writer":                   {Member{Cluster: 1}, Moment{}, []span{production, foreign}, 1},
-		"a member from before a restore":     {Member{Cluster: 1}, Moment{}, []span{production, successor}, 0},
-		"a superseded member":                {Member{Cluster: 1, Superseded: true}, Moment{}, []span{production, drill}, 0},
-		"an old member, and its own moment":  {Member{Cluster: 1}, Moment{Revision: 12}, []span{production, successor}, 1},
-		"an old member, and a later moment":  {Member{Cluster: 1}, Moment{Time: minute(150)}, []span{production, successor}, 0},
-		"undo, whatever else there is":       {Member{Cluster: 1, Running: true}, Moment{}, []span{production, longDrill, successor}, 1},
-		"a restored member":                  {Member{Cluster: 3}, Moment{}, []span{production, drill, successor}, 3},
-		"one that has saved no backup":       {Member{Cluster: 9, Ancestors: of1}, Moment{}, []span{production, drill}, 1},
-		"its parent, not its grandparent":    {Member{Cluster: 9, Ancestors: state.Lineage{1: 15, 3: 3e9}}, Moment{}, []span{production, successor}, 3},
-		"a drill without backups, outdated":  {Member{Cluster: 9, Ancestors: of1, active: minute(300)}, Moment{}, []span{production, successor}, 0},
-		"the directory of an earlier drill":  {Member{Cluster: 2}, Moment{}, []span{production, {2, 2e9, 50, 60, of1}}, 0},
-		"a cluster founded on a lost disk":   {Member{Cluster: 5}, Moment{}, []span{production, {5, 2, 110, 120, nil}}, 0},
-		"a revision before the restore":      {Member{Cluster: 3}, Moment{Revision: 12}, []span{production, successor}, 1},
-		"a revision that the restore undid":  {Member{Cluster: 3}, Moment{Revision: 18}, []span{production, successor}, 1},
-		"a time before the restore":          {Member{Cluster: 3, Running: true}, Moment{Time: minute(90)}, []span{production, successor}, 1},
-		"a time whose backups were deleted":  {Member{Cluster: 3}, Moment{Time: minute(110)}, []span{production, successor}, 3},
-		"a revision that both clusters have": {Member{Cluster: 3}, Moment{Revision: 18}, []span{production, {3, 30, 120, 200, of1}}, 3},
+		"no member":                           {Member{}, Moment{}, []span{production, drill}, 0},
+		"an unknown cluster":                  {Member{Cluster: 9}, Moment{}, []span{production, drill}, 0},
+		"a drill that outlasts production":    {Member{Cluster: 1}, Moment{}, []span{production, drill}, 1},
+		"one that outlasts it by hours":       {Member{Cluster: 1}, Moment{}, []span{production, longDrill}, 0},
+		"a drill while production was idle":   {Member{Cluster: 1, active: minute(190)}, Moment{}, []span{production, successor}, 1},
+		"a foreign writer":                    {Member{Cluster: 1}, Moment{}, []span{production, foreign}, 1},
+		"a member from before a restore":      {Member{Cluster: 1}, Moment{}, []span{production, successor}, 0},
+		"a superseded member":                 {Member{Cluster: 1, Superseded: true}, Moment{}, []span{production, drill}, 0},
+		"an old member, and its own moment":   {Member{Cluster: 1}, Moment{Revision: 12}, []span{production, successor}, 1},
+		"an old member, and a later moment":   {Member{Cluster: 1}, Moment{Time: minute(150)}, []span{production, successor}, 0},
+		"undo, whatever else there is":        {Member{Cluster: 1, Running: true}, Moment{}, []span{production, longDrill, successor}, 1},
+		"a restored member":                   {Member{Cluster: 3}, Moment{}, []span{production, drill, successor}, 3},
+		"one that has saved no backup":        {Member{Cluster: 9, Ancestors: of1}, Moment{}, []span{production, drill}, 1},
+		"its parent, not its grandparent":     {Member{Cluster: 9, Ancestors: state.Lineage{1: 15, 3: 3e9}}, Moment{}, []span{production, successor}, 3},
+		"a drill without backups, outdated":   {Member{Cluster: 9, Ancestors: of1, active: minute(300)}, Moment{}, []span{production, successor}, 0},
+		"the directory of an earlier drill":   {Member{Cluster: 2}, Moment{}, []span{production, {2, 2e9, 50, 60, of1}}, 0},
+		"a cluster founded on a lost disk":    {Member{Cluster: 5}, Moment{}, []span{production, {5, 2, 110, 120, nil}}, 0},
+		"a drill that outlived production":    {Member{Cluster: 2}, Moment{}, []span{production, drill}, 0},
+		"the same, and a time that both have": {Member{Cluster: 2}, Moment{Time: minute(70)}, []span{production, drill}, 0},
+		"a drill that saved its backups late": {Member{Cluster: 3, began: minute(90)}, Moment{}, []span{production, successor}, 0},
+		"an overlap of weeks ago":             {Member{Cluster: 2}, Moment{}, []span{production, {2, 2e9, 50, 20000, of1}}, 2},
+		"a restore within a second":           {Member{Cluster: 3}, Moment{}, []span{production, {3, 3e9, 100, 200, of1}}, 3},
+		"a time in a sibling":                 {Member{Cluster: 6}, Moment{Time: minute(150)}, siblings, 0},
+		"a time after its last write":         {Member{Cluster: 6, Ancestors: state.Lineage{1: 4e9}}, Moment{Time: minute(205)}, siblings, 0},
+		"undo to a time in a sibling":         {Member{Cluster: 6, Running: true}, Moment{Time: minute(150)}, siblings, 0},
+		"undo to a revision in a sibling":     {Member{Cluster: 6, Running: true}, Moment{Revision: 3e9 + 5}, siblings, 0},
+		"a time before both siblings":         {Member{Cluster: 6}, Moment{Time: minute(90)}, siblings, 1},
+		"undo to an idle time, with a drill":  {Member{Cluster: 1, Running: true}, Moment{Time: minute(105)}, []span{production, drill}, 1},
+		"a lost disk, and a revision of both": {Member{Cluster: 5}, Moment{Revision: 11}, []span{production, {5, 2, 110, 120, nil}}, 0},
+		"a lost disk, and an earlier time":    {Member{Cluster: 5}, Moment{Time: minute(105)}, []span{production, {5, 2, 110, 120, nil}}, 0},
+		"a revision before the restore":       {Member{Cluster: 3}, Moment{Revision: 12}, []span{production, successor}, 1},
+		"a revision that the restore undid":   {Member{Cluster: 3}, Moment{Revision: 18}, []span{production, successor}, 1},
+		"a time before the restore":           {Member{Cluster: 3, Running: true}, Moment{Time: minute(90)}, []span{production, successor}, 1},
+		"a time whose backups were deleted":   {Member{Cluster: 3}, Moment{Time: minute(110)}, []span{production, successor}, 3},
+		"a revision that both clusters have":  {Member{Cluster: 3}, Moment{Revision: 18}, []span{production, {3, 30, 120, 200, of1}}, 3},
 	} {
 		chosen, err := placeOf(Request{Member: c.member, At: c.at}, c.spans...).choose(t.Context())
 		if c.want == 0 && !errors.Is(err, ErrWhich) || c.want != 0 && (err != nil || chosen.cluster != c.want) {
 			t.Errorf("%s: %+v, %v, want cluster %d", name, chosen, err, c.want)
 		}
+	}
+}
+
+func TestLastBackups_SkipsEarlierHistories(t *testing.T) {
+	p := placeOf(Request{}, span{1, 10, 0, 100, nil}, span{2, 2e9, 120, 200, nil}, span{3, 5, 130, 140, nil}, span{4, 4e9, 0, 1, nil})
+	read := map[uint64]bool{}
+	for _, c := range p.lastBackups(t.Context(), p.historyOf(&candidate{cluster: 2}).newest()) {
+		read[c.cluster] = true
+	}
+	if read[1] || len(read) != 3 {
+		t.Errorf("it reads the clusters %v", read)
+	}
+	if last := p.lastBackups(t.Context(), &candidate{ledger: newLedger("etcd.db", nil)}); last != nil {
+		t.Errorf("beside a snapshot of etcd, it reads %v", last)
 	}
 }
 

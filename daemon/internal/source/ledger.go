@@ -22,12 +22,13 @@ import (
 
 // The ledger of a restore is made by two rules:
 //
-//   - The CA comes from the newest backup of the chosen cluster, or of the member's cluster if
-//     that has continued the CA since. A drill's backups therefore cannot replace production's CA.
-//     A rotation revokes a whole generation, so one that only the replaced member has counts, too.
-//   - The revocations are the union of all readable ledgers with that CA: those of each history
-//     in the place, and those of the replaced directory. A union is the same in every order, so
-//     it depends on no clock, and on no choice between histories.
+//   - The CA comes from the newest backup of the chosen cluster or of its successors, so rotations
+//     hold, and a drill cannot replace production's CA. A rotation revokes a whole generation, so
+//     one that only the replaced member has counts, too, unless that ran beside them.
+//   - The revocations and the certificates are the union of the readable ledgers with that CA:
+//     those of the replaced directory, and of each history that did not end before the chosen one
+//     began. The restore that began the chosen one has added those of the earlier ones. A union is
+//     the same in every order, so it depends on no choice between histories.
 
 // ledger is that of a backup or of a data directory.
 type ledger struct {
@@ -100,6 +101,9 @@ func (p *place) chooseCA(ctx context.Context, chosen *candidate) (*ledger, error
 	var l *ledger
 	since := p.family[slices.Index(p.family, chosen):]
 	if p.isWhole(chosen) && p.named != nil {
+		if p.Opens == nil { // the file must fit the cluster key of its time
+			return chosen.ledger, nil
+		}
 		l = p.preferNewer(chosen.ledger, p.newestOf(ctx, since))
 	} else {
 		newest := since[len(since)-1]
@@ -108,12 +112,17 @@ func (p *place) chooseCA(ctx context.Context, chosen *candidate) (*ledger, error
 		}
 		l = p.newestOf(ctx, since)
 	}
-	if line := p.line(ctx); len(line) > 0 && line[0].cluster != chosen.cluster && chosen.cluster != 0 &&
-		line[0].last().After(latestDated(p.family).end.Time.Add(-time.Second)) && !isMixed(line[0].backups) {
-		l = p.preferNewer(l, p.newestOf(ctx, line[0].backups))
+	m := p.Member
+	follows := true // a name of the user's choice has no time
+	if chosen.cluster != 0 {
+		next, end := p.successors(ctx, chosen, l.items.Ancestors())
+		follows = m.Cluster == chosen.cluster || succeeds(m.began, end)
+		for _, h := range next {
+			l, follows = p.preferNewer(l, p.newestOf(ctx, h.backups)), follows || h.cluster == m.Cluster
+		}
 	}
-	if own := p.Member.ledgers; len(own) > 0 && own[0].ca.RotatedSince(l.ca) {
-		l = p.preferNewer(l, own[0])
+	if follows && len(m.ledgers) > 0 && m.ledgers[0].ca.RotatedSince(l.ca) {
+		l = p.preferNewer(l, m.ledgers[0])
 	}
 	return l, nil
 }
@@ -127,7 +136,7 @@ func (p *place) preferNewer(older, newer *ledger) *ledger {
 	return newer
 }
 
-// mergeRevocations returns l with the revocations of all other ledgers.
+// mergeRevocations returns l with the revocations and the certificates of the other ledgers.
 func (p *place) mergeRevocations(ctx context.Context, l *ledger, chosen *candidate) (merged *ledger, added int) {
 	merged = newLedger(l.name, maps.Clone(l.items))
 	warned := false
@@ -150,7 +159,7 @@ func (p *place) mergeRevocations(ctx context.Context, l *ledger, chosen *candida
 		}
 	}
 	ancestors := l.items.Ancestors()
-	for _, c := range append(p.lastBackups(ctx), chosen) {
+	for _, c := range append(p.lastBackups(ctx, chosen), chosen) {
 		other := p.ledgerOf(ctx, c)
 		_, precedes := ancestors[c.cluster]
 		if other.err != nil && (!precedes || c.end.Time.After(chosen.end.Time)) {
@@ -166,11 +175,21 @@ func (p *place) mergeRevocations(ctx context.Context, l *ledger, chosen *candida
 	return merged, added
 }
 
-// lastBackups returns the backups that end a history, and in place of an unreadable snapshot also
-// the newest one that is readable. Revisions do not order revocations, so it has both the
-// snapshot with the highest revision and the one with the latest time.
-func (p *place) lastBackups(ctx context.Context) (last []*candidate) {
+// lastBackups returns the backups that end the chosen history and the later ones, and in place of
+// an unreadable snapshot also the newest one that is readable. Revisions do not order revocations,
+// so it has both the snapshot with the highest revision and the one with the latest time.
+func (p *place) lastBackups(ctx context.Context, chosen *candidate) (last []*candidate) {
+	if chosen.cluster == 0 && len(chosen.ledger.items) == 0 { // it is from etcd
+		return nil
+	}
+	first := p.historyOf(chosen).first()
+	if chosen.cluster == 0 {
+		first = Moment{}
+	}
 	for _, h := range p.histories() {
+		if h.last().Before(first.Time) && h.newest().end.Revision < first.Revision { // both, since a clock may be wrong
+			continue
+		}
 		var snapshots, diverged, chains []*candidate
 		for _, c := range h.backups {
 			switch {
@@ -236,6 +255,10 @@ func (p *place) finishLedger(ctx context.Context, chosen *candidate, result *Res
 	}
 	if l.items == nil {
 		l = own
+	}
+	isOwn := l == own || slices.ContainsFunc(p.family, func(c *candidate) bool { return c.ledger == l })
+	if !isOwn {
+		p.warn("the CA and its cluster key are those of %s, which is later than the restored history", l.name)
 	}
 	merged, added := p.mergeRevocations(ctx, l, chosen)
 	result.Ledger, result.CA, result.Revocations = merged.items, merged.ca, added

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/file"
@@ -66,36 +67,78 @@ func TestWrite_HasTheRevocationsOfAllHistoriesWithItsCA(t *testing.T) {
 	}
 }
 
-func TestWrite_TakesTheCAOfTheMembersClusterButNotOfADrill(t *testing.T) {
-	dir := t.TempDir()
-	named := saveLedger(t, dir, 1, 2, ledgerWith("A"))
-	for cluster, mark := range map[uint64]string{2: "restored", 3: "drill"} {
-		items := ledgerWith("A")
-		items.Set(state.LedgerItem{Bucket: "z", Key: []byte(mark), Value: []byte{0}})
-		saveLedger(t, dir, cluster, int64(cluster)+2, items)
-	}
-	for cluster, want := range map[uint64]string{0: "A", 1: "A", 2: "Arestored"} {
-		if w, err := write(t, Request{Name: named, Member: Member{Cluster: cluster}}); err != nil || w.ledger != want {
-			t.Errorf("for cluster %d: %q, %v", cluster, w.ledger, err)
+// generation is a ledger of a descendant of cluster 1, after some rotations of the CA.
+func generation(version int) state.LedgerCopy {
+	items := ledgerWith("A")
+	record := fmt.Appendf(nil, `{"format":1,"version":%d,"intermediate":"AAA%[1]d"}`, version)
+	items.Set(state.LedgerItem{Bucket: "pki/ca", Key: []byte("current"), Value: record})
+	_ = state.Lineage{1: 15}.Encode(func(key, value []byte) error {
+		items.Set(state.LedgerItem{Bucket: "lineage", Key: key, Value: value})
+		return nil
+	})
+	return items
+}
+
+func TestChooseCA_OnlyOfASuccessor(t *testing.T) {
+	production, drill, successor := span{1, 10, 0, 100, nil}, span{2, 2e9, 50, 110, nil}, span{3, 3e9, 120, 200, nil}
+	beside := span{4, 4e9, 150, 300, nil}
+	rotated := []*ledger{newLedger("9", generation(9))}
+	for name, c := range map[string]struct {
+		member Member
+		spans  []span
+		want   string
+	}{
+		"a drill":                     {Member{}, []span{drill}, "1"},
+		"the directory of a drill":    {Member{Cluster: 2, ledgers: rotated}, []span{drill}, "1"},
+		"one that saved no backup":    {Member{Cluster: 9, began: minute(50), active: minute(110), ledgers: rotated}, nil, "1"},
+		"a drill of an idle cluster":  {Member{Cluster: 1, active: minute(130)}, []span{successor}, "1"},
+		"a successor":                 {Member{}, []span{drill, successor}, "3"},
+		"a drill of the successor":    {Member{}, []span{successor, beside}, "3"},
+		"its directory":               {Member{Cluster: 4, Ancestors: state.Lineage{1: 15, 3: 3e9}, began: minute(150), ledgers: rotated}, []span{successor, beside}, "3"},
+		"the successor's directory":   {Member{Cluster: 3, began: minute(120), ledgers: rotated}, []span{successor}, "9"},
+		"a successor without backups": {Member{Cluster: 9, began: minute(101), ledgers: rotated}, []span{drill}, "9"},
+	} {
+		p := placeOf(Request{Member: c.member}, append(c.spans, production)...)
+		for _, b := range p.all {
+			b.ledger = newLedger(fmt.Sprint(b.cluster), generation(int(b.cluster)))
+		}
+		p.family = p.historyOf(&candidate{cluster: 1}).backups
+		if l, err := p.chooseCA(t.Context(), p.family[1]); err != nil || l.name != c.want {
+			t.Errorf("%s: the CA of cluster %s, want %s: %v", name, l.name, c.want, err)
 		}
 	}
 }
 
 func TestWrite_KeepsARotationThatOnlyTheReplacedMemberHas(t *testing.T) {
-	generation := func(version int) state.LedgerCopy {
-		items := ledgerWith("A")
-		record := fmt.Appendf(nil, `{"format":1,"version":%d,"intermediate":"AAA%[1]d"}`, version)
-		items.Set(state.LedgerItem{Bucket: "pki/ca", Key: []byte("current"), Value: record})
-		return items
-	}
 	own := newLedger("directory", generation(2))
-	r := Request{Name: saveLedger(t, t.TempDir(), 1, 2, generation(1)), Member: Member{ledgers: []*ledger{own}}}
-	if w, err := write(t, r); err != nil || own.ca.RotatedSince(w.CA) || w.Warnings != nil {
+	r := Request{Name: saveLedger(t, t.TempDir(), 1, 2, generation(1)), Member: Member{Cluster: 1, ledgers: []*ledger{own}}}
+	r.Opens = func(*pki.Backup) bool { return true }
+	if w, err := write(t, r); err != nil || own.ca.RotatedSince(w.CA) || !strings.Contains(fmt.Sprint(w.Warnings), "are those of directory") {
 		t.Errorf("%+v, %v", w.Result, err)
 	}
 	r.Opens = func(ca *pki.Backup) bool { return ca != own.ca }
 	if w, err := write(t, r); err != nil || !own.ca.RotatedSince(w.CA) || !strings.Contains(fmt.Sprint(w.Warnings), "rotate the CA again") {
 		t.Errorf("with only the old cluster key: %+v, %v", w.Result, err)
+	}
+}
+
+func TestWrite_ANamedSnapshotKeepsItsCAIfTheKeyIsUnknown(t *testing.T) {
+	dir := t.TempDir()
+	named := saveLedger(t, dir, 1, 2, generation(1))
+	saveLedger(t, dir, 1, 3, generation(2))
+	if w, err := write(t, Request{Name: named}); err != nil || !newLedger("", generation(2)).ca.RotatedSince(w.CA) || w.Warnings == nil {
+		t.Errorf("%+v, %v", w.Result, err)
+	}
+}
+
+func TestOpen_SaysThatTheReplacedMemberHasNoBackup(t *testing.T) {
+	dir := t.TempDir()
+	saveHistory(t, dir, 2, 4, true)
+	for changed, says := range map[time.Time]bool{timeOf(4): false, timeOf(5): true} {
+		w, err := write(t, Request{Name: dir, Member: Member{Cluster: 8, revision: 2e9, changed: changed}})
+		if must(t, err); strings.Contains(fmt.Sprint(w.Warnings), "has no backup") != says {
+			t.Errorf("changed at %v: %q", changed, w.Warnings)
+		}
 	}
 }
 

@@ -25,6 +25,8 @@ type Member struct {
 
 	// These are only known of a replaced directory.
 	revision int64
+	began    time.Time // the cluster existed by then; may be zero
+	changed  time.Time // of its last revision; may be zero
 	active   time.Time // the cluster still committed entries then
 	ledgers  []*ledger // the member's own first, if it is readable
 	warning  string
@@ -35,6 +37,9 @@ type Member struct {
 func ReadMember(ctx context.Context, dir *datadir.Dir) (m Member, err error) {
 	path := dir.Path()
 	m.Cluster, m.Superseded = datadir.ClusterOf(path)
+	if info, err := os.Stat(filepath.Join(path, "member.json")); err == nil { // it has the cluster's ID
+		m.began = info.ModTime()
+	}
 	if exists(filepath.Join(path, "state")) || exists(filepath.Join(path, "raft")) {
 		ctx, stop := interruptible(ctx)
 		defer stop()
@@ -42,7 +47,7 @@ func ReadMember(ctx context.Context, dir *datadir.Dir) (m Member, err error) {
 		if ctx.Err() != nil {
 			return m, ctx.Err()
 		}
-		m.revision, m.active = s.Revision, later(s.Changed, s.Ledger.Clock())
+		m.revision, m.changed, m.active = s.Revision, s.Changed, later(s.Changed, s.Ledger.Clock())
 		m.ledgers = append(m.ledgers, newLedger(path, s.Ledger))
 		if err != nil {
 			m.ledgers[0].partial = true

@@ -19,6 +19,8 @@ import (
 //     that moment, and has grown more slowly than it. That is why each history has a line: if only
 //     the newest backup's time counted, any drill that saves a backup would move the line down.
 //     A line still falls if its own cluster saves another backup, but that one was to be stopped.
+//   - A file without a backup's name has no place that shows the other restores. Its T counts as
+//     unknown, so that the lines of all such files of a cluster rise together.
 //   - A clock that is behind removes at most the last term. If the replaced directory is above
 //     the result all the same, the start is minStep above the directory.
 //
@@ -57,7 +59,9 @@ func (p *place) raise(chosen *candidate, now time.Time) int64 {
 		return 0
 	}
 	ends := []Moment{chosen.end}
-	if chosen.cluster != 0 && len(p.all) > 0 {
+	if chosen.cluster == 0 {
+		ends[0].Time = time.Time{}
+	} else if len(p.all) > 0 {
 		ends[0].Time = now // its history has the time
 	}
 	for _, h := range p.histories() {

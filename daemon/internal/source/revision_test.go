@@ -34,6 +34,14 @@ func TestFirstRevision_ExceedsARestoredClusterWithoutBackups(t *testing.T) {
 	}
 }
 
+func TestRaise_RisesWithTheTimeForFilesOfAnyAge(t *testing.T) {
+	p := &place{Request: Request{At: Moment{Revision: 2}}}
+	older := p.raise(&candidate{end: Moment{Revision: 2, Time: minute(0)}}, minute(100))
+	if newer := p.raise(&candidate{end: Moment{Revision: 3, Time: minute(90)}}, minute(101)); newer <= older {
+		t.Errorf("a newer file starts at %d, after %d", newer, older)
+	}
+}
+
 func TestFirstRevision_WrongClocks(t *testing.T) {
 	for _, times := range [][2]time.Time{{time.Unix(0, 0), minute(0)}, {{}, minute(0)}, {minute(0), time.Unix(0, 0)}, {minute(0), minute(0).AddDate(500, 0, 0)}} {
 		if first := firstRevision([]Moment{{Revision: 5, Time: times[0]}}, 0, times[1]); first < 5+minStep || first >= 1e14 {

@@ -6,7 +6,7 @@
 //	chain    → replay         → backup.Stream ───┴→ an unlinked file → a new member, or [Write]
 //
 // The invariant: the keys go back to the moment, but the CA does not. A certificate stays
-// revoked if a readable backup in the place, or the replaced data directory, has its revocation
+// revoked if a later backup in the place, or the replaced data directory, has its revocation
 // (ledger.go). Of several histories, that of the [Member] is chosen, unless another one may
 // have later writes (history.go). No revision repeats (revision.go).
 //
@@ -23,6 +23,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -162,6 +163,10 @@ func (p *place) compareMember(chosen *candidate, result *Result) {
 	if chosen.cluster == 0 { // a snapshot's lineage has its own cluster, too
 		lineage, _ := backup.ReadLineage(result.Reader, maxRevision) // backup.Check reports a corrupt file
 		end, same = lineage[m.Cluster]
+	} else if m.Cluster != 0 && m.changed.After(chosen.end.Time) && p.At == (Moment{}) &&
+		!slices.ContainsFunc(p.all, func(c *candidate) bool { return c.cluster == m.Cluster }) && !same {
+		p.warn("the replaced member has later changes, up to revision %d, but its cluster %016x has no backup there: to save them, run cleatd salvage on its data, which moves to kept/",
+			m.revision, m.Cluster)
 	}
 	if same && p.At == (Moment{}) && m.Cluster != 0 && end > 0 && m.revision > end {
 		p.warn("the replaced member has revision %d of cluster %016x, but the backup only %d: to save the later changes, run cleatd salvage on its data, which moves to kept/",
