@@ -16,6 +16,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -255,22 +256,19 @@ func TestContinuous_WritesABaseAfterAPieceForOtherRecipients(t *testing.T) {
 	}
 }
 
-// startThreeThatSaveAtStops returns a cluster with a chain, and an interval that never ends.
-func startThreeThatSaveAtStops(t *testing.T, shared string, change func(*Options)) []*testMember {
-	return startThreeWith(t, func(o *Options) {
-		change(o)
-		if continuously(o, shared); o.Config.Name == "one" {
-			founder := startMember(t, *o)
-			founder.awaitArchived()
-			must(t, founder.shutdown())
-		}
-		o.Config.ContinuousBackupEvery = time.Hour
-	})
+// saveOnlyAtStops gives a founder a chain, and then an interval that never ends.
+func saveOnlyAtStops(t *testing.T, o *Options, shared string) {
+	if continuously(o, shared); o.Config.Name == "one" {
+		founder := startMember(t, *o)
+		founder.awaitArchived()
+		must(t, founder.shutdown())
+	}
+	o.Config.ContinuousBackupEvery = time.Hour
 }
 
 func TestContinuous_HasAllWritesAfterTheLeaderStopsFirst(t *testing.T) {
 	shared := t.TempDir()
-	members := startThreeThatSaveAtStops(t, shared, func(*Options) {})
+	members := startThreeWith(t, func(o *Options) { saveOnlyAtStops(t, o, shared) })
 	members[0].takeLeadership()
 	must(t, members[0].shutdown())
 	members[2].awaitWrite()
@@ -281,20 +279,25 @@ func TestContinuous_HasAllWritesAfterTheLeaderStopsFirst(t *testing.T) {
 	}
 }
 
+// The follower is a learner, because a voter may win an election and then take the chain over.
 func TestContinuous_IsNotCutByTheStopOfAFollowerWithOtherRecipients(t *testing.T) {
-	shared, started := t.TempDir(), 0
-	var ids [3]*age.X25519Identity
-	members := startThreeThatSaveAtStops(t, shared, func(o *Options) {
-		ids[started], _ = age.GenerateX25519Identity() // crypto/rand does not fail
-		o.Config.BackupRecipients = []string{ids[started/2*2].Recipient().String()} // the third differs
-		started++
-	})
-	members[0].takeLeadership()
-	must(t, members[1].shutdown())
-	members[0].awaitWrite()
-	acknowledged := members[0].member().store.Revision()
-	must(t, members[2].shutdown(), members[0].shutdown())
-	if ranges := verifiedRanges(t, shared, 1, ids[0]); ranges[len(ranges)-1].Last.Revision < acknowledged {
+	shared := t.TempDir()
+	start := func(name string) (*testMember, age.Identity) {
+		o := advertisedOptions(t, name)
+		id, _ := age.GenerateX25519Identity() // crypto/rand does not fail
+		o.Config.BackupRecipients = []string{id.Recipient().String()}
+		saveOnlyAtStops(t, &o, shared)
+		return startMember(t, o), id
+	}
+	leader, id := start("one")
+	follower, _ := start("two")
+	follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
+	follower.awaitWrite()
+	acknowledged := follower.member().store.Revision()
+	must(t, follower.shutdown())
+	verifiedRanges(t, shared, 1, id) // before the leader can repair it
+	must(t, leader.shutdown())
+	if ranges := verifiedRanges(t, shared, 1, id); ranges[len(ranges)-1].Last.Revision < acknowledged {
 		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
 	}
 }

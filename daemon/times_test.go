@@ -5,6 +5,7 @@
 package daemon
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"testing"
@@ -59,18 +60,22 @@ func TestTimes_ContinueUnderANewLeader(t *testing.T) {
 func TestTimes_FollowAChangeWithoutARevision(t *testing.T) {
 	m := startMember(t, usedOptions(t))
 	m.awaitTimed()
+	before := m.member().machine.Head().Index
 	_, err := m.client.RoleAdd(testContext(t), "reader")
 	must(t, err)
 	testprocess.Eventually(t, "a time follows the role in the log", func() error {
-		timed := false
-		for e, err := range m.member().node.AppliedEntries(m.member().machine.LastChange() - 1) {
-			for _, command := range e.Commands {
-				_, timed = state.TimeOf(command, e.Term)
-			}
-			if timed || err != nil {
+		added := false
+		for e, err := range m.member().node.AppliedEntries(before) {
+			if err != nil {
 				return err
 			}
+			for _, command := range e.Commands {
+				if _, timed := state.TimeOf(command, e.Term); timed && added {
+					return nil
+				}
+				added = added || bytes.Contains(command, []byte("reader"))
+			}
 		}
-		return errors.New("the last change has none")
+		return errors.New("none does")
 	})
 }

@@ -23,15 +23,15 @@ func draft(content io.Reader, size int64) Draft {
 	return Draft{Name: func(attempt int) string { return fmt.Sprint("name", attempt) }, Content: content, Size: size, Pause: never}
 }
 
-// canceledInUse is canceled when Detach begins to wait for it.
+// canceledInUse is canceled after Detach has checked it, and so before the operation begins.
 type canceledInUse struct {
 	context.Context
 	cancel func()
 }
 
-func (c canceledInUse) Done() <-chan struct{} {
-	c.cancel()
-	return c.Context.Done()
+func (c canceledInUse) Err() error {
+	defer c.cancel()
+	return c.Context.Err()
 }
 
 // Opening a FIFO blocks until its other end is opened, as if a file server were away.

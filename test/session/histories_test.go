@@ -39,9 +39,10 @@ func TestStatus_ReportsAForeignWriterButNoFormerCluster(t *testing.T) {
 	}
 	testprocess.Eventually(t, "the warning clears", func() error {
 		m.expect("backup list", true, "earlier history: "+former)
-		if out := m.expect("status", true, "would be lost"); strings.Contains(out, "another cluster") {
+		out, err := m.check("status", true, "would be lost")
+		if strings.Contains(out, "another cluster") {
 			return errors.New(out)
 		}
-		return nil
+		return err
 	})
 }
