@@ -5,6 +5,7 @@
 package daemon
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -229,6 +230,22 @@ func TestContinuous_FollowsItsRecipients(t *testing.T) {
 	r.awaitChainFailure("has no backup-recipients")
 }
 
+func TestContinuous_FollowsTheRecipientsOfAnIdleFollowerThatAloneHasIt(t *testing.T) {
+	leader, o := startMember(t, advertisedOptions(t, "one")), advertisedOptions(t, "two")
+	continuously(&o, t.TempDir())
+	follower := beginReloading(t, o)
+	follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
+	follower.awaitArchived()
+	id, err := age.GenerateX25519Identity()
+	must(t, err, follower.reloadWith(func(c *settings.Config) { c.BackupRecipients = []string{id.Recipient().String()} }).err)
+	testprocess.Eventually(t, "an encrypted base", func() error {
+		if found, _ := filepath.Glob(filepath.Join(o.Config.ContinuousBackupTo, "*", "*.base.zst.age")); found == nil {
+			return errors.New("there is none")
+		}
+		return nil
+	})
+}
+
 // The member stops before the base for the wrong recipients is complete.
 func TestContinuous_WritesABaseAfterAPieceForOtherRecipients(t *testing.T) {
 	o, to := usedOptions(t), t.TempDir()
@@ -300,6 +317,23 @@ func TestContinuous_IsNotCutByTheStopOfAFollowerWithOtherRecipients(t *testing.T
 	if ranges := verifiedRanges(t, shared, 1, id); ranges[len(ranges)-1].Last.Revision < acknowledged {
 		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
 	}
+}
+
+func TestContinuous_GetsABaseFromTheWriterThatStopsLast(t *testing.T) {
+	shared := t.TempDir()
+	members := startThreeWith(t, func(o *Options) {
+		if o.Config.Name == "one" {
+			continuously(o, shared)
+		}
+	})
+	members[0].awaitArchived()
+	must(t, members[1].shutdown(), members[2].shutdown())
+	// Without a quorum, the running member cannot replace the chain.
+	must(t, os.Rename(shared, filepath.Join(t.TempDir(), "lost")))
+	members[0].member().backups.RenewBase()
+	members[0].awaitChainFailure("cannot catch up")
+	must(t, members[0].shutdown())
+	verifiedRanges(t, shared, 1)
 }
 
 func TestContinuous_BeginsAtAStopOnlyIfTheClusterIsUsed(t *testing.T) {

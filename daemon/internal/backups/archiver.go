@@ -43,7 +43,7 @@ type archiver struct {
 	unused    bool           // see errUnused
 	looked    time.Time      // when the last step began
 	lacked    uint64         // the entry after the chain's end, if that step found it behind
-	written   chain.Position // the end of this member's last object
+	written   chain.Position // the end of this member's last object, also before a reload
 	displaced time.Time      // when it last continued an object for other recipients
 	writes    bool           // the last step has found that it is this member's turn
 	failure   error          // of the last step
@@ -141,12 +141,7 @@ func (a *archiver) step(ctx context.Context) error {
 		a.lacked = tip.To.Index + 1
 	}
 	displaces := !tip.IsFor(a.keys.Fingerprint())
-	stalled := lacked == tip.To.Index+1 && (!displaces || time.Since(a.displaced) > displaceInterval)
-	if a.stopping {
-		stalled = a.newest == nil
-	}
-	wroteLast := a.tip != nil && a.tip.To == a.written && !displaces
-	if a.writes = a.leads() || wroteLast || stalled || a.continuous.renewBase.Load(); !a.writes {
+	if a.writes = a.hasTurn(lacked == tip.To.Index+1, displaces); !a.writes {
 		if a.jobFailure = nil; a.stopping {
 			return a.appendAtStop(ctx, change)
 		}
@@ -163,6 +158,21 @@ func (a *archiver) step(ctx context.Context) error {
 		a.noteTarget(ctx) // any change makes idle members look again
 	}
 	return err
+}
+
+// hasTurn decides whether this member is the chain's writer. stalled: the chain has lacked a change
+// since the previous look. displaces: its end is for other recipients.
+func (a *archiver) hasTurn(stalled, displaces bool) bool {
+	wroteLast := a.tip != nil && a.tip.To == a.written
+	switch {
+	case a.leads() || a.continuous.renewBase.Load():
+		return true
+	case a.stopping:
+		return a.newest == nil || wroteLast && !displaces
+	case displaces && time.Since(a.displaced) < displaceInterval:
+		return false
+	}
+	return wroteLast || stalled
 }
 
 // write archives the log, and starts the job that is due.

@@ -16,7 +16,8 @@ import (
 
 // Bases and pruning may take an hour, so they run beside the pieces, one at a time.
 
-// startJob starts the job that is due, if any. Only a member that a quorum confirms runs one.
+// startJob starts the job that is due, if any. Only a member that a quorum confirms runs one,
+// except that the writer repeats a base which its stop has canceled: it may be the last to stop.
 // Pruning waits for no failing write, because the target may be full, and for at most one base,
 // because under heavy writes the next one is always due.
 func (a *archiver) startJob(ctx context.Context) error {
@@ -31,7 +32,7 @@ func (a *archiver) startJob(ctx context.Context) error {
 	if !base && !prune {
 		return nil
 	}
-	if !a.catchUp(ctx) {
+	if repeats := a.stopping && a.written.Index != 0; !repeats && !a.catchUp(ctx) {
 		return errNoQuorum
 	}
 	job := a.prune(a.chain.ID)

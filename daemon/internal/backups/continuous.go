@@ -96,21 +96,24 @@ func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) er
 		"continuous-backup-to", "continuous-backup-every", "continuous-backup-keep", "backup-recipients",
 		"backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-ca-file", "backup-s3-credentials",
 	}
+	var written chain.Position
 	return s.settings.Run(run, names, func(ctx context.Context, c *settings.Config) error {
 		on := &s.continuous
 		s.Node.KeepTrailingLog(c.ContinuousBackupTo != "")
 		on.update(func() {
 			if on.status.Failure = ""; on.status.To != c.ContinuousBackupTo {
 				on.status, on.covered, on.index, on.changes = ChainStatus{To: c.ContinuousBackupTo}, time.Now(), 0, nil
+				written = chain.Position{}
 			}
 		})
 		if c.ContinuousBackupTo == "" {
 			return nil
 		}
-		a := &archiver{Service: s, config: c, keys: c.BackupRecipients, retry: backoff.Delay{Min: c.ContinuousBackupEvery, Max: backupRetry}}
+		a := &archiver{Service: s, config: c, keys: c.BackupRecipients, written: written, retry: backoff.Delay{Min: c.ContinuousBackupEvery, Max: backupRetry}}
 		if a.run(ctx); run.Err() != nil {
 			a.stop(context.WithoutCancel(run))
 		}
+		written = a.written
 		return nil
 	})
 }
