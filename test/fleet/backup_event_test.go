@@ -358,6 +358,7 @@ func (s *site) mark() {
 	} else {
 		s.awaitArchived()
 	}
+	awaitNextSecond() // the time in the name of the last object is rounded up
 	s.moment = s.now()
 }
 

@@ -128,15 +128,22 @@ func (p *place) chooseHistory(ctx context.Context) (_ []*candidate, why string) 
 		if why := p.rivals(ctx, h, line, line[i]); why != "" {
 			return p.all, fmt.Sprintf("cluster %016x %s", h.cluster, why)
 		}
-		if !p.Member.continues(h.cluster) && !p.Member.Running {
+		if !p.Member.Running && (!p.Member.continues(h.cluster) || p.leavesBehind(h, line, i)) {
 			others = append(others, fmt.Sprintf("%s (up to %s)", h.newest().name, h.newest().end))
 		}
 	}
 	if others != nil {
-		p.warn("chose cluster %016x, whose history this member has, and passed over those of drills or other restores: %s; to restore one of them, append its name",
+		p.warn("chose cluster %016x, whose history this member has, and passed over others, such as those of drills or from before a restore: %s; to restore one of them, append its name",
 			line[i].cluster, strings.Join(others, ", "))
 	}
 	return line[i].backups, ""
+}
+
+// leavesBehind reports whether h is the parent of the chosen line[i], and has writes that it lacks.
+// A restore to an earlier moment has dropped them on purpose, but a drill looks the same.
+func (p *place) leavesBehind(h history, line []history, i int) bool {
+	return i+1 < len(line) && h.cluster == line[i+1].cluster && h.newest().end.Revision > p.Member.kept(h.cluster) &&
+		line[i].last().Sub(h.last()) <= forgotten
 }
 
 // young is the uptime below which a base is taken for the beginning of its cluster.
@@ -150,10 +157,17 @@ func (p *place) precedes(h, parent history) bool {
 		skipped := first.Revision-parent.newest().end.Revision >= minStep && !before(parent.newest().end, p.At)
 		return p.At.Revision < first.Revision && (p.At.Revision <= kept || skipped)
 	}
-	complete := first.Revision == kept || slices.ContainsFunc(h.backups, func(c *candidate) bool {
-		return c.isChain() && c.chain.Oldest() != nil && c.chain.Oldest().Uptime < young
-	})
-	return !p.At.Time.IsZero() && p.At.Time.Before(first.Time) && (complete || !parent.last().Before(p.At.Time))
+	if p.At.Time.IsZero() || !p.At.Time.Before(first.Time) {
+		return false
+	}
+	began, complete := p.began(h), first.Revision == kept
+	for _, c := range h.backups {
+		if c.isChain() && c.chain.Oldest() != nil && c.chain.Oldest().Uptime < young {
+			base := c.chain.Oldest()
+			began, complete = slices.MinFunc([]time.Time{began, base.Time.Add(-base.Uptime)}, time.Time.Compare), true
+		}
+	}
+	return complete && p.At.Time.Before(began) || !parent.last().Before(p.At.Time)
 }
 
 const (

@@ -86,6 +86,7 @@ func TestChoose_History(t *testing.T) {
 		"a revision that the restore undid":   {Member{Cluster: 3}, Moment{Revision: 18}, []span{production, successor}, 1},
 		"a time before the restore":           {Member{Cluster: 3, Running: true}, Moment{Time: minute(90)}, []span{production, successor}, 1},
 		"a time whose backups were deleted":   {Member{Cluster: 3}, Moment{Time: minute(110)}, []span{production, successor}, 3},
+		"a time before the first backup":      {Member{Cluster: 3, began: minute(105), Ancestors: state.Lineage{1: 30}}, Moment{Time: minute(110)}, []span{production, {3, 30, 120, 200, of1}}, 3},
 		"a revision that both clusters have":  {Member{Cluster: 3}, Moment{Revision: 18}, []span{production, {3, 30, 120, 200, of1}}, 3},
 	} {
 		chosen, err := placeOf(Request{Member: c.member, At: c.at}, c.spans...).choose(t.Context())
@@ -95,13 +96,13 @@ func TestChoose_History(t *testing.T) {
 	}
 }
 
-func TestLastBackups_SkipsEarlierHistories(t *testing.T) {
+func TestLastBackups_EndEveryHistory(t *testing.T) {
 	p := placeOf(Request{}, span{1, 10, 0, 100, nil}, span{2, 2e9, 120, 200, nil}, span{3, 5, 130, 140, nil}, span{4, 4e9, 0, 1, nil})
 	read := map[uint64]bool{}
 	for _, c := range p.lastBackups(t.Context(), p.historyOf(&candidate{cluster: 2}).newest()) {
 		read[c.cluster] = true
 	}
-	if read[1] || len(read) != 3 {
+	if len(read) != 4 {
 		t.Errorf("it reads the clusters %v", read)
 	}
 	if last := p.lastBackups(t.Context(), &candidate{ledger: newLedger("etcd.db", nil)}); last != nil {
@@ -119,5 +120,9 @@ func TestChoose_DescribesHistoriesByTime(t *testing.T) {
 	p := placeOf(Request{Member: Member{Cluster: 1}}, spans...)
 	if _, err := p.choose(t.Context()); err != nil || !strings.Contains(fmt.Sprint(p.warnings), "cleat-0000000000000002-") {
 		t.Errorf("the drill is passed over silently: %q, %v", p.warnings, err)
+	}
+	p = placeOf(Request{Member: Member{Cluster: 2}}, spans[0], span{2, 2e9, 120, 200, state.Lineage{1: 15}})
+	if _, err := p.choose(t.Context()); err != nil || !strings.Contains(fmt.Sprint(p.warnings), "cleat-0000000000000001-") {
+		t.Errorf("the parent's later writes are passed over silently: %q, %v", p.warnings, err)
 	}
 }

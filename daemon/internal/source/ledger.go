@@ -175,21 +175,15 @@ func (p *place) mergeRevocations(ctx context.Context, l *ledger, chosen *candida
 	return merged, added
 }
 
-// lastBackups returns the backups that end the chosen history and the later ones, and in place of
-// an unreadable snapshot also the newest one that is readable. Revisions do not order revocations,
-// so it has both the snapshot with the highest revision and the one with the latest time.
+// lastBackups returns the backups that end each history, and in place of an unreadable snapshot
+// also the newest one that is readable. Earlier histories count too: a recovery from a lagging
+// member lacks their last revocations. Revisions do not order revocations, so it has both the
+// snapshot with the highest revision and the one with the latest time.
 func (p *place) lastBackups(ctx context.Context, chosen *candidate) (last []*candidate) {
 	if chosen.cluster == 0 && len(chosen.ledger.items) == 0 { // it is from etcd
 		return nil
 	}
-	first := p.historyOf(chosen).first()
-	if chosen.cluster == 0 {
-		first = Moment{}
-	}
 	for _, h := range p.histories() {
-		if h.last().Before(first.Time) && h.newest().end.Revision < first.Revision { // both, since a clock may be wrong
-			continue
-		}
 		var snapshots, diverged, chains []*candidate
 		for _, c := range h.backups {
 			switch {
