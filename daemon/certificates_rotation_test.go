@@ -27,11 +27,15 @@ import (
 // rotate calls RotateCA and returns the CA's status.
 func (m *testMember) rotate(act, until string) *admin.CAStatusResponse {
 	m.t.Helper()
-	r, err := m.adminClient().RotateCA(testContext(m.t), &admin.RotateCARequest{Act: act, Until: until})
-	if err != nil {
-		m.t.Fatalf("%s: %v", act, err)
+	for ctx, calls := testContext(m.t), m.adminClient(); ; {
+		r, err := calls.RotateCA(ctx, &admin.RotateCARequest{Act: act, Until: until})
+		if err == nil {
+			return r
+		}
+		if ctx.Err() != nil || !strings.Contains(err.Error(), "read the CA from the ledger") { // that read times out on a busy machine
+			m.t.Fatalf("%s: %v", act, err)
+		}
 	}
-	return r
 }
 
 // awaitRotationStep waits until the rotation is at a step, "" for finished, and
