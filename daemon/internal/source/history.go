@@ -123,12 +123,15 @@ func (p *place) chooseHistory(ctx context.Context) (_ []*candidate, why string) 
 	for i+1 < len(line) && p.precedes(line[i], line[i+1]) {
 		i++
 	}
+	if i+1 < len(line) && p.isBefore(line[i]) {
+		return p.all, fmt.Sprintf("that time is between the last backup of cluster %016x and the first of cluster %016x", line[i+1].cluster, line[i].cluster)
+	}
 	var others []string
 	for _, h := range all {
 		if why := p.rivals(ctx, h, line, line[i]); why != "" {
 			return p.all, fmt.Sprintf("cluster %016x %s", h.cluster, why)
 		}
-		if !p.Member.Running && (!p.Member.continues(h.cluster) || p.leavesBehind(h, line, i)) {
+		if !p.Member.Running && (!p.Member.continues(h.cluster) || p.leavesBehind(h, line[i])) {
 			others = append(others, fmt.Sprintf("%s (up to %s)", h.newest().name, h.newest().end))
 		}
 	}
@@ -139,35 +142,28 @@ func (p *place) chooseHistory(ctx context.Context) (_ []*candidate, why string) 
 	return line[i].backups, ""
 }
 
-// leavesBehind reports whether h is the parent of the chosen line[i], and has writes that it lacks.
-// A restore to an earlier moment has dropped them on purpose, but a drill looks the same.
-func (p *place) leavesBehind(h history, line []history, i int) bool {
-	return i+1 < len(line) && h.cluster == line[i+1].cluster && h.newest().end.Revision > p.Member.kept(h.cluster) &&
-		line[i].last().Sub(h.last()) <= forgotten
+// leavesBehind reports whether h is an ancestor of the member's cluster, and has writes that it
+// lacks. A restore to an earlier moment has dropped them on purpose, but a drill looks the same.
+func (p *place) leavesBehind(h, chosen history) bool {
+	return h.cluster != chosen.cluster && h.newest().end.Revision > p.Member.kept(h.cluster) && chosen.last().Sub(h.last()) <= forgotten
 }
 
-// young is the uptime below which a base is taken for the beginning of its cluster.
-const young = 10 * time.Minute
-
 // precedes reports whether the requested moment is from before h continued its parent. It is
-// not enough that h lacks the moment: its older backups may have been deleted.
+// not enough that h lacks the moment: it may have run without backups, or they were deleted.
+// A time after the parent's end is therefore the parent's only if no key has changed between them.
 func (p *place) precedes(h, parent history) bool {
-	first, kept := h.first(), p.Member.kept(parent.cluster)
+	first, end, kept := h.first(), parent.newest().end, p.Member.kept(parent.cluster)
 	if p.At.Revision != 0 { // later revisions of the parent are h's too, unless a restore skipped them
-		skipped := first.Revision-parent.newest().end.Revision >= minStep && !before(parent.newest().end, p.At)
+		skipped := first.Revision-end.Revision >= minStep && !before(end, p.At)
 		return p.At.Revision < first.Revision && (p.At.Revision <= kept || skipped)
 	}
-	if p.At.Time.IsZero() || !p.At.Time.Before(first.Time) {
-		return false
-	}
-	began, complete := p.began(h), first.Revision == kept
-	for _, c := range h.backups {
-		if c.isChain() && c.chain.Oldest() != nil && c.chain.Oldest().Uptime < young {
-			base := c.chain.Oldest()
-			began, complete = slices.MinFunc([]time.Time{began, base.Time.Add(-base.Uptime)}, time.Time.Compare), true
-		}
-	}
-	return complete && p.At.Time.Before(began) || !parent.last().Before(p.At.Time)
+	unchanged := first.Revision == kept && end.Revision == kept
+	return p.isBefore(h) && (unchanged || !parent.last().Before(p.At.Time))
+}
+
+// isBefore reports whether the request is for a time before the backups of h.
+func (p *place) isBefore(h history) bool {
+	return !p.At.Time.IsZero() && p.At.Time.Before(h.first().Time)
 }
 
 const (

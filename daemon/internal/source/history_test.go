@@ -85,8 +85,9 @@ func TestChoose_History(t *testing.T) {
 		"a revision before the restore":       {Member{Cluster: 3}, Moment{Revision: 12}, []span{production, successor}, 1},
 		"a revision that the restore undid":   {Member{Cluster: 3}, Moment{Revision: 18}, []span{production, successor}, 1},
 		"a time before the restore":           {Member{Cluster: 3, Running: true}, Moment{Time: minute(90)}, []span{production, successor}, 1},
-		"a time whose backups were deleted":   {Member{Cluster: 3}, Moment{Time: minute(110)}, []span{production, successor}, 3},
-		"a time before the first backup":      {Member{Cluster: 3, began: minute(105), Ancestors: state.Lineage{1: 30}}, Moment{Time: minute(110)}, []span{production, {3, 30, 120, 200, of1}}, 3},
+		"a time whose backups were deleted":   {Member{Cluster: 3}, Moment{Time: minute(110)}, []span{production, successor}, 0},
+		"a time in an outage without writes":  {Member{Cluster: 3, began: minute(105), Ancestors: state.Lineage{1: 20}}, Moment{Time: minute(110)}, []span{production, {3, 20, 120, 200, of1}}, 1},
+		"a time before the first backup":      {Member{Cluster: 3, began: minute(105), Ancestors: state.Lineage{1: 30}}, Moment{Time: minute(110)}, []span{production, {3, 30, 120, 200, of1}}, 0},
 		"a revision that both clusters have":  {Member{Cluster: 3}, Moment{Revision: 18}, []span{production, {3, 30, 120, 200, of1}}, 3},
 	} {
 		chosen, err := placeOf(Request{Member: c.member, At: c.at}, c.spans...).choose(t.Context())
@@ -124,5 +125,9 @@ func TestChoose_DescribesHistoriesByTime(t *testing.T) {
 	p = placeOf(Request{Member: Member{Cluster: 2}}, spans[0], span{2, 2e9, 120, 200, state.Lineage{1: 15}})
 	if _, err := p.choose(t.Context()); err != nil || !strings.Contains(fmt.Sprint(p.warnings), "cleat-0000000000000001-") {
 		t.Errorf("the parent's later writes are passed over silently: %q, %v", p.warnings, err)
+	}
+	p = placeOf(Request{Member: Member{Cluster: 3, Ancestors: state.Lineage{1: 15, 2: 2e9 + 10}}}, spans[0], span{2, 2e9, 120, 200, nil}, span{3, 3e9, 220, 230, nil})
+	if _, err := p.choose(t.Context()); err != nil || !strings.Contains(fmt.Sprint(p.warnings), "cleat-0000000000000001-") {
+		t.Errorf("the grandparent's later writes are passed over silently: %q, %v", p.warnings, err)
 	}
 }

@@ -26,9 +26,8 @@ import (
 //     hold, and a drill cannot replace production's CA. A rotation revokes a whole generation, so
 //     one that only the replaced member has counts, too, unless that ran beside them.
 //   - The revocations and the certificates are the union of the readable ledgers with that CA:
-//     those of the replaced directory, and of each history that did not end before the chosen one
-//     began. The restore that began the chosen one has added those of the earlier ones. A union is
-//     the same in every order, so it depends on no choice between histories.
+//     those of the replaced directory, and of each history. A union is the same in every order,
+//     so it depends on no choice between histories.
 
 // ledger is that of a backup or of a data directory.
 type ledger struct {
@@ -161,8 +160,7 @@ func (p *place) mergeRevocations(ctx context.Context, l *ledger, chosen *candida
 	ancestors := l.items.Ancestors()
 	for _, c := range append(p.lastBackups(ctx, chosen), chosen) {
 		other := p.ledgerOf(ctx, c)
-		_, precedes := ancestors[c.cluster]
-		if other.err != nil && (!precedes || c.end.Time.After(chosen.end.Time)) {
+		if other.err != nil {
 			p.warn("the CA may lack the last changes in %s, so repeat recent revocations: %v", other.name, other.err)
 		}
 		if other.ca.SameCA(merged.ca) || related(c.cluster, other.items.Ancestors(), chosen.cluster, ancestors) {

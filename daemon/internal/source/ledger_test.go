@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -106,6 +107,16 @@ func TestChooseCA_OnlyOfASuccessor(t *testing.T) {
 		if l, err := p.chooseCA(t.Context(), p.family[1]); err != nil || l.name != c.want {
 			t.Errorf("%s: the CA of cluster %s, want %s: %v", name, l.name, c.want, err)
 		}
+	}
+}
+
+// A recovery from a lagging member lacks the last revocations of its parent.
+func TestMergeRevocations_WarnsOfAnUnreadableAncestor(t *testing.T) {
+	p := placeOf(Request{}, span{1, 10, 0, 100, nil}, span{2, 2e9, 120, 200, state.Lineage{1: 15}})
+	parent, chosen := p.historyOf(&candidate{cluster: 1}).newest(), p.historyOf(&candidate{cluster: 2}).newest()
+	parent.ledger.partial, parent.ledger.err = true, fs.ErrPermission
+	if p.mergeRevocations(t.Context(), chosen.ledger, chosen); !strings.Contains(fmt.Sprint(p.warnings), parent.name) {
+		t.Errorf("the warnings are %q", p.warnings)
 	}
 }
 
