@@ -5,7 +5,6 @@
 package daemon
 
 import (
-	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -230,20 +229,66 @@ func TestContinuous_FollowsItsRecipients(t *testing.T) {
 	r.awaitChainFailure("has no backup-recipients")
 }
 
-func TestContinuous_FollowsTheRecipientsOfAnIdleFollowerThatAloneHasIt(t *testing.T) {
+func newRecipient() (age.Identity, []string) {
+	id, _ := age.GenerateX25519Identity() // crypto/rand does not fail
+	return id, []string{id.Recipient().String()}
+}
+
+// stoppedLoneFollower returns the options of a learner that alone has a chain, for new recipients.
+func stoppedLoneFollower(t *testing.T) (Options, age.Identity) {
 	leader, o := startMember(t, advertisedOptions(t, "one")), advertisedOptions(t, "two")
 	continuously(&o, t.TempDir())
-	follower := beginReloading(t, o)
+	_, o.Config.BackupRecipients = newRecipient()
+	follower := startMember(t, o)
 	follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
 	follower.awaitArchived()
-	id, err := age.GenerateX25519Identity()
-	must(t, err, follower.reloadWith(func(c *settings.Config) { c.BackupRecipients = []string{id.Recipient().String()} }).err)
-	testprocess.Eventually(t, "an encrypted base", func() error {
-		if found, _ := filepath.Glob(filepath.Join(o.Config.ContinuousBackupTo, "*", "*.base.zst.age")); found == nil {
-			return errors.New("there is none")
+	must(t, follower.shutdown())
+	var id age.Identity
+	id, o.Config.BackupRecipients = newRecipient()
+	return o, id
+}
+
+func (m *testMember) awaitRestorable() {
+	m.t.Helper()
+	testprocess.Eventually(m.t, "a restorable moment", func() error {
+		if status := m.member().backups.ChainStatus(); status.Newest.Revision == 0 {
+			return fmt.Errorf("%+v", status)
 		}
 		return nil
 	})
+}
+
+func TestContinuous_FollowsTheRecipientsOfAnIdleFollowerThatAloneHasIt(t *testing.T) {
+	o, id := stoppedLoneFollower(t)
+	startMember(t, o).awaitRestorable()
+	verifiedRanges(t, o.Config.ContinuousBackupTo, 1, id)
+}
+
+func TestContinuous_HasAllWritesAfterTheStopOfALoneFollowerWithNewRecipients(t *testing.T) {
+	o, id := stoppedLoneFollower(t)
+	o.Config.ContinuousBackupEvery = time.Hour
+	follower := startMember(t, o)
+	follower.awaitWrite()
+	acknowledged := follower.member().store.Revision()
+	must(t, follower.shutdown())
+	if ranges := verifiedRanges(t, o.Config.ContinuousBackupTo, 1, id); ranges[len(ranges)-1].Last.Revision < acknowledged {
+		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
+	}
+}
+
+// The backup is off until the restart, so that the base cannot come earlier.
+func TestContinuous_RemembersThatItsChainIsBroken(t *testing.T) {
+	o, to := usedOptions(t), t.TempDir()
+	continuously(&o, to)
+	r := beginReloading(t, o)
+	broken := r.awaitArchived().Newest.Revision
+	must(t, r.reloadWith(func(c *settings.Config) { c.ContinuousBackupTo = "" }).err)
+	must(t, r.member().backups.NoteBroken(t.Context()), r.shutdown())
+	m := startMember(t, o)
+	m.awaitRestorable()
+	if ranges := verifiedRanges(t, to, 1); len(ranges) != 1 || ranges[0].Bases != 2 {
+		t.Errorf("the chain has %+v, want a second base after revision %d", ranges, broken)
+	}
 }
 
 // The member stops before the base for the wrong recipients is complete.
@@ -319,21 +364,28 @@ func TestContinuous_IsNotCutByTheStopOfAFollowerWithOtherRecipients(t *testing.T
 	}
 }
 
-func TestContinuous_GetsABaseFromTheWriterThatStopsLast(t *testing.T) {
-	shared := t.TempDir()
-	members := startThreeWith(t, func(o *Options) {
-		if o.Config.Name == "one" {
-			continuously(o, shared)
-		}
-	})
-	members[0].awaitArchived()
-	must(t, members[1].shutdown(), members[2].shutdown())
-	// Without a quorum, the running member cannot replace the chain.
-	must(t, os.Rename(shared, filepath.Join(t.TempDir(), "lost")))
-	members[0].member().backups.RenewBase()
-	members[0].awaitChainFailure("cannot catch up")
-	must(t, members[0].shutdown())
-	verifiedRanges(t, shared, 1)
+func TestContinuous_GetsABaseButNoNewChainFromTheMemberThatStopsLast(t *testing.T) {
+	for _, chainExists := range []bool{true, false} {
+		t.Run(fmt.Sprint("the chain exists: ", chainExists), func(t *testing.T) {
+			to := t.TempDir()
+			members := startThreeWith(t, func(o *Options) {
+				if o.Config.Name == "one" {
+					saveOnlyAtStops(t, o, to)
+				}
+			})
+			members[0].awaitWrite()
+			must(t, members[0].member().backups.NoteBroken(t.Context()), members[1].shutdown(), members[2].shutdown())
+			want := 2
+			if !chainExists {
+				want = 0
+				must(t, os.Rename(to, filepath.Join(t.TempDir(), "moved")))
+			}
+			must(t, members[0].shutdown())
+			if bases, _ := filepath.Glob(filepath.Join(to, "*", "*.verified")); len(bases) != want {
+				t.Errorf("the bases are %v, want %d", bases, want)
+			}
+		})
+	}
 }
 
 func TestContinuous_BeginsAtAStopOnlyIfTheClusterIsUsed(t *testing.T) {

@@ -19,10 +19,12 @@ import (
 
 // archiver writes a member's applied log into a chain.
 //
-// The target alone decides what is written, so members need not talk to each other. The leader
-// writes, and so does the member that wrote last. Any other looks every second interval, and
-// takes over if the chain was behind at its previous look and has not grown since. Members that
-// share a target thus leave it to one of them, and each member fills a target of its own.
+// The target and the ledger decide what is written, so members need not talk to each other, and
+// a restart forgets nothing that matters. The leader writes, and so does the member that wrote
+// last. Any other looks every second interval, and takes over if the chain lacked a change at its
+// previous look and has not grown since. Members that share a target thus leave it to one of them,
+// and each member fills a target of its own. Where a chain needs a base although it lacks no
+// change, a change of the ledger gets it a writer by the same rule.
 //
 // Nothing waits for the archiver. If the log is truncated first, the chain gets a gap.
 type archiver struct {
@@ -43,7 +45,8 @@ type archiver struct {
 	unused    bool           // see errUnused
 	looked    time.Time      // when the last step began
 	lacked    uint64         // the entry after the chain's end, if that step found it behind
-	written   chain.Position // the end of this member's last object, also before a reload
+	written   chain.Position // the end of this member's last object
+	prompted  bool           // see step
 	displaced time.Time      // when it last continued an object for other recipients
 	writes    bool           // the last step has found that it is this member's turn
 	failure   error          // of the last step
@@ -75,6 +78,9 @@ func (a *archiver) run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
+		if a.chain != nil && a.isBroken(a.chain.Newest()) { // the status must not wait for the next look
+			a.restorable = nil
+		}
 		a.publish()
 		if a.isDue() {
 			err := a.step(ctx)
@@ -119,7 +125,7 @@ func (a *archiver) isDue() bool {
 		return a.writes && a.failure == nil && a.hasBacklog()
 	}
 	return a.isBehind() || a.failure != nil || time.Since(a.listed) > relistInterval ||
-		a.job == nil && (!a.isRestorable() || a.continuous.renewBase.Load() || a.writes && (a.jobFailure != nil || a.needsBase()))
+		a.job == nil && (!a.isRestorable() || a.continuous.owesBase.Load() || a.writes && (a.jobFailure != nil || a.needsBase()))
 }
 
 var errNoQuorum = errors.New("this member cannot catch up with the cluster")
@@ -140,10 +146,17 @@ func (a *archiver) step(ctx context.Context) error {
 	if tip.To.Index < change {
 		a.lacked = tip.To.Index + 1
 	}
-	displaces := !tip.IsFor(a.keys.Fingerprint())
-	if a.writes = a.hasTurn(lacked == tip.To.Index+1, displaces); !a.writes {
-		if a.jobFailure = nil; a.stopping {
-			return a.appendAtStop(ctx, change)
+	stalled, displaces := lacked == tip.To.Index+1, !tip.IsFor(a.keys.Fingerprint())
+	if a.stopping { // there is no later look
+		stalled = a.newest == nil || a.newest.To.Index < change
+	}
+	if a.writes = a.hasTurn(stalled, displaces); !a.writes {
+		a.jobFailure = nil
+		if a.stopping && stalled {
+			return errOtherRecipients
+		}
+		if !a.stopping && !a.prompted && a.newest != nil && a.restorable != tip {
+			a.prompted = a.noteTarget(ctx) // if no other member saves this change, the chain stalls
 		}
 		return nil
 	}
@@ -160,19 +173,25 @@ func (a *archiver) step(ctx context.Context) error {
 	return err
 }
 
-// hasTurn decides whether this member is the chain's writer. stalled: the chain has lacked a change
-// since the previous look. displaces: its end is for other recipients.
+// hasTurn decides whether this member is the chain's writer. stalled: no other member saves a
+// change that the chain lacks. displaces: its end is for other recipients.
 func (a *archiver) hasTurn(stalled, displaces bool) bool {
-	wroteLast := a.tip != nil && a.tip.To == a.written
 	switch {
-	case a.leads() || a.continuous.renewBase.Load():
+	case a.leads() || a.continuous.owesBase.Load():
 		return true
-	case a.stopping:
-		return a.newest == nil || wroteLast && !displaces
-	case displaces && time.Since(a.displaced) < displaceInterval:
-		return false
+	case displaces:
+		return stalled && a.mayDisplace()
 	}
-	return wroteLast || stalled
+	return stalled || a.tip != nil && a.tip.To == a.written
+}
+
+// mayDisplace limits a follower, because its piece cuts the chain for the other recipients until
+// their next base. After a stop, a member with those may have no time left to write one.
+func (a *archiver) mayDisplace() bool {
+	if a.stopping {
+		return !a.sharesTarget()
+	}
+	return time.Since(a.displaced) >= displaceInterval
 }
 
 // write archives the log, and starts the job that is due.
@@ -262,7 +281,7 @@ const (
 func (a *archiver) needsBase() bool {
 	tip := a.chain.Tip()
 	base, pieces := tip.LastBase()
-	if a.tip == nil || base == nil || base.Keys != a.keys.Fingerprint() || a.chain.NewestFor(a.keys) != tip {
+	if a.tip == nil || base == nil || base.Keys != a.keys.Fingerprint() || a.restorableEnd() != tip {
 		return true
 	}
 	return pieces > max(2*base.Size, minPieceBytes) ||

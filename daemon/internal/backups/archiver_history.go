@@ -41,7 +41,7 @@ func (a *archiver) look(ctx context.Context) (err error) {
 	// An empty first chain is chosen again: a disk that was not mounted may have later ones.
 	related := foreign
 	if a.chain != nil && (a.chain.Tip() != nil || a.base != nil || a.chain.Number > 1) {
-		if time.Since(a.listed) > relistInterval {
+		if time.Since(a.listed) > relistInterval || a.isBroken(a.chain.Newest()) {
 			err = a.relist(ctx)
 		} else {
 			err = a.chain.Refresh(ctx)
@@ -65,11 +65,19 @@ func (a *archiver) look(ctx context.Context) (err error) {
 		a.lost = fmt.Sprintf("the continuous backup has a gap, because the objects of %v were missing: "+
 			"check that their disk is mounted, and that nothing else deletes them", a.chain.ID)
 	}
-	if a.tip, a.newest, a.restorable = a.chain.Tip(), a.chain.Newest(), a.chain.NewestFor(a.keys); related != ours {
+	if a.tip, a.newest, a.restorable = a.chain.Tip(), a.chain.Newest(), a.restorableEnd(); related != ours {
 		a.tip = nil
 	}
 	if a.base != nil && (a.tip == nil || a.tip.To.Index < a.base.To.Index) {
 		a.tip = a.base
+	}
+	return nil
+}
+
+// restorableEnd returns the newest listed object that this member's recipients can restore, or nil.
+func (a *archiver) restorableEnd() *chain.Object {
+	if end := a.chain.NewestFor(a.keys); !a.isBroken(end) {
+		return end
 	}
 	return nil
 }
@@ -164,30 +172,6 @@ func (a *archiver) relate(ctx context.Context, o *chain.Object) (relation, error
 	}
 	return foreign, nil
 }
-
-// targetKey names the last target in which this member has found a restorable chain. It is in
-// the ledger, because the chain may vanish while the member is stopped. Each member has its own,
-// since one path may be another disk on each machine.
-func (a *archiver) targetKey() []byte { return fmt.Appendf(nil, "target/%x/%x", a.ClusterID, a.Self) }
-
-func (a *archiver) hadChain() bool {
-	target, _ := a.Machine.LedgerGet(time.Time{}, ledgerBucket, a.targetKey()) // the store reports its own failure
-	return string(target) == a.target()
-}
-
-// target includes the server, which a bucket's URL does not name.
-func (a *archiver) target() string {
-	return fmt.Sprintf("%x", sha256.Sum256([]byte(a.config.ContinuousBackupTo+" "+a.config.BackupS3Endpoint)))
-}
-
-func (a *archiver) noteTarget(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
-	defer cancel()
-	note := state.Op{Bucket: ledgerBucket, Key: a.targetKey(), Value: []byte(a.target())}
-	_, _ = a.Node.Propose(ctx, state.LedgerCommand(time.Time{}, []state.Op{note})) // the next look tries again
-}
-
-const ledgerBucket, saltKey = "backup", "salt"
 
 // loadSalt creates the salt if the cluster has none.
 func (a *archiver) loadSalt(ctx context.Context) (err error) {

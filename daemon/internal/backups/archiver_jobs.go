@@ -16,23 +16,24 @@ import (
 
 // Bases and pruning may take an hour, so they run beside the pieces, one at a time.
 
-// startJob starts the job that is due, if any. Only a member that a quorum confirms runs one,
-// except that the writer repeats a base which its stop has canceled: it may be the last to stop.
+// startJob starts the job that is due, if any. Only a member that a quorum confirms runs one.
+// The last member to stop has none, so it may then write a base that it owes, or one for a chain
+// that exists. It begins no chain otherwise, because a restore may have replaced its cluster.
 // Pruning waits for no failing write, because the target may be full, and for at most one base,
 // because under heavy writes the next one is always due.
 func (a *archiver) startJob(ctx context.Context) error {
-	renew := a.continuous.renewBase.Load()
+	owed := a.continuous.owesBase.Load()
 	if a.needsBase() && time.Since(a.listed) > a.config.ContinuousBackupEvery { // another member may have written one
 		if err := a.relist(ctx); err != nil {
 			return err
 		}
 	}
 	prune := time.Since(a.pruned) >= relistInterval
-	base := (renew || a.needsBase()) && (!prune || a.failure == nil && !a.based)
+	base := (owed || a.needsBase()) && (!prune || a.failure == nil && !a.based)
 	if !base && !prune {
 		return nil
 	}
-	if repeats := a.stopping && a.written.Index != 0; !repeats && !a.catchUp(ctx) {
+	if finishes := a.stopping && (owed || a.chain.Tip() != nil); !finishes && !a.catchUp(ctx) {
 		return errNoQuorum
 	}
 	job := a.prune(a.chain.ID)
@@ -41,7 +42,7 @@ func (a *archiver) startJob(ctx context.Context) error {
 		if job, err = a.prepareBase(ctx); err != nil {
 			return err
 		}
-		a.continuous.renewBase.Store(false)
+		a.continuous.owesBase.Store(false)
 	} else {
 		a.pruned = time.Now()
 	}
@@ -59,7 +60,7 @@ func (a *archiver) finishJob(err error) {
 	case err != nil:
 		a.jobAfter, a.pruned = time.Now().Add(a.retry.Next()+time.Since(a.jobAfter)), time.Time{} // a long attempt is costly
 		if a.base != nil {
-			a.RenewBase()
+			a.continuous.owesBase.Store(true)
 		}
 	case a.base != nil:
 		a.listed, a.looked = time.Time{}, time.Time{}

@@ -22,9 +22,13 @@ const (
 	StopTimeout = lastStepTimeout + 3*time.Second
 )
 
-var errChainAhead = errors.New("another member has saved more than this one has applied")
+var (
+	errChainAhead      = errors.New("another member has saved more than this one has applied")
+	errOtherRecipients = errors.New("the chain is for other backup-recipients than this member's")
+)
 
-// stop saves what the chain lacks, or logs that it cannot. The next start continues the chain.
+// stop takes a last step, and logs if that cannot save what the chain lacks. The next start
+// continues the chain.
 func (a *archiver) stop(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, lastStepTimeout)
 	defer cancel()
@@ -40,21 +44,6 @@ func (a *archiver) stop(ctx context.Context) {
 		a.log.Error("the continuous backup lacks the last changes, unless another member saves them: keep the data directory",
 			"to", a.config.ContinuousBackupTo, "revision", a.Store.Revision(), "cause", err)
 	}
-}
-
-// appendAtStop is the last step of a member whose turn it is not. It writes no base, and nothing
-// after an object for other recipients: either would cut the chain that its writer can still
-// continue, and the writer may be left without the quorum that a repair needs.
-func (a *archiver) appendAtStop(ctx context.Context, change uint64) error {
-	if a.tip != nil && a.tip.IsFor(a.keys.Fingerprint()) && a.isBehind() {
-		if err := a.writePieces(ctx); err != nil {
-			return err
-		}
-	}
-	if a.newest.To.Index < change {
-		return errors.New("this member cannot continue the chain: its log does not reach back, or its backup-recipients differ")
-	}
-	return nil
 }
 
 func (a *archiver) lacksChanges() bool {

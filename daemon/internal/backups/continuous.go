@@ -48,8 +48,8 @@ type ChainStatus struct {
 
 // continuous is the part of the Service that outlives an archiver.
 type continuous struct {
-	renewBase atomic.Bool
-	gaps      atomic.Int64
+	owesBase atomic.Bool // the last one has failed, or was canceled
+	gaps     atomic.Int64
 
 	mu      sync.Mutex
 	status  ChainStatus // without Exposure
@@ -86,9 +86,6 @@ func (s *Service) ChainStatus() (status ChainStatus) {
 	return status
 }
 
-// RenewBase makes this member write a base, so that a restore needs none of the present objects.
-func (s *Service) RenewBase() { s.continuous.renewBase.Store(true) }
-
 // RunContinuous keeps the continuous backup according to the settings.
 func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) error {
 	s.registerContinuous(r)
@@ -96,24 +93,21 @@ func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) er
 		"continuous-backup-to", "continuous-backup-every", "continuous-backup-keep", "backup-recipients",
 		"backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-ca-file", "backup-s3-credentials",
 	}
-	var written chain.Position
 	return s.settings.Run(run, names, func(ctx context.Context, c *settings.Config) error {
 		on := &s.continuous
 		s.Node.KeepTrailingLog(c.ContinuousBackupTo != "")
 		on.update(func() {
 			if on.status.Failure = ""; on.status.To != c.ContinuousBackupTo {
 				on.status, on.covered, on.index, on.changes = ChainStatus{To: c.ContinuousBackupTo}, time.Now(), 0, nil
-				written = chain.Position{}
 			}
 		})
 		if c.ContinuousBackupTo == "" {
 			return nil
 		}
-		a := &archiver{Service: s, config: c, keys: c.BackupRecipients, written: written, retry: backoff.Delay{Min: c.ContinuousBackupEvery, Max: backupRetry}}
+		a := &archiver{Service: s, config: c, keys: c.BackupRecipients, retry: backoff.Delay{Min: c.ContinuousBackupEvery, Max: backupRetry}}
 		if a.run(ctx); run.Err() != nil {
 			a.stop(context.WithoutCancel(run))
 		}
-		written = a.written
 		return nil
 	})
 }

@@ -109,12 +109,10 @@ func (v *verification) verifyChain(ctx context.Context, store objects.Store, id 
 		if c.Newest() != nil && broken.Latest == c.End() && filepath.Base(broken.Object) != c.Tip().Name() { // two objects may have one moment
 			return nil, fmt.Errorf("%w; only earlier moments are affected, and continuous-backup-keep will expire them", err)
 		}
-		v.RenewBase()
-		return nil, fmt.Errorf("%w; this member now writes a new base, from which later moments can be restored", err)
+		return nil, v.renewBase(ctx, err)
 	}
 	if errors.Is(err, agefile.ErrIdentity) && v.result.IdentityProven && id == v.ChainStatus().Chain {
-		v.RenewBase() // the archiver cannot tell if an earlier version has written the piece
-		return nil, fmt.Errorf("%w; this member now writes a new base, from which later moments can be restored", err)
+		return nil, v.renewBase(ctx, err) // the archiver cannot tell if an earlier version has written the piece
 	}
 	if c != nil && c.Newest() == nil && errors.As(err, new(*chain.BrokenError)) {
 		return nil, fmt.Errorf("%w; cleatctl status shows whether one is being written", err)
@@ -128,6 +126,14 @@ func (v *verification) verifyChain(ctx context.Context, store objects.Store, id 
 	}
 	v.result.Decrypted = saved.Encrypted && replayed
 	return saved, nil
+}
+
+// renewBase asks for a base because of a broken object, and adds the outcome to that error.
+func (v *verification) renewBase(ctx context.Context, broken error) error {
+	if err := v.NoteBroken(ctx); err != nil {
+		return fmt.Errorf("%w; the cluster did not record that it needs a new base (%v): run the command again when it accepts writes", broken, err)
+	}
+	return fmt.Errorf("%w; the cluster now writes a new base, from which later moments can be restored", broken)
 }
 
 // verifyListed starts again if a member has pruned the chain meanwhile.
