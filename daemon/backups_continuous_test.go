@@ -364,6 +364,29 @@ func TestContinuous_IsNotCutByTheStopOfAFollowerWithOtherRecipients(t *testing.T
 	}
 }
 
+// The leader has moved to another target, so that only the follower can save the write.
+func TestContinuous_HasAllWritesAfterTheStopOfAFollowerIfNoMemberHasTheOldRecipients(t *testing.T) {
+	shared := t.TempDir()
+	o := advertisedOptions(t, "one")
+	_, o.Config.BackupRecipients = newRecipient()
+	saveOnlyAtStops(t, &o, shared)
+	id, recipients := newRecipient()
+	o.Config.BackupRecipients, o.Config.ContinuousBackupTo = recipients, t.TempDir()
+	leader := startMember(t, o)
+	leader.awaitRestorable()
+	o = advertisedOptions(t, "two")
+	o.Config.BackupRecipients = recipients
+	saveOnlyAtStops(t, &o, shared)
+	follower := startMember(t, o)
+	follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
+	follower.awaitWrite()
+	acknowledged := follower.member().store.Revision()
+	must(t, follower.shutdown())
+	if ranges := verifiedRanges(t, shared, 1, id); ranges[len(ranges)-1].Last.Revision < acknowledged {
+		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
+	}
+}
+
 func TestContinuous_GetsABaseButNoNewChainFromTheMemberThatStopsLast(t *testing.T) {
 	for _, chainExists := range []bool{true, false} {
 		t.Run(fmt.Sprint("the chain exists: ", chainExists), func(t *testing.T) {

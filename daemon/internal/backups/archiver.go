@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cleatd/cleat/daemon/settings"
@@ -46,7 +47,7 @@ type archiver struct {
 	looked    time.Time      // when the last step began
 	lacked    uint64         // the entry after the chain's end, if that step found it behind
 	written   chain.Position // the end of this member's last object
-	prompted  bool           // see step
+	announced bool           // it has noted its recipients
 	displaced time.Time      // when it last continued an object for other recipients
 	writes    bool           // the last step has found that it is this member's turn
 	failure   error          // of the last step
@@ -146,17 +147,17 @@ func (a *archiver) step(ctx context.Context) error {
 	if tip.To.Index < change {
 		a.lacked = tip.To.Index + 1
 	}
+	// The note is a change, so it also stalls a chain that needs a base and has no writer.
+	if !a.stopping && !a.announced && (a.restorable != tip || !a.hasRecipients(a.Self, a.keys.Fingerprint())) {
+		a.announced = a.noteRecipients(ctx)
+	}
 	stalled, displaces := lacked == tip.To.Index+1, !tip.IsFor(a.keys.Fingerprint())
 	if a.stopping { // there is no later look
-		stalled = a.newest == nil || a.newest.To.Index < change
+		stalled = a.lacksChanges()
 	}
 	if a.writes = a.hasTurn(stalled, displaces); !a.writes {
-		a.jobFailure = nil
-		if a.stopping && stalled {
+		if a.jobFailure = nil; a.stopping && a.lacked != 0 {
 			return errOtherRecipients
-		}
-		if !a.stopping && !a.prompted && a.newest != nil && a.restorable != tip {
-			a.prompted = a.noteTarget(ctx) // if no other member saves this change, the chain stalls
 		}
 		return nil
 	}
@@ -186,10 +187,12 @@ func (a *archiver) hasTurn(stalled, displaces bool) bool {
 }
 
 // mayDisplace limits a follower, because its piece cuts the chain for the other recipients until
-// their next base. After a stop, a member with those may have no time left to write one.
+// their next base. If all members are stopping, one with those may have no time left to write it.
 func (a *archiver) mayDisplace() bool {
 	if a.stopping {
-		return !a.sharesTarget()
+		return !slices.ContainsFunc(a.MemberIDs(), func(id uint64) bool {
+			return id != a.Self && a.hasRecipients(id, a.chain.Tip().Keys)
+		})
 	}
 	return time.Since(a.displaced) >= displaceInterval
 }

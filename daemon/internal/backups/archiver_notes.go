@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"slices"
 	"strconv"
 	"time"
 
@@ -33,29 +32,33 @@ func (s *Service) noted(key []byte) string {
 	return string(value)
 }
 
-// targetKey names the last target in which a member has found a restorable chain, which may vanish
-// while it is stopped. Each member has its own, since one path may be another disk on each machine.
-func (a *archiver) targetKey(member uint64) []byte {
-	return fmt.Appendf(nil, "target/%x/%x", a.ClusterID, member)
-}
+// targetKey names the last target in which this member has found a restorable chain, which may
+// vanish while it is stopped. Each member has its own, since one path may be another disk on each machine.
+func (a *archiver) targetKey() []byte { return fmt.Appendf(nil, "target/%x/%x", a.ClusterID, a.Self) }
 
 // target includes the server, which a bucket's URL does not name.
 func (a *archiver) target() string {
 	return fmt.Sprintf("%x", sha256.Sum256([]byte(a.config.ContinuousBackupTo+" "+a.config.BackupS3Endpoint)))
 }
 
-// noteTarget reports whether it has succeeded.
-func (a *archiver) noteTarget(ctx context.Context) bool {
-	return a.note(ctx, a.targetKey(a.Self), a.target()) == nil
+func (a *archiver) noteTarget(ctx context.Context) {
+	_ = a.note(ctx, a.targetKey(), a.target()) // the next look tries again
 }
 
-func (a *archiver) hadChain() bool { return a.noted(a.targetKey(a.Self)) == a.target() }
+func (a *archiver) hadChain() bool { return a.noted(a.targetKey()) == a.target() }
 
-// sharesTarget reports whether another member has found a chain under the same name.
-func (a *archiver) sharesTarget() bool {
-	return slices.ContainsFunc(a.MemberIDs(), func(id uint64) bool {
-		return id != a.Self && a.noted(a.targetKey(id)) == a.target()
-	})
+// recipientsKey names the fingerprint of the recipients with which a member last made backups.
+func (a *archiver) recipientsKey(member uint64) []byte {
+	return fmt.Appendf(nil, "recipients/%x/%x", a.ClusterID, member)
+}
+
+// noteRecipients reports whether it has succeeded.
+func (a *archiver) noteRecipients(ctx context.Context) bool {
+	return a.note(ctx, a.recipientsKey(a.Self), fmt.Sprint(a.keys.Fingerprint())) == nil
+}
+
+func (a *archiver) hasRecipients(member uint64, fingerprint uint32) bool {
+	return a.noted(a.recipientsKey(member)) == fmt.Sprint(fingerprint)
 }
 
 // brokenKey names the log index at which a verification last found a broken chain. It holds for

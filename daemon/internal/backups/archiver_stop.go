@@ -24,7 +24,7 @@ const (
 
 var (
 	errChainAhead      = errors.New("another member has saved more than this one has applied")
-	errOtherRecipients = errors.New("the chain is for other backup-recipients than this member's")
+	errOtherRecipients = errors.New("the chain is for the backup-recipients of another member, and this one's differ")
 )
 
 // stop takes a last step, and logs if that cannot save what the chain lacks. The next start

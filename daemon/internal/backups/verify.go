@@ -105,13 +105,15 @@ func (v *verification) Send(p *admin.BackupProgress) error {
 
 func (v *verification) verifyChain(ctx context.Context, store objects.Store, id chain.ID, done, total *atomic.Int64) (*admin.SavedBackup, error) {
 	c, replayed, err := verifyListed(ctx, store, id, chain.Options{Dir: datadir.ScratchPath(v.dir), Identities: v.ids, Done: done, Total: total, Pause: v.pauseAboveReserve(ctx)})
-	if broken, ok := errors.AsType[*chain.BrokenError](err); ok && id == v.ChainStatus().Chain {
+	current := v.ChainStatus().Chain
+	isCurrent := id == current || current.Number == 0 && c != nil && c.Newest() != nil // the archiver has not seen it yet
+	if broken, ok := errors.AsType[*chain.BrokenError](err); ok && isCurrent {
 		if c.Newest() != nil && broken.Latest == c.End() && filepath.Base(broken.Object) != c.Tip().Name() { // two objects may have one moment
 			return nil, fmt.Errorf("%w; only earlier moments are affected, and continuous-backup-keep will expire them", err)
 		}
 		return nil, v.renewBase(ctx, err)
 	}
-	if errors.Is(err, agefile.ErrIdentity) && v.result.IdentityProven && id == v.ChainStatus().Chain {
+	if errors.Is(err, agefile.ErrIdentity) && v.result.IdentityProven && isCurrent {
 		return nil, v.renewBase(ctx, err) // the archiver cannot tell if an earlier version has written the piece
 	}
 	if c != nil && c.Newest() == nil && errors.As(err, new(*chain.BrokenError)) {
@@ -129,8 +131,11 @@ func (v *verification) verifyChain(ctx context.Context, store objects.Store, id 
 }
 
 // renewBase asks for a base because of a broken object, and adds the outcome to that error.
+// This member owes one itself, because the note may fail, and an earlier version ignores it.
 func (v *verification) renewBase(ctx context.Context, broken error) error {
-	if err := v.NoteBroken(ctx); err != nil {
+	err := v.NoteBroken(ctx)
+	v.continuous.owesBase.Store(true)
+	if err != nil {
 		return fmt.Errorf("%w; the cluster did not record that it needs a new base (%v): run the command again when it accepts writes", broken, err)
 	}
 	return fmt.Errorf("%w; the cluster now writes a new base, from which later moments can be restored", broken)
