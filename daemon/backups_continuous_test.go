@@ -283,7 +283,7 @@ func TestContinuous_RemembersThatItsChainIsBroken(t *testing.T) {
 	r := beginReloading(t, o)
 	broken := r.awaitArchived().Newest.Revision
 	must(t, r.reloadWith(func(c *settings.Config) { c.ContinuousBackupTo = "" }).err)
-	must(t, r.member().backups.NoteBroken(t.Context()), r.shutdown())
+	must(t, r.member().backups.MarkBroken(t.Context()), r.shutdown())
 	m := startMember(t, o)
 	m.awaitRestorable()
 	if ranges := verifiedRanges(t, to, 1); len(ranges) != 1 || ranges[0].Bases != 2 {
@@ -397,7 +397,7 @@ func TestContinuous_GetsABaseButNoNewChainFromTheMemberThatStopsLast(t *testing.
 				}
 			})
 			members[0].awaitWrite()
-			must(t, members[0].member().backups.NoteBroken(t.Context()), members[1].shutdown(), members[2].shutdown())
+			must(t, members[0].member().backups.MarkBroken(t.Context()), members[1].shutdown(), members[2].shutdown())
 			want := 2
 			if !chainExists {
 				want = 0

@@ -20,12 +20,12 @@ import (
 
 // archiver writes a member's applied log into a chain.
 //
-// The target and the ledger decide what is written, so members need not talk to each other, and
-// a restart forgets nothing that matters. The leader writes, and so does the member that wrote
-// last. Any other looks every second interval, and takes over if the chain lacked a change at its
-// previous look and has not grown since. Members that share a target thus leave it to one of them,
-// and each member fills a target of its own. Where a chain needs a base although it lacks no
-// change, a change of the ledger gets it a writer by the same rule.
+// Members coordinate only through the target and the ledger, which both survive a restart. The
+// leader writes, and so does the member that wrote last. Any other member polls the target every
+// second interval, and takes over if the chain is stalled: it lacked a change at the previous
+// poll, and has not grown since. A shared target thus has one writer, and a member with a target
+// of its own writes to that. If a chain is up to date but needs a base, a member writes to the
+// ledger. The chain then lacks that change, so the same rule selects a writer.
 //
 // Nothing waits for the archiver. If the log is truncated first, the chain gets a gap.
 type archiver struct {
@@ -47,7 +47,7 @@ type archiver struct {
 	looked    time.Time      // when the last step began
 	lacked    uint64         // the entry after the chain's end, if that step found it behind
 	written   chain.Position // the end of this member's last object
-	announced bool           // it has noted its recipients
+	announced bool           // it has recorded its recipients in the ledger
 	displaced time.Time      // when it last continued an object for other recipients
 	writes    bool           // the last step has found that it is this member's turn
 	failure   error          // of the last step
@@ -147,9 +147,9 @@ func (a *archiver) step(ctx context.Context) error {
 	if tip.To.Index < change {
 		a.lacked = tip.To.Index + 1
 	}
-	// The note is a change, so it also stalls a chain that needs a base and has no writer.
+	// This ledger write also triggers a takeover if the chain needs a base and has no writer.
 	if !a.stopping && !a.announced && (a.restorable != tip || !a.hasRecipients(a.Self, a.keys.Fingerprint())) {
-		a.announced = a.noteRecipients(ctx)
+		a.announced = a.recordRecipients(ctx) == nil
 	}
 	stalled, displaces := lacked == tip.To.Index+1, !tip.IsFor(a.keys.Fingerprint())
 	if a.stopping { // there is no later look
@@ -169,7 +169,7 @@ func (a *archiver) step(ctx context.Context) error {
 	err := a.write(ctx)
 	if displaces && a.written != before {
 		a.displaced = time.Now()
-		a.noteTarget(ctx) // any change makes idle members look again
+		a.recordTarget(ctx) // any change makes idle members look again
 	}
 	return err
 }
@@ -186,8 +186,10 @@ func (a *archiver) hasTurn(stalled, displaces bool) bool {
 	return stalled || a.tip != nil && a.tip.To == a.written
 }
 
-// mayDisplace limits a follower, because its piece cuts the chain for the other recipients until
-// their next base. If all members are stopping, one with those may have no time left to write it.
+// mayDisplace reports whether this follower may append to a chain that is encrypted for other
+// recipients. They cannot restore past its piece until they get a new base, so a running follower
+// is rate-limited. A stopping one defers to any member that has those recipients, because that
+// member may be stopping too, with no time left for a base.
 func (a *archiver) mayDisplace() bool {
 	if a.stopping {
 		return !slices.ContainsFunc(a.MemberIDs(), func(id uint64) bool {

@@ -13,7 +13,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -59,7 +58,7 @@ func (a *archiver) look(ctx context.Context) (err error) {
 	if a.chain.Newest() != nil {
 		a.lost = ""
 		if !a.stopping && !a.hadChain() {
-			a.noteTarget(ctx)
+			a.recordTarget(ctx)
 		}
 	} else if a.newest != nil || a.lost == "" && a.hadChain() {
 		a.lost = fmt.Sprintf("the continuous backup has a gap, because the objects of %v were missing: "+
@@ -183,8 +182,8 @@ func (a *archiver) loadSalt(ctx context.Context) (err error) {
 	if a.Await(ctx, a.Machine.HasDigest) != nil {
 		return errors.New("a member is too old for continuous backups: upgrade all of them")
 	}
-	create := state.Op{Bucket: ledgerBucket, Key: []byte(saltKey), Value: []byte(rand.Text()), If: state.Absent}
-	if _, err := cluster.Committed(a.Node.Propose(ctx, state.LedgerCommand(time.Time{}, []state.Op{create}))); err != nil {
+	create := state.Op{Key: []byte(saltKey), Value: []byte(rand.Text()), If: state.Absent}
+	if a.writeLedger(ctx, create) != nil {
 		return errNoQuorum
 	}
 	a.salt, err = a.Machine.LedgerGet(time.Time{}, ledgerBucket, []byte(saltKey))

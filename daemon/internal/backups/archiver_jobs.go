@@ -17,8 +17,8 @@ import (
 // Bases and pruning may take an hour, so they run beside the pieces, one at a time.
 
 // startJob starts the job that is due, if any. Only a member that a quorum confirms runs one.
-// The last member to stop has none, so it may then write a base that it owes, or one for a chain
-// that exists. It begins no chain otherwise, because a restore may have replaced its cluster.
+// The last member to stop has no quorum, so a stopping member may still write a pending base, or
+// a base for an existing chain. It starts no new chain: a restore may have replaced its cluster.
 // Pruning waits for no failing write, because the target may be full, and for at most one base,
 // because under heavy writes the next one is always due.
 func (a *archiver) startJob(ctx context.Context) error {

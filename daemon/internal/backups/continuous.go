@@ -48,7 +48,7 @@ type ChainStatus struct {
 
 // continuous is the part of the Service that outlives an archiver.
 type continuous struct {
-	owesBase atomic.Bool // the last one has failed or was canceled, or the chain is broken
+	owesBase atomic.Bool // a base is pending: the last one failed or was canceled, or the chain is broken
 	gaps     atomic.Int64
 
 	mu      sync.Mutex

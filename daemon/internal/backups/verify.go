@@ -131,9 +131,10 @@ func (v *verification) verifyChain(ctx context.Context, store objects.Store, id 
 }
 
 // renewBase asks for a base because of a broken object, and adds the outcome to that error.
-// This member owes one itself, because the note may fail, and an earlier version ignores it.
+// This member also schedules one locally, because the ledger write may fail, and members of an
+// earlier version ignore it.
 func (v *verification) renewBase(ctx context.Context, broken error) error {
-	err := v.NoteBroken(ctx)
+	err := v.MarkBroken(ctx)
 	v.continuous.owesBase.Store(true)
 	if err != nil {
 		return fmt.Errorf("%w; the cluster did not record that it needs a new base (%v): run the command again when it accepts writes", broken, err)

@@ -142,8 +142,8 @@ func (p *place) chooseHistory(ctx context.Context) (_ []*candidate, why string) 
 	return line[i].backups, ""
 }
 
-// leavesBehind reports whether h is an ancestor of the member's cluster, and has writes that it
-// lacks. A restore to an earlier moment has dropped them on purpose, but a drill looks the same.
+// leavesBehind reports whether the ancestor h has recent writes that the member's cluster lacks.
+// A point-in-time restore discards such writes on purpose, but a drill is indistinguishable from it.
 func (p *place) leavesBehind(h, chosen history) bool {
 	return h.cluster != chosen.cluster && h.newest().end.Revision > p.Member.kept(h.cluster) && chosen.last().Sub(h.last()) <= forgotten
 }

@@ -1,0 +1,86 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package backups
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/state"
+)
+
+// The archiver persists some state in the replicated ledger, because it cannot be derived from
+// the objects in the target. All keys but the salt's include the cluster ID, so that a restored
+// cluster, which inherits the ledger, ignores those of its predecessor.
+
+const ledgerBucket, saltKey = "backup", "salt"
+
+func (s *Service) writeLedger(ctx context.Context, op state.Op) error {
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	defer cancel()
+	op.Bucket = ledgerBucket
+	_, err := cluster.Committed(s.Node.Propose(ctx, state.LedgerCommand(time.Time{}, []state.Op{op})))
+	return err
+}
+
+func (s *Service) readLedger(key []byte) string {
+	value, _ := s.Machine.LedgerGet(time.Time{}, ledgerBucket, key) // the store reports its own failure
+	return string(value)
+}
+
+// targetKey holds the last target in which this member found a restorable chain, so that it
+// detects a chain that vanished while it was stopped. The key is per member, because the same
+// path may be a different disk on each machine.
+func (a *archiver) targetKey() []byte { return fmt.Appendf(nil, "target/%x/%x", a.ClusterID, a.Self) }
+
+// target includes the server, which a bucket's URL does not name.
+func (a *archiver) target() string {
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(a.config.ContinuousBackupTo+" "+a.config.BackupS3Endpoint)))
+}
+
+func (a *archiver) recordTarget(ctx context.Context) {
+	_ = a.writeLedger(ctx, state.Op{Key: a.targetKey(), Value: []byte(a.target())}) // the next look tries again
+}
+
+func (a *archiver) hadChain() bool { return a.readLedger(a.targetKey()) == a.target() }
+
+// recipientsKey holds the fingerprint of the recipients with which a member last made backups.
+func (a *archiver) recipientsKey(member uint64) []byte {
+	return fmt.Appendf(nil, "recipients/%x/%x", a.ClusterID, member)
+}
+
+func (a *archiver) recordRecipients(ctx context.Context) error {
+	return a.writeLedger(ctx, state.Op{Key: a.recipientsKey(a.Self), Value: fmt.Append(nil, a.keys.Fingerprint())})
+}
+
+func (a *archiver) hasRecipients(member uint64, fingerprint uint32) bool {
+	return a.readLedger(a.recipientsKey(member)) == fmt.Sprint(fingerprint)
+}
+
+// brokenKey holds the log index at which a verification last found a broken chain. It applies to
+// all targets, so intact ones get a new base too.
+func (s *Service) brokenKey() []byte { return fmt.Appendf(nil, "broken/%x", s.ClusterID) }
+
+// MarkBroken invalidates all existing bases: no member reports a restorable moment until a new
+// base is complete.
+func (s *Service) MarkBroken(ctx context.Context) error {
+	if !s.catchUp(ctx) { // the index must be above every base
+		return errNoQuorum
+	}
+	return s.writeLedger(ctx, state.Op{Key: s.brokenKey(), Value: fmt.Append(nil, s.Node.Status().Applied)})
+}
+
+// isBroken reports whether a restore of o begins at a base that MarkBroken has invalidated.
+func (s *Service) isBroken(o *chain.Object) bool {
+	index, err := strconv.ParseUint(s.readLedger(s.brokenKey()), 10, 64)
+	if err != nil { // the key is absent
+		return false
+	}
+	base, _ := o.LastBase()
+	return base != nil && base.To.Index <= index
+}
