@@ -47,7 +47,7 @@ type archiver struct {
 	looked    time.Time      // when the last step began
 	lacked    uint64         // the entry after the chain's end, if that step found it behind
 	written   chain.Position // the end of this member's last object
-	announced bool           // it has recorded its recipients in the ledger
+	announced bool           // it has written to the ledger to trigger a takeover
 	displaced time.Time      // when it last continued an object for other recipients
 	writes    bool           // the last step has found that it is this member's turn
 	failure   error          // of the last step
@@ -140,6 +140,9 @@ func (a *archiver) step(ctx context.Context) error {
 	if a.unused {
 		return nil
 	}
+	if !a.stopping && !a.hasRecipients(a.Self, a.keys.Fingerprint()) { // even if the target is unreachable
+		_ = a.recordRecipients(ctx) // the next step tries again
+	}
 	if err := a.look(ctx); err != nil {
 		return err
 	}
@@ -147,8 +150,8 @@ func (a *archiver) step(ctx context.Context) error {
 	if tip.To.Index < change {
 		a.lacked = tip.To.Index + 1
 	}
-	// This ledger write also triggers a takeover if the chain needs a base and has no writer.
-	if !a.stopping && !a.announced && (a.restorable != tip || !a.hasRecipients(a.Self, a.keys.Fingerprint())) {
+	// A ledger write triggers a takeover if the chain needs a base and has no writer.
+	if !a.stopping && !a.announced && a.restorable != tip {
 		a.announced = a.recordRecipients(ctx) == nil
 	}
 	stalled, displaces := lacked == tip.To.Index+1, !tip.IsFor(a.keys.Fingerprint())
@@ -156,7 +159,7 @@ func (a *archiver) step(ctx context.Context) error {
 		stalled = a.lacksChanges()
 	}
 	if a.writes = a.hasTurn(stalled, displaces); !a.writes {
-		if a.jobFailure = nil; a.stopping && a.lacked != 0 {
+		if a.jobFailure = nil; a.stopping && (a.newest == nil || a.newest.To.Index < change) {
 			return errOtherRecipients
 		}
 		return nil
@@ -178,18 +181,18 @@ func (a *archiver) step(ctx context.Context) error {
 // change that the chain lacks. displaces: its end is for other recipients.
 func (a *archiver) hasTurn(stalled, displaces bool) bool {
 	switch {
-	case a.leads() || a.continuous.owesBase.Load():
+	case a.leads():
 		return true
 	case displaces:
 		return stalled && a.mayDisplace()
 	}
-	return stalled || a.tip != nil && a.tip.To == a.written
+	return stalled || a.continuous.owesBase.Load() || a.tip != nil && a.tip.To == a.written
 }
 
 // mayDisplace reports whether this follower may append to a chain that is encrypted for other
 // recipients. They cannot restore past its piece until they get a new base, so a running follower
-// is rate-limited. A stopping one defers to any member that has those recipients, because that
-// member may be stopping too, with no time left for a base.
+// is rate-limited. A stopping one defers to any member with that target and those recipients,
+// which may be stopping too, with no time left for a base.
 func (a *archiver) mayDisplace() bool {
 	if a.stopping {
 		return !slices.ContainsFunc(a.MemberIDs(), func(id uint64) bool {

@@ -63,6 +63,9 @@ func (a *archiver) finishJob(err error) {
 			a.continuous.owesBase.Store(true)
 		}
 	case a.base != nil:
+		if !a.continuous.owesBase.Load() { // otherwise this base began before the verification
+			a.continuous.unmarked.Store(false)
+		}
 		a.listed, a.looked = time.Time{}, time.Time{}
 		fallthrough
 	default:

@@ -49,17 +49,25 @@ func (a *archiver) recordTarget(ctx context.Context) {
 
 func (a *archiver) hadChain() bool { return a.readLedger(a.targetKey()) == a.target() }
 
-// recipientsKey holds the fingerprint of the recipients with which a member last made backups.
-func (a *archiver) recipientsKey(member uint64) []byte {
-	return fmt.Appendf(nil, "recipients/%x/%x", a.ClusterID, member)
+// recipientsKey holds the fingerprint of a member's recipients and its target, or nothing if it
+// makes no continuous backup.
+func (s *Service) recipientsKey(member uint64) []byte {
+	return fmt.Appendf(nil, "recipients/%x/%x", s.ClusterID, member)
 }
 
 func (a *archiver) recordRecipients(ctx context.Context) error {
-	return a.writeLedger(ctx, state.Op{Key: a.recipientsKey(a.Self), Value: fmt.Append(nil, a.keys.Fingerprint())})
+	return a.writeLedger(ctx, state.Op{Key: a.recipientsKey(a.Self), Value: fmt.Appendf(nil, "%x %s", a.keys.Fingerprint(), a.target())})
 }
 
+func (s *Service) clearRecipients(ctx context.Context) {
+	if key := s.recipientsKey(s.Self); s.readLedger(key) != "" {
+		_ = s.writeLedger(ctx, state.Op{Key: key, Value: []byte{}}) // the next start tries again
+	}
+}
+
+// hasRecipients reports whether a member writes to this one's target with the given recipients.
 func (a *archiver) hasRecipients(member uint64, fingerprint uint32) bool {
-	return a.readLedger(a.recipientsKey(member)) == fmt.Sprint(fingerprint)
+	return a.readLedger(a.recipientsKey(member)) == fmt.Sprintf("%x %s", fingerprint, a.target())
 }
 
 // brokenKey holds the log index at which a verification last found a broken chain. It applies to
@@ -75,8 +83,11 @@ func (s *Service) MarkBroken(ctx context.Context) error {
 	return s.writeLedger(ctx, state.Op{Key: s.brokenKey(), Value: fmt.Append(nil, s.Node.Status().Applied)})
 }
 
-// isBroken reports whether a restore of o begins at a base that MarkBroken has invalidated.
+// isBroken reports whether a restore of o begins at a base that a verification has invalidated.
 func (s *Service) isBroken(o *chain.Object) bool {
+	if s.continuous.unmarked.Load() {
+		return o != nil
+	}
 	index, err := strconv.ParseUint(s.readLedger(s.brokenKey()), 10, 64)
 	if err != nil { // the key is absent
 		return false

@@ -49,6 +49,7 @@ type ChainStatus struct {
 // continuous is the part of the Service that outlives an archiver.
 type continuous struct {
 	owesBase atomic.Bool // a base is pending: the last one failed or was canceled, or the chain is broken
+	unmarked atomic.Bool // the chain is broken, MarkBroken has failed, and no base has followed
 	gaps     atomic.Int64
 
 	mu      sync.Mutex
@@ -102,6 +103,7 @@ func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) er
 			}
 		})
 		if c.ContinuousBackupTo == "" {
+			s.clearRecipients(ctx)
 			return nil
 		}
 		a := &archiver{Service: s, config: c, keys: c.BackupRecipients, retry: backoff.Delay{Min: c.ContinuousBackupEvery, Max: backupRetry}}

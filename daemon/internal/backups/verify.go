@@ -137,6 +137,7 @@ func (v *verification) renewBase(ctx context.Context, broken error) error {
 	err := v.MarkBroken(ctx)
 	v.continuous.owesBase.Store(true)
 	if err != nil {
+		v.continuous.unmarked.Store(true)
 		return fmt.Errorf("%w; the cluster did not record that it needs a new base (%v): run the command again when it accepts writes", broken, err)
 	}
 	return fmt.Errorf("%w; the cluster now writes a new base, from which later moments can be restored", broken)
