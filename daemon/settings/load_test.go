@@ -361,3 +361,18 @@ func TestLoad_RefusesOutsideSettingsThatCannotWork(t *testing.T) {
 		}
 	}
 }
+
+func TestLoad_KeepsCommasAndSpacesInPaths(t *testing.T) {
+	const odd = "/etc/pki/O=Corp, Inc,CN=CA.pem"
+	for text, want := range map[string][]string{
+		`trusted-ca-file = "` + odd + `"`:             {odd},
+		`trusted-ca-file = " /a, /b /c,` + odd + `,"`: {"/a", "/b", "/c", odd},
+		`trusted-ca-file = ["/a,/b", "", " /c"]`:      {"/a,/b", "/c"},
+		`trusted-ca-file = ""`:                        nil,
+		`trusted-ca-file = ["` + odd + `"]` + "\n" + `trusted-ca-users = ["` + odd + `=Jane Doe"]`: {odd},
+	} {
+		if c, err := Load(writeConfig(t, text), nil, nil); err != nil || !slices.Equal(c.TrustedCAFiles, want) {
+			t.Errorf("%s: %q, %v", text, c.TrustedCAFiles, err)
+		}
+	}
+}

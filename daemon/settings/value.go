@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -30,10 +31,7 @@ func (s Setting) Set(c *Config, v string) error {
 	case *string:
 		*p = v
 	case *[]string:
-		*p = nil
-		if list := strings.FieldsFunc(v, func(r rune) bool { return r == ',' || unicode.IsSpace(r) }); len(list) != 0 {
-			*p = list
-		}
+		*p = s.splitList(v)
 	case *int64:
 		n, err := s.parseNumber(v)
 		if err != nil {
@@ -55,6 +53,19 @@ func (s Setting) Set(c *Config, v string) error {
 		}
 	}
 	return nil
+}
+
+// pathSeparator matches the commas and spaces that precede an absolute path.
+var pathSeparator = regexp.MustCompile(`[,\pZ]+/`)
+
+// splitList splits a list at commas and spaces. The paths in a list are absolute, so they
+// may contain both, except before a slash.
+func (s Setting) splitList(v string) (list []string) {
+	isSeparator := func(r rune) bool { return r == ',' || unicode.IsSpace(r) }
+	if !s.isPath() {
+		return append(list, strings.FieldsFunc(v, isSeparator)...)
+	}
+	return slices.AppendSeq(list, strings.FieldsFuncSeq(pathSeparator.ReplaceAllString(strings.TrimFunc(v, isSeparator), "\n/"), unicode.IsControl))
 }
 
 func (s Setting) isPath() bool {
