@@ -52,16 +52,22 @@ func (a *Authority) ListRevokedOutside(ctx context.Context) ([]IssuedCertificate
 }
 
 // RevokedOutside reports, from memory, whether a certificate of an outside CA is revoked.
-// The cluster's own CAs count as revoked, or an outside trust in their root would admit a
-// generation that a rotation has dropped.
+// The cluster's own CAs count as revoked; see IsOwnCA.
 func (a *Authority) RevokedOutside(c *x509.Certificate) bool {
 	if a.ca().trusts(c) && a.Revoked(c) { // its CA was imported after the handshake
 		return true
 	}
+	return a.revoked.HasOutside(c) || a.IsOwnCA(c)
+}
+
+// IsOwnCA reports whether c is named as a root or an intermediate of this cluster, of any
+// generation. Such a CA must not count as an outside one, or trust in its root would admit a
+// generation that a rotation has dropped.
+func (a *Authority) IsOwnCA(c *x509.Certificate) bool {
 	named := func(kind string) bool {
 		return strings.HasPrefix(c.Subject.CommonName, caName(kind, a.config.ClusterID))
 	}
-	return a.revoked.HasOutside(c) || c.IsCA && (named("intermediate") || named("root"))
+	return c.IsCA && (named("intermediate") || named("root"))
 }
 
 // RevokeMember revokes the certificates of a removed member, for applications that use

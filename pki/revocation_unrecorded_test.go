@@ -77,6 +77,18 @@ func TestRevocation_OfAnOutsideCertificateSurvivesTheImportOfItsCA(t *testing.T)
 	}
 }
 
+func TestRevocation_OfAClientSparesACAWithItsSerialNumber(t *testing.T) {
+	a, root, seven := open(t, configWithReplica(t)), testca.Root(t, "corp"), testca.Serial(big.NewInt(7))
+	eve := root.Client(t, "eve", seven)
+	if _, err := a.Revoke(t.Context(), RevokeRequest{DER: eve.Raw, Outside: true}); err != nil {
+		t.Fatal(err)
+	}
+	readReplica(t, a)
+	if client, ca := a.RevokedOutside(eve.Certificate), a.RevokedOutside(root.Intermediate(t, "below", seven).Certificate); !client || ca {
+		t.Errorf("the client is revoked: %v; the CA: %v", client, ca)
+	}
+}
+
 // A connection that was admitted before the import of its CA remains an outside one.
 func TestRevocation_AfterAnImportReachesOutsideConnections(t *testing.T) {
 	a := open(t, configWithReplica(t))

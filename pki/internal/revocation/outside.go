@@ -33,9 +33,10 @@ type outsideRecord struct {
 }
 
 // issuedID identifies a certificate by its issuer's name and key, and its serial number.
+// Hand-made CAs repeat serial numbers, so a CA never has the ID of a client's certificate.
 // The Set keeps it among the cluster's serial numbers, which are shorter.
 func issuedID(c *x509.Certificate) *big.Int {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%x %x %s", c.RawIssuer, c.AuthorityKeyId, c.SerialNumber))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%x %x %s %t", c.RawIssuer, c.AuthorityKeyId, c.SerialNumber, c.IsCA))
 	return new(big.Int).SetBytes(sum[:])
 }
 
