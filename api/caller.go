@@ -88,8 +88,10 @@ func (c *caller) resolve(ctx context.Context) {
 	}
 	token, given := requestToken(ctx)
 	if !given {
+		// A peer without an identity is not authenticated. It gets auth.ErrUserEmpty, on
+		// which etcd's clients log in with their password.
 		c.id = c.Peer.Identity
-		if !c.id.Root {
+		if !c.id.Root && c.id != (state.Identity{}) {
 			c.id.Revision = c.rules.Revision
 		}
 		return

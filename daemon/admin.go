@@ -50,6 +50,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 				s.Database.SourceLag = durationpb.New(lag)
 			}
 			s.Notices = append(s.Notices, m.wipeNotices()...)
+			s.Notices = append(s.Notices, m.port.AdministratorNotices(m.administrators())...)
 		},
 		PeerAddress: m.listeners.PeerAddress, LoginAddress: m.listeners.LoginAddress,
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(),

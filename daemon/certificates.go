@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/credential"
@@ -99,6 +100,15 @@ func outsideConfig(c *settings.Config) outside.Config {
 		CAFiles: c.TrustedCAFiles, Users: c.TrustedCAUsers, CRLFile: c.ClientCRLFile,
 		CertFile: c.CertFile, KeyFile: c.KeyFile, MinVersion: c.MinTLSVersion(),
 	}
+}
+
+// administrators returns the users with the role root, if authentication is enabled.
+func (m *member) administrators() []string {
+	rules := m.machine.Rules()
+	if !rules.Enabled {
+		return nil
+	}
+	return slices.DeleteFunc(rules.Users(), func(user string) bool { return !rules.HasRole(user, "root") })
 }
 
 // followOutsideFiles polls only while the settings name a file.

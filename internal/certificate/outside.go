@@ -36,6 +36,9 @@ type Client struct {
 	User   string
 	Issuer string // the outside CA; empty for the cluster's
 
+	// Anonymous means that the certificate only admits the client, and does not authenticate it.
+	Anonymous bool
+
 	// Check reports whether an outside certificate still stands for that user, and if not,
 	// whether it was revoked. Its expiry does not count.
 	Check func() (trusted, revoked bool)

@@ -97,8 +97,17 @@ func Certificates(text []byte) ([]*x509.Certificate, error) {
 		}
 		certs = append(certs, c)
 	}
+	if len(certs) == 0 && IsOtherCertificate(blocks[0].Type) {
+		return nil, fmt.Errorf("it contains no certificate, only %q: convert that with openssl x509 -in FILE", blocks[0].Type)
+	}
 	if len(certs) == 0 {
 		return nil, fmt.Errorf("it contains no certificate, only %q", blocks[0].Type)
 	}
 	return certs, nil
+}
+
+// IsOtherCertificate reports whether a type of block is one of OpenSSL's further forms of a
+// certificate. Certificates ignores them, as etcd does: their trust settings may reject it.
+func IsOtherCertificate(blockType string) bool {
+	return blockType == "TRUSTED CERTIFICATE" || blockType == "X509 CERTIFICATE"
 }

@@ -21,6 +21,7 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
@@ -403,4 +404,40 @@ func TestOutside_SPIFFERotationFailsNoRequest(t *testing.T) {
 		}
 	}
 	t.Logf("%d puts", puts.Load())
+}
+
+func TestOutside_APasswordDecidesWhereCertificatesNameNobody(t *testing.T) {
+	t.Parallel()
+	p := newOutsidePKI(t)
+	settings := testca.Write(t, p.dir+"/cleatd.toml", nil)
+	m := startWithCA(t, p.settings("--config="+settings, "--bcrypt-cost=4")...)
+	for _, line := range []string{"user add root:pw", "role add root", "user grant-role root root", "user add admin:pw", "user grant-role admin root", "auth enable"} {
+		m.must(t, line)
+	}
+	const warning = `users with the role root: "admin"`
+	m.awaitOutput(t, "status", warning)
+
+	testca.Write(t, settings, []byte(`trusted-ca-users = ["{}"]`))
+	m.process.Signal(t, syscall.SIGHUP)
+	m.process.Await(t, "configuration reloaded", 1)
+	if out, _, _ := m.ctl(t, "status"); strings.Contains(out, warning) {
+		t.Error(out)
+	}
+	config := clientv3.Config{Endpoints: []string{m.client}, TLS: p.tls(p.Client(t, "admin")), Logger: zap.NewNop()}
+	put := func() error {
+		c, err := clientv3.New(config)
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		_, err = c.Put(t.Context(), "key", "value")
+		return err
+	}
+	if err := put(); !errors.Is(err, rpctypes.ErrUserEmpty) {
+		t.Errorf("without the password: %v", err)
+	}
+	config.Username, config.Password = "admin", "pw"
+	if err := put(); err != nil {
+		t.Errorf("with it: %v", err)
+	}
 }

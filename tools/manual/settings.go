@@ -181,10 +181,14 @@ store takes longer than the interval, and continues across compactions. Data tha
 
 0 also turns off the scrub, which verifies this member's files once a day. Below 10s, the scrub runs continuously.`,
 	"trusted-ca-file": `Each file may contain several CAs and have up to 2 MiB. They count on the client port only. Give all members the same ones;
-cleatctl status reports a difference. A member starts although a file is missing, and refuses that file's clients until it appears.`,
-	"trusted-ca-users": `A * matches any text. A pattern with :// or urn: matches URI names, which are tried first, and any other the common name.
-A certificate that matches no pattern is refused. A user may have up to 512 bytes.`,
-	"client-crl-file": `A list applies to the certificates and intermediates of its issuer, and closes their connections. Its signature is not checked. The file may have up to 2 MiB.
+cleatctl status reports a difference. A member starts although a file is missing, and refuses that file's clients until it appears.
+A path may contain commas and spaces.`,
+	"trusted-ca-users": `A * matches any text, but in the trust domain or host of a URI it does not reach into the path, unless the pattern ends there.
+A pattern with :// or urn: matches URI names, which are tried first, and any other the common name.
+A certificate that matches no pattern is refused, unless {} is listed. A user may have up to 512 bytes.
+An entry with a comma or a space must be an element of a list in the configuration file.`,
+	"client-crl-file": `A list applies to the certificates and intermediates of the CA whose name, key ID or signature it has, and closes their connections.
+It never applies to a root. Its signature need not be valid. The file may have up to 2 MiB.
 While the file has not been loaded since the start, all outside certificates are refused.`,
 	"cert-file": `The chain may be in any order. A pair that is incomplete, expired or not for servers is reported, and the previous one stays in use.
 Contexts and agents get the member's own certificate, and so do clients that dial a host name which only that one has.`,

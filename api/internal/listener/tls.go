@@ -96,6 +96,9 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 	open := tlsConn{raw: raw, outside: under.outside}
 	if open.outside != nil {
 		id = state.Identity{Name: open.outside.User, Issuer: open.outside.Issuer}
+		if open.outside.Anonymous {
+			id = state.Identity{}
+		}
 		if handshake.NegotiatedProtocol == "h2" {
 			open.http2 = &inflow.Drainable{Conn: c}
 			accepted.Conn = open.http2

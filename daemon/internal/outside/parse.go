@@ -6,13 +6,11 @@ import (
 	"bytes"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
 	"encoding/pem"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/pemtext"
@@ -24,7 +22,7 @@ func parseCAs(texts [][]byte) (*content, error) {
 	for _, ca := range cas {
 		raw = append(raw, string(ca.Raw))
 	}
-	return &content{certificates: cas, pool: certificate.Pool(cas...), digest: digestOf(raw)}, err
+	return &content{certificates: cas, pool: forVerification(cas), digest: digestOf(raw)}, err
 }
 
 // parsePair accepts the chain in any order. The key is in the last text.
@@ -73,62 +71,23 @@ func findKey(text []byte) ([]byte, error) {
 	return nil, fmt.Errorf("there is no private key, only %q: set key-file to the key's file", blocks[0].Type)
 }
 
-// crl is a revocation list. Its signature is not checked: the administrator has put it in
-// place, and it can only refuse.
-type crl struct {
-	issuer     string
-	serials    map[string]bool
-	nextUpdate time.Time // may be zero
-}
-
-// revokes ignores the issuer's key: after a CA has replaced that, its list still covers
-// the certificates of the old one.
-func (l crl) revokes(c *x509.Certificate) bool {
-	return l.serials[c.SerialNumber.String()] && l.issuer == c.Issuer.String()
-}
-
-// parseCRLs reads one list in DER, or any number in PEM.
-func parseCRLs(texts [][]byte) (*content, error) {
-	blocks := []*pem.Block{{Type: "X509 CRL", Bytes: texts[0]}}
-	if text := texts[0]; len(text) < 2 || text[0] != 0x30 || text[1] < 0x80 {
-		var err error
-		if blocks, err = pemtext.Blocks(text); err != nil {
-			return nil, err
-		}
-	}
-	var parsed content
-	var revoked []string
+// blockTypes returns the distinct types of the PEM blocks in a text, sorted.
+func blockTypes(text []byte) (types []string) {
+	blocks, _ := pemtext.Blocks(text) // a revocation list in DER has none
 	for _, block := range blocks {
-		if block.Type != "X509 CRL" {
-			continue
-		}
-		l, err := parseCRL(block.Bytes)
-		if err != nil {
-			return nil, fmt.Errorf("revocation list %d: %w", len(parsed.crls)+1, err)
-		}
-		for serial := range l.serials {
-			revoked = append(revoked, l.issuer+" "+serial)
-		}
-		parsed.crls = append(parsed.crls, l)
+		types = append(types, block.Type)
 	}
-	if len(parsed.crls) == 0 {
-		return nil, fmt.Errorf("it contains no revocation list, only %q", blocks[0].Type)
-	}
-	parsed.digest = digestOf(revoked)
-	return &parsed, nil
+	slices.Sort(types)
+	return slices.Compact(types)
 }
 
-func parseCRL(der []byte) (crl, error) {
-	//lint:ignore SA1019 its successor refuses version 1, which openssl ca writes by default
-	list, err := x509.ParseDERCRL(der)
-	if err != nil {
-		return crl{}, errors.New("it is corrupt, or no revocation list")
+// reads reports whether the source reads or expects PEM blocks of this type.
+func (s source) reads(blockType string) bool {
+	switch s.setting {
+	case crlSetting:
+		return blockType == crlBlock
+	case certSetting:
+		return blockType == "CERTIFICATE" || blockType == "EC PARAMETERS" || strings.HasSuffix(blockType, "PRIVATE KEY")
 	}
-	var issuer pkix.Name
-	issuer.FillFromRDNSequence(&list.TBSCertList.Issuer)
-	l := crl{issuer: issuer.String(), serials: map[string]bool{}, nextUpdate: list.TBSCertList.NextUpdate}
-	for _, entry := range list.TBSCertList.RevokedCertificates {
-		l.serials[entry.SerialNumber.String()] = true
-	}
-	return l, nil
+	return blockType == "CERTIFICATE"
 }

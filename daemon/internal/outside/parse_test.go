@@ -8,8 +8,6 @@ import (
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/asn1"
 	"encoding/pem"
 	"slices"
 	"strings"
@@ -53,30 +51,6 @@ func TestPair_AcceptsTheFormsThatPeopleHave(t *testing.T) {
 	for want, key := range map[string][]byte{"passphrase": block("ENCRYPTED PRIVATE KEY", sec1), "set key-file": testca.PEM(ec), "it is binary": {0x30, 0x82, 1}} {
 		if _, err := parsePair([][]byte{testca.PEM(ec), key}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %s", err, want)
-		}
-	}
-}
-
-func TestCRL_AcceptsTheFormsThatPeopleHave(t *testing.T) {
-	root := testca.Root(t, "ca", func(c *testca.Cert) { c.Subject.Organization, c.Subject.SerialNumber = []string{"Müller"}, "1" })
-	alice := root.Client(t, "alice")
-	text := root.CRL(t, time.Hour, alice)
-	decoded, _ := pem.Decode(text)
-	algorithm := pkix.AlgorithmIdentifier{Algorithm: asn1.ObjectIdentifier{1, 2, 840, 10045, 4, 3, 2}}
-	//lint:ignore SA1019 its successor cannot write version 1
-	first, err := asn1.Marshal(pkix.CertificateList{SignatureAlgorithm: algorithm, TBSCertList: pkix.TBSCertificateList{
-		Signature: algorithm, Issuer: root.Subject.ToRDNSequence(), ThisUpdate: time.Now(),
-		RevokedCertificates: []pkix.RevokedCertificate{{SerialNumber: alice.SerialNumber, RevocationTime: time.Now()}},
-	}})
-	must(t, err)
-	for name, text := range map[string][]byte{"DER": decoded.Bytes, "from Windows": windows(text), "after its CA": append(testca.PEM(root), text...), "version 1": first} {
-		if got, err := parseCRLs([][]byte{text}); err != nil || !got.crls[0].revokes(alice.Certificate) {
-			t.Errorf("%s: %v, or alice is not revoked", name, err)
-		}
-	}
-	for name, text := range map[string][]byte{"empty": nil, "a certificate": testca.PEM(root), "one in DER": root.Raw, "cut off": decoded.Bytes[:100]} {
-		if _, err := parseCRLs([][]byte{text}); err == nil {
-			t.Errorf("%s: no error", name)
 		}
 	}
 }

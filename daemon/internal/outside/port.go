@@ -42,6 +42,7 @@ type Config struct {
 type Cluster interface {
 	ClientListenerTLS() *tls.Config
 	RevokedOutside(*x509.Certificate) bool
+	IsOwnCA(*x509.Certificate) bool
 }
 
 // Port decides about the TLS handshakes of the client port. It is safe for concurrent use.

@@ -58,6 +58,8 @@ type content struct {
 	crls         []crl
 	pair         *tls.Certificate
 	digest       string // of the CAs or revocations, whatever their order and encoding
+
+	blocks [][]string // the types of the PEM blocks in each file
 }
 
 func sourcesOf(c Config) (all []source) {
@@ -121,6 +123,9 @@ func (s *source) read() error {
 	parsed, err := s.parse(texts)
 	if err != nil {
 		return fmt.Errorf("%s: %w", strings.Join(s.paths, " and "), err)
+	}
+	for _, text := range texts {
+		parsed.blocks = append(parsed.blocks, blockTypes(text))
 	}
 	s.content, s.sum = parsed, sum
 	return nil

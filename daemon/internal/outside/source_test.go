@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -172,5 +173,29 @@ func TestNotices_WarnBeforeAnExpiry(t *testing.T) {
 	}
 	if p.firstExpiry(caSetting) != float64(corp.NotAfter.Unix()) || p.firstExpiry(certSetting) != float64(server.NotAfter.Unix()) || !math.IsInf(open(t, Config{}).firstExpiry(caSetting), 1) {
 		t.Errorf("the metrics are %f and %f", p.firstExpiry(caSetting), p.firstExpiry(certSetting))
+	}
+}
+
+func TestNotices_ReportSkippedBlocks(t *testing.T) {
+	root := testca.Root(t, "ca")
+	ca, list := testca.PEM(root), root.CRL(t, time.Hour)
+	both, pair := file(t, slices.Concat(ca, list)), root.Server(t, "server").WithKey(t)
+	trusted := block("TRUSTED CERTIFICATE", testca.Root(t, "other").Raw)
+	for name, c := range map[string]struct {
+		config Config
+		want   string
+	}{
+		"a trusted certificate":       {Config{CAFiles: []string{file(t, slices.Concat(ca, trusted, trusted))}}, "openssl x509"},
+		"only a trusted certificate":  {Config{CAFiles: []string{file(t, trusted)}}, "openssl x509"},
+		"a list among the CAs":        {Config{CAFiles: []string{both}}, "put revocation lists in client-crl-file"},
+		"a CA among the lists":        {Config{CAFiles: []string{file(t, ca)}, CRLFile: both}, `["CERTIFICATE"]`},
+		"in the server's chain":       {Config{CertFile: file(t, slices.Concat(pair, trusted))}, `["TRUSTED CERTIFICATE"]`},
+		"one file for CAs and lists":  {Config{CAFiles: []string{both}, CRLFile: both}, ""},
+		"a key with curve parameters": {Config{CertFile: file(t, slices.Concat(block("EC PARAMETERS", []byte{6, 0}), pair))}, ""},
+	} {
+		n := open(t, c.config).Notices(time.Now())
+		if len(n) != min(len(c.want), 1) || len(n) == 1 && !strings.Contains(n[0].What+n[0].Advice, c.want) {
+			t.Errorf("%s: %v", name, n)
+		}
 	}
 }

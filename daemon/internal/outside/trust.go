@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net/url"
 	"regexp"
 	"slices"
 	"strings"
@@ -42,7 +43,7 @@ func (p *Port) Admit(presented []*x509.Certificate, refused error) (*certificate
 	if len(v.CAFiles) == 0 || !isUnknown(refused) {
 		return nil, refused
 	}
-	options := x509.VerifyOptions{Intermediates: certificate.Pool(presented[1:]...), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	options := x509.VerifyOptions{Intermediates: forVerification(presented[1:]), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 	var why *refusal // the most specific one
 	for _, s := range v.sources {
 		if s.setting != caSetting || s.content == nil {
@@ -54,9 +55,13 @@ func (p *Port) Admit(presented []*x509.Certificate, refused error) (*certificate
 			why = cmp.Or(why, explain(presented[0], err))
 		}
 		for _, chain := range chains {
-			var user string
-			if user, why = p.judge(v, chain); why == nil {
-				return p.client(user, chain), nil
+			if err := checkDirectoryNames(chain); err != nil {
+				why = refuse(presented[0], pki.ReasonBadCertificate, "%v; issue a certificate with a permitted subject", err)
+				continue
+			}
+			var admitted user
+			if admitted, why = p.judge(v, chain); why == nil {
+				return p.client(admitted, chain), nil
 			}
 		}
 	}
@@ -81,22 +86,14 @@ func explain(leaf *x509.Certificate, err error) *refusal {
 var memberURI = regexp.MustCompile(`(?i)^spiffe://[0-9a-f]{16}/member/`)
 
 // judge returns the user of a verified chain, which ends with a trusted CA. It checks all
-// that can change while a connection is open, and no signature.
-func (p *Port) judge(v *version, chain []*x509.Certificate) (string, *refusal) {
-	leaf, root, lists := chain[0], chain[len(chain)-1], v.find(crlSetting).crls
-	if slices.ContainsFunc(namesOf(leaf), memberURI.MatchString) {
-		return "", refuse(leaf, pki.ReasonBadCertificate, "it names a member, which only the cluster CA may do")
+// that can change while a connection is open.
+func (p *Port) judge(v *version, chain []*x509.Certificate) (user, *refusal) {
+	leaf, root := chain[0], chain[len(chain)-1]
+	if memberURI.MatchString(leaf.Subject.CommonName) || slices.ContainsFunc(leaf.URIs, func(u *url.URL) bool { return memberURI.MatchString(u.String()) }) {
+		return user{}, refuse(leaf, pki.ReasonBadCertificate, "it names a member, which only the cluster CA may do; issue one with another name")
 	}
-	if v.CRLFile != "" && lists == nil {
-		return "", refuse(leaf, pki.ReasonBadCertificate, "client-crl-file cannot be read")
-	}
-	for _, c := range chain {
-		if p.cluster.RevokedOutside(c) {
-			return "", refuse(c, pki.ReasonRevoked, "it was revoked with cleatctl cert revoke, or dropped by cleatctl ca rotate")
-		}
-		if slices.ContainsFunc(lists, func(l crl) bool { return l.revokes(c) }) {
-			return "", refuse(c, pki.ReasonRevoked, "client-crl-file lists it as revoked")
-		}
+	if why := p.checkRevocation(v, chain); why != nil {
+		return user{}, why
 	}
 	var rules []rule
 	for _, s := range v.sources {
@@ -104,27 +101,64 @@ func (p *Port) judge(v *version, chain []*x509.Certificate) (string, *refusal) {
 			rules = append(rules, s.rules...)
 		}
 	}
-	user, allowed := userOf(rules, leaf)
-	if !allowed {
-		return "", refuse(leaf, reasonNotAllowed, "trusted-ca-users allows its CA only %s, and root only if that is listed", patternsOf(rules))
+	named, err := userOf(rules, leaf)
+	if err != nil {
+		return user{}, refuse(leaf, reasonNotAllowed, "%v", err)
 	}
-	if len(user) > maxUserBytes {
-		return "", refuse(leaf, reasonNotAllowed, "its user has more than %d bytes", maxUserBytes)
+	if len(named.name) > maxUserBytes {
+		return user{}, refuse(leaf, reasonNotAllowed, "its user has more than %d bytes; select a part of the name with braces in trusted-ca-users", maxUserBytes)
 	}
-	return user, nil
+	return named, nil
+}
+
+// checkRevocation refuses a chain with a revoked certificate.
+//
+// The root is exempt (RFC 5280, 6.1). It is its own issuer, so the revocation of a client
+// with the same serial number would otherwise refuse all of its clients. An intermediate
+// is not exempt even if it is in trusted-ca-file: bundles often contain one, and its
+// revocation must hold without an edit of that file.
+func (p *Port) checkRevocation(v *version, chain []*x509.Certificate) *refusal {
+	lists := v.find(crlSetting).crls
+	if v.CRLFile != "" && lists == nil {
+		return refuse(chain[0], pki.ReasonBadCertificate, "client-crl-file cannot be read; cleatctl status says why")
+	}
+	cas := slices.Concat(chain[1:], v.trustedCAs())
+	for i, c := range chain {
+		isRoot := i > 0 && i == len(chain)-1 && isSelfIssued(c)
+		switch {
+		case p.cluster.IsOwnCA(c):
+			return refuse(c, pki.ReasonRevoked, "cleatctl ca rotate has dropped this CA of the cluster; get a new certificate with cleatctl cert issue or cleatctl login")
+		case isRoot:
+		case p.cluster.RevokedOutside(c):
+			return refuse(c, pki.ReasonRevoked, "it was revoked with cleatctl cert revoke")
+		case slices.ContainsFunc(lists, func(l crl) bool { return l.revokes(c, cas) }):
+			return refuse(c, pki.ReasonRevoked, "client-crl-file lists it as revoked")
+		}
+	}
+	return nil
+}
+
+// trustedCAs returns the certificates of all files in trusted-ca-file.
+func (v *version) trustedCAs() (all []*x509.Certificate) {
+	for _, s := range v.sources {
+		if s.setting == caSetting && s.content != nil {
+			all = append(all, s.content.certificates...)
+		}
+	}
+	return all
 }
 
 // client keeps the chain in DER, which connections with the same one share.
-func (p *Port) client(user string, chain []*x509.Certificate) *certificate.Client {
+func (p *Port) client(admitted user, chain []*x509.Certificate) *certificate.Client {
 	var der []byte
 	for _, c := range chain {
 		der = append(der, c.Raw...)
 	}
 	kept := unique.Make(string(der))
-	return &certificate.Client{User: user, Issuer: issuerOf(chain[0]), Check: func() (trusted, revoked bool) {
+	return &certificate.Client{User: admitted.name, Anonymous: admitted.anonymous, Issuer: issuerOf(chain[0]), Check: func() (trusted, revoked bool) {
 		chain, _ := x509.ParseCertificates([]byte(kept.Value())) // as the handshake did
 		now, why := p.judge(p.current.Load(), chain)
-		return why == nil && now == user, why != nil && why.reason == pki.ReasonRevoked
+		return why == nil && now == admitted, why != nil && why.reason == pki.ReasonRevoked
 	}}
 }
 
@@ -150,14 +184,6 @@ func isUnknown(err error) bool {
 func issuerOf(c *x509.Certificate) string {
 	name := cmp.Or(c.Issuer.CommonName, c.Issuer.String(), "unnamed")
 	return strings.ToValidUTF8(name[:min(len(name), maxIssuerBytes)], "")
-}
-
-func patternsOf(rules []rule) string {
-	var patterns []string
-	for _, r := range rules {
-		patterns = append(patterns, r.pattern)
-	}
-	return strings.Join(patterns, ", ")
 }
 
 func (v *version) digest() string {

@@ -33,8 +33,12 @@ func (c *cluster) ClientListenerTLS() *tls.Config {
 }
 
 func (c *cluster) RevokedOutside(cert *x509.Certificate) bool {
-	return slices.ContainsFunc(c.revoked, cert.Equal)
+	return slices.ContainsFunc(c.revoked, func(r *x509.Certificate) bool {
+		return r.Issuer.CommonName == cert.Issuer.CommonName && r.SerialNumber.Cmp(cert.SerialNumber) == 0
+	})
 }
+
+func (c *cluster) IsOwnCA(cert *x509.Certificate) bool { return cert.Subject.CommonName == "cluster" }
 
 func open(t *testing.T, c Config) *Port {
 	t.Helper()
@@ -107,99 +111,34 @@ func TestIdentify_NamesTheMissingSetting(t *testing.T) {
 	}
 }
 
-func TestRules_NameUsers(t *testing.T) {
-	root := testca.Root(t, "ca")
+func TestRevocation_SparesARootWithTheSameSerialNumber(t *testing.T) {
+	one := testca.Serial(big.NewInt(1))
+	root := testca.Root(t, "ca", one)
+	gone, namesake, kept := root.Client(t, "gone", one), root.Client(t, "ca", one), root.Client(t, "kept")
 	files := []string{file(t, testca.PEM(root))}
-	for _, c := range []struct{ rules, names, want string }{
-		{"app-*", "app-1", "app-1"},
-		{"app-*", "my-app-1", "!name_not_allowed"},
-		{"a.c", "abc", "!name_not_allowed"},
-		{"r*", "root", "!name_not_allowed"},
-		{"* root", "root", "root"},
-		{"{*}.example.org", "web.example.org", "web"},
-		{"{*}.example.org", "root.example.org", "!name_not_allowed"},
-		{"*", "alice spiffe://example.org/a", "alice"},
-		{"* spiffe://example.org/*", "alice spiffe://example.org/a", "spiffe://example.org/a"},
-		{"spiffe://example.org/*", "spiffe://example.org.evil/a", "!name_not_allowed"},
-		{"spiffe://example.org/sa/{*}", "spiffe://other/x spiffe://example.org/sa/web", "web"},
-		{"spiffe://example.org/sa/{*}", "spiffe://example.org/sa/root", "!name_not_allowed"},
-		{"spiffe://example.org/sa/{*} root", "spiffe://example.org/sa/root", "!name_not_allowed"},
-		{"spiffe://example.org/ops/{root}", "spiffe://example.org/ops/root", "root"},
-		{"urn:user:{*}", "urn:user:bob", "bob"},
-	} {
-		if got := verdict(open(t, Config{CAFiles: files, Users: strings.Fields(c.rules)}), root.Client(t, c.names)); got != c.want {
-			t.Errorf("%s by %s: %q, want %q", c.names, c.rules, got, c.want)
-		}
-	}
-	posing := root.Client(t, "", func(c *testca.Cert) { c.Subject.CommonName = "spiffe://example.org/a" })
-	if got := verdict(open(t, Config{CAFiles: files, Users: []string{"spiffe://example.org/*"}}), posing); got != "!name_not_allowed" {
-		t.Errorf("a common name passes as a URI name: %q", got)
-	}
-}
-
-func TestRules_ApplyToTheirFile(t *testing.T) {
-	ops, apps := testca.Root(t, "ops"), testca.Root(t, "apps")
-	files := []string{file(t, testca.PEM(ops)), file(t, testca.PEM(apps))}
-	p := open(t, Config{CAFiles: files, Users: []string{"guest", files[0] + "=root", files[1] + "=app-*"}})
-	for cert, want := range map[*testca.Cert]string{
-		ops.Client(t, "root"): "root", ops.Client(t, "guest"): "guest", ops.Client(t, "app-1"): "!name_not_allowed",
-		apps.Client(t, "root"): "!name_not_allowed", apps.Client(t, "guest"): "guest", apps.Client(t, "app-1"): "app-1",
-	} {
-		if got := verdict(p, cert); got != want {
-			t.Errorf("%s from %s: %q, want %q", cert.Subject, cert.Issuer, got, want)
-		}
-	}
-	for entries, want := range map[string]string{
-		"/c=x": "is not in trusted-ca-file", "/a=x": "no pattern applies to /b", "* /a": "is no pattern", "{a}{b}": "is no pattern", "a{": "is no pattern",
-	} {
-		if err := CheckRules([]string{"/a", "/b"}, strings.Fields(entries)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v, want %s", entries, err, want)
+	byList, byCommand := open(t, Config{CAFiles: files, CRLFile: file(t, root.CRL(t, time.Hour, gone))}), open(t, Config{CAFiles: files})
+	byCommand.cluster.(*cluster).revoked = gone.Chain
+	for _, p := range []*Port{byList, byCommand} {
+		if a, b, c := verdict(p, gone), verdict(p, namesake), verdict(p, kept); a != "!revoked" || b != "!revoked" || c != "kept" {
+			t.Errorf("%q, %q, %q", a, b, c)
 		}
 	}
 }
 
-func FuzzRules(f *testing.F) {
-	f.Add("spiffe://a/{*}", "root")
-	f.Add("/a=r*", "root")
-	f.Fuzz(func(t *testing.T, entry, name string) {
-		rules, _ := parseRules([]string{"/a"}, []string{entry})
-		leaf := new(x509.Certificate)
-		leaf.Subject.CommonName = name
-		if user, _ := userOf(rules["/a"], leaf); !strings.Contains(name, user) || user == "root" && !strings.Contains(entry, "root") {
-			t.Errorf("%q by %q is %q", name, entry, user)
-		}
-	})
-}
-
-func TestCRL_RevokesByIssuerAndSerialNumber(t *testing.T) {
-	root, oldKey, other := testca.Root(t, "ca"), testca.Root(t, "ca"), testca.Root(t, "other")
-	below, seven := other.Intermediate(t, "below"), testca.Serial(big.NewInt(7))
-	revoked, earlier := root.Client(t, "alice", seven), oldKey.Client(t, "carol")
-	lists := file(t, append(root.CRL(t, -time.Hour, revoked, earlier), other.CRL(t, time.Hour, below)...))
-	p := open(t, Config{CAFiles: []string{file(t, testca.PEM(root, oldKey, other))}, CRLFile: lists})
-	for cert, want := range map[*testca.Cert]string{
-		revoked: "!revoked", below.Client(t, "bob"): "!revoked", root.Client(t, "bob"): "bob",
-		earlier: "!revoked", other.Client(t, "dave", seven): "dave",
-	} {
-		if got := verdict(p, cert); got != want {
-			t.Errorf("%s from %s: %q, want %q", cert.Subject, cert.Issuer, got, want)
-		}
-	}
-	if n := p.Notices(time.Now()); len(n) != 1 || !strings.Contains(n[0].What, `list of "CN=ca"`) || n[0].Fault {
-		t.Errorf("notices: %v", n)
+func TestRevocation_HoldsForAnIntermediateInTheBundle(t *testing.T) {
+	root := testca.Root(t, "ca")
+	below := root.Intermediate(t, "below")
+	p := open(t, Config{CAFiles: []string{file(t, testca.PEM(root, below))}})
+	p.cluster.(*cluster).revoked = below.Chain
+	if got := verdict(p, below.Client(t, "alice")); got != "!revoked" {
+		t.Errorf("got %q", got)
 	}
 }
 
-func TestCRL_RefusesAllWhileItIsMissing(t *testing.T) {
-	root, path := testca.Root(t, "ca"), filepath.Join(t.TempDir(), "crl")
-	p := open(t, Config{CAFiles: []string{file(t, testca.PEM(root))}, CRLFile: path})
-	if got := verdict(p, root.Client(t, "alice")); got != "!bad_certificate" {
-		t.Errorf("without the list: %q", got)
-	}
-	testca.Write(t, path, root.CRL(t, time.Hour))
-	settle(p)
-	if got := verdict(p, root.Client(t, "alice")); got != "alice" {
-		t.Errorf("with it: %q", got)
+func TestAdmit_RefusesADroppedRootOfTheCluster(t *testing.T) {
+	root := testca.Root(t, "cluster")
+	if got := verdict(open(t, Config{CAFiles: []string{file(t, testca.PEM(root))}}), root.Client(t, "alice")); got != "!revoked" {
+		t.Errorf("got %q", got)
 	}
 }
 

@@ -105,6 +105,9 @@ func certificateFinding(r *admin.IdentifyCertificateResponse, isCA bool) doctor.
 	f := doctor.Finding{Check: "certificate", Grade: doctor.Fault, What: "this member refuses " + usertext.Line(failure.WithoutPackageNames(r.GetRefusal()))}
 	if r.GetRefusal() == "" {
 		f.Grade, f.What = doctor.OK, fmt.Sprintf("this member accepts it as the user %q, from %q", r.GetUser(), cmp.Or(r.GetIssuer(), "the cluster CA"))
+		if r.GetUser() == "" && r.GetIssuer() != "" {
+			f.What = fmt.Sprintf("this member accepts it from %q without a user, so it needs a password if authentication is enabled", r.GetIssuer())
+		}
 	}
 	if isCA {
 		f.Mend = "the file begins with a CA's certificate, but a client's must come first"
