@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/revocation"
 )
@@ -39,8 +40,8 @@ func (a *Authority) Revoke(ctx context.Context, r RevokeRequest) ([]IssuedCertif
 	if !r.Outside || err != nil || a.trust.verifySignature(c) == nil {
 		return a.issued.Revoke(ctx, r)
 	}
-	// Revoking a root by mistake would shut out all of its clients for good. Old ones lack IsCA.
-	if c.CheckSignature(c.SignatureAlgorithm, c.RawTBSCertificate, c.Signature) == nil {
+	// Revoking a root by mistake would shut out all of its clients for good.
+	if certificate.IsSelfSigned(c) {
 		return nil, fmt.Errorf("%w: %q is a root: to refuse its clients, remove it from trusted-ca-file", ErrCertificateUnknown, c.Subject)
 	}
 	return a.issued.RevokeOutside(ctx, c, r)

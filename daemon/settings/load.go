@@ -152,15 +152,11 @@ func (l *loader) setList(s Setting, values []any, source, name string) {
 		l.report(source, name, "use text or a number, not a list")
 		return
 	}
-	verbatim := s.Name == "trusted-ca-file" || s.Name == "trusted-ca-users" // paths and common names
 	var texts []string
 	for i, v := range values {
 		text, is := v.(string)
-		if verbatim && (!is || strings.ContainsFunc(strings.TrimSpace(text), unicode.IsControl)) {
-			l.report(source, name, "element %d is not one line of text; use a list such as [\"a\", \"b\"]", i+1)
-			return
-		}
-		if !verbatim && (!is || strings.ContainsAny(text, ", ")) { // not quoted: it may be a secret key in backup-recipients
+		text = strings.TrimFunc(text, unicode.IsControl)
+		if !is || s.joinsElements(text) { // not quoted: it may be a secret key in backup-recipients
 			l.report(source, name, "element %d is not text without commas and spaces; use a list such as [\"a\", \"b\"]", i+1)
 			return
 		}
@@ -168,12 +164,11 @@ func (l *loader) setList(s Setting, values []any, source, name string) {
 			l.report(source, name, "element %d is empty; use the line age1... that age-keygen -y prints, or [] for no encryption", i+1)
 			return
 		}
-		if text = strings.TrimSpace(text); text != "" {
-			texts = append(texts, text)
-		}
+		texts = append(texts, text)
 	}
-	if verbatim {
-		*list, l.origins[s.Name] = texts, origin{l.layer, source, s.Name}
+	if s.listsPaths() { // joining the elements would lose the commas in them
+		*list = slices.DeleteFunc(texts, func(text string) bool { return text == "" })
+		l.origins[s.Name] = origin{l.layer, source, s.Name}
 		return
 	}
 	l.set(s, strings.Join(texts, ","), source, name)

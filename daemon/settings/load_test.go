@@ -348,13 +348,16 @@ func TestLoad_AdviceNamesTheFile(t *testing.T) {
 
 func TestLoad_RefusesOutsideSettingsThatCannotWork(t *testing.T) {
 	for text, want := range map[string]string{
-		`trusted-ca-file = "ca.crt"`:  "not an absolute path",
-		`trusted-ca-users = ["/a=x"]`: "is not in trusted-ca-file",
-		`client-crl-file = "/crl"`:    "applies only to the CAs in trusted-ca-file",
-		`key-file = "/k"`:             "set cert-file too",
-		`tls-min-version = "TLSv1.1"`: "neither TLS1.3 nor TLS1.2",
-		`tls-min-version = "tlsv1.2"`: "<nil>",
-		`tls-min-version = 1.2`:       "<nil>",
+		`trusted-ca-file = "ca.crt"`:    "not an absolute path",
+		`trusted-ca-users = ["/a=x"]`:   "is not in trusted-ca-file",
+		`trusted-ca-file = ["/a,/b"]`:   "without commas",
+		`trusted-ca-users = ["a,b"]`:    "without commas",
+		`trusted-ca-users = ["/a=a,b"]`: "without commas",
+		`client-crl-file = "/crl"`:      "applies only to the CAs in trusted-ca-file",
+		`key-file = "/k"`:               "set cert-file too",
+		`tls-min-version = "TLSv1.1"`:   "neither TLS1.3 nor TLS1.2",
+		`tls-min-version = "tlsv1.2"`:   "<nil>",
+		`tls-min-version = 1.2`:         "<nil>",
 	} {
 		if _, err := Load(writeConfig(t, text), nil, nil); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: %v, want %s", text, err, want)
@@ -367,9 +370,9 @@ func TestLoad_KeepsCommasAndSpacesInPaths(t *testing.T) {
 	for text, want := range map[string][]string{
 		`trusted-ca-file = "` + odd + `"`:             {odd},
 		`trusted-ca-file = " /a, /b /c,` + odd + `,"`: {"/a", "/b", "/c", odd},
-		`trusted-ca-file = ["/a,/b", "", " /c"]`:      {"/a,/b", "/c"},
+		`trusted-ca-file = ["/a,b", "", "/c"]`:        {"/a,b", "/c"},
 		`trusted-ca-file = ""`:                        nil,
-		`trusted-ca-file = ["` + odd + `"]` + "\n" + `trusted-ca-users = ["` + odd + `=Jane Doe"]`: {odd},
+		`trusted-ca-file = ["` + odd + `"]` + "\n" + `trusted-ca-users = ["` + odd + `=app-*"]`: {odd},
 	} {
 		if c, err := Load(writeConfig(t, text), nil, nil); err != nil || !slices.Equal(c.TrustedCAFiles, want) {
 			t.Errorf("%s: %q, %v", text, c.TrustedCAFiles, err)

@@ -68,6 +68,26 @@ func (s Setting) splitList(v string) (list []string) {
 	return slices.AppendSeq(list, strings.FieldsFuncSeq(pathSeparator.ReplaceAllString(strings.TrimFunc(v, isSeparator), "\n/"), unicode.IsControl))
 }
 
+// listsPaths reports whether the setting is a list of FILE, or of FILE=PATTERN and PATTERN.
+func (s Setting) listsPaths() bool {
+	return s.Name == "trusted-ca-file" || s.Name == "trusted-ca-users"
+}
+
+// joinsElements reports whether an element of a list is probably several, as in ["a,b"].
+func (s Setting) joinsElements(element string) bool {
+	afterPath := element
+	switch {
+	case !s.listsPaths() || !strings.HasPrefix(element, "/"):
+	case pathSeparator.MatchString(element) || strings.ContainsFunc(element, unicode.IsControl):
+		return true
+	case s.isPath():
+		return false
+	default:
+		afterPath = element[strings.LastIndex(element, "=")+1:]
+	}
+	return strings.ContainsAny(afterPath, ", ")
+}
+
 func (s Setting) isPath() bool {
 	return s.Name == "data-dir" || s.Name == "socket" || strings.HasSuffix(s.Name, "-file")
 }

@@ -56,3 +56,9 @@ func Holder(c *x509.Certificate) string {
 	}
 	return c.Subject.String()
 }
+
+// IsSelfSigned reports whether c is a root. Old roots lack IsCA, and a CA that has replaced
+// its key may have signed the new one under the same name.
+func IsSelfSigned(c *x509.Certificate) bool {
+	return c.CheckSignature(c.SignatureAlgorithm, c.RawTBSCertificate, c.Signature) == nil
+}

@@ -186,7 +186,7 @@ A path may contain commas and spaces.`,
 	"trusted-ca-users": `A * matches any text, but in the trust domain or host of a URI it does not reach into the path, unless the pattern ends there.
 A pattern with :// or urn: matches URI names, which are tried first, and any other the common name.
 A certificate that matches no pattern is refused, unless {} is listed. A user may have up to 512 bytes.
-An entry with a comma or a space must be an element of a list in the configuration file.`,
+If FILE contains a comma or a space, write the setting as a list in the configuration file.`,
 	"client-crl-file": `A list applies to the certificates and intermediates of the CA whose name, key ID or signature it has, and closes their connections.
 It never applies to a root. Its signature need not be valid. The file may have up to 2 MiB.
 While the file has not been loaded since the start, all outside certificates are refused.`,

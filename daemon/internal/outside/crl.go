@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/cleatd/cleat/internal/pemtext"
 )
@@ -118,4 +119,29 @@ func (l crl) belongsTo(ca *x509.Certificate) bool {
 
 func (l crl) names(name pkix.Name, keyID []byte) bool {
 	return l.issuer == name.String() || len(keyID) > 0 && bytes.Equal(l.keyID, keyID)
+}
+
+// maxRecentCAs limits the memory of recentCAs.
+const maxRecentCAs = 64
+
+// recentCAs remembers the intermediates that clients have sent. They are in no file, so only
+// these show that the list of an intermediate has an effect.
+type recentCAs struct {
+	mu    sync.Mutex
+	certs []*x509.Certificate // oldest first
+}
+
+func (r *recentCAs) add(cas []*x509.Certificate) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, ca := range cas {
+		r.certs = append(slices.DeleteFunc(r.certs, ca.Equal), ca)
+	}
+	r.certs = slices.Delete(r.certs, 0, max(0, len(r.certs)-maxRecentCAs))
+}
+
+func (r *recentCAs) list() []*x509.Certificate {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.certs)
 }

@@ -89,7 +89,7 @@ func TestCRL_BelongsToItsCAByKeyIDOrSignature(t *testing.T) {
 	}{
 		"the key ID":                  {respelled(testca.Root(t, "delegate"), root.SubjectKeyId), "!revoked", "bob", false},
 		"the signature":               {respelled(root, []byte{1}), "!revoked", "bob", false},
-		"an intermediate's signature": {respelled(below, []byte{1}), "alice", "!revoked", true},
+		"an intermediate's signature": {respelled(below, []byte{1}), "alice", "!revoked", false},
 		"another trusted CA":          {respelled(other, []byte{1}), "alice", "bob", false},
 		"an unknown CA":               {testca.Root(t, "unknown"), "alice", "bob", true},
 	} {

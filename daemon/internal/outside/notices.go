@@ -25,16 +25,27 @@ const maxWarning = 30 * 24 * time.Hour
 // maxNamed limits the users or types of blocks that one notice names.
 const maxNamed = 5
 
-// Notices returns the files that are bad, what in them has no effect, and what has expired
-// or soon will.
-func (p *Port) Notices(now time.Time) (all []*admin.Notice) {
+// Notices returns the problems of the files, and what in them has no effect.
+func (p *Port) Notices(now time.Time) []*admin.Notice {
 	v := p.current.Load()
+	all, cas := v.problems(now), append(v.trustedCAs(), p.intermediates.list()...)
+	for _, s := range v.sources {
+		if s.content != nil {
+			all = slices.Concat(all, s.unusedLists(cas), v.skippedBlocks(s))
+		}
+	}
+	return all
+}
+
+// problems returns the files that are bad, and what in them has expired or soon will. Unlike
+// the other notices, these are never harmless, so they raise the alert.
+func (v *version) problems(now time.Time) (all []*admin.Notice) {
 	for _, s := range v.sources {
 		if s.err != nil {
 			all = append(all, s.notice(s.content == nil, "correct the file, or remove it from the setting; until then "+s.effect(), "%v", s.err))
 		}
 		if s.content != nil {
-			all = slices.Concat(all, s.expiryNotices(now), v.listNotices(s, now), v.blockNotices(s))
+			all = append(all, s.expiryNotices(now)...)
 		}
 	}
 	return all
@@ -55,27 +66,28 @@ func (s source) expiryNotices(now time.Time) (all []*admin.Notice) {
 				"the certificate %q in %s %s on %s", certificate.Holder(c), s.paths[0], verb, c.NotAfter.UTC().Format(time.RFC3339)))
 		}
 	}
-	return all
-}
-
-// listNotices reports the revocation lists that have expired or apply to no trusted CA.
-func (v *version) listNotices(s source, now time.Time) (all []*admin.Notice) {
-	cas := v.trustedCAs()
 	for _, l := range s.content.crls {
 		if next := l.signed.TBSCertList.NextUpdate; !next.IsZero() && now.After(next) {
 			all = append(all, s.notice(false, "replace it; it still applies, but lacks newer revocations",
 				"the revocation list of %q in %s expired on %s", l.issuer, s.paths[0], next.UTC().Format(time.RFC3339)))
 		}
+	}
+	return all
+}
+
+// unusedLists reports the revocation lists that belong to none of the CAs.
+func (s source) unusedLists(cas []*x509.Certificate) (all []*admin.Notice) {
+	for _, l := range s.content.crls {
 		if !l.appliesToAny(cas) {
-			all = append(all, s.notice(false, "use the list of a trusted CA; if this is the list of an intermediate that clients send, it applies to them, and adding the intermediate to trusted-ca-file confirms that",
-				"the revocation list of %q in %s belongs to no CA in trusted-ca-file, so it may revoke nobody", l.issuer, s.paths[0]))
+			all = append(all, s.notice(false, "replace it with the list of a trusted CA; if it is an intermediate's, this warning clears when a client of that intermediate connects",
+				"the revocation list of %q in %s belongs to no CA in trusted-ca-file, and to no intermediate that a client has sent", l.issuer, s.paths[0]))
 		}
 	}
 	return all
 }
 
-// blockNotices reports the PEM blocks that no setting reads. One file may serve several.
-func (v *version) blockNotices(s source) (all []*admin.Notice) {
+// skippedBlocks reports the PEM blocks that no setting reads. One file may serve several.
+func (v *version) skippedBlocks(s source) (all []*admin.Notice) {
 	for i, path := range s.paths {
 		skipped := slices.DeleteFunc(slices.Clone(s.content.blocks[i]), func(blockType string) bool {
 			return slices.ContainsFunc(v.sources, func(other source) bool { return slices.Contains(other.paths, path) && other.reads(blockType) })
@@ -90,7 +102,7 @@ func (v *version) blockNotices(s source) (all []*admin.Notice) {
 		case slices.Contains(skipped, crlBlock):
 			advice = "put revocation lists in client-crl-file"
 		}
-		all = append(all, s.notice(false, advice, "the PEM blocks %.64q in %s are skipped", skipped[:min(len(skipped), maxNamed)], path))
+		all = append(all, s.notice(false, advice, "the PEM blocks %s in %s are skipped", quoteSome(skipped), path))
 	}
 	return all
 }
@@ -101,25 +113,36 @@ func (v *version) blockNotices(s source) (all []*admin.Notice) {
 // this is intended.
 func (p *Port) AdministratorNotices(administrators []string) (all []*admin.Notice) {
 	for _, s := range p.current.Load().sources {
-		var covered []string
-		for _, user := range administrators {
-			if slices.ContainsFunc(s.rules, func(r rule) bool { return r.canName(user) }) && !slices.ContainsFunc(s.rules, func(r rule) bool { return r.user == user }) {
-				covered = append(covered, fmt.Sprintf("%.128q", user))
+		var names, entries []string
+		for _, name := range administrators {
+			for _, r := range s.rules {
+				spelled := r.spell(name)
+				if r.canName(name) && !slices.ContainsFunc(s.rules, func(r rule) bool { return r.pattern == spelled }) {
+					names, entries = append(names, name), append(entries, s.paths[0]+"="+spelled)
+				}
 			}
 		}
-		if len(covered) == 0 {
-			continue
+		if len(names) > 0 {
+			all = append(all, &admin.Notice{
+				Check:  "trusted-ca-users",
+				What:   fmt.Sprintf("a wildcard lets certificates of the CAs in %s log in without a password as users with the role root: %s", s.paths[0], quoteSome(slices.Compact(names))),
+				Advice: fmt.Sprintf(`narrow trusted-ca-users, or set it to ["{}"] to require passwords; if this is intended, add %s to its patterns (%s)`, quoteSome(entries), patternsOf(s.rules)),
+			})
 		}
-		if more := len(covered) - maxNamed; more > 0 {
-			covered = append(covered[:maxNamed], fmt.Sprintf("%d more", more))
-		}
-		all = append(all, &admin.Notice{
-			Check:  "trusted-ca-users",
-			What:   fmt.Sprintf("a wildcard lets certificates of the CAs in %s log in without a password as users with the role root: %s", s.paths[0], strings.Join(covered, ", ")),
-			Advice: `narrow trusted-ca-users, or set it to ["{}"] to require passwords; if this is intended, also list these users there by name`,
-		})
 	}
 	return all
+}
+
+// quoteSome lists the first of the texts, and counts the others.
+func quoteSome(texts []string) string {
+	var parts []string
+	for _, text := range texts[:min(len(texts), maxNamed)] {
+		parts = append(parts, fmt.Sprintf("%.512q", text))
+	}
+	if more := len(texts) - len(parts); more > 0 {
+		parts = append(parts, fmt.Sprintf("%d more", more))
+	}
+	return strings.Join(parts, ", ")
 }
 
 // needed omits the CAs whose successor is in the same file, as during a rotation.
@@ -136,8 +159,8 @@ func (s *source) needed() []*x509.Certificate {
 func (p *Port) Register(r prometheus.Registerer) {
 	promauto.With(r).NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "cleat_outside_problems",
-		Help: "Files of outside certificates that cannot be loaded, and certificates or revocation lists in them that have no effect, have expired or soon will.",
-	}, func() float64 { return float64(len(p.Notices(time.Now()))) })
+		Help: "Files of outside certificates that cannot be loaded, and certificates or revocation lists in them that have expired or soon will.",
+	}, func() float64 { return float64(len(p.current.Load().problems(time.Now()))) })
 	for _, setting := range []string{caSetting, certSetting} {
 		promauto.With(r).NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "cleat_outside_certificate_expiry_timestamp_seconds", ConstLabels: prometheus.Labels{"setting": setting},

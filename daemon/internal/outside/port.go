@@ -53,6 +53,8 @@ type Port struct {
 
 	mu      sync.Mutex // held while current is replaced
 	current atomic.Pointer[version]
+
+	intermediates recentCAs // of verified chains
 }
 
 // version is a configuration with the content of its files. It is immutable.

@@ -148,6 +148,14 @@ func (r rule) canName(user string) bool {
 	return r.users != nil && r.users.MatchString(user) && (user != "root" || r.user == "root")
 }
 
+// spell returns the pattern with this name in place of the part that stands for the user.
+func (r rule) spell(name string) string {
+	if r.pattern == r.user {
+		return name
+	}
+	return strings.Replace(r.pattern, "{"+r.user+"}", "{"+name+"}", 1)
+}
+
 // user is whom a certificate stands for. Without a name, it needs a password for all keys.
 // As in etcd, an empty common name still authenticates its holder, which is enough for a
 // health check or the member list. An anonymous user is not authenticated at all.

@@ -86,7 +86,7 @@ func FuzzRules(f *testing.F) {
 		leaf := new(x509.Certificate)
 		leaf.Subject.CommonName = name
 		if user, _ := userOf(rules["/a"], leaf); !strings.Contains(name, user.name) || user.name == "root" && !strings.Contains(entry, "root") {
-			t.Errorf("%q by %q is %q", name, entry, user)
+			t.Errorf("%q by %q is %q", name, entry, user.name)
 		}
 	})
 }
@@ -108,12 +108,14 @@ func TestRules_RefuseASigningCertificateAsAnSVID(t *testing.T) {
 func TestRules_ReportAdministratorsBehindAWildcard(t *testing.T) {
 	files := []string{file(t, testca.PEM(testca.Root(t, "ca")))}
 	for patterns, want := range map[string]string{
-		"":                            `"admin", "spiffe://a/ops"`,
-		"* admin":                     `"spiffe://a/ops"`,
-		"spiffe://a/*":                `"spiffe://a/ops"`,
-		"{a*}.example.org":            `"admin"`,
-		"app-* root spiffe://b/* {}":  "",
-		"spiffe://*/operator/{admin}": "",
+		"":                                   `"admin", "spiffe://a/ops"`,
+		"* admin":                            `"spiffe://a/ops"`,
+		"a* spiffe://ops/{admin}":            `"admin"`,
+		"spiffe://a/{a*} spiffe://a/{admin}": "",
+		"spiffe://a/*":                       `"spiffe://a/ops"`,
+		"{a*}.example.org":                   `"admin"`,
+		"app-* root spiffe://b/* {}":         "",
+		"spiffe://*/operator/{admin}":        "",
 	} {
 		got := ""
 		for _, n := range open(t, Config{CAFiles: files, Users: strings.Fields(patterns)}).AdministratorNotices([]string{"admin", "root", "spiffe://a/ops"}) {

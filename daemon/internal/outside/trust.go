@@ -55,6 +55,7 @@ func (p *Port) Admit(presented []*x509.Certificate, refused error) (*certificate
 			why = cmp.Or(why, explain(presented[0], err))
 		}
 		for _, chain := range chains {
+			p.intermediates.add(chain[1:max(1, len(chain)-1)])
 			if err := checkDirectoryNames(chain); err != nil {
 				why = refuse(presented[0], pki.ReasonBadCertificate, "%v; issue a certificate with a permitted subject", err)
 				continue
@@ -124,15 +125,18 @@ func (p *Port) checkRevocation(v *version, chain []*x509.Certificate) *refusal {
 	}
 	cas := slices.Concat(chain[1:], v.trustedCAs())
 	for i, c := range chain {
-		isRoot := i > 0 && i == len(chain)-1 && isSelfIssued(c)
-		switch {
-		case p.cluster.IsOwnCA(c):
+		if p.cluster.IsOwnCA(c) {
 			return refuse(c, pki.ReasonRevoked, "cleatctl ca rotate has dropped this CA of the cluster; get a new certificate with cleatctl cert issue or cleatctl login")
-		case isRoot:
+		}
+		var why string
+		switch {
 		case p.cluster.RevokedOutside(c):
-			return refuse(c, pki.ReasonRevoked, "it was revoked with cleatctl cert revoke")
+			why = "it was revoked with cleatctl cert revoke"
 		case slices.ContainsFunc(lists, func(l crl) bool { return l.revokes(c, cas) }):
-			return refuse(c, pki.ReasonRevoked, "client-crl-file lists it as revoked")
+			why = "client-crl-file lists it as revoked"
+		}
+		if why != "" && (i == 0 || !certificate.IsSelfSigned(c)) {
+			return refuse(c, pki.ReasonRevoked, "%s", why)
 		}
 	}
 	return nil

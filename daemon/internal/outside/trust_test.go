@@ -127,11 +127,12 @@ func TestRevocation_SparesARootWithTheSameSerialNumber(t *testing.T) {
 
 func TestRevocation_HoldsForAnIntermediateInTheBundle(t *testing.T) {
 	root := testca.Root(t, "ca")
-	below := root.Intermediate(t, "below")
-	p := open(t, Config{CAFiles: []string{file(t, testca.PEM(root, below))}})
-	p.cluster.(*cluster).revoked = below.Chain
-	if got := verdict(p, below.Client(t, "alice")); got != "!revoked" {
-		t.Errorf("got %q", got)
+	for _, below := range []*testca.Cert{root.Intermediate(t, "below"), root.Intermediate(t, "ca")} {
+		p := open(t, Config{CAFiles: []string{file(t, testca.PEM(root, below))}})
+		p.cluster.(*cluster).revoked = below.Chain
+		if got := verdict(p, below.Client(t, "alice")); got != "!revoked" {
+			t.Errorf("%s: %q", below.Subject, got)
+		}
 	}
 }
 
