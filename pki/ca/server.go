@@ -18,7 +18,6 @@ import (
 	"github.com/go-chi/chi/v5"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
-	acmeapi "github.com/smallstep/certificates/acme/api"
 
 	"github.com/cleatd/cleat/internal/inflight"
 	"github.com/cleatd/cleat/pki"
@@ -105,7 +104,7 @@ func (s *Server) routes(more map[string]http.Handler) http.Handler {
 	r.Route("/1.0", s.routeStep)
 	r.Route("/acme", func(r chi.Router) {
 		r.Use(s.requireNames, s.requireSignature, s.acmeContext)
-		acmeapi.Route(r)
+		routeACME(r)
 	})
 	for path, handler := range more {
 		r.Mount(path, handler)
