@@ -14,6 +14,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
 )
@@ -40,12 +41,29 @@ func verifyMember(chain []*x509.Certificate, roots *x509.CertPool) error {
 		Roots: roots, Intermediates: certificate.Pool(chain[1:]...), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	})
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrCluster, err)
+		return fmt.Errorf("%w: %w%s", ErrCluster, err, explainExpiredCA(chain, err))
 	}
 	if !isMember(leaf) {
 		return fmt.Errorf("%w: the certificate of %q is not a member's", ErrCluster, leaf.Subject.CommonName)
 	}
 	return nil
+}
+
+// explainExpiredCA returns advice if the verification failed because the server's CA has
+// expired, else "". A new login would not help then.
+func explainExpiredCA(chain []*x509.Certificate, err error) string {
+	invalid, is := errors.AsType[x509.CertificateInvalidError](err)
+	if !is || invalid.Reason != x509.Expired {
+		return ""
+	}
+	// The member's certificate expires with its intermediate, and is checked first.
+	for _, c := range append([]*x509.Certificate{invalid.Cert}, chain[:min(len(chain), 2)]...) {
+		if c.IsCA && time.Now().After(c.NotAfter) {
+			return fmt.Sprintf("; the server's CA expired at %s: if this machine's clock is right, run cleatctl status on a member, which says how to replace the CA",
+				c.NotAfter.UTC().Format(time.RFC3339))
+		}
+	}
+	return ""
 }
 
 func isMember(leaf *x509.Certificate) bool {

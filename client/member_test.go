@@ -7,7 +7,12 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
+
+	"github.com/cleatd/cleat/internal/certificate"
+	"github.com/cleatd/cleat/internal/testca"
 )
 
 func TestCheckServer_AcceptsAProxyAtTheGuessedEndpoint(t *testing.T) {
@@ -29,6 +34,25 @@ func TestCheckServer_AcceptsAProxyAtTheGuessedEndpoint(t *testing.T) {
 		}
 		if err := b.CheckServer(proxy, false); !errors.Is(err, test.want) {
 			t.Errorf("%s: %v, want %v", name, err, test.want)
+		}
+	}
+}
+
+func TestVerifyMember_SaysThatTheCAHasExpired(t *testing.T) {
+	valid, expired := testca.Valid(-2*time.Hour, time.Hour), testca.Valid(-2*time.Hour, -time.Hour)
+	for name, test := range map[string]struct {
+		root, intermediate, leaf testca.Change
+		blamesCA                 bool
+	}{
+		"the root":         {expired, valid, valid, true},
+		"the intermediate": {valid, expired, expired, true},
+		"only the member":  {valid, valid, expired, false},
+	} {
+		root := testca.Root(t, "root", test.root)
+		member := root.Intermediate(t, "intermediate", test.intermediate).Server(t, "member", test.leaf)
+		err := verifyMember(member.Chain, certificate.Pool(root.Certificate))
+		if !errors.Is(err, ErrCluster) || strings.Contains(err.Error(), "the server's CA expired") != test.blamesCA {
+			t.Errorf("%s has expired: %v", name, err)
 		}
 	}
 }

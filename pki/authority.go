@@ -107,7 +107,7 @@ type Authority struct {
 
 // Certificate is one of the certificates that this member uses.
 type Certificate struct {
-	Kind string // "root", "intermediate" or "member"
+	Kind string // "root", "intermediate", "chain" or "member"
 	*x509.Certificate
 }
 
@@ -181,7 +181,7 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 func (a *Authority) useIssuer(i *issuer) {
 	a.issuer.Store(i)
 	a.metrics.expires("root", i.root)
-	a.metrics.expires("intermediate", i.intermediate)
+	a.metrics.expires("intermediate", i.firstIntermediateToExpire())
 	locked := 0.0
 	if i.locked != nil {
 		locked = 1
@@ -191,7 +191,7 @@ func (a *Authority) useIssuer(i *issuer) {
 
 // Issue signs a certificate for the key of the request and records it. The chain
 // begins with the certificate and its intermediate, and leads to the roots that
-// clients trust. ttl 0 is the default.
+// clients trust. ttl 0 is the default. The certificate expires with the CA at the latest.
 //
 // The error is ErrCertificateRequest, ErrPublicKey, ErrName, ErrTTL or ErrProfile if
 // the request is refused. Any other error is the ledger's: the certificate may then
@@ -216,7 +216,8 @@ func (a *Authority) Issue(ctx context.Context, csr *x509.CertificateRequest, p P
 func (a *Authority) Bundle() []byte { return bytes.Clone(a.ca().bundle) }
 
 // Certificates returns the certificates that this member uses. The first root and
-// the first intermediate are those that issue; during a rotation there are several.
+// the first intermediate are those that issue; during a rotation there are several. The
+// kind "chain" is a certificate between the first root and the first intermediate.
 func (a *Authority) Certificates() []Certificate {
 	i := a.ca()
 	var out []Certificate
@@ -225,6 +226,9 @@ func (a *Authority) Certificates() []Certificate {
 	}
 	for _, g := range i.generations {
 		out = append(out, Certificate{"intermediate", g.intermediate})
+	}
+	for _, c := range i.between {
+		out = append(out, Certificate{"chain", c})
 	}
 	return append(out, Certificate{"member", a.own.identity.Load().certificate.Leaf})
 }

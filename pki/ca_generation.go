@@ -27,6 +27,7 @@ import (
 type generation struct {
 	root         *x509.Certificate
 	intermediate *x509.Certificate
+	between      []*x509.Certificate // an imported CA's certificates between those two
 	chain        []*x509.Certificate // sent after a leaf: the intermediate first
 }
 
@@ -40,7 +41,7 @@ func (r generationRecord) generation() (generation, error) {
 		}
 		g.chain = append(g.chain, c)
 	}
-	g.intermediate = g.chain[0]
+	g.intermediate, g.between = g.chain[0], g.chain[1:]
 	var err error
 	if g.root, err = x509.ParseCertificate(r.Root); err != nil {
 		return g, fmt.Errorf("root certificate in the ledger: %w", err)

@@ -74,10 +74,7 @@ func newEmbedded(ca func() *issuer, provisioners provisioner.List, options ...au
 			Backdate:     &provisioner.Duration{Duration: profile.Backdate},
 		}}),
 		authority.WithX509RootCerts(ca().roots...),
-		authority.WithX509SignerFunc(func() ([]*x509.Certificate, crypto.Signer, error) {
-			i := ca()
-			return i.chain, i.signer, i.locked
-		}),
+		authority.WithX509CAService(newSigningService(ca)),
 		authority.WithX509IntermediateCerts(intermediatesOf(ca().generations)...),
 		authority.WithQuietInit(),
 	)...)
@@ -92,16 +89,13 @@ func (i *issuer) withoutLedger() *issuer {
 }
 
 // sign issues a certificate, records it in the ledger, and returns its chain. The
-// caller has checked the request.
+// caller has checked the request. The certificate expires with the CA at the latest.
 func (i *issuer) sign(ctx context.Context, csr *x509.CertificateRequest, p Profile, s profile.Subject, ttl time.Duration) ([]*x509.Certificate, error) {
 	if i.locked != nil {
 		return nil, i.locked
 	}
-	now := time.Now()
-	notAfter := roundUp(now.Add(ttl))
-	if ttl <= 0 || notAfter.After(i.intermediate.NotAfter) {
-		return nil, fmt.Errorf("%w: %v is longer than the CA itself is valid (until %s)",
-			ErrTTL, ttl, i.intermediate.NotAfter.Format(time.RFC3339))
+	if err := i.checkExpiry(p); err != nil {
+		return nil, err
 	}
 	if p == Peer {
 		if err := i.checkNameConstraints(s); err != nil {
@@ -112,7 +106,8 @@ func (i *issuer) sign(ctx context.Context, csr *x509.CertificateRequest, p Profi
 	if err != nil {
 		return nil, err
 	}
-	options := profileProvisioner{p}.options(s, now.Add(-profile.Backdate), notAfter)
+	now := time.Now()
+	options := profileProvisioner{p}.options(s, now.Add(-profile.Backdate), roundUp(now.Add(ttl)))
 	return a.SignWithContext(ctx, csr, provisioner.SignOptions{}, options...)
 }
 

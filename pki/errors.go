@@ -42,7 +42,7 @@ var (
 	ErrPublicKey = profile.ErrPublicKey
 	// ErrName means that a name is reserved or does not fit into a certificate.
 	ErrName = profile.ErrName
-	// ErrTTL means that a TTL is too short or too long.
+	// ErrTTL means that a TTL is too short or too long, or that the CA has expired.
 	ErrTTL = profile.ErrTTL
 	// ErrProfile means that a profile is unknown, or that the caller may not have
 	// it.

@@ -123,8 +123,8 @@ func (r *renewer) open(ctx context.Context) error {
 		r.use(id)
 		return nil
 	}
-	if end := r.trust.ca().intermediate.NotAfter; id != nil && time.Now().After(end) { // a rotation needs a running member
-		r.log.Error("the CA has expired, so TLS connections fail; correct the clock, or run cleatctl ca rotate --root", "not_after", end)
+	if expired := r.trust.ca().checkExpiry(Peer); id != nil && expired != nil { // a rotation needs a running member
+		r.log.Error("the CA has expired, so TLS connections fail", "err", expired)
 		r.use(id)
 		return nil
 	}
@@ -188,11 +188,6 @@ func memberHosts(name string, more []string) ([]string, error) {
 	return profile.CheckHosts(append([]string{name, "localhost", "127.0.0.1", "::1"}, more...))
 }
 
-// memberTTL shortens the TTL of a new member certificate to what the CA has left.
-func (i *issuer) memberTTL(t *identityOptions) time.Duration {
-	return min(t.ttl, time.Until(i.intermediate.NotAfter)-time.Second)
-}
-
 func (r *renewer) create(ctx context.Context, i *issuer, t *identityOptions) (crypto.Signer, []*x509.Certificate, error) {
 	s := r.subjectWith(t)
 	key, der, err := certificate.NewRequest(s.Name)
@@ -203,7 +198,7 @@ func (r *renewer) create(ctx context.Context, i *issuer, t *identityOptions) (cr
 	if err != nil {
 		return nil, nil, err
 	}
-	chain, err := i.sign(ctx, csr, Peer, s, i.memberTTL(t))
+	chain, err := i.sign(ctx, csr, Peer, s, t.ttl)
 	if err != nil {
 		return nil, nil, fmt.Errorf("sign this member's certificate: %w", err)
 	}

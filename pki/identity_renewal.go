@@ -95,6 +95,9 @@ func (r *renewer) renewWithRetries(ctx context.Context) bool {
 		}
 		r.metrics.renewals.WithLabelValues("failed").Inc()
 		delay := delays.Next()
+		if tried.checkExpiry(Peer) != nil { // the last certificate was short, and so are its delays
+			delay = max(delay, min(r.options.Load().ttl/10, maxRetry))
+		}
 		retry := time.Now().Add(delay/2 + rand.N(delay))
 		if time.Now().Before(deadline) && retry.After(deadline) { // the retry could come after the expiry
 			retry = deadline

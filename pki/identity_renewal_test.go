@@ -330,10 +330,6 @@ func TestRenewal_NeverOutlivesTheCA(t *testing.T) {
 		if leafOf(a).NotAfter.After(a.ca().intermediate.NotAfter) {
 			t.Error("the member's certificate outlives the CA")
 		}
-		_, err := a.Issue(t.Context(), request(t, newKey(t), named("alice")), Client, 72*time.Hour)
-		if err == nil || !strings.Contains(err.Error(), "CA itself") {
-			t.Errorf("got %v, want a refusal that names the CA's end", err)
-		}
 	})
 }
 

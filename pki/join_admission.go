@@ -82,7 +82,7 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 	if _, err := i.record.openWith(ledger.Discard{}, ring); err != nil { // a lock or a rotation has just deleted the key
 		return Admission{}, cmp.Or(a.Locked(), fmt.Errorf("%w: %w", ErrClusterKeyPending, err))
 	}
-	chain, err := i.sign(ctx, csr, Peer, profile.MemberSubject(a.config.ClusterID, member, hosts), i.memberTTL(a.own.options.Load()))
+	chain, err := i.sign(ctx, csr, Peer, profile.MemberSubject(a.config.ClusterID, member, hosts), a.own.options.Load().ttl)
 	if err != nil {
 		return Admission{}, fmt.Errorf("sign the certificate of member %s: %w", hexid.Padded(member), err)
 	}

@@ -69,10 +69,13 @@ func (a *Authority) RenewClient(ctx context.Context, shown *x509.Certificate, re
 	return a.issueClient(ctx, csr, name, requestedTTL(shown), audit.Event{Kind: audit.Renew, Message: "client certificate renewed", Detail: replacesDetail + shown.SerialNumber.String()})
 }
 
-// requestedTTL returns the TTL with which a certificate was issued. It reverses the
-// rounding to full seconds at both ends, which would lengthen the life with each
-// renewal.
+// requestedTTL returns the TTL that was requested for a certificate. It reverses the
+// shortening to the CA's expiry, and the rounding to full seconds at both ends, which
+// would lengthen the life with each renewal.
 func requestedTTL(leaf *x509.Certificate) time.Duration {
+	if ttl := recordedTTL(leaf.Extensions); ttl != 0 {
+		return ttl
+	}
 	return min(max(leaf.NotAfter.Sub(issuedAt(leaf))-time.Second, profile.MinTTL), profile.MaxTTL)
 }
 

@@ -47,9 +47,6 @@ func (a *Authority) NewStepAuthority(allowed func(*x509.Certificate) error) (*St
 			if err := profile.CheckKey(cert.PublicKey); err != nil {
 				return err
 			}
-			if end := a.ca().intermediate.NotAfter; cert.NotAfter.After(end) {
-				return fmt.Errorf("%w: the CA itself expires at %s", ErrTTL, profile.FormatTime(end))
-			}
 			return allowed(cert)
 		})),
 		authority.WithDatabase(stepDatabase{stepdb.New(lifetime, a.config.Ledger), a, lifetime}),
@@ -85,8 +82,7 @@ func (renewableProfile) AuthorizeRenew(context.Context, *x509.Certificate) error
 // Renew replaces a certificate that its holder has shown in a handshake by one with
 // the same names, profile and TTL. The key is the same unless another is given.
 // Members renew their certificates themselves, not here. The error is that of
-// VerifyIssued, ErrPublicKey, ErrProfile, ErrTTL if the CA expires before the
-// certificate would, or the ledger's.
+// VerifyIssued, ErrPublicKey, ErrProfile, ErrTTL if the CA has expired, or the ledger's.
 func (e *StepAuthority) Renew(ctx context.Context, held *x509.Certificate, key crypto.PublicKey) ([]*x509.Certificate, error) {
 	p, err := e.pki.VerifyIssued(ctx, held)
 	if err != nil {
@@ -100,8 +96,8 @@ func (e *StepAuthority) Renew(ctx context.Context, held *x509.Certificate, key c
 			return nil, err
 		}
 	}
-	if end := e.pki.ca().intermediate.NotAfter; time.Now().Add(held.NotAfter.Sub(held.NotBefore) - profile.Backdate).After(end) {
-		return nil, fmt.Errorf("%w: the CA itself expires at %s, before the new certificate would", ErrTTL, profile.FormatTime(end))
+	if err := e.pki.Expired(); err != nil {
+		return nil, err
 	}
 	chain, err := e.RenewContext(ctx, held, key)
 	if err != nil {

@@ -151,7 +151,7 @@ var loginStatusCodes = []struct {
 	{pki.ErrTokenExpired, http.StatusForbidden},
 	{pki.ErrTokenUsed, http.StatusForbidden},
 	{pki.ErrTokenRevoked, http.StatusForbidden},
-	{pki.ErrTTL, http.StatusForbidden}, // the CA itself is about to expire
+	{pki.ErrTTL, http.StatusForbidden}, // the CA has expired
 }
 
 func (l *login) refuse(w http.ResponseWriter, r *http.Request, err error) {

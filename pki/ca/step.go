@@ -60,6 +60,11 @@ func (s *Server) routeStep(r chi.Router) {
 
 // health succeeds if this member can issue a certificate now.
 func (s *Server) health(w http.ResponseWriter, r *http.Request) {
+	if err := s.authority.Expired(); err != nil {
+		setCause(w, err)
+		writeError(w, http.StatusServiceUnavailable, err.Error())
+		return
+	}
 	ctx, cancel := context.WithTimeout(r.Context(), healthTimeout)
 	defer cancel()
 	err := s.authority.Locked()
