@@ -2952,6 +2952,8 @@ type StatusResponse struct {
 	Trust string `protobuf:"bytes,33,opt,name=trust,proto3" json:"trust,omitempty"`
 	// corrupt is set if this member has found a corrupt file, and runs until its repair.
 	Corrupt bool `protobuf:"varint,34,opt,name=corrupt,proto3" json:"corrupt,omitempty"`
+	// client_tls is missing if the member is too old to report it.
+	ClientTls *ClientTLS `protobuf:"bytes,35,opt,name=client_tls,json=clientTls,proto3" json:"client_tls,omitempty"`
 	// agent is set if this machine is an agent and has no member. All fields about
 	// raft and data are then missing.
 	Agent         *Agent `protobuf:"bytes,40,opt,name=agent,proto3" json:"agent,omitempty"`
@@ -3192,9 +3194,132 @@ func (x *StatusResponse) GetCorrupt() bool {
 	return false
 }
 
+func (x *StatusResponse) GetClientTls() *ClientTLS {
+	if x != nil {
+		return x.ClientTls
+	}
+	return nil
+}
+
 func (x *StatusResponse) GetAgent() *Agent {
 	if x != nil {
 		return x.Agent
+	}
+	return nil
+}
+
+// ClientTLS is what a member's client port presents in TLS handshakes.
+type ClientTLS struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	MinVersion string                 `protobuf:"bytes,1,opt,name=min_version,json=minVersion,proto3" json:"min_version,omitempty"` // as the setting tls-min-version spells it
+	CertFile   bool                   `protobuf:"varint,2,opt,name=cert_file,json=certFile,proto3" json:"cert_file,omitempty"`      // that setting names a file
+	// issuers has the issuer of each certificate in cert-file, beginning with the
+	// leaf's. It is empty if no such file is loaded.
+	Issuers       []*CertificateIssuer `protobuf:"bytes,3,rep,name=issuers,proto3" json:"issuers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClientTLS) Reset() {
+	*x = ClientTLS{}
+	mi := &file_admin_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClientTLS) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClientTLS) ProtoMessage() {}
+
+func (x *ClientTLS) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClientTLS.ProtoReflect.Descriptor instead.
+func (*ClientTLS) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *ClientTLS) GetMinVersion() string {
+	if x != nil {
+		return x.MinVersion
+	}
+	return ""
+}
+
+func (x *ClientTLS) GetCertFile() bool {
+	if x != nil {
+		return x.CertFile
+	}
+	return false
+}
+
+func (x *ClientTLS) GetIssuers() []*CertificateIssuer {
+	if x != nil {
+		return x.Issuers
+	}
+	return nil
+}
+
+// CertificateIssuer is what a certificate says about the CA that signed it.
+type CertificateIssuer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                // its common name, which may be truncated
+	KeyId         []byte                 `protobuf:"bytes,2,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"` // empty if the certificate does not have it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CertificateIssuer) Reset() {
+	*x = CertificateIssuer{}
+	mi := &file_admin_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CertificateIssuer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CertificateIssuer) ProtoMessage() {}
+
+func (x *CertificateIssuer) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CertificateIssuer.ProtoReflect.Descriptor instead.
+func (*CertificateIssuer) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *CertificateIssuer) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CertificateIssuer) GetKeyId() []byte {
+	if x != nil {
+		return x.KeyId
 	}
 	return nil
 }
@@ -3212,7 +3337,7 @@ type Notice struct {
 
 func (x *Notice) Reset() {
 	*x = Notice{}
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3224,7 +3349,7 @@ func (x *Notice) String() string {
 func (*Notice) ProtoMessage() {}
 
 func (x *Notice) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3237,7 +3362,7 @@ func (x *Notice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Notice.ProtoReflect.Descriptor instead.
 func (*Notice) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{47}
+	return file_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Notice) GetCheck() string {
@@ -3293,7 +3418,7 @@ type BackupSchedule struct {
 
 func (x *BackupSchedule) Reset() {
 	*x = BackupSchedule{}
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3305,7 +3430,7 @@ func (x *BackupSchedule) String() string {
 func (*BackupSchedule) ProtoMessage() {}
 
 func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3318,7 +3443,7 @@ func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSchedule.ProtoReflect.Descriptor instead.
 func (*BackupSchedule) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{48}
+	return file_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *BackupSchedule) GetTo() string {
@@ -3396,7 +3521,7 @@ type OtherHistory struct {
 
 func (x *OtherHistory) Reset() {
 	*x = OtherHistory{}
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3408,7 +3533,7 @@ func (x *OtherHistory) String() string {
 func (*OtherHistory) ProtoMessage() {}
 
 func (x *OtherHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3421,7 +3546,7 @@ func (x *OtherHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OtherHistory.ProtoReflect.Descriptor instead.
 func (*OtherHistory) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{49}
+	return file_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *OtherHistory) GetTo() string {
@@ -3490,7 +3615,7 @@ type ContinuousBackup struct {
 
 func (x *ContinuousBackup) Reset() {
 	*x = ContinuousBackup{}
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3502,7 +3627,7 @@ func (x *ContinuousBackup) String() string {
 func (*ContinuousBackup) ProtoMessage() {}
 
 func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3515,7 +3640,7 @@ func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContinuousBackup.ProtoReflect.Descriptor instead.
 func (*ContinuousBackup) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{50}
+	return file_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ContinuousBackup) GetTo() string {
@@ -3582,7 +3707,7 @@ type KeptData struct {
 
 func (x *KeptData) Reset() {
 	*x = KeptData{}
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3594,7 +3719,7 @@ func (x *KeptData) String() string {
 func (*KeptData) ProtoMessage() {}
 
 func (x *KeptData) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3607,7 +3732,7 @@ func (x *KeptData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptData.ProtoReflect.Descriptor instead.
 func (*KeptData) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{51}
+	return file_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *KeptData) GetName() string {
@@ -3648,7 +3773,7 @@ type DeleteKeptRequest struct {
 
 func (x *DeleteKeptRequest) Reset() {
 	*x = DeleteKeptRequest{}
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3660,7 +3785,7 @@ func (x *DeleteKeptRequest) String() string {
 func (*DeleteKeptRequest) ProtoMessage() {}
 
 func (x *DeleteKeptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3673,7 +3798,7 @@ func (x *DeleteKeptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeptRequest.ProtoReflect.Descriptor instead.
 func (*DeleteKeptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{52}
+	return file_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DeleteKeptRequest) GetName() string {
@@ -3691,7 +3816,7 @@ type DeleteKeptResponse struct {
 
 func (x *DeleteKeptResponse) Reset() {
 	*x = DeleteKeptResponse{}
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3703,7 +3828,7 @@ func (x *DeleteKeptResponse) String() string {
 func (*DeleteKeptResponse) ProtoMessage() {}
 
 func (x *DeleteKeptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3716,7 +3841,7 @@ func (x *DeleteKeptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeptResponse.ProtoReflect.Descriptor instead.
 func (*DeleteKeptResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{53}
+	return file_admin_proto_rawDescGZIP(), []int{55}
 }
 
 // OtherCluster is a member of another cluster.
@@ -3738,7 +3863,7 @@ type OtherCluster struct {
 
 func (x *OtherCluster) Reset() {
 	*x = OtherCluster{}
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3750,7 +3875,7 @@ func (x *OtherCluster) String() string {
 func (*OtherCluster) ProtoMessage() {}
 
 func (x *OtherCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3763,7 +3888,7 @@ func (x *OtherCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OtherCluster.ProtoReflect.Descriptor instead.
 func (*OtherCluster) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{54}
+	return file_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *OtherCluster) GetAddress() string {
@@ -3806,7 +3931,7 @@ type Agent struct {
 
 func (x *Agent) Reset() {
 	*x = Agent{}
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3818,7 +3943,7 @@ func (x *Agent) String() string {
 func (*Agent) ProtoMessage() {}
 
 func (x *Agent) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3831,7 +3956,7 @@ func (x *Agent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Agent.ProtoReflect.Descriptor instead.
 func (*Agent) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{55}
+	return file_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Agent) GetAccess() []*AgentAccess {
@@ -3859,7 +3984,7 @@ type AgentAccess struct {
 
 func (x *AgentAccess) Reset() {
 	*x = AgentAccess{}
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3871,7 +3996,7 @@ func (x *AgentAccess) String() string {
 func (*AgentAccess) ProtoMessage() {}
 
 func (x *AgentAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3884,7 +4009,7 @@ func (x *AgentAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentAccess.ProtoReflect.Descriptor instead.
 func (*AgentAccess) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{56}
+	return file_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *AgentAccess) GetWho() string {
@@ -3929,7 +4054,7 @@ type AgentUser struct {
 
 func (x *AgentUser) Reset() {
 	*x = AgentUser{}
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3941,7 +4066,7 @@ func (x *AgentUser) String() string {
 func (*AgentUser) ProtoMessage() {}
 
 func (x *AgentUser) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3954,7 +4079,7 @@ func (x *AgentUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentUser.ProtoReflect.Descriptor instead.
 func (*AgentUser) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{57}
+	return file_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *AgentUser) GetName() string {
@@ -4030,7 +4155,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_admin_proto_msgTypes[58]
+	mi := &file_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4042,7 +4167,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[58]
+	mi := &file_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4055,7 +4180,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{58}
+	return file_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Process) GetPid() int64 {
@@ -4098,7 +4223,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_admin_proto_msgTypes[59]
+	mi := &file_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4110,7 +4235,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[59]
+	mi := &file_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4123,7 +4248,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{59}
+	return file_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *MemberStatus) GetId() uint64 {
@@ -4217,7 +4342,7 @@ type CorruptMember struct {
 
 func (x *CorruptMember) Reset() {
 	*x = CorruptMember{}
-	mi := &file_admin_proto_msgTypes[60]
+	mi := &file_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4229,7 +4354,7 @@ func (x *CorruptMember) String() string {
 func (*CorruptMember) ProtoMessage() {}
 
 func (x *CorruptMember) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[60]
+	mi := &file_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4242,7 +4367,7 @@ func (x *CorruptMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorruptMember.ProtoReflect.Descriptor instead.
 func (*CorruptMember) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{60}
+	return file_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CorruptMember) GetLastTerm() uint64 {
@@ -4269,7 +4394,7 @@ type Alarm struct {
 
 func (x *Alarm) Reset() {
 	*x = Alarm{}
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4281,7 +4406,7 @@ func (x *Alarm) String() string {
 func (*Alarm) ProtoMessage() {}
 
 func (x *Alarm) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4294,7 +4419,7 @@ func (x *Alarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alarm.ProtoReflect.Descriptor instead.
 func (*Alarm) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{61}
+	return file_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Alarm) GetType() string {
@@ -4325,7 +4450,7 @@ type Doors struct {
 
 func (x *Doors) Reset() {
 	*x = Doors{}
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4337,7 +4462,7 @@ func (x *Doors) String() string {
 func (*Doors) ProtoMessage() {}
 
 func (x *Doors) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4350,7 +4475,7 @@ func (x *Doors) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Doors.ProtoReflect.Descriptor instead.
 func (*Doors) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{62}
+	return file_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Doors) GetClient() string {
@@ -4390,18 +4515,23 @@ func (x *Doors) GetAgent() string {
 
 type Certificate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// kind is "root", "intermediate", "member", or "client" for an agent's.
-	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	NotAfter      *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
-	NotBefore     *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=not_before,json=notBefore,proto3" json:"not_before,omitempty"`
-	Serial        string                 `protobuf:"bytes,4,opt,name=serial,proto3" json:"serial,omitempty"`
+	// kind is "root", "intermediate", "chain" for one between those two, "member", or
+	// "client" for an agent's. During a rotation, the first root and the first
+	// intermediate are those that issue.
+	Kind      string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	NotAfter  *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
+	NotBefore *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=not_before,json=notBefore,proto3" json:"not_before,omitempty"`
+	Serial    string                 `protobuf:"bytes,4,opt,name=serial,proto3" json:"serial,omitempty"`
+	// imported is set on the CA's certificates if an external CA signed the
+	// intermediate that issues.
+	Imported      bool `protobuf:"varint,5,opt,name=imported,proto3" json:"imported,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4413,7 +4543,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4426,7 +4556,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{63}
+	return file_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Certificate) GetKind() string {
@@ -4455,6 +4585,13 @@ func (x *Certificate) GetSerial() string {
 		return x.Serial
 	}
 	return ""
+}
+
+func (x *Certificate) GetImported() bool {
+	if x != nil {
+		return x.Imported
+	}
+	return false
 }
 
 type Raft struct {
@@ -4486,7 +4623,7 @@ type Raft struct {
 
 func (x *Raft) Reset() {
 	*x = Raft{}
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4498,7 +4635,7 @@ func (x *Raft) String() string {
 func (*Raft) ProtoMessage() {}
 
 func (x *Raft) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4511,7 +4648,7 @@ func (x *Raft) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Raft.ProtoReflect.Descriptor instead.
 func (*Raft) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{64}
+	return file_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Raft) GetLeader() uint64 {
@@ -4609,7 +4746,7 @@ type LagReport struct {
 
 func (x *LagReport) Reset() {
 	*x = LagReport{}
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4621,7 +4758,7 @@ func (x *LagReport) String() string {
 func (*LagReport) ProtoMessage() {}
 
 func (x *LagReport) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4634,7 +4771,7 @@ func (x *LagReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LagReport.ProtoReflect.Descriptor instead.
 func (*LagReport) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{65}
+	return file_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *LagReport) GetMembers() []*Lag {
@@ -4658,7 +4795,7 @@ type Lag struct {
 
 func (x *Lag) Reset() {
 	*x = Lag{}
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4670,7 +4807,7 @@ func (x *Lag) String() string {
 func (*Lag) ProtoMessage() {}
 
 func (x *Lag) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4683,7 +4820,7 @@ func (x *Lag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lag.ProtoReflect.Descriptor instead.
 func (*Lag) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{66}
+	return file_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Lag) GetMember() uint64 {
@@ -4729,7 +4866,7 @@ type Database struct {
 
 func (x *Database) Reset() {
 	*x = Database{}
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4741,7 +4878,7 @@ func (x *Database) String() string {
 func (*Database) ProtoMessage() {}
 
 func (x *Database) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4754,7 +4891,7 @@ func (x *Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Database.ProtoReflect.Descriptor instead.
 func (*Database) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{67}
+	return file_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Database) GetSize() int64 {
@@ -4822,7 +4959,7 @@ type Space struct {
 
 func (x *Space) Reset() {
 	*x = Space{}
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4834,7 +4971,7 @@ func (x *Space) String() string {
 func (*Space) ProtoMessage() {}
 
 func (x *Space) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4847,7 +4984,7 @@ func (x *Space) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Space.ProtoReflect.Descriptor instead.
 func (*Space) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{68}
+	return file_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Space) GetOk() bool {
@@ -4894,7 +5031,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4906,7 +5043,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4919,7 +5056,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{69}
+	return file_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListCertificatesRequest) GetCertificate() string {
@@ -4973,7 +5110,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4985,7 +5122,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4998,7 +5135,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{70}
+	return file_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*IssuedCertificate {
@@ -5024,7 +5161,7 @@ type IssuedCertificate struct {
 
 func (x *IssuedCertificate) Reset() {
 	*x = IssuedCertificate{}
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5036,7 +5173,7 @@ func (x *IssuedCertificate) String() string {
 func (*IssuedCertificate) ProtoMessage() {}
 
 func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5049,7 +5186,7 @@ func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssuedCertificate.ProtoReflect.Descriptor instead.
 func (*IssuedCertificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{71}
+	return file_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *IssuedCertificate) GetSerial() string {
@@ -5118,7 +5255,7 @@ type Revocation struct {
 
 func (x *Revocation) Reset() {
 	*x = Revocation{}
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5130,7 +5267,7 @@ func (x *Revocation) String() string {
 func (*Revocation) ProtoMessage() {}
 
 func (x *Revocation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5143,7 +5280,7 @@ func (x *Revocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Revocation.ProtoReflect.Descriptor instead.
 func (*Revocation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{72}
+	return file_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Revocation) GetTime() *timestamppb.Timestamp {
@@ -5179,7 +5316,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5191,7 +5328,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5204,7 +5341,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{73}
+	return file_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RevokeCertificateRequest) GetCertificate() string {
@@ -5246,7 +5383,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5258,7 +5395,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5271,7 +5408,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{74}
+	return file_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RevokeCertificateResponse) GetCertificates() []*IssuedCertificate {
@@ -5291,7 +5428,7 @@ type RevocationListRequest struct {
 
 func (x *RevocationListRequest) Reset() {
 	*x = RevocationListRequest{}
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5303,7 +5440,7 @@ func (x *RevocationListRequest) String() string {
 func (*RevocationListRequest) ProtoMessage() {}
 
 func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5316,7 +5453,7 @@ func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListRequest.ProtoReflect.Descriptor instead.
 func (*RevocationListRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{75}
+	return file_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RevocationListRequest) GetIssuer() string {
@@ -5335,7 +5472,7 @@ type RevocationListResponse struct {
 
 func (x *RevocationListResponse) Reset() {
 	*x = RevocationListResponse{}
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5347,7 +5484,7 @@ func (x *RevocationListResponse) String() string {
 func (*RevocationListResponse) ProtoMessage() {}
 
 func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5360,7 +5497,7 @@ func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListResponse.ProtoReflect.Descriptor instead.
 func (*RevocationListResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{76}
+	return file_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RevocationListResponse) GetDer() []byte {
@@ -5381,7 +5518,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5393,7 +5530,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5406,7 +5543,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{77}
+	return file_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *AuditRequest) GetSince() *timestamppb.Timestamp {
@@ -5432,7 +5569,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5444,7 +5581,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5457,7 +5594,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{78}
+	return file_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *AuditResponse) GetEvents() []*AuditEvent {
@@ -5493,7 +5630,7 @@ type AuditEvent struct {
 
 func (x *AuditEvent) Reset() {
 	*x = AuditEvent{}
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5505,7 +5642,7 @@ func (x *AuditEvent) String() string {
 func (*AuditEvent) ProtoMessage() {}
 
 func (x *AuditEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5518,7 +5655,7 @@ func (x *AuditEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEvent.ProtoReflect.Descriptor instead.
 func (*AuditEvent) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{79}
+	return file_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *AuditEvent) GetTime() *timestamppb.Timestamp {
@@ -5660,7 +5797,7 @@ type ClusterKey struct {
 
 func (x *ClusterKey) Reset() {
 	*x = ClusterKey{}
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5672,7 +5809,7 @@ func (x *ClusterKey) String() string {
 func (*ClusterKey) ProtoMessage() {}
 
 func (x *ClusterKey) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5685,7 +5822,7 @@ func (x *ClusterKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKey.ProtoReflect.Descriptor instead.
 func (*ClusterKey) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{80}
+	return file_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ClusterKey) GetId() string {
@@ -5762,7 +5899,7 @@ type LockCARequest struct {
 
 func (x *LockCARequest) Reset() {
 	*x = LockCARequest{}
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5774,7 +5911,7 @@ func (x *LockCARequest) String() string {
 func (*LockCARequest) ProtoMessage() {}
 
 func (x *LockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5787,7 +5924,7 @@ func (x *LockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCARequest.ProtoReflect.Descriptor instead.
 func (*LockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{81}
+	return file_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *LockCARequest) GetRemoveFile() bool {
@@ -5805,7 +5942,7 @@ type LockCAResponse struct {
 
 func (x *LockCAResponse) Reset() {
 	*x = LockCAResponse{}
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5817,7 +5954,7 @@ func (x *LockCAResponse) String() string {
 func (*LockCAResponse) ProtoMessage() {}
 
 func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5830,7 +5967,7 @@ func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCAResponse.ProtoReflect.Descriptor instead.
 func (*LockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{82}
+	return file_admin_proto_rawDescGZIP(), []int{84}
 }
 
 type UnlockCARequest struct {
@@ -5844,7 +5981,7 @@ type UnlockCARequest struct {
 
 func (x *UnlockCARequest) Reset() {
 	*x = UnlockCARequest{}
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5856,7 +5993,7 @@ func (x *UnlockCARequest) String() string {
 func (*UnlockCARequest) ProtoMessage() {}
 
 func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5869,7 +6006,7 @@ func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCARequest.ProtoReflect.Descriptor instead.
 func (*UnlockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{83}
+	return file_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *UnlockCARequest) GetKeys() []byte {
@@ -5888,7 +6025,7 @@ type UnlockCAResponse struct {
 
 func (x *UnlockCAResponse) Reset() {
 	*x = UnlockCAResponse{}
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5900,7 +6037,7 @@ func (x *UnlockCAResponse) String() string {
 func (*UnlockCAResponse) ProtoMessage() {}
 
 func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5913,7 +6050,7 @@ func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCAResponse.ProtoReflect.Descriptor instead.
 func (*UnlockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{84}
+	return file_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *UnlockCAResponse) GetId() string {
@@ -5934,7 +6071,7 @@ type RotateClusterKeyRequest struct {
 
 func (x *RotateClusterKeyRequest) Reset() {
 	*x = RotateClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5946,7 +6083,7 @@ func (x *RotateClusterKeyRequest) String() string {
 func (*RotateClusterKeyRequest) ProtoMessage() {}
 
 func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5959,7 +6096,7 @@ func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{85}
+	return file_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *RotateClusterKeyRequest) GetPatienceSeconds() int64 {
@@ -5981,7 +6118,7 @@ type RotateClusterKeyResponse struct {
 
 func (x *RotateClusterKeyResponse) Reset() {
 	*x = RotateClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5993,7 +6130,7 @@ func (x *RotateClusterKeyResponse) String() string {
 func (*RotateClusterKeyResponse) ProtoMessage() {}
 
 func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6006,7 +6143,7 @@ func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{86}
+	return file_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RotateClusterKeyResponse) GetOld() string {
@@ -6038,7 +6175,7 @@ type ExportClusterKeyRequest struct {
 
 func (x *ExportClusterKeyRequest) Reset() {
 	*x = ExportClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6050,7 +6187,7 @@ func (x *ExportClusterKeyRequest) String() string {
 func (*ExportClusterKeyRequest) ProtoMessage() {}
 
 func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6063,7 +6200,7 @@ func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{87}
+	return file_admin_proto_rawDescGZIP(), []int{89}
 }
 
 type ExportClusterKeyResponse struct {
@@ -6078,7 +6215,7 @@ type ExportClusterKeyResponse struct {
 
 func (x *ExportClusterKeyResponse) Reset() {
 	*x = ExportClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6090,7 +6227,7 @@ func (x *ExportClusterKeyResponse) String() string {
 func (*ExportClusterKeyResponse) ProtoMessage() {}
 
 func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6103,7 +6240,7 @@ func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{88}
+	return file_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ExportClusterKeyResponse) GetKeys() []byte {
@@ -6129,7 +6266,7 @@ type ConfirmExportRequest struct {
 
 func (x *ConfirmExportRequest) Reset() {
 	*x = ConfirmExportRequest{}
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6141,7 +6278,7 @@ func (x *ConfirmExportRequest) String() string {
 func (*ConfirmExportRequest) ProtoMessage() {}
 
 func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6154,7 +6291,7 @@ func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmExportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{89}
+	return file_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ConfirmExportRequest) GetId() string {
@@ -6172,7 +6309,7 @@ type ConfirmExportResponse struct {
 
 func (x *ConfirmExportResponse) Reset() {
 	*x = ConfirmExportResponse{}
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6184,7 +6321,7 @@ func (x *ConfirmExportResponse) String() string {
 func (*ConfirmExportResponse) ProtoMessage() {}
 
 func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6197,7 +6334,7 @@ func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmExportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{90}
+	return file_admin_proto_rawDescGZIP(), []int{92}
 }
 
 type RemovePlainKeyRequest struct {
@@ -6208,7 +6345,7 @@ type RemovePlainKeyRequest struct {
 
 func (x *RemovePlainKeyRequest) Reset() {
 	*x = RemovePlainKeyRequest{}
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6220,7 +6357,7 @@ func (x *RemovePlainKeyRequest) String() string {
 func (*RemovePlainKeyRequest) ProtoMessage() {}
 
 func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6233,7 +6370,7 @@ func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyRequest.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{91}
+	return file_admin_proto_rawDescGZIP(), []int{93}
 }
 
 type RemovePlainKeyResponse struct {
@@ -6244,7 +6381,7 @@ type RemovePlainKeyResponse struct {
 
 func (x *RemovePlainKeyResponse) Reset() {
 	*x = RemovePlainKeyResponse{}
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6256,7 +6393,7 @@ func (x *RemovePlainKeyResponse) String() string {
 func (*RemovePlainKeyResponse) ProtoMessage() {}
 
 func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6269,7 +6406,7 @@ func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyResponse.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{92}
+	return file_admin_proto_rawDescGZIP(), []int{94}
 }
 
 type ClusterKeyRequest struct {
@@ -6283,7 +6420,7 @@ type ClusterKeyRequest struct {
 
 func (x *ClusterKeyRequest) Reset() {
 	*x = ClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6295,7 +6432,7 @@ func (x *ClusterKeyRequest) String() string {
 func (*ClusterKeyRequest) ProtoMessage() {}
 
 func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6308,7 +6445,7 @@ func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{93}
+	return file_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ClusterKeyRequest) GetWant() string {
@@ -6334,7 +6471,7 @@ type ClusterKeyResponse struct {
 
 func (x *ClusterKeyResponse) Reset() {
 	*x = ClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6346,7 +6483,7 @@ func (x *ClusterKeyResponse) String() string {
 func (*ClusterKeyResponse) ProtoMessage() {}
 
 func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6359,7 +6496,7 @@ func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{94}
+	return file_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ClusterKeyResponse) GetSealed() []byte {
@@ -6396,7 +6533,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6408,7 +6545,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6421,7 +6558,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{95}
+	return file_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Incarnation) GetId() uint64 {
@@ -6498,7 +6635,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6510,7 +6647,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6523,7 +6660,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{96}
+	return file_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *IdentifyRequest) GetCaller() *Incarnation {
@@ -6552,7 +6689,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6564,7 +6701,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6577,7 +6714,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{97}
+	return file_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *IdentifyResponse) GetCalled() *Incarnation {
@@ -6610,7 +6747,7 @@ type RefusedIncarnation struct {
 
 func (x *RefusedIncarnation) Reset() {
 	*x = RefusedIncarnation{}
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6622,7 +6759,7 @@ func (x *RefusedIncarnation) String() string {
 func (*RefusedIncarnation) ProtoMessage() {}
 
 func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6635,7 +6772,7 @@ func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedIncarnation.ProtoReflect.Descriptor instead.
 func (*RefusedIncarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{98}
+	return file_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *RefusedIncarnation) GetMember() uint64 {
@@ -6686,7 +6823,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6698,7 +6835,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6711,7 +6848,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{99}
+	return file_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Moment) GetRevision() int64 {
@@ -6745,7 +6882,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6757,7 +6894,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6770,7 +6907,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{100}
+	return file_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ChangesRequest) GetKey() []byte {
@@ -6821,7 +6958,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_admin_proto_msgTypes[101]
+	mi := &file_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6833,7 +6970,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[101]
+	mi := &file_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6846,7 +6983,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{101}
+	return file_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ChangesResponse) GetChanges() []*Change {
@@ -6891,7 +7028,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_admin_proto_msgTypes[102]
+	mi := &file_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6903,7 +7040,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[102]
+	mi := &file_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6916,7 +7053,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{102}
+	return file_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Change) GetKey() []byte {
@@ -6994,7 +7131,7 @@ type LocateRequest struct {
 
 func (x *LocateRequest) Reset() {
 	*x = LocateRequest{}
-	mi := &file_admin_proto_msgTypes[103]
+	mi := &file_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7006,7 +7143,7 @@ func (x *LocateRequest) String() string {
 func (*LocateRequest) ProtoMessage() {}
 
 func (x *LocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[103]
+	mi := &file_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7019,7 +7156,7 @@ func (x *LocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
 func (*LocateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{103}
+	return file_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *LocateRequest) GetRevision() int64 {
@@ -7051,7 +7188,7 @@ type LocateResponse struct {
 
 func (x *LocateResponse) Reset() {
 	*x = LocateResponse{}
-	mi := &file_admin_proto_msgTypes[104]
+	mi := &file_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7063,7 +7200,7 @@ func (x *LocateResponse) String() string {
 func (*LocateResponse) ProtoMessage() {}
 
 func (x *LocateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[104]
+	mi := &file_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7076,7 +7213,7 @@ func (x *LocateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResponse.ProtoReflect.Descriptor instead.
 func (*LocateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{104}
+	return file_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *LocateResponse) GetAt() *Moment {
@@ -7313,7 +7450,7 @@ const file_admin_proto_rawDesc = "" +
 	"\alearner\x18\x05 \x01(\bR\alearner\"C\n" +
 	"\rStatusRequest\x12\x18\n" +
 	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
-	"\ametrics\x18\x02 \x03(\tR\ametrics\"\x8c\n" +
+	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xc6\n" +
 	"\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
@@ -7349,8 +7486,18 @@ const file_admin_proto_rawDesc = "" +
 	"\brotation\x18\x1f \x01(\tR\brotation\x120\n" +
 	"\anotices\x18  \x03(\v2\x16.cleat.admin.v1.NoticeR\anotices\x12\x14\n" +
 	"\x05trust\x18! \x01(\tR\x05trust\x12\x18\n" +
-	"\acorrupt\x18\" \x01(\bR\acorrupt\x12+\n" +
-	"\x05agent\x18( \x01(\v2\x15.cleat.admin.v1.AgentR\x05agent\"`\n" +
+	"\acorrupt\x18\" \x01(\bR\acorrupt\x128\n" +
+	"\n" +
+	"client_tls\x18# \x01(\v2\x19.cleat.admin.v1.ClientTLSR\tclientTls\x12+\n" +
+	"\x05agent\x18( \x01(\v2\x15.cleat.admin.v1.AgentR\x05agent\"\x86\x01\n" +
+	"\tClientTLS\x12\x1f\n" +
+	"\vmin_version\x18\x01 \x01(\tR\n" +
+	"minVersion\x12\x1b\n" +
+	"\tcert_file\x18\x02 \x01(\bR\bcertFile\x12;\n" +
+	"\aissuers\x18\x03 \x03(\v2!.cleat.admin.v1.CertificateIssuerR\aissuers\">\n" +
+	"\x11CertificateIssuer\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x15\n" +
+	"\x06key_id\x18\x02 \x01(\fR\x05keyId\"`\n" +
 	"\x06Notice\x12\x14\n" +
 	"\x05check\x18\x01 \x01(\tR\x05check\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x16\n" +
@@ -7446,13 +7593,14 @@ const file_admin_proto_rawDesc = "" +
 	"\x04peer\x18\x02 \x01(\tR\x04peer\x12\x0e\n" +
 	"\x02ca\x18\x03 \x01(\tR\x02ca\x12\x16\n" +
 	"\x06socket\x18\x04 \x01(\tR\x06socket\x12\x14\n" +
-	"\x05agent\x18\x05 \x01(\tR\x05agent\"\xad\x01\n" +
+	"\x05agent\x18\x05 \x01(\tR\x05agent\"\xc9\x01\n" +
 	"\vCertificate\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x127\n" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x129\n" +
 	"\n" +
 	"not_before\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tnotBefore\x12\x16\n" +
-	"\x06serial\x18\x04 \x01(\tR\x06serial\"\xfe\x02\n" +
+	"\x06serial\x18\x04 \x01(\tR\x06serial\x12\x1a\n" +
+	"\bimported\x18\x05 \x01(\bR\bimported\"\xfe\x02\n" +
 	"\x04Raft\x12\x16\n" +
 	"\x06leader\x18\x01 \x01(\x06R\x06leader\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x18\n" +
@@ -7707,7 +7855,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 107)
 var file_admin_proto_goTypes = []any{
 	(*IssueCertificateRequest)(nil),   // 0: cleat.admin.v1.IssueCertificateRequest
 	(*IssueCertificateResponse)(nil),  // 1: cleat.admin.v1.IssueCertificateResponse
@@ -7756,233 +7904,237 @@ var file_admin_proto_goTypes = []any{
 	(*Member)(nil),                    // 44: cleat.admin.v1.Member
 	(*StatusRequest)(nil),             // 45: cleat.admin.v1.StatusRequest
 	(*StatusResponse)(nil),            // 46: cleat.admin.v1.StatusResponse
-	(*Notice)(nil),                    // 47: cleat.admin.v1.Notice
-	(*BackupSchedule)(nil),            // 48: cleat.admin.v1.BackupSchedule
-	(*OtherHistory)(nil),              // 49: cleat.admin.v1.OtherHistory
-	(*ContinuousBackup)(nil),          // 50: cleat.admin.v1.ContinuousBackup
-	(*KeptData)(nil),                  // 51: cleat.admin.v1.KeptData
-	(*DeleteKeptRequest)(nil),         // 52: cleat.admin.v1.DeleteKeptRequest
-	(*DeleteKeptResponse)(nil),        // 53: cleat.admin.v1.DeleteKeptResponse
-	(*OtherCluster)(nil),              // 54: cleat.admin.v1.OtherCluster
-	(*Agent)(nil),                     // 55: cleat.admin.v1.Agent
-	(*AgentAccess)(nil),               // 56: cleat.admin.v1.AgentAccess
-	(*AgentUser)(nil),                 // 57: cleat.admin.v1.AgentUser
-	(*Process)(nil),                   // 58: cleat.admin.v1.Process
-	(*MemberStatus)(nil),              // 59: cleat.admin.v1.MemberStatus
-	(*CorruptMember)(nil),             // 60: cleat.admin.v1.CorruptMember
-	(*Alarm)(nil),                     // 61: cleat.admin.v1.Alarm
-	(*Doors)(nil),                     // 62: cleat.admin.v1.Doors
-	(*Certificate)(nil),               // 63: cleat.admin.v1.Certificate
-	(*Raft)(nil),                      // 64: cleat.admin.v1.Raft
-	(*LagReport)(nil),                 // 65: cleat.admin.v1.LagReport
-	(*Lag)(nil),                       // 66: cleat.admin.v1.Lag
-	(*Database)(nil),                  // 67: cleat.admin.v1.Database
-	(*Space)(nil),                     // 68: cleat.admin.v1.Space
-	(*ListCertificatesRequest)(nil),   // 69: cleat.admin.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),  // 70: cleat.admin.v1.ListCertificatesResponse
-	(*IssuedCertificate)(nil),         // 71: cleat.admin.v1.IssuedCertificate
-	(*Revocation)(nil),                // 72: cleat.admin.v1.Revocation
-	(*RevokeCertificateRequest)(nil),  // 73: cleat.admin.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil), // 74: cleat.admin.v1.RevokeCertificateResponse
-	(*RevocationListRequest)(nil),     // 75: cleat.admin.v1.RevocationListRequest
-	(*RevocationListResponse)(nil),    // 76: cleat.admin.v1.RevocationListResponse
-	(*AuditRequest)(nil),              // 77: cleat.admin.v1.AuditRequest
-	(*AuditResponse)(nil),             // 78: cleat.admin.v1.AuditResponse
-	(*AuditEvent)(nil),                // 79: cleat.admin.v1.AuditEvent
-	(*ClusterKey)(nil),                // 80: cleat.admin.v1.ClusterKey
-	(*LockCARequest)(nil),             // 81: cleat.admin.v1.LockCARequest
-	(*LockCAResponse)(nil),            // 82: cleat.admin.v1.LockCAResponse
-	(*UnlockCARequest)(nil),           // 83: cleat.admin.v1.UnlockCARequest
-	(*UnlockCAResponse)(nil),          // 84: cleat.admin.v1.UnlockCAResponse
-	(*RotateClusterKeyRequest)(nil),   // 85: cleat.admin.v1.RotateClusterKeyRequest
-	(*RotateClusterKeyResponse)(nil),  // 86: cleat.admin.v1.RotateClusterKeyResponse
-	(*ExportClusterKeyRequest)(nil),   // 87: cleat.admin.v1.ExportClusterKeyRequest
-	(*ExportClusterKeyResponse)(nil),  // 88: cleat.admin.v1.ExportClusterKeyResponse
-	(*ConfirmExportRequest)(nil),      // 89: cleat.admin.v1.ConfirmExportRequest
-	(*ConfirmExportResponse)(nil),     // 90: cleat.admin.v1.ConfirmExportResponse
-	(*RemovePlainKeyRequest)(nil),     // 91: cleat.admin.v1.RemovePlainKeyRequest
-	(*RemovePlainKeyResponse)(nil),    // 92: cleat.admin.v1.RemovePlainKeyResponse
-	(*ClusterKeyRequest)(nil),         // 93: cleat.admin.v1.ClusterKeyRequest
-	(*ClusterKeyResponse)(nil),        // 94: cleat.admin.v1.ClusterKeyResponse
-	(*Incarnation)(nil),               // 95: cleat.admin.v1.Incarnation
-	(*IdentifyRequest)(nil),           // 96: cleat.admin.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),          // 97: cleat.admin.v1.IdentifyResponse
-	(*RefusedIncarnation)(nil),        // 98: cleat.admin.v1.RefusedIncarnation
-	(*Moment)(nil),                    // 99: cleat.admin.v1.Moment
-	(*ChangesRequest)(nil),            // 100: cleat.admin.v1.ChangesRequest
-	(*ChangesResponse)(nil),           // 101: cleat.admin.v1.ChangesResponse
-	(*Change)(nil),                    // 102: cleat.admin.v1.Change
-	(*LocateRequest)(nil),             // 103: cleat.admin.v1.LocateRequest
-	(*LocateResponse)(nil),            // 104: cleat.admin.v1.LocateResponse
-	(*timestamppb.Timestamp)(nil),     // 105: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 106: google.protobuf.Duration
+	(*ClientTLS)(nil),                 // 47: cleat.admin.v1.ClientTLS
+	(*CertificateIssuer)(nil),         // 48: cleat.admin.v1.CertificateIssuer
+	(*Notice)(nil),                    // 49: cleat.admin.v1.Notice
+	(*BackupSchedule)(nil),            // 50: cleat.admin.v1.BackupSchedule
+	(*OtherHistory)(nil),              // 51: cleat.admin.v1.OtherHistory
+	(*ContinuousBackup)(nil),          // 52: cleat.admin.v1.ContinuousBackup
+	(*KeptData)(nil),                  // 53: cleat.admin.v1.KeptData
+	(*DeleteKeptRequest)(nil),         // 54: cleat.admin.v1.DeleteKeptRequest
+	(*DeleteKeptResponse)(nil),        // 55: cleat.admin.v1.DeleteKeptResponse
+	(*OtherCluster)(nil),              // 56: cleat.admin.v1.OtherCluster
+	(*Agent)(nil),                     // 57: cleat.admin.v1.Agent
+	(*AgentAccess)(nil),               // 58: cleat.admin.v1.AgentAccess
+	(*AgentUser)(nil),                 // 59: cleat.admin.v1.AgentUser
+	(*Process)(nil),                   // 60: cleat.admin.v1.Process
+	(*MemberStatus)(nil),              // 61: cleat.admin.v1.MemberStatus
+	(*CorruptMember)(nil),             // 62: cleat.admin.v1.CorruptMember
+	(*Alarm)(nil),                     // 63: cleat.admin.v1.Alarm
+	(*Doors)(nil),                     // 64: cleat.admin.v1.Doors
+	(*Certificate)(nil),               // 65: cleat.admin.v1.Certificate
+	(*Raft)(nil),                      // 66: cleat.admin.v1.Raft
+	(*LagReport)(nil),                 // 67: cleat.admin.v1.LagReport
+	(*Lag)(nil),                       // 68: cleat.admin.v1.Lag
+	(*Database)(nil),                  // 69: cleat.admin.v1.Database
+	(*Space)(nil),                     // 70: cleat.admin.v1.Space
+	(*ListCertificatesRequest)(nil),   // 71: cleat.admin.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 72: cleat.admin.v1.ListCertificatesResponse
+	(*IssuedCertificate)(nil),         // 73: cleat.admin.v1.IssuedCertificate
+	(*Revocation)(nil),                // 74: cleat.admin.v1.Revocation
+	(*RevokeCertificateRequest)(nil),  // 75: cleat.admin.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil), // 76: cleat.admin.v1.RevokeCertificateResponse
+	(*RevocationListRequest)(nil),     // 77: cleat.admin.v1.RevocationListRequest
+	(*RevocationListResponse)(nil),    // 78: cleat.admin.v1.RevocationListResponse
+	(*AuditRequest)(nil),              // 79: cleat.admin.v1.AuditRequest
+	(*AuditResponse)(nil),             // 80: cleat.admin.v1.AuditResponse
+	(*AuditEvent)(nil),                // 81: cleat.admin.v1.AuditEvent
+	(*ClusterKey)(nil),                // 82: cleat.admin.v1.ClusterKey
+	(*LockCARequest)(nil),             // 83: cleat.admin.v1.LockCARequest
+	(*LockCAResponse)(nil),            // 84: cleat.admin.v1.LockCAResponse
+	(*UnlockCARequest)(nil),           // 85: cleat.admin.v1.UnlockCARequest
+	(*UnlockCAResponse)(nil),          // 86: cleat.admin.v1.UnlockCAResponse
+	(*RotateClusterKeyRequest)(nil),   // 87: cleat.admin.v1.RotateClusterKeyRequest
+	(*RotateClusterKeyResponse)(nil),  // 88: cleat.admin.v1.RotateClusterKeyResponse
+	(*ExportClusterKeyRequest)(nil),   // 89: cleat.admin.v1.ExportClusterKeyRequest
+	(*ExportClusterKeyResponse)(nil),  // 90: cleat.admin.v1.ExportClusterKeyResponse
+	(*ConfirmExportRequest)(nil),      // 91: cleat.admin.v1.ConfirmExportRequest
+	(*ConfirmExportResponse)(nil),     // 92: cleat.admin.v1.ConfirmExportResponse
+	(*RemovePlainKeyRequest)(nil),     // 93: cleat.admin.v1.RemovePlainKeyRequest
+	(*RemovePlainKeyResponse)(nil),    // 94: cleat.admin.v1.RemovePlainKeyResponse
+	(*ClusterKeyRequest)(nil),         // 95: cleat.admin.v1.ClusterKeyRequest
+	(*ClusterKeyResponse)(nil),        // 96: cleat.admin.v1.ClusterKeyResponse
+	(*Incarnation)(nil),               // 97: cleat.admin.v1.Incarnation
+	(*IdentifyRequest)(nil),           // 98: cleat.admin.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),          // 99: cleat.admin.v1.IdentifyResponse
+	(*RefusedIncarnation)(nil),        // 100: cleat.admin.v1.RefusedIncarnation
+	(*Moment)(nil),                    // 101: cleat.admin.v1.Moment
+	(*ChangesRequest)(nil),            // 102: cleat.admin.v1.ChangesRequest
+	(*ChangesResponse)(nil),           // 103: cleat.admin.v1.ChangesResponse
+	(*Change)(nil),                    // 104: cleat.admin.v1.Change
+	(*LocateRequest)(nil),             // 105: cleat.admin.v1.LocateRequest
+	(*LocateResponse)(nil),            // 106: cleat.admin.v1.LocateResponse
+	(*timestamppb.Timestamp)(nil),     // 107: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 108: google.protobuf.Duration
 }
 var file_admin_proto_depIdxs = []int32{
-	105, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
+	107, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
 	8,   // 1: cleat.admin.v1.InviteResponse.info:type_name -> cleat.admin.v1.Token
 	8,   // 2: cleat.admin.v1.CreateTokenResponse.info:type_name -> cleat.admin.v1.Token
-	105, // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
-	105, // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
-	105, // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	105, // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
+	107, // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
+	107, // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
+	107, // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	107, // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
 	8,   // 7: cleat.admin.v1.ListTokensResponse.tokens:type_name -> cleat.admin.v1.Token
 	8,   // 8: cleat.admin.v1.RevokeTokenResponse.token:type_name -> cleat.admin.v1.Token
-	105, // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
+	107, // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
 	44,  // 10: cleat.admin.v1.RecoverResponse.removed:type_name -> cleat.admin.v1.Member
 	25,  // 11: cleat.admin.v1.ReloadResponse.changed:type_name -> cleat.admin.v1.Setting
 	25,  // 12: cleat.admin.v1.ReloadResponse.waiting:type_name -> cleat.admin.v1.Setting
 	28,  // 13: cleat.admin.v1.CAStatusResponse.roots:type_name -> cleat.admin.v1.CACertificate
 	28,  // 14: cleat.admin.v1.CAStatusResponse.intermediates:type_name -> cleat.admin.v1.CACertificate
 	29,  // 15: cleat.admin.v1.CAStatusResponse.rotation:type_name -> cleat.admin.v1.CARotation
-	105, // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
-	105, // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
-	105, // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
+	107, // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
+	107, // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
+	107, // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
 	30,  // 19: cleat.admin.v1.CARotation.members:type_name -> cleat.admin.v1.CAMember
 	31,  // 20: cleat.admin.v1.CARotation.hanging:type_name -> cleat.admin.v1.CAHanging
-	105, // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
-	105, // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
+	107, // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
+	107, // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
 	44,  // 23: cleat.admin.v1.ArriveResponse.members:type_name -> cleat.admin.v1.Member
-	62,  // 24: cleat.admin.v1.StatusResponse.doors:type_name -> cleat.admin.v1.Doors
-	63,  // 25: cleat.admin.v1.StatusResponse.certificates:type_name -> cleat.admin.v1.Certificate
-	64,  // 26: cleat.admin.v1.StatusResponse.raft:type_name -> cleat.admin.v1.Raft
-	67,  // 27: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
-	68,  // 28: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
-	105, // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
-	105, // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
-	61,  // 31: cleat.admin.v1.StatusResponse.alarms:type_name -> cleat.admin.v1.Alarm
-	59,  // 32: cleat.admin.v1.StatusResponse.members:type_name -> cleat.admin.v1.MemberStatus
-	58,  // 33: cleat.admin.v1.StatusResponse.process:type_name -> cleat.admin.v1.Process
-	98,  // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
-	51,  // 35: cleat.admin.v1.StatusResponse.kept:type_name -> cleat.admin.v1.KeptData
-	54,  // 36: cleat.admin.v1.StatusResponse.other_clusters:type_name -> cleat.admin.v1.OtherCluster
-	48,  // 37: cleat.admin.v1.StatusResponse.backups:type_name -> cleat.admin.v1.BackupSchedule
-	80,  // 38: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
-	47,  // 39: cleat.admin.v1.StatusResponse.notices:type_name -> cleat.admin.v1.Notice
-	55,  // 40: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
-	106, // 41: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
-	105, // 42: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
-	50,  // 43: cleat.admin.v1.BackupSchedule.continuous:type_name -> cleat.admin.v1.ContinuousBackup
-	49,  // 44: cleat.admin.v1.BackupSchedule.foreign_writers:type_name -> cleat.admin.v1.OtherHistory
-	105, // 45: cleat.admin.v1.OtherHistory.last_time:type_name -> google.protobuf.Timestamp
-	106, // 46: cleat.admin.v1.ContinuousBackup.every:type_name -> google.protobuf.Duration
-	106, // 47: cleat.admin.v1.ContinuousBackup.exposure:type_name -> google.protobuf.Duration
-	106, // 48: cleat.admin.v1.ContinuousBackup.keep:type_name -> google.protobuf.Duration
-	56,  // 49: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
-	57,  // 50: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
-	63,  // 51: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
-	46,  // 52: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
-	106, // 53: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
-	106, // 54: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
-	60,  // 55: cleat.admin.v1.MemberStatus.corrupt:type_name -> cleat.admin.v1.CorruptMember
-	105, // 56: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
-	105, // 57: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
-	65,  // 58: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
-	66,  // 59: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
-	106, // 60: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
-	71,  // 61: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	105, // 62: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
-	105, // 63: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
-	72,  // 64: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
-	105, // 65: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
-	71,  // 66: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	105, // 67: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
-	79,  // 68: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
-	105, // 69: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
-	105, // 70: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
-	95,  // 71: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
-	95,  // 72: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
-	95,  // 73: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
-	95,  // 74: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
-	105, // 75: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
-	105, // 76: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	102, // 77: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
-	99,  // 78: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
-	99,  // 79: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
-	99,  // 80: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
-	105, // 81: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
-	99,  // 82: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
-	99,  // 83: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
-	99,  // 84: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
-	99,  // 85: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
-	0,   // 86: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
-	45,  // 87: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
-	2,   // 88: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
-	4,   // 89: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
-	6,   // 90: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
-	9,   // 91: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
-	11,  // 92: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
-	13,  // 93: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
-	21,  // 94: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
-	52,  // 95: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
-	23,  // 96: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
-	26,  // 97: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
-	32,  // 98: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
-	33,  // 99: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
-	35,  // 100: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
-	69,  // 101: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
-	73,  // 102: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
-	75,  // 103: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
-	77,  // 104: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
-	81,  // 105: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
-	83,  // 106: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
-	85,  // 107: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
-	87,  // 108: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
-	89,  // 109: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
-	91,  // 110: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
-	15,  // 111: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
-	17,  // 112: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
-	19,  // 113: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
-	36,  // 114: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
-	38,  // 115: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
-	40,  // 116: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
-	42,  // 117: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
-	45,  // 118: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
-	93,  // 119: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
-	96,  // 120: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
-	100, // 121: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
-	103, // 122: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
-	1,   // 123: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
-	46,  // 124: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
-	3,   // 125: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
-	5,   // 126: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
-	7,   // 127: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
-	10,  // 128: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
-	12,  // 129: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
-	14,  // 130: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
-	22,  // 131: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
-	53,  // 132: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
-	24,  // 133: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
-	27,  // 134: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
-	27,  // 135: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
-	34,  // 136: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
-	27,  // 137: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
-	70,  // 138: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
-	74,  // 139: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
-	76,  // 140: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
-	78,  // 141: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
-	82,  // 142: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
-	84,  // 143: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
-	86,  // 144: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
-	88,  // 145: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
-	90,  // 146: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
-	92,  // 147: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
-	16,  // 148: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
-	18,  // 149: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
-	20,  // 150: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
-	37,  // 151: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
-	39,  // 152: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
-	41,  // 153: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
-	43,  // 154: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
-	46,  // 155: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
-	94,  // 156: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
-	97,  // 157: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
-	101, // 158: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
-	104, // 159: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
-	123, // [123:160] is the sub-list for method output_type
-	86,  // [86:123] is the sub-list for method input_type
-	86,  // [86:86] is the sub-list for extension type_name
-	86,  // [86:86] is the sub-list for extension extendee
-	0,   // [0:86] is the sub-list for field type_name
+	64,  // 24: cleat.admin.v1.StatusResponse.doors:type_name -> cleat.admin.v1.Doors
+	65,  // 25: cleat.admin.v1.StatusResponse.certificates:type_name -> cleat.admin.v1.Certificate
+	66,  // 26: cleat.admin.v1.StatusResponse.raft:type_name -> cleat.admin.v1.Raft
+	69,  // 27: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
+	70,  // 28: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
+	107, // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
+	107, // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
+	63,  // 31: cleat.admin.v1.StatusResponse.alarms:type_name -> cleat.admin.v1.Alarm
+	61,  // 32: cleat.admin.v1.StatusResponse.members:type_name -> cleat.admin.v1.MemberStatus
+	60,  // 33: cleat.admin.v1.StatusResponse.process:type_name -> cleat.admin.v1.Process
+	100, // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
+	53,  // 35: cleat.admin.v1.StatusResponse.kept:type_name -> cleat.admin.v1.KeptData
+	56,  // 36: cleat.admin.v1.StatusResponse.other_clusters:type_name -> cleat.admin.v1.OtherCluster
+	50,  // 37: cleat.admin.v1.StatusResponse.backups:type_name -> cleat.admin.v1.BackupSchedule
+	82,  // 38: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
+	49,  // 39: cleat.admin.v1.StatusResponse.notices:type_name -> cleat.admin.v1.Notice
+	47,  // 40: cleat.admin.v1.StatusResponse.client_tls:type_name -> cleat.admin.v1.ClientTLS
+	57,  // 41: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
+	48,  // 42: cleat.admin.v1.ClientTLS.issuers:type_name -> cleat.admin.v1.CertificateIssuer
+	108, // 43: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
+	107, // 44: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
+	52,  // 45: cleat.admin.v1.BackupSchedule.continuous:type_name -> cleat.admin.v1.ContinuousBackup
+	51,  // 46: cleat.admin.v1.BackupSchedule.foreign_writers:type_name -> cleat.admin.v1.OtherHistory
+	107, // 47: cleat.admin.v1.OtherHistory.last_time:type_name -> google.protobuf.Timestamp
+	108, // 48: cleat.admin.v1.ContinuousBackup.every:type_name -> google.protobuf.Duration
+	108, // 49: cleat.admin.v1.ContinuousBackup.exposure:type_name -> google.protobuf.Duration
+	108, // 50: cleat.admin.v1.ContinuousBackup.keep:type_name -> google.protobuf.Duration
+	58,  // 51: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
+	59,  // 52: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
+	65,  // 53: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
+	46,  // 54: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
+	108, // 55: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
+	108, // 56: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
+	62,  // 57: cleat.admin.v1.MemberStatus.corrupt:type_name -> cleat.admin.v1.CorruptMember
+	107, // 58: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
+	107, // 59: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
+	67,  // 60: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
+	68,  // 61: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
+	108, // 62: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
+	73,  // 63: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	107, // 64: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
+	107, // 65: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
+	74,  // 66: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
+	107, // 67: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
+	73,  // 68: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	107, // 69: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
+	81,  // 70: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
+	107, // 71: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
+	107, // 72: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
+	97,  // 73: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
+	97,  // 74: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
+	97,  // 75: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
+	97,  // 76: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
+	107, // 77: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
+	107, // 78: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	104, // 79: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
+	101, // 80: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
+	101, // 81: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
+	101, // 82: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
+	107, // 83: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
+	101, // 84: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
+	101, // 85: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
+	101, // 86: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
+	101, // 87: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
+	0,   // 88: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
+	45,  // 89: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
+	2,   // 90: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
+	4,   // 91: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
+	6,   // 92: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
+	9,   // 93: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
+	11,  // 94: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
+	13,  // 95: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
+	21,  // 96: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
+	54,  // 97: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
+	23,  // 98: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
+	26,  // 99: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
+	32,  // 100: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
+	33,  // 101: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
+	35,  // 102: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
+	71,  // 103: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
+	75,  // 104: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
+	77,  // 105: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
+	79,  // 106: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
+	83,  // 107: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
+	85,  // 108: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
+	87,  // 109: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
+	89,  // 110: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
+	91,  // 111: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
+	93,  // 112: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
+	15,  // 113: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
+	17,  // 114: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
+	19,  // 115: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
+	36,  // 116: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
+	38,  // 117: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
+	40,  // 118: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
+	42,  // 119: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
+	45,  // 120: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
+	95,  // 121: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
+	98,  // 122: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
+	102, // 123: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
+	105, // 124: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
+	1,   // 125: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
+	46,  // 126: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
+	3,   // 127: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
+	5,   // 128: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
+	7,   // 129: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
+	10,  // 130: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
+	12,  // 131: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
+	14,  // 132: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
+	22,  // 133: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
+	55,  // 134: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
+	24,  // 135: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
+	27,  // 136: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
+	27,  // 137: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
+	34,  // 138: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
+	27,  // 139: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
+	72,  // 140: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
+	76,  // 141: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
+	78,  // 142: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
+	80,  // 143: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
+	84,  // 144: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
+	86,  // 145: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
+	88,  // 146: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
+	90,  // 147: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
+	92,  // 148: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
+	94,  // 149: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
+	16,  // 150: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
+	18,  // 151: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
+	20,  // 152: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
+	37,  // 153: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
+	39,  // 154: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
+	41,  // 155: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
+	43,  // 156: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
+	46,  // 157: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
+	96,  // 158: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
+	99,  // 159: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
+	103, // 160: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
+	106, // 161: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
+	125, // [125:162] is the sub-list for method output_type
+	88,  // [88:125] is the sub-list for method input_type
+	88,  // [88:88] is the sub-list for extension type_name
+	88,  // [88:88] is the sub-list for extension extendee
+	0,   // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -7996,7 +8148,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   105,
+			NumMessages:   107,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

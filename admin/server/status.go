@@ -129,6 +129,7 @@ func certificates(a *pki.Authority) []*admin.Certificate {
 			NotBefore: timestamppb.New(c.NotBefore),
 			NotAfter:  timestamppb.New(c.NotAfter),
 			Serial:    c.SerialNumber.String(),
+			Imported:  c.Kind != "member" && a.Imported(),
 		})
 	}
 	return out

@@ -21,8 +21,6 @@ const (
 	// slightly different times.
 	maxLag       = 5000
 	maxClockSkew = time.Second // besides half of the round trip, which may look like skew
-
-	maxCAWarning = 2 * 365 * 24 * time.Hour // before the expiry; the CA is backdated by years
 )
 
 // Advise returns the problems that the members of a cluster report, the worst
@@ -57,6 +55,7 @@ func Advise(s *admin.StatusResponse, now time.Time) Findings {
 	f.rotation(s)
 	f.versions(s)
 	f.trust(s)
+	f.clientTLS(s)
 	f.voters(s)
 	slices.SortStableFunc(f, func(a, b Finding) int { return strings.Compare(string(a.Grade), string(b.Grade)) }) // "fault" < "warning"
 	return f
@@ -269,24 +268,6 @@ func (f *Findings) certificate(name string, c *admin.Certificate, now time.Time)
 
 func lifetime(c *admin.Certificate) time.Duration {
 	return c.GetNotAfter().AsTime().Sub(c.GetNotBefore().AsTime())
-}
-
-// caCertificates checks the root and the intermediate, which are the same on all
-// members and are not renewed automatically.
-func (f *Findings) caCertificates(s *admin.StatusResponse, now time.Time) {
-	const replace = "check this machine's clock; if it is right, run cleatctl ca rotate --root and issue new certificates"
-	for _, c := range s.GetCertificates() {
-		switch begin, end := c.GetNotBefore().AsTime(), c.GetNotAfter().AsTime(); {
-		case c.GetKind() == "member":
-		case now.Before(begin):
-			f.add(Fault, "certificate", replace, "the CA's %s certificate is valid only from %s, so TLS connections fail", c.GetKind(), begin.Format(time.RFC3339))
-		case now.After(end):
-			f.add(Fault, "certificate", replace, "the CA's %s certificate expired on %s, so TLS connections fail", c.GetKind(), end.Format(time.RFC3339))
-		case end.Sub(now) < min(lifetime(c)/5, maxCAWarning):
-			f.add(Warning, "certificate", "replace it before then: cleatctl ca rotate --root, or --intermediate",
-				"the CA's %s certificate expires on %s, and all certificates with it", c.GetKind(), end.Format(time.RFC3339))
-		}
-	}
 }
 
 // rotation is a warning because a rotation may wait for a person, and invalidates

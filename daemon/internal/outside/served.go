@@ -1,0 +1,89 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package outside
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net/netip"
+	"net/url"
+	"strings"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/certificate"
+)
+
+// maxKeyIDBytes is the length of the longest usual key ID, a SHA-256.
+const maxKeyIDBytes = 32
+
+// CompleteStatus adds what the port presents to clients, which cleatctl status compares
+// between members, and a notice for each of the member's client URLs at which clients cannot
+// verify it.
+func (p *Port) CompleteStatus(s *admin.StatusResponse, clientURLs []string) {
+	config, v := p.cluster.ClientListenerTLS(), p.current.Load()
+	s.ClientTls = &admin.ClientTLS{
+		MinVersion: strings.ReplaceAll(tls.VersionName(cmp.Or(v.MinVersion, config.MinVersion)), " ", ""),
+		CertFile:   v.CertFile != "",
+	}
+	served := v.find(certSetting)
+	for _, c := range served.certificates {
+		s.ClientTls.Issuers = append(s.ClientTls.Issuers, describeIssuer(c))
+	}
+	member, err := config.GetCertificate(new(tls.ClientHelloInfo))
+	if err != nil {
+		return // it returns a certificate from memory
+	}
+	for _, text := range clientURLs {
+		address, err := url.Parse(text)
+		if err != nil {
+			continue // an address with a zone, which no certificate can name
+		}
+		if n := checkHost(address.Hostname(), served.pair, member.Leaf); n != nil {
+			s.Notices = append(s.Notices, n)
+		}
+	}
+}
+
+func describeIssuer(c *x509.Certificate) *admin.CertificateIssuer {
+	id := c.AuthorityKeyId
+	if len(id) == 0 && bytes.Equal(c.RawIssuer, c.RawSubject) {
+		id = c.SubjectKeyId
+	}
+	return &admin.CertificateIssuer{Name: issuerOf(c), KeyId: id[:min(len(id), maxKeyIDBytes)]}
+}
+
+// checkHost returns nil if etcd's clients accept the certificate that they get when they dial
+// the host. outside is the pair of cert-file, or nil. With one, the clients are assumed to
+// trust only its CA, since that is the purpose of the setting.
+func checkHost(host string, outside *tls.Certificate, member *x509.Certificate) *admin.Notice {
+	if outside == nil {
+		if member.VerifyHostname(host) == nil {
+			return nil
+		}
+		return &admin.Notice{
+			Check:  "advertise-client",
+			What:   fmt.Sprintf("clients cannot verify it at its advertised client address, because its certificate is not valid for %s", host),
+			Advice: fmt.Sprintf("add %s to cert-names, or set advertise-client to a host that the certificate has, and reload cleatd", host),
+		}
+	}
+	if outside.Leaf.VerifyHostname(host) == nil {
+		return nil
+	}
+	hello := new(tls.ClientHelloInfo)
+	if _, err := netip.ParseAddr(host); err != nil { // clients send no server name for an IP address
+		hello.ServerName = host
+	}
+	who := "clients"
+	if needsMember(hello, outside.Leaf, member) {
+		who = "clients get the cluster CA's certificate, and those that trust only the CA of cert-file"
+	}
+	return &admin.Notice{
+		Check: certSetting,
+		What: fmt.Sprintf("the certificate %.128q in cert-file has no subject alternative name for the advertised client address %s, so %s cannot verify the member there",
+			certificate.Holder(outside.Leaf), host, who),
+		Advice: fmt.Sprintf("put a certificate that is valid for %s into cert-file, or set advertise-client to a host that it has and reload cleatd", host),
+	}
+}
