@@ -46,6 +46,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 			s.Notices = append(s.Notices, m.salvageNotices()...)
 			s.Notices = append(s.Notices, m.loadingNotices()...)
 			m.repairs.CompleteStatus(s)
+			m.port.CompleteStatus(s, m.listeners.ClientURLs())
 			if lag, known := m.machine.FollowLag(time.Now()); known {
 				s.Database.SourceLag = durationpb.New(lag)
 			}
