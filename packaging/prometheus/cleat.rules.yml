@@ -171,12 +171,14 @@ groups:
           description: "Compare with the raft log writes (CleatSlowLog) and the CPU load of the member."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatslowrequests"
       - alert: CleatCertificateExpires
-        expr: cleat_pki_certificate_expiry_timestamp_seconds{job="cleat"} - time() < 3 * 86400
+        expr: >-
+          cleat_pki_certificate_expiry_timestamp_seconds{job="cleat"} - time() < 3 * 86400
+          or cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind=~"root|intermediate"} - time() < 60 * 86400
         for: 1h
         labels: {severity: critical}
         annotations:
           summary: "The {{ $labels.kind }} certificate of cleat member {{ $labels.instance }} expires in {{ $value | humanizeDuration }} and was not renewed."
-          description: "Renewal needs a quorum. If there is one, the log of the member has the reason."
+          description: "A member renews its own certificate, which needs a quorum; its log has the reason. An administrator must replace the CA; cleatctl status says how."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"
       - alert: CleatOutsideCertificates
         expr: cleat_outside_problems{job="cleat"} > 0

@@ -32,6 +32,18 @@ tests:
       - {eval_time: 50m, alertname: CleatCertificateExpires, exp_alerts: []}
       - {eval_time: 50m, alertname: CleatFilesShort, exp_alerts: []}
       - {eval_time: 50m, alertname: CleatBackupFailing, exp_alerts: []}
+  - name: the CA's expiry is announced earlier than a member's
+    interval: 1m
+    input_series:
+      - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="a", kind="member"}', values: '864000x100'}
+      - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="a", kind="intermediate"}', values: '5103000x100'}
+      - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="a", kind="root"}', values: '5270400x100'}
+    alert_rule_test:
+      - eval_time: 90m
+        alertname: CleatCertificateExpires
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: a, kind: intermediate, severity: critical}
+            exp_annotations: {summary: "The intermediate certificate of cleat member a expires in 59d 0h 0m 0s and was not renewed.", description: "A member renews its own certificate, which needs a quorum; its log has the reason. An administrator must replace the CA; cleatctl status says how.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"}
   - name: an outside certificate that is replaced at once, and one that is not
     interval: 1m
     input_series:
@@ -356,4 +368,4 @@ tests:
         alertname: CleatCertificateExpires
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, kind: member, severity: critical}
-            exp_annotations: {summary: "The member certificate of cleat member a expires in 22h 30m 0s and was not renewed.", description: "Renewal needs a quorum. If there is one, the log of the member has the reason.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"}
+            exp_annotations: {summary: "The member certificate of cleat member a expires in 22h 30m 0s and was not renewed.", description: "A member renews its own certificate, which needs a quorum; its log has the reason. An administrator must replace the CA; cleatctl status says how.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"}
