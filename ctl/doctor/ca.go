@@ -29,7 +29,9 @@ func (f *Findings) caCertificates(s *admin.StatusResponse, now time.Time) {
 	issuing, other := splitCA(s)
 	for _, c := range issuing {
 		replace := replaceCA(c)
-		if len(other) > 0 {
+		if s.GetRotation() == "issuing" { // this is the new CA already
+			replace = "complete the CA rotation, then " + replace
+		} else if len(other) > 0 {
 			replace = "complete the CA rotation: cleatctl ca status shows what it waits for"
 		}
 		checkClock := "check this machine's clock; if it is right, " + replace + "; then issue new certificates"

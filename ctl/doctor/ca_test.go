@@ -58,4 +58,8 @@ func TestAdvise_WarnsInTimeOfTheCAsExpiry(t *testing.T) {
 		s.Certificates = c.certificates
 		wantFinding(t, name, Advise(s, now), c.want)
 	}
+
+	var found Findings
+	found.caCertificates(&admin.StatusResponse{Rotation: "issuing", Certificates: all{root, imported("intermediate", 365, 80), imported("intermediate", 3650, 3000)}}, now)
+	wantFinding(t, "the successor expires soon", found, "complete the CA rotation, then run cleatctl ca import --csr")
 }
