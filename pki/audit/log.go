@@ -108,12 +108,12 @@ func (l *Log) complete(e Event) Event {
 	return e
 }
 
-func (l *Log) print(ctx context.Context, e Event) {
+func (l *Log) print(ctx context.Context, e Event, more ...slog.Attr) {
 	level := slog.LevelInfo
 	if e.Kind == Refuse {
 		level = slog.LevelWarn
 	}
-	l.log.LogAttrs(ctx, level, e.Message, e.attributes()...)
+	l.log.LogAttrs(ctx, level, e.Message, append(e.attributes(), more...)...)
 }
 
 func (l *Log) enqueue(e Event) {

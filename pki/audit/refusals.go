@@ -5,10 +5,13 @@ package audit
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cleatd/cleat/internal/handshake"
 )
 
 // Unauthenticated clients can cause any number of refusals, so in each interval, for each
@@ -70,7 +73,11 @@ func (l *Log) Deny(ctx context.Context, d Denial) {
 		Kind: Refuse, Message: cmp.Or(d.Message, "connection refused"),
 		Listener: d.Listener, Reason: d.Reason, Remote: d.Remote, Token: d.Token, Detail: d.Err.Error(),
 	})
-	l.print(ctx, e)
+	var advice []slog.Attr
+	if d.Message == "" {
+		advice = append(advice, slog.String("advice", handshake.Diagnose(d.Listener, d.Reason, d.Err).Advice))
+	}
+	l.print(ctx, e, advice...)
 	if n == 1 && !d.LogOnly {
 		l.enqueue(e)
 	}

@@ -6,18 +6,16 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"io"
 	"net"
-	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/internal/certificate"
+	"github.com/cleatd/cleat/internal/handshake"
 	"github.com/cleatd/cleat/internal/inflow"
 	"github.com/cleatd/cleat/internal/tlsconn"
 	"github.com/cleatd/cleat/state"
@@ -83,20 +81,20 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 	if err == nil {
 		err = c.HandshakeContext(ctx)
 	}
-	handshake := c.ConnectionState()
-	if err == nil && len(handshake.PeerCertificates) == 0 {
-		err = errNoCertificate
+	negotiated := c.ConnectionState()
+	if err == nil && len(negotiated.PeerCertificates) == 0 {
+		err = handshake.ErrNoCertificate
 	}
 	if err != nil {
 		g.refuseTLS(raw, err)
 		return
 	}
-	leaf := handshake.PeerCertificates[0]
+	leaf := negotiated.PeerCertificates[0]
 	accepted, id := &admission.Conn{Conn: c}, state.Identity{Name: leaf.Subject.CommonName}
 	open := tlsConn{raw: raw, outside: under.outside}
 	if open.outside != nil {
 		id = state.Identity{Name: open.outside.User, Issuer: open.outside.Issuer}
-		if handshake.NegotiatedProtocol == "h2" {
+		if negotiated.NegotiatedProtocol == "h2" {
 			open.http2 = &inflow.Drainable{Conn: c}
 			accepted.Conn = open.http2
 		}
@@ -107,7 +105,7 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 		_ = accepted.Close()
 		return
 	}
-	if handshake.NegotiatedProtocol == "h2" && !under.offersHTTP1 {
+	if negotiated.NegotiatedProtocol == "h2" && !under.offersHTTP1 {
 		g.config.NetworkGRPC.HandOff(accepted)
 		return
 	}
@@ -136,12 +134,13 @@ func (g *Group) refuseTLS(raw net.Conn, err error) {
 	if g.all.Err() != nil || g.silent.Err() != nil && errors.Is(err, net.ErrClosed) {
 		return // Drain closed it
 	}
-	reason := refusalReason(err)
+	reason := handshake.Reason(err)
 	g.tlsRefused.WithLabelValues(reason).Inc()
 	if remote := raw.RemoteAddr().String(); g.config.OnRefusedConnection != nil {
 		g.config.OnRefusedConnection(reason, remote, err)
 	} else {
-		g.config.Logger.Warn("tls: connection refused", "reason", reason, "remote", remote, "err", err)
+		g.config.Logger.Warn("tls: connection refused", "reason", reason, "remote", remote, "err", err,
+			"advice", handshake.Diagnose(handshake.ClientListener, reason, err).Advice)
 	}
 	if reason == "plaintext" {
 		_, _ = io.WriteString(raw, plaintextResponse) // helps users of curl
@@ -150,42 +149,3 @@ func (g *Group) refuseTLS(raw net.Conn, err error) {
 
 const plaintextResponse = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\r\n" +
 	"This port speaks TLS and demands a client certificate: use https with --cacert, --cert and --key.\n"
-
-var errNoCertificate = errors.New("tls: client didn't provide a certificate")
-
-// refusalReason returns the reason of a failed handshake as a metric label.
-// Errors of the TLS configuration's own checks name their reason.
-func refusalReason(err error) string {
-	var (
-		named     interface{ Reason() string }
-		record    tls.RecordHeaderError
-		invalid   x509.CertificateInvalidError
-		authority x509.UnknownAuthorityError
-		verify    *tls.CertificateVerificationError
-		network   *net.OpError
-	)
-	switch {
-	case errors.As(err, &named):
-		return named.Reason()
-	case errors.As(err, &record):
-		return "plaintext"
-	case errors.As(err, &authority):
-		return "unknown_authority"
-	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return "expired"
-	case errors.As(err, &verify), errors.As(err, &invalid):
-		return "bad_certificate"
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
-		return "timeout"
-	case errors.Is(err, io.EOF), errors.Is(err, net.ErrClosed):
-		return "closed"
-	// crypto/tls has no type for this error; a test checks its text.
-	case strings.Contains(err.Error(), errNoCertificate.Error()):
-		return "no_certificate"
-	case errors.As(err, &network) && network.Op == "remote error":
-		return "client_refused"
-	case errors.As(err, &network):
-		return "closed"
-	}
-	return "protocol"
-}
