@@ -146,7 +146,7 @@ func TestClientListener_RefusesStrangersInTheHandshake(t *testing.T) {
 			config.Certificates = nil
 		}
 		refused(t, p.address(), config)
-		p.await(`connection refused.*reason=` + reason)
+		p.await(`connection refused.*reason=` + reason + `.* advice=.*cleatctl cert issue`)
 		if _, metrics := p.get(alice, "/metrics"); !strings.Contains(metrics, `cleat_tls_refused_total{reason="`+reason+`"} 1`) {
 			t.Errorf("%s is not counted once", reason)
 		}
