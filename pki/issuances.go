@@ -1,0 +1,49 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package pki
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/profile"
+)
+
+// Backdate is how long before its issuance a certificate of the cluster CA is valid.
+const Backdate = profile.Backdate
+
+// Issuance is the audit log's record of a certificate that was issued.
+type Issuance struct {
+	Name, Serial   string
+	Time, NotAfter time.Time
+	Replaces       string // the serial number of the certificate whose holder renewed it, if any
+	Login          bool   // it was issued for a login token
+}
+
+// Issuances returns the certificates that this member's copy of the audit log still has, in
+// no order. It needs no quorum. EventsChanged says when the result may have changed.
+func (a *Authority) Issuances() ([]Issuance, error) {
+	if a.config.Replica == nil {
+		return nil, nil
+	}
+	items, err := a.config.Replica.List(auditBucket, nil)
+	if err != nil {
+		return nil, fmt.Errorf("read the audit log: %w", err)
+	}
+	var all []Issuance
+	for _, item := range items {
+		var e audit.Event
+		if json.Unmarshal(item.Value, &e) != nil || e.Kind != audit.Issue && e.Kind != audit.Renew {
+			continue
+		}
+		i := Issuance{Name: e.Name, Serial: e.Serial, Time: e.Time, NotAfter: e.NotAfter, Login: e.Token != ""}
+		if old, found := strings.CutPrefix(e.Detail, replacesDetail); found {
+			i.Replaces = old
+		}
+		all = append(all, i)
+	}
+	return all, nil
+}
