@@ -4,6 +4,9 @@ package server
 
 import (
 	"context"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/admin"
 )
@@ -39,6 +42,7 @@ func partial(s *admin.StatusResponse) *admin.StatusResponse {
 	for _, n := range s.Notices {
 		p.Notices = append(p.Notices, &admin.Notice{Check: n.Check, Fault: n.Fault, What: "a problem with its " + n.Check, Advice: "cleatctl status on its machine shows it"})
 	}
+	p.Notices = slices.CompactFunc(p.Notices, func(a, b *admin.Notice) bool { return proto.Equal(a, b) })
 	if s.Superseded != "" {
 		p.Superseded = "another member was recovered as a new cluster, so this cluster accepts no more writes: " +
 			"use the new cluster; cleatctl status on the machine of " + s.Name + " says how to join it"
