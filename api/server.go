@@ -296,6 +296,10 @@ func (s *Server) CloseRevoked(revoked func(*x509.Certificate) bool) {
 	s.listeners.CloseRevoked(revoked)
 }
 
+// Connections yields the open TLS connections of clients. It omits those of the cluster CA
+// if Config.CertificateRevoked is nil.
+func (s *Server) Connections(yield func(certificate.Connection) bool) { s.listeners.Connections(yield) }
+
 func (s *Server) start() {
 	s.startOnce.Do(func() {
 		s.networkGRPC.Start()

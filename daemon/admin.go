@@ -50,6 +50,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 				s.Database.SourceLag = durationpb.New(lag)
 			}
 			s.Notices = append(s.Notices, m.wipeNotices()...)
+			s.Notices = append(s.Notices, m.clientNotices()...)
 		},
 		PeerAddress: m.listeners.PeerAddress, LoginAddress: m.listeners.LoginAddress,
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(),

@@ -12,6 +12,7 @@ import (
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/daemon/internal/backups"
+	"github.com/cleatd/cleat/daemon/internal/clienttls"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/compaction"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
@@ -90,6 +91,7 @@ type member struct {
 	server    *api.Server
 	accessLog *accesslog.Log // nil: none
 	ca        *ca.Server
+	clients   atomic.Pointer[clienttls.Monitor]
 }
 
 // start runs the member on the data directory, which is open. Its tasks get the context run,

@@ -46,9 +46,12 @@ func (m *member) serve(run context.Context) error {
 		Logger:              m.log, Registerer: m.registry, Gatherer: m.registry,
 		Snapshot:           m.backups.Snapshot,
 		LoadRevocations:    m.pki.LoadRevocations,
-		CertificateRevoked: m.pki.Revoked, AdmitOutside: m.port.Admit, OnRefusedConnection: auditRefused(m.pki, listen.Client),
+		CertificateRevoked: m.pki.Revoked, AdmitOutside: m.port.Admit, OnRefusedConnection: m.onRefusedClient,
 	})
 	if err != nil {
+		return err
+	}
+	if err := m.monitorClients(); err != nil {
 		return err
 	}
 	m.activity.server.Store(m.server)

@@ -186,6 +186,23 @@ groups:
           summary: "An outside CA, server certificate or revocation list of cleat member {{ $labels.instance }} expires soon, or cannot be loaded."
           description: "cleatctl status on that member names the file."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatoutsidecertificates"
+      - alert: CleatClientCertificateExpires
+        # Members export only the clients that are due. The series without a name stands for those beyond the limit.
+        expr: min by (job, client) (cleat_client_certificate_expiry_timestamp_seconds{job="cleat"}) < +Inf
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ with $labels.client }}cleat client {{ . }}{{ else }}further cleat clients{{ end }} is valid only until {{ $value | humanizeTimestamp }}."
+          description: "The client cannot reconnect after that. cleatctl status on a member shows its address, and whether it needs a new certificate or only a restart."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatclientcertificateexpires"
+      - alert: CleatHandshakesFail
+        expr: cleat_tls_failing_clients{job="cleat"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "TLS handshakes of clients keep failing at cleat member {{ $labels.instance }}."
+          description: "cleatctl status on that member names the hosts, the cause and the next step."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleathandshakesfail"
       - alert: CleatFilesShort
         expr: os_fd_used{job="cleat"} > 0.8 * os_fd_limit{job="cleat"} or increase(cleat_fd_refused_total{job="cleat"}[15m]) > 0
         for: 5m

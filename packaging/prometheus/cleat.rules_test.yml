@@ -32,6 +32,36 @@ tests:
       - {eval_time: 50m, alertname: CleatCertificateExpires, exp_alerts: []}
       - {eval_time: 50m, alertname: CleatFilesShort, exp_alerts: []}
       - {eval_time: 50m, alertname: CleatBackupFailing, exp_alerts: []}
+  - name: a due client at two members, and later more clients than the metric names
+    interval: 1m
+    input_series:
+      - {series: 'cleat_client_certificate_expiry_timestamp_seconds{job="cleat", instance="a", client="billing"}', values: '864000x40'}
+      - {series: 'cleat_client_certificate_expiry_timestamp_seconds{job="cleat", instance="b", client="billing"}', values: '950400x40'}
+      - {series: 'cleat_client_certificate_expiry_timestamp_seconds{job="cleat", instance="a"}', values: 'Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf 950400x19'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CleatClientCertificateExpires
+        exp_alerts:
+          - &billing
+            exp_labels: {job: cleat, client: billing, severity: warning}
+            exp_annotations: {summary: "The certificate of cleat client billing is valid only until 1970-01-11 00:00:00 +0000 UTC.", description: "The client cannot reconnect after that. cleatctl status on a member shows its address, and whether it needs a new certificate or only a restart.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatclientcertificateexpires"}
+      - eval_time: 40m
+        alertname: CleatClientCertificateExpires
+        exp_alerts:
+          - *billing
+          - exp_labels: {job: cleat, severity: warning}
+            exp_annotations: {summary: "The certificate of further cleat clients is valid only until 1970-01-12 00:00:00 +0000 UTC.", description: "The client cannot reconnect after that. cleatctl status on a member shows its address, and whether it needs a new certificate or only a restart.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatclientcertificateexpires"}
+  - name: handshakes that fail for a while, and for good
+    interval: 1m
+    input_series:
+      - {series: 'cleat_tls_failing_clients{job="cleat", instance="brief"}', values: '0x10 1x9'}
+      - {series: 'cleat_tls_failing_clients{job="cleat", instance="a"}', values: '2x20'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CleatHandshakesFail
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: a, severity: warning}
+            exp_annotations: {summary: "TLS handshakes of clients keep failing at cleat member a.", description: "cleatctl status on that member names the hosts, the cause and the next step.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleathandshakesfail"}
   - name: an outside certificate that is replaced at once, and one that is not
     interval: 1m
     input_series:

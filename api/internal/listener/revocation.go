@@ -20,6 +20,9 @@ type tlsConn struct {
 	certificate encodedCertificate // of the cluster CA; or else:
 	outside     *certificate.Client
 	http2       *inflow.Drainable // nil with HTTP/1.1
+
+	summary unique.Handle[certificate.Summary]
+	reloads bool // see certificate.Connection
 }
 
 // drainTimeout is the time for the requests in flight on a connection whose CA is no longer
@@ -46,6 +49,7 @@ func (g *Group) trackTLS(c *admission.Conn, open tlsConn, leaf *x509.Certificate
 		}
 		open.certificate = unique.Make(string(leaf.Raw))
 	}
+	open.summary = unique.Make(certificate.Summarize(leaf, open.outside != nil))
 	c.Peer.Certificate = &admission.Certificate{Revoked: func() bool { return open.revoked(g.config.CertificateRevoked) }}
 	c.OnClose = func() { g.tlsConns.Delete(c) }
 	g.tlsConns.Store(c, open)
@@ -111,6 +115,16 @@ func closeDraining(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r)
 	})
+}
+
+// Connections yields the open connections that CloseRevoked checks.
+func (g *Group) Connections(yield func(certificate.Connection) bool) {
+	for conn, open := range g.tlsConns.Range {
+		c := open.(tlsConn)
+		if !yield(certificate.Connection{Summary: c.summary.Value(), Remote: conn.(*admission.Conn).Peer.Remote, Reloads: c.reloads}) {
+			return
+		}
+	}
 }
 
 // TLSConns returns the number of open connections that CloseRevoked checks.

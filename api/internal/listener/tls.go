@@ -36,8 +36,9 @@ type helloConn struct {
 	accept.ReplayConn
 
 	// These are written during the handshake.
-	offersHTTP1 bool
-	outside     *certificate.Client // nil: the TLS configuration itself accepted the client
+	offersHTTP1  bool
+	offersMember bool
+	outside      *certificate.Client // nil: the TLS configuration itself accepted the client
 }
 
 // ServeTLS serves a TCP listener until Close, and then returns nil. A connection
@@ -53,6 +54,7 @@ func (g *Group) ServeTLS(l net.Listener, config *tls.Config) error {
 func (g *Group) configure(hello *tls.ClientHelloInfo, config *tls.Config) (*tls.Config, error) {
 	c := tlsconn.Raw(hello.Conn).(*helloConn)
 	c.offersHTTP1 = slices.Contains(hello.SupportedProtos, "http/1.1")
+	c.offersMember = slices.Contains(hello.SupportedProtos, certificate.MemberProtocol)
 	if config.GetConfigForClient != nil {
 		chosen, err := config.GetConfigForClient(hello)
 		if err != nil {
@@ -91,7 +93,7 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 	}
 	leaf := negotiated.PeerCertificates[0]
 	accepted, id := &admission.Conn{Conn: c}, state.Identity{Name: leaf.Subject.CommonName}
-	open := tlsConn{raw: raw, outside: under.outside}
+	open := tlsConn{raw: raw, outside: under.outside, reloads: under.offersMember}
 	if open.outside != nil {
 		id = state.Identity{Name: open.outside.User, Issuer: open.outside.Issuer}
 		if negotiated.NegotiatedProtocol == "h2" {

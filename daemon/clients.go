@@ -1,0 +1,30 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/clienttls"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+)
+
+// monitorClients starts to report the certificates and handshakes of the server's clients. It
+// must be called before the server has a TLS listener.
+func (m *member) monitorClients() error {
+	monitor := clienttls.New(m.server.Connections, m.pki, m.log)
+	m.clients.Store(monitor)
+	return m.registry.Register(monitor)
+}
+
+func (m *member) onRefusedClient(reason, remote string, err error) {
+	m.clients.Load().Refused(reason, remote, err)
+	auditRefused(m.pki, listen.Client)(reason, remote, err)
+}
+
+// clientNotices returns none until the member serves clients; other members may ask before.
+func (m *member) clientNotices() []*admin.Notice {
+	if monitor := m.clients.Load(); monitor != nil {
+		return monitor.Notices()
+	}
+	return nil
+}

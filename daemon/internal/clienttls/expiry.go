@@ -1,0 +1,196 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clienttls
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/certificate"
+	"github.com/cleatd/cleat/pki"
+)
+
+// A member sees only the certificate with which a connection was opened. What matters is the
+// one that the client will present at its next handshake, which it infers as follows:
+//
+//   - A client that is known to reload its files presents the last renewal of its certificate.
+//   - A short-lived certificate is of use only to a client that reloads it, and healthy
+//     connections outlive it. Of an outside CA's nothing more is known, so it is never
+//     reported. For the cluster CA's, the newest with the same name and lifetime counts.
+//   - Any other client may have read its files only once, so the connection's certificate
+//     counts even if it was renewed. Silence would be worse than a needless restart.
+const (
+	shortLifetime = 8 * 24 * time.Hour // includes a week, with any backdating
+	maxWarning    = 30 * 24 * time.Hour
+)
+
+// validity is the period from a certificate's issuance to its expiry.
+type validity struct{ from, to time.Time }
+
+func validityOf(c certificate.Summary) validity {
+	if c.Outside {
+		return validity{c.NotBefore, c.NotAfter}
+	}
+	return validity{c.NotBefore.Add(pki.Backdate), c.NotAfter}
+}
+
+func (v validity) lifetime() time.Duration { return v.to.Sub(v.from) }
+func (v validity) short() bool             { return v.lifetime() < shortLifetime }
+
+// due reports whether automatic renewal should have replaced the certificate by now. cleat
+// renews by 80 % of the lifetime, most other tools by two thirds. A short one gets a larger
+// margin, for a timer that runs only every hour.
+func (v validity) due(now time.Time) bool {
+	warning := min(v.lifetime()/6, maxWarning)
+	if v.short() {
+		warning = v.lifetime() / 10
+	}
+	return v.to.Sub(now) < warning
+}
+
+// remedy is what a client with a due certificate needs.
+type remedy int
+
+const (
+	renew remedy = iota
+	restart
+	renewOutside
+)
+
+// client stands for the connections with one name that need one remedy.
+type client struct {
+	name     string
+	remedy   remedy
+	notAfter time.Time       // the first of its certificates
+	host     string          // that has that certificate
+	hosts    map[string]bool // all of them
+}
+
+// expiring returns the clients that need attention, by expiry.
+func (m *Monitor) expiring(now time.Time) []*client {
+	due := m.dueConnections(now)
+	h := m.loadHistory(due)
+	type key struct {
+		name   string
+		remedy remedy
+	}
+	clients := map[key]*client{}
+	for _, conn := range due {
+		next, needed := h.judge(conn, now)
+		if !next.due(now) {
+			continue
+		}
+		k, host := key{conn.Name, needed}, hostOf(conn.Remote)
+		c := clients[k]
+		if c == nil {
+			c = &client{name: conn.Name, remedy: needed, notAfter: next.to, host: host, hosts: map[string]bool{}}
+			clients[k] = c
+		}
+		c.hosts[host] = true
+		if cmp.Or(next.to.Compare(c.notAfter), cmp.Compare(host, c.host)) < 0 {
+			c.notAfter, c.host = next.to, host
+		}
+	}
+	return slices.SortedFunc(maps.Values(clients), func(a, b *client) int {
+		return cmp.Or(a.notAfter.Compare(b.notAfter), cmp.Compare(a.name, b.name), cmp.Compare(a.remedy, b.remedy))
+	})
+}
+
+// dueConnections omits members, which report their own certificates.
+func (m *Monitor) dueConnections(now time.Time) (due []certificate.Connection) {
+	for c := range m.connections {
+		if v := validityOf(c.Summary); v.due(now) && !c.Member && !(c.Outside && v.short()) {
+			due = append(due, c)
+		}
+	}
+	return due
+}
+
+// judge returns the validity of the certificate that the client will present next, and what
+// it needs if that is due.
+func (h *history) judge(c certificate.Connection, now time.Time) (validity, remedy) {
+	own := validityOf(c.Summary)
+	if c.Outside {
+		return own, renewOutside
+	}
+	last, renewed := h.lastRenewal(c.Serial)
+	if renewed && c.Reloads {
+		return last.validity, renew
+	}
+	replaced := renewed && !last.due(now)
+	for _, other := range h.newest[c.Name] {
+		if !other.to.After(own.to) || other.due(now) {
+			continue
+		}
+		if own.short() && sameLifetime(own, other.validity) {
+			return other.validity, renew
+		}
+		replaced = replaced || other.reissued
+	}
+	if replaced {
+		return own, restart
+	}
+	return own, renew
+}
+
+// sameLifetime allows for the rounding of certificates to seconds, and the time to record one.
+func sameLifetime(a, b validity) bool {
+	return (a.lifetime() - b.lifetime()).Abs() <= 2*time.Second+a.lifetime()/100
+}
+
+func expiryNotices(all []*client, now time.Time) (notices []*admin.Notice) {
+	for _, r := range []remedy{renew, restart, renewOutside} {
+		clients := slices.DeleteFunc(slices.Clone(all), func(c *client) bool { return c.remedy != r })
+		if len(clients) == 0 {
+			continue
+		}
+		what, advice := r.explain(clients)
+		notices = append(notices, &admin.Notice{
+			Check: "clients' certificates", Advice: advice,
+			What: what + ", and cannot reconnect after its expiry: " + list(clients, func(c *client) string { return c.describe(now) }),
+		})
+	}
+	return notices
+}
+
+// plainName matches the names that may stand in a command without quotes.
+var plainName = regexp.MustCompile(`^\w[\w.@:-]*$`)
+
+func (r remedy) explain(clients []*client) (what, advice string) {
+	who, name := fmt.Sprintf("each of %d connected clients", len(clients)), "NAME"
+	if len(clients) == 1 {
+		who = "a connected client"
+		if plainName.MatchString(clients[0].name) {
+			name = clients[0].name
+		}
+	}
+	switch r {
+	case restart:
+		return who + " still uses its old certificate although a new one was issued",
+			"make sure that the application has the new files, and restart it"
+	case renewOutside:
+		return who + " needs a new certificate from its outside CA",
+			"renew it there, and restart the application; if its files were renewed already, it still uses the old certificate and only needs the restart"
+	}
+	return who + " needs a new certificate",
+		"run cleatctl cert issue " + name + " --out DIR --force, give the application the new files, and restart it; " +
+			"if it has logged in, run cleatctl renew on its machine, or cleatctl login again after the expiry"
+}
+
+func (c *client) describe(now time.Time) string {
+	where, verb := c.host, "expires"
+	if others := len(c.hosts) - 1; others > 0 {
+		where += " and " + english.Plural(others, "other host", "")
+	}
+	if now.After(c.notAfter) {
+		verb = "expired"
+	}
+	return fmt.Sprintf("%q at %s (%s on %s)", c.name, where, verb, c.notAfter.UTC().Format(time.RFC3339))
+}

@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clienttls
+
+import (
+	"slices"
+
+	"github.com/cleatd/cleat/internal/certificate"
+	"github.com/cleatd/cleat/pki"
+)
+
+// history is what the audit log says about newer certificates. It is immutable. An event that
+// is missing from it can cause a warning, but never hides one.
+type history struct {
+	outdated  <-chan struct{}     // closed when the audit log has changed
+	successor map[string]issued   // by the serial number that its holder has renewed
+	newest    map[string][]issued // by name: the last one of each lifetime and origin
+}
+
+type issued struct {
+	validity
+	serial   string
+	reissued bool // by an administrator; a login or a renewal may be that of another machine with the name
+}
+
+// loadHistory returns the current history. It reads the audit log only if a due connection
+// needs it, and the log has changed.
+func (m *Monitor) loadHistory(due []certificate.Connection) *history {
+	old := m.history.Load()
+	if old == nil {
+		old = new(history)
+	} else if !isClosed(old.outdated) {
+		return old
+	}
+	if !slices.ContainsFunc(due, func(c certificate.Connection) bool { return !c.Outside }) {
+		return old
+	}
+	h := &history{outdated: m.authority.EventsChanged(), successor: map[string]issued{}, newest: map[string][]issued{}}
+	all, err := m.authority.Issuances()
+	if err != nil {
+		m.log.Warn("cannot find out which client certificates were renewed", "err", err)
+		return old
+	}
+	for _, i := range all {
+		h.add(i)
+	}
+	for _, c := range due { // a connection can outlive the events of its first renewals
+		if last, renewed := old.lastRenewal(c.Serial); renewed {
+			h.link(c.Serial, last)
+		}
+	}
+	m.history.Store(h)
+	return h
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+func (h *history) add(i pki.Issuance) {
+	c := issued{validity{i.Time, i.NotAfter}, i.Serial, i.Replaces == "" && !i.Login}
+	if i.Replaces != "" {
+		h.link(i.Replaces, c)
+	}
+	known := h.newest[i.Name]
+	at := slices.IndexFunc(known, func(k issued) bool { return k.reissued == c.reissued && sameLifetime(k.validity, c.validity) })
+	if at < 0 {
+		h.newest[i.Name] = append(known, c)
+	} else if c.to.After(known[at].to) {
+		known[at] = c
+	}
+}
+
+// link keeps the later successor if a certificate was renewed twice, as after a lost response.
+func (h *history) link(serial string, next issued) {
+	if next.from.After(h.successor[serial].from) {
+		h.successor[serial] = next
+	}
+}
+
+// lastRenewal follows the renewals of a certificate to the last one.
+func (h *history) lastRenewal(serial string) (last issued, renewed bool) {
+	for range len(h.successor) { // no chain is longer
+		next, found := h.successor[serial]
+		if !found {
+			break
+		}
+		last, renewed, serial = next, true, next.serial
+	}
+	return last, renewed
+}
