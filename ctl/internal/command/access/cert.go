@@ -21,6 +21,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/durable"
 )
@@ -49,6 +50,10 @@ readable only by their owner, and etcd.yaml, which etcd's Go client reads. Copy 
 the machine on which the client runs, and correct the paths in etcd.yaml. The client
 authenticates as user NAME. The private key is created locally and is not sent to the
 cluster.
+
+The certificate does not renew itself. Before it expires, repeat the command with --force
+and restart the client; "cleatctl status" names connected clients that are due. A
+client that uses "cleatctl login" instead can renew its own with "cleatctl renew".
 
 Files that --force overwrites keep their owner, group and mode. An etcd.yaml for another
 certificate is not overwritten.
@@ -104,8 +109,29 @@ func certIssue(c *cli.Context) error {
 		if err := files.writeConfig(endpoints, c.Bool("force")); err != nil {
 			return err
 		}
-		return sayNext(s, files, endpoints, issued)
+		if err := sayNext(s, files, endpoints, issued); err != nil {
+			return err
+		}
+		if s.Out.Format != output.JSONFormat {
+			terminal.Note(c, "the certificate does not renew itself: before %s, run %s, and restart the application with the new files",
+				issued.GetNotAfter().AsTime().Format(time.RFC3339), renewalCommand(c, name))
+		}
+		return nil
 	})
+}
+
+// renewalCommand returns the command that replaces the files, from any working directory.
+// It needs no --owner, since overwritten files keep theirs.
+func renewalCommand(c *cli.Context, name string) string {
+	dir, err := filepath.Abs(c.String("out"))
+	if err != nil {
+		dir = c.String("out")
+	}
+	command := fmt.Sprintf("cleatctl cert issue %s --out %s --force", output.ShellWord(name), output.ShellWord(dir))
+	if ttl := c.Duration("ttl"); ttl > 0 {
+		command += " --ttl " + ttl.String()
+	}
+	return command
 }
 
 // issueCertificate makes a private key, and asks the cluster CA for a client certificate

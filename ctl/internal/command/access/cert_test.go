@@ -101,6 +101,9 @@ func TestCertIssue_PrintsTheAdvertisedAddress(t *testing.T) {
 	if code != failure.ExitOK || !strings.Contains(stdout, "cleatctl --endpoints=two.example:2379 ") || !strings.Contains(stdout, "etcdctl --endpoints=https://two.example:2379 ") {
 		t.Errorf("exit code %d, stdout %q, stderr %q", code, stdout, stderr)
 	}
+	if !strings.Contains(stderr, "run cleatctl cert issue alice --out "+dir+" --force,") || strings.Contains(stdout, "--force") {
+		t.Errorf("only stderr must say how to renew: stdout %q, stderr %q", stdout, stderr)
+	}
 	code, stdout, stderr = ctltest.Run(t, "cert", "issue", "bob", "--out", dir, "--socket", socket, "--json")
 	if code != failure.ExitOK || !strings.Contains(stdout, `"endpoint":"two.example:2379"`) {
 		t.Errorf("exit code %d, stdout %q, stderr %q", code, stdout, stderr)
