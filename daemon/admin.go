@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -42,21 +43,30 @@ func (m *member) newAdminServer() *adminserver.Server {
 			s.Kept, s.OtherClusters, s.Superseded = membership.KeptData(m.dir, m.machine), m.detector.List(), m.facts.Superseded
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Status()
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
-			s.Trust, s.Notices = m.port.Digest(), append(m.port.Notices(time.Now()), m.addressNotices.list()...)
-			s.Notices = append(s.Notices, m.salvageNotices()...)
-			s.Notices = append(s.Notices, m.loadingNotices()...)
+			s.Trust, s.Notices = m.port.Digest(), m.notices()
 			m.repairs.CompleteStatus(s)
 			m.port.CompleteStatus(s, m.listeners.ClientURLs())
 			if lag, known := m.machine.FollowLag(time.Now()); known {
 				s.Database.SourceLag = durationpb.New(lag)
 			}
-			s.Notices = append(s.Notices, m.wipeNotices()...)
-			s.Notices = append(s.Notices, m.port.AdministratorNotices(m.administrators())...)
 		},
 		PeerAddress: m.listeners.PeerAddress, LoginAddress: m.listeners.LoginAddress,
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(),
 		Name: m.config().Name, Version: m.version, DataDir: m.dir.Path(), Logger: m.log,
 	})
+}
+
+// notices returns the problems that only this member can see.
+func (m *member) notices() []*admin.Notice {
+	return slices.Concat(
+		m.port.Notices(time.Now()),
+		m.port.AdministratorNotices(m.administrators()),
+		m.addressNotices.list(),
+		m.salvageNotices(),
+		m.loadingNotices(),
+		m.wipeNotices(),
+		m.clientNotices(),
+	)
 }
 
 func (m *member) loadingNotices() []*admin.Notice {
