@@ -5,6 +5,7 @@ package pki
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,7 +25,8 @@ type Issuance struct {
 }
 
 // Issuances returns the certificates that this member's copy of the audit log still has, in
-// no order. It needs no quorum. EventsChanged says when the result may have changed.
+// no order, except the revoked ones. It needs no quorum.
+// EventsChanged says when the result may have changed.
 func (a *Authority) Issuances() ([]Issuance, error) {
 	if a.config.Replica == nil {
 		return nil, nil
@@ -34,9 +36,16 @@ func (a *Authority) Issuances() ([]Issuance, error) {
 		return nil, fmt.Errorf("read the audit log: %w", err)
 	}
 	var all []Issuance
+	revoked := map[string]bool{}
 	for _, item := range items {
 		var e audit.Event
-		if json.Unmarshal(item.Value, &e) != nil || e.Kind != audit.Issue && e.Kind != audit.Renew {
+		if json.Unmarshal(item.Value, &e) != nil {
+			continue
+		}
+		if e.Kind == audit.Revoke {
+			revoked[e.Serial] = true
+		}
+		if e.Kind != audit.Issue && e.Kind != audit.Renew {
 			continue
 		}
 		i := Issuance{Name: e.Name, Serial: e.Serial, Time: e.Time, NotAfter: e.NotAfter, Login: e.Token != ""}
@@ -45,5 +54,5 @@ func (a *Authority) Issuances() ([]Issuance, error) {
 		}
 		all = append(all, i)
 	}
-	return all, nil
+	return slices.DeleteFunc(all, func(i Issuance) bool { return revoked[i.Serial] }), nil
 }

@@ -30,12 +30,17 @@ type Summary struct {
 
 const maxNameBytes = 128
 
-// Summarize returns the summary of a verified certificate.
-func Summarize(leaf *x509.Certificate, outside bool) Summary {
+// Summarize returns the summary of a verified certificate. outside is nil for the cluster CA's.
+// An intermediate that expires first determines the validity.
+func Summarize(leaf *x509.Certificate, outside *Client) Summary {
 	name := Holder(leaf)
-	return Summary{
+	s := Summary{
 		Name:   cmp.Or(strings.ToValidUTF8(name[:min(len(name), maxNameBytes)], ""), "unnamed"),
 		Serial: leaf.SerialNumber.String(), NotBefore: leaf.NotBefore.UTC(), NotAfter: leaf.NotAfter.UTC(),
-		Outside: outside, Member: !outside && len(leaf.URIs) > 0,
+		Outside: outside != nil, Member: outside == nil && len(leaf.URIs) > 0,
 	}
+	if outside != nil {
+		s.NotBefore, s.NotAfter = cmp.Or(outside.NotBefore, s.NotBefore), cmp.Or(outside.NotAfter, s.NotAfter)
+	}
+	return s
 }

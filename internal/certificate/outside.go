@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"slices"
 	"strings"
+	"time"
 )
 
 // MemberProtocol is the ALPN name by which a client asks for the member's own certificate,
@@ -38,6 +39,10 @@ type Client struct {
 
 	// Anonymous means that the certificate only admits the client, and does not authenticate it.
 	Anonymous bool
+
+	// NotBefore and NotAfter are those of the first certificate to expire that the client sends.
+	// They are zero for the cluster CA.
+	NotBefore, NotAfter time.Time
 
 	// Check reports whether an outside certificate still stands for that user, and if not,
 	// whether it was revoked. Its expiry does not count.

@@ -49,7 +49,7 @@ func (g *Group) trackTLS(c *admission.Conn, open tlsConn, leaf *x509.Certificate
 		}
 		open.certificate = unique.Make(string(leaf.Raw))
 	}
-	open.summary = unique.Make(certificate.Summarize(leaf, open.outside != nil))
+	open.summary = unique.Make(certificate.Summarize(leaf, open.outside))
 	c.Peer.Certificate = &admission.Certificate{Revoked: func() bool { return open.revoked(g.config.CertificateRevoked) }}
 	c.OnClose = func() { g.tlsConns.Delete(c) }
 	g.tlsConns.Store(c, open)

@@ -21,11 +21,11 @@ import (
 // one that the client will present at its next handshake, which it infers as follows:
 //
 //   - A client that is known to reload its files presents the last renewal of its certificate.
-//   - A short-lived certificate is of use only to a client that reloads it, and healthy
-//     connections outlive it. Of an outside CA's nothing more is known, so it is never
-//     reported. For the cluster CA's, the newest with the same name and lifetime counts.
+//   - Healthy connections outlive a short-lived certificate that renews automatically. Of an
+//     outside CA's nothing more is known, so it is never reported. For the cluster CA's, the
+//     newest login or renewal with the same name and lifetime counts.
 //   - Any other client may have read its files only once, so the connection's certificate
-//     counts even if it was renewed. Silence would be worse than a needless restart.
+//     counts even if it was replaced. Silence would be worse than a needless restart.
 const (
 	shortLifetime = 8 * 24 * time.Hour // includes a week, with any backdating
 	maxWarning    = 30 * 24 * time.Hour
@@ -75,14 +75,17 @@ type client struct {
 
 // expiring returns the clients that need attention, by expiry.
 func (m *Monitor) expiring(now time.Time) []*client {
-	due := m.dueConnections(now)
-	h := m.loadHistory(due)
+	aging := m.agingConnections(now)
+	h := m.loadHistory(aging)
 	type key struct {
 		name   string
 		remedy remedy
 	}
 	clients := map[key]*client{}
-	for _, conn := range due {
+	for _, conn := range aging {
+		if !validityOf(conn.Summary).due(now) {
+			continue
+		}
 		next, needed := h.judge(conn, now)
 		if !next.due(now) {
 			continue
@@ -103,14 +106,15 @@ func (m *Monitor) expiring(now time.Time) []*client {
 	})
 }
 
-// dueConnections omits members, which report their own certificates.
-func (m *Monitor) dueConnections(now time.Time) (due []certificate.Connection) {
+// agingConnections returns those in the second half of their certificate's lifetime, when
+// renewals begin. It omits members, which report their own certificates.
+func (m *Monitor) agingConnections(now time.Time) (aging []certificate.Connection) {
 	for c := range m.connections {
-		if v := validityOf(c.Summary); v.due(now) && !c.Member && !(c.Outside && v.short()) {
-			due = append(due, c)
+		if v := validityOf(c.Summary); v.to.Sub(now) < v.lifetime()/2 && !c.Member && !(c.Outside && v.short()) {
+			aging = append(aging, c)
 		}
 	}
-	return due
+	return aging
 }
 
 // judge returns the validity of the certificate that the client will present next, and what
@@ -122,14 +126,14 @@ func (h *history) judge(c certificate.Connection, now time.Time) (validity, reme
 	}
 	last, renewed := h.lastRenewal(c.Serial)
 	if renewed && c.Reloads {
-		return last.validity, renew
+		own, renewed = last.validity, false
 	}
 	replaced := renewed && !last.due(now)
 	for _, other := range h.newest[c.Name] {
 		if !other.to.After(own.to) || other.due(now) {
 			continue
 		}
-		if own.short() && sameLifetime(own, other.validity) {
+		if own.short() && !other.reissued && sameLifetime(own, other.validity) {
 			return other.validity, renew
 		}
 		replaced = replaced || other.reissued
@@ -154,7 +158,7 @@ func expiryNotices(all []*client, now time.Time) (notices []*admin.Notice) {
 		what, advice := r.explain(clients)
 		notices = append(notices, &admin.Notice{
 			Check: "clients' certificates", Advice: advice,
-			What: what + ", and cannot reconnect after its expiry: " + list(clients, func(c *client) string { return c.describe(now) }),
+			What: what + ": " + list(clients, func(c *client) string { return c.describe(now) }),
 		})
 	}
 	return notices
@@ -174,14 +178,14 @@ func (r remedy) explain(clients []*client) (what, advice string) {
 	switch r {
 	case restart:
 		return who + " still uses its old certificate although a new one was issued",
-			"make sure that the application has the new files, and restart it"
+			"make sure that the application has the new files, and restart it; unless it reloads them, it cannot reconnect after the expiry"
 	case renewOutside:
-		return who + " needs a new certificate from its outside CA",
+		return who + " needs a new certificate or intermediate from its outside CA",
 			"renew it there, and restart the application; if its files were renewed already, it still uses the old certificate and only needs the restart"
 	}
 	return who + " needs a new certificate",
 		"run cleatctl cert issue " + name + " --out DIR --force, give the application the new files, and restart it; " +
-			"if it has logged in, run cleatctl renew on its machine, or cleatctl login again after the expiry"
+			"if it has logged in, run cleatctl renew on its machine, or after the expiry cleatctl login (for an agent with --agent), and restart it"
 }
 
 func (c *client) describe(now time.Time) string {

@@ -126,7 +126,9 @@ func TestExpiry_ReportsOnlyClientsThatNeedAStep(t *testing.T) {
 		"short, new despite backdating":   {connected(time.Second, 20*time.Second), nil, ""},
 		"short, awaits an hourly timer":   {connected(21*hour, day), nil, ""},
 		"short, not replaced":             {connected(23*hour, day), nil, issue},
-		"short, replaced every day":       {connected(30*day, 7*day), events{issuance("2", "", 9*day, 7*day), issuance("9", "", hour, 7*day)}, ""},
+		"short, replaced every day":       {connected(30*day, 7*day), events{issuance("2", "1", 9*day, 7*day), issuance("9", "8", hour, 7*day)}, ""},
+		"short, issued again":             {connected(8*day, 7*day), events{issuance("2", "", hour, 7*day)}, restart},
+		"short, logged in again":          {connected(3*day, day, reloads), events{issuance("2", "1", 2*day, day), issuance("9", "8", hour, day)}, ""},
 		"short, no longer replaced":       {connected(30*day, 7*day), events{issuance("9", "", 8*day, 7*day)}, issue},
 		"short, replaced with a long one": {connected(2*hour, hour), events{issuance("2", "", hour, life)}, restart},
 	} {
@@ -155,6 +157,18 @@ func TestExpiry_RemembersRenewalsThatTheAuditLogHasDropped(t *testing.T) {
 		time.Sleep(45 * day)
 		if report(m) == "" {
 			t.Error("the third renewal is overdue, and nothing is reported")
+		}
+	})
+}
+
+func TestExpiry_RemembersARenewalLongBeforeTheCertificateIsDue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, log := monitorOf([]pki.Issuance{issuance("2", "1", 0, 365*day)}, connected(200*day, 365*day, reloads))
+		got := report(m)
+		time.Sleep(140 * day)
+		log.set()
+		if got += report(m); got != "" {
+			t.Errorf("got %q", got)
 		}
 	})
 }

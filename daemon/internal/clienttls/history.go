@@ -23,16 +23,16 @@ type issued struct {
 	reissued bool // by an administrator; a login or a renewal may be that of another machine with the name
 }
 
-// loadHistory returns the current history. It reads the audit log only if a due connection
+// loadHistory returns the current history. It reads the audit log only if an aging connection
 // needs it, and the log has changed.
-func (m *Monitor) loadHistory(due []certificate.Connection) *history {
+func (m *Monitor) loadHistory(aging []certificate.Connection) *history {
 	old := m.history.Load()
 	if old == nil {
 		old = new(history)
 	} else if !isClosed(old.outdated) {
 		return old
 	}
-	if !slices.ContainsFunc(due, func(c certificate.Connection) bool { return !c.Outside }) {
+	if !slices.ContainsFunc(aging, func(c certificate.Connection) bool { return !c.Outside }) {
 		return old
 	}
 	h := &history{outdated: m.authority.EventsChanged(), successor: map[string]issued{}, newest: map[string][]issued{}}
@@ -44,7 +44,7 @@ func (m *Monitor) loadHistory(due []certificate.Connection) *history {
 	for _, i := range all {
 		h.add(i)
 	}
-	for _, c := range due { // a connection can outlive the events of its first renewals
+	for _, c := range aging { // a connection can outlive the events of its first renewals
 		if last, renewed := old.lastRenewal(c.Serial); renewed {
 			h.link(c.Serial, last)
 		}

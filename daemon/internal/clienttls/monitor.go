@@ -41,7 +41,7 @@ type Monitor struct {
 	authority   Authority
 	log         *slog.Logger
 
-	history  atomic.Pointer[history] // nil until a certificate of the cluster CA is due
+	history  atomic.Pointer[history] // nil until a connection needs it
 	failures failures
 }
 

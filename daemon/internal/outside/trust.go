@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 	"unique"
 
 	"github.com/cleatd/cleat/internal/certificate"
@@ -76,6 +77,8 @@ func explain(leaf *x509.Certificate, err error) *refusal {
 	switch errors.As(err, &invalid); {
 	case errors.As(err, new(x509.UnknownAuthorityError)) && !strings.Contains(err.Error(), "insecure algorithm"):
 		return nil
+	case invalid.Reason == x509.Expired && time.Now().Before(invalid.Cert.NotBefore):
+		return refuse(invalid.Cert, pki.ReasonNotYetValid, "%v", err)
 	case invalid.Reason == x509.Expired:
 		return refuse(invalid.Cert, pki.ReasonExpired, "%v", err)
 	case invalid.Reason == x509.IncompatibleUsage:
@@ -159,11 +162,17 @@ func (p *Port) client(admitted user, chain []*x509.Certificate) *certificate.Cli
 		der = append(der, c.Raw...)
 	}
 	kept := unique.Make(string(der))
-	return &certificate.Client{User: admitted.name, Anonymous: admitted.anonymous, Issuer: issuerOf(chain[0]), Check: func() (trusted, revoked bool) {
+	check := func() (trusted, revoked bool) {
 		chain, _ := x509.ParseCertificates([]byte(kept.Value())) // as the handshake did
 		now, why := p.judge(p.current.Load(), chain)
 		return why == nil && now == admitted, why != nil && why.reason == pki.ReasonRevoked
-	}}
+	}
+	sent := chain[:max(1, len(chain)-1)] // the notices of its file report the trusted CA
+	first := slices.MinFunc(sent, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
+	return &certificate.Client{
+		User: admitted.name, Anonymous: admitted.anonymous, Issuer: issuerOf(chain[0]),
+		NotBefore: first.NotBefore, NotAfter: first.NotAfter, Check: check,
+	}
 }
 
 // Identify returns whom a handshake with these certificates would admit, or why none.

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/testca"
 	"github.com/cleatd/cleat/pki"
 )
@@ -83,7 +84,7 @@ func TestAdmit_VerifiesTheChain(t *testing.T) {
 		"signed by a client":       {first.Client(t, "bob").Client(t, "alice"), "!unknown_authority"},
 		"for servers only":         {first.Server(t, "alice"), "!wrong_usage"},
 		"expired":                  {first.Client(t, "alice", testca.Valid(-2*time.Hour, -time.Hour)), "!expired"},
-		"not yet valid":            {first.Client(t, "alice", testca.Valid(time.Hour, 2*time.Hour)), "!expired"},
+		"not yet valid":            {first.Client(t, "alice", testca.Valid(time.Hour, 2*time.Hour)), "!not_yet_valid"},
 		"an expired intermediate":  {first.Intermediate(t, "old", testca.Valid(-2*time.Hour, -time.Hour)).Client(t, "alice"), "!expired"},
 		"beyond name constraints":  {constrained.Client(t, "alice spiffe://example.com/a"), "!bad_certificate"},
 		"root":                     {first.Client(t, "root"), "!name_not_allowed"},
@@ -140,6 +141,17 @@ func TestAdmit_RefusesADroppedRootOfTheCluster(t *testing.T) {
 	root := testca.Root(t, "cluster")
 	if got := verdict(open(t, Config{CAFiles: []string{file(t, testca.PEM(root))}}), root.Client(t, "alice")); got != "!revoked" {
 		t.Errorf("got %q", got)
+	}
+}
+
+func TestClient_ExpiresWithItsIntermediate(t *testing.T) {
+	root := testca.Root(t, "ca", testca.Valid(-time.Hour, time.Minute))
+	below := root.Intermediate(t, "below", testca.Valid(-2*time.Hour, time.Hour))
+	alice := below.Client(t, "alice")
+	client, err := open(t, Config{CAFiles: []string{file(t, testca.PEM(root))}}).Identify(alice.Chain)
+	must(t, err)
+	if s := certificate.Summarize(alice.Certificate, client); s.Name != "alice" || !s.NotBefore.Equal(below.NotBefore) || !s.NotAfter.Equal(below.NotAfter) {
+		t.Errorf("got %+v", s)
 	}
 }
 
