@@ -266,7 +266,9 @@ func (x *SourceRevocationsResponse) GetRecords() [][]byte {
 }
 
 type FollowStateRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// inventory asks for FollowState.inventory, which takes a pass over all users and leases.
+	Inventory     bool `protobuf:"varint,1,opt,name=inventory,proto3" json:"inventory,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -301,6 +303,13 @@ func (*FollowStateRequest) Descriptor() ([]byte, []int) {
 	return file_follow_proto_rawDescGZIP(), []int{5}
 }
 
+func (x *FollowStateRequest) GetInventory() bool {
+	if x != nil {
+		return x.Inventory
+	}
+	return false
+}
+
 type FollowState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// source is the ID of the cluster that this one follows; 0: none.
@@ -316,7 +325,12 @@ type FollowState struct {
 	// loading: this cluster has never had all changes of the source, and serves no clients.
 	Loading bool `protobuf:"varint,6,opt,name=loading,proto3" json:"loading,omitempty"`
 	// successor is the ID of the cluster that continues the source's history; 0: the source itself.
-	Successor     uint64 `protobuf:"fixed64,7,opt,name=successor,proto3" json:"successor,omitempty"`
+	Successor uint64 `protobuf:"fixed64,7,opt,name=successor,proto3" json:"successor,omitempty"`
+	// lease_grace is the rest of the time for which inherited leases do not age after a
+	// take-over; absent: none.
+	LeaseGrace *durationpb.Duration `protobuf:"bytes,8,opt,name=lease_grace,json=leaseGrace,proto3" json:"lease_grace,omitempty"`
+	// inventory is absent unless the request asks for it, and in earlier versions.
+	Inventory     *FollowInventory `protobuf:"bytes,9,opt,name=inventory,proto3" json:"inventory,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -400,6 +414,110 @@ func (x *FollowState) GetSuccessor() uint64 {
 	return 0
 }
 
+func (x *FollowState) GetLeaseGrace() *durationpb.Duration {
+	if x != nil {
+		return x.LeaseGrace
+	}
+	return nil
+}
+
+func (x *FollowState) GetInventory() *FollowInventory {
+	if x != nil {
+		return x.Inventory
+	}
+	return nil
+}
+
+// FollowInventory has what matters to the source's clients when they move to this member.
+type FollowInventory struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	AuthEnabled bool                   `protobuf:"varint,1,opt,name=auth_enabled,json=authEnabled,proto3" json:"auth_enabled,omitempty"`
+	// password_users is the number of users that have a password, and first_password_users has
+	// the names of a few.
+	PasswordUsers      int64    `protobuf:"varint,2,opt,name=password_users,json=passwordUsers,proto3" json:"password_users,omitempty"`
+	FirstPasswordUsers []string `protobuf:"bytes,3,rep,name=first_password_users,json=firstPasswordUsers,proto3" json:"first_password_users,omitempty"`
+	// shortest_ttl is in seconds; 0: there are no leases.
+	ShortestTtl int64 `protobuf:"varint,4,opt,name=shortest_ttl,json=shortestTtl,proto3" json:"shortest_ttl,omitempty"`
+	// grace_period is what a take-over behind a fence gives to leases.
+	GracePeriod *durationpb.Duration `protobuf:"bytes,5,opt,name=grace_period,json=gracePeriod,proto3" json:"grace_period,omitempty"`
+	// trusted_ca_users is this member's setting.
+	TrustedCaUsers []string `protobuf:"bytes,6,rep,name=trusted_ca_users,json=trustedCaUsers,proto3" json:"trusted_ca_users,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *FollowInventory) Reset() {
+	*x = FollowInventory{}
+	mi := &file_follow_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FollowInventory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FollowInventory) ProtoMessage() {}
+
+func (x *FollowInventory) ProtoReflect() protoreflect.Message {
+	mi := &file_follow_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FollowInventory.ProtoReflect.Descriptor instead.
+func (*FollowInventory) Descriptor() ([]byte, []int) {
+	return file_follow_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *FollowInventory) GetAuthEnabled() bool {
+	if x != nil {
+		return x.AuthEnabled
+	}
+	return false
+}
+
+func (x *FollowInventory) GetPasswordUsers() int64 {
+	if x != nil {
+		return x.PasswordUsers
+	}
+	return 0
+}
+
+func (x *FollowInventory) GetFirstPasswordUsers() []string {
+	if x != nil {
+		return x.FirstPasswordUsers
+	}
+	return nil
+}
+
+func (x *FollowInventory) GetShortestTtl() int64 {
+	if x != nil {
+		return x.ShortestTtl
+	}
+	return 0
+}
+
+func (x *FollowInventory) GetGracePeriod() *durationpb.Duration {
+	if x != nil {
+		return x.GracePeriod
+	}
+	return nil
+}
+
+func (x *FollowInventory) GetTrustedCaUsers() []string {
+	if x != nil {
+		return x.TrustedCaUsers
+	}
+	return nil
+}
+
 type LoadRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// source is the ID of the cluster that the snapshot comes from. It is in the first
@@ -413,7 +531,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_follow_proto_msgTypes[7]
+	mi := &file_follow_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -425,7 +543,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[7]
+	mi := &file_follow_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -438,7 +556,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{7}
+	return file_follow_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *LoadRequest) GetSource() uint64 {
@@ -482,7 +600,7 @@ type ReplayRequest struct {
 
 func (x *ReplayRequest) Reset() {
 	*x = ReplayRequest{}
-	mi := &file_follow_proto_msgTypes[8]
+	mi := &file_follow_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -494,7 +612,7 @@ func (x *ReplayRequest) String() string {
 func (*ReplayRequest) ProtoMessage() {}
 
 func (x *ReplayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[8]
+	mi := &file_follow_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -507,7 +625,7 @@ func (x *ReplayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRequest.ProtoReflect.Descriptor instead.
 func (*ReplayRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{8}
+	return file_follow_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReplayRequest) GetAfter() int64 {
@@ -583,7 +701,7 @@ type ReplayPart struct {
 
 func (x *ReplayPart) Reset() {
 	*x = ReplayPart{}
-	mi := &file_follow_proto_msgTypes[9]
+	mi := &file_follow_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -595,7 +713,7 @@ func (x *ReplayPart) String() string {
 func (*ReplayPart) ProtoMessage() {}
 
 func (x *ReplayPart) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[9]
+	mi := &file_follow_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -608,7 +726,7 @@ func (x *ReplayPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayPart.ProtoReflect.Descriptor instead.
 func (*ReplayPart) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{9}
+	return file_follow_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ReplayPart) GetData() []byte {
@@ -629,7 +747,7 @@ type SourceLease struct {
 
 func (x *SourceLease) Reset() {
 	*x = SourceLease{}
-	mi := &file_follow_proto_msgTypes[10]
+	mi := &file_follow_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -641,7 +759,7 @@ func (x *SourceLease) String() string {
 func (*SourceLease) ProtoMessage() {}
 
 func (x *SourceLease) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[10]
+	mi := &file_follow_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -654,7 +772,7 @@ func (x *SourceLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceLease.ProtoReflect.Descriptor instead.
 func (*SourceLease) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{10}
+	return file_follow_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SourceLease) GetId() int64 {
@@ -679,14 +797,17 @@ func (x *SourceLease) GetRemaining() int64 {
 }
 
 type TakeOverRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// fenced says that the source accepts no more writes, but may still confirm renewals. Its
+	// leases then get a grace period.
+	Fenced        bool `protobuf:"varint,1,opt,name=fenced,proto3" json:"fenced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_follow_proto_msgTypes[11]
+	mi := &file_follow_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -698,7 +819,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[11]
+	mi := &file_follow_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -711,7 +832,14 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{11}
+	return file_follow_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *TakeOverRequest) GetFenced() bool {
+	if x != nil {
+		return x.Fenced
+	}
+	return false
 }
 
 var File_follow_proto protoreflect.FileDescriptor
@@ -732,8 +860,9 @@ const file_follow_proto_rawDesc = "" +
 	"\x05known\x18\x01 \x01(\fR\x05known\"M\n" +
 	"\x19SourceRevocationsResponse\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\fR\x06digest\x12\x18\n" +
-	"\arecords\x18\x02 \x03(\fR\arecords\"\x14\n" +
-	"\x12FollowStateRequest\"\xe0\x01\n" +
+	"\arecords\x18\x02 \x03(\fR\arecords\"2\n" +
+	"\x12FollowStateRequest\x12\x1c\n" +
+	"\tinventory\x18\x01 \x01(\bR\tinventory\"\xdb\x02\n" +
 	"\vFollowState\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x1c\n" +
@@ -741,7 +870,17 @@ const file_follow_proto_rawDesc = "" +
 	"\x03lag\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x1a\n" +
 	"\bdiverged\x18\x05 \x01(\bR\bdiverged\x12\x18\n" +
 	"\aloading\x18\x06 \x01(\bR\aloading\x12\x1c\n" +
-	"\tsuccessor\x18\a \x01(\x06R\tsuccessor\"9\n" +
+	"\tsuccessor\x18\a \x01(\x06R\tsuccessor\x12:\n" +
+	"\vlease_grace\x18\b \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"leaseGrace\x12=\n" +
+	"\tinventory\x18\t \x01(\v2\x1f.cleat.admin.v1.FollowInventoryR\tinventory\"\x98\x02\n" +
+	"\x0fFollowInventory\x12!\n" +
+	"\fauth_enabled\x18\x01 \x01(\bR\vauthEnabled\x12%\n" +
+	"\x0epassword_users\x18\x02 \x01(\x03R\rpasswordUsers\x120\n" +
+	"\x14first_password_users\x18\x03 \x03(\tR\x12firstPasswordUsers\x12!\n" +
+	"\fshortest_ttl\x18\x04 \x01(\x03R\vshortestTtl\x12<\n" +
+	"\fgrace_period\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vgracePeriod\x12(\n" +
+	"\x10trusted_ca_users\x18\x06 \x03(\tR\x0etrustedCaUsers\"9\n" +
 	"\vLoadRequest\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\"\xc0\x02\n" +
@@ -761,8 +900,9 @@ const file_follow_proto_rawDesc = "" +
 	"\vSourceLease\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12\x10\n" +
 	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\x12\x1c\n" +
-	"\tremaining\x18\x03 \x01(\x03R\tremaining\"\x11\n" +
-	"\x0fTakeOverRequest2\xf0\x02\n" +
+	"\tremaining\x18\x03 \x01(\x03R\tremaining\")\n" +
+	"\x0fTakeOverRequest\x12\x16\n" +
+	"\x06fenced\x18\x01 \x01(\bR\x06fenced2\xf0\x02\n" +
 	"\x06Follow\x12H\n" +
 	"\x05State\x12\".cleat.admin.v1.FollowStateRequest\x1a\x1b.cleat.admin.v1.FollowState\x12B\n" +
 	"\x04Load\x12\x1b.cleat.admin.v1.LoadRequest\x1a\x1b.cleat.admin.v1.FollowState(\x01\x12D\n" +
@@ -785,7 +925,7 @@ func file_follow_proto_rawDescGZIP() []byte {
 	return file_follow_proto_rawDescData
 }
 
-var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_follow_proto_goTypes = []any{
 	(*LineageRequest)(nil),            // 0: cleat.admin.v1.LineageRequest
 	(*LineageResponse)(nil),           // 1: cleat.admin.v1.LineageResponse
@@ -794,37 +934,41 @@ var file_follow_proto_goTypes = []any{
 	(*SourceRevocationsResponse)(nil), // 4: cleat.admin.v1.SourceRevocationsResponse
 	(*FollowStateRequest)(nil),        // 5: cleat.admin.v1.FollowStateRequest
 	(*FollowState)(nil),               // 6: cleat.admin.v1.FollowState
-	(*LoadRequest)(nil),               // 7: cleat.admin.v1.LoadRequest
-	(*ReplayRequest)(nil),             // 8: cleat.admin.v1.ReplayRequest
-	(*ReplayPart)(nil),                // 9: cleat.admin.v1.ReplayPart
-	(*SourceLease)(nil),               // 10: cleat.admin.v1.SourceLease
-	(*TakeOverRequest)(nil),           // 11: cleat.admin.v1.TakeOverRequest
-	(*durationpb.Duration)(nil),       // 12: google.protobuf.Duration
+	(*FollowInventory)(nil),           // 7: cleat.admin.v1.FollowInventory
+	(*LoadRequest)(nil),               // 8: cleat.admin.v1.LoadRequest
+	(*ReplayRequest)(nil),             // 9: cleat.admin.v1.ReplayRequest
+	(*ReplayPart)(nil),                // 10: cleat.admin.v1.ReplayPart
+	(*SourceLease)(nil),               // 11: cleat.admin.v1.SourceLease
+	(*TakeOverRequest)(nil),           // 12: cleat.admin.v1.TakeOverRequest
+	(*durationpb.Duration)(nil),       // 13: google.protobuf.Duration
 }
 var file_follow_proto_depIdxs = []int32{
 	2,  // 0: cleat.admin.v1.LineageResponse.histories:type_name -> cleat.admin.v1.KeptHistory
-	12, // 1: cleat.admin.v1.FollowState.lag:type_name -> google.protobuf.Duration
-	10, // 2: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
-	12, // 3: cleat.admin.v1.ReplayRequest.lag:type_name -> google.protobuf.Duration
-	5,  // 4: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
-	7,  // 5: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
-	8,  // 6: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
-	9,  // 7: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
-	11, // 8: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
-	3,  // 9: cleat.admin.v1.Source.Revocations:input_type -> cleat.admin.v1.SourceRevocationsRequest
-	0,  // 10: cleat.admin.v1.Source.Lineage:input_type -> cleat.admin.v1.LineageRequest
-	6,  // 11: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
-	6,  // 12: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
-	6,  // 13: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
-	6,  // 14: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
-	6,  // 15: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
-	4,  // 16: cleat.admin.v1.Source.Revocations:output_type -> cleat.admin.v1.SourceRevocationsResponse
-	1,  // 17: cleat.admin.v1.Source.Lineage:output_type -> cleat.admin.v1.LineageResponse
-	11, // [11:18] is the sub-list for method output_type
-	4,  // [4:11] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	13, // 1: cleat.admin.v1.FollowState.lag:type_name -> google.protobuf.Duration
+	13, // 2: cleat.admin.v1.FollowState.lease_grace:type_name -> google.protobuf.Duration
+	7,  // 3: cleat.admin.v1.FollowState.inventory:type_name -> cleat.admin.v1.FollowInventory
+	13, // 4: cleat.admin.v1.FollowInventory.grace_period:type_name -> google.protobuf.Duration
+	11, // 5: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
+	13, // 6: cleat.admin.v1.ReplayRequest.lag:type_name -> google.protobuf.Duration
+	5,  // 7: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
+	8,  // 8: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
+	9,  // 9: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
+	10, // 10: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
+	12, // 11: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
+	3,  // 12: cleat.admin.v1.Source.Revocations:input_type -> cleat.admin.v1.SourceRevocationsRequest
+	0,  // 13: cleat.admin.v1.Source.Lineage:input_type -> cleat.admin.v1.LineageRequest
+	6,  // 14: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
+	6,  // 15: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
+	6,  // 16: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
+	6,  // 17: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
+	6,  // 18: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
+	4,  // 19: cleat.admin.v1.Source.Revocations:output_type -> cleat.admin.v1.SourceRevocationsResponse
+	1,  // 20: cleat.admin.v1.Source.Lineage:output_type -> cleat.admin.v1.LineageResponse
+	14, // [14:21] is the sub-list for method output_type
+	7,  // [7:14] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_follow_proto_init() }
@@ -838,7 +982,7 @@ func file_follow_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_follow_proto_rawDesc), len(file_follow_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

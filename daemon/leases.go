@@ -31,6 +31,7 @@ func newLeaseKeeper(v cluster.View, guard *disk.Guard, checkpointInterval time.D
 	k.Keeper = lease.NewKeeper(v.Machine.Leases(), lease.KeeperOptions{
 		ConfirmLeadership: v.Node.ConfirmLeadership, Expire: k.proposeExpiry, Checkpoint: k.proposeCheckpoint,
 		CheckpointInterval: checkpointInterval, Logger: log, Registerer: r,
+		Grace: v.Machine.LeaseGrace, ShortenGrace: k.proposeGrace,
 	})
 	return k
 }
@@ -69,6 +70,14 @@ func (k *leaseKeeper) proposeExpiry(ctx context.Context, term uint64, refs []lea
 
 func (k *leaseKeeper) proposeCheckpoint(ctx context.Context, term uint64, remaining map[lease.Ref]int64) error {
 	_, err := cluster.Committed(k.Node.Propose(ctx, state.CheckpointCommand(term, remaining)))
+	return err
+}
+
+func (k *leaseKeeper) proposeGrace(ctx context.Context, left time.Duration) error {
+	command, err := k.Machine.ShortenGraceCommand(left)
+	if command != nil {
+		_, err = cluster.Committed(k.Node.Propose(ctx, command))
+	}
 	return err
 }
 

@@ -74,6 +74,7 @@ func (c *clock) remaining(now moment) int64 {
 type clocks struct {
 	term     uint64
 	interval time.Duration // between two checkpoints of a lease
+	grace    graceClock
 	changes  *changeQueue
 	byID     map[int64]*clock
 	queue    queue

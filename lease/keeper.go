@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
@@ -57,6 +58,11 @@ type KeeperOptions struct {
 
 	// CheckpointInterval is the time between two checkpoints of a lease. Zero: 5 minutes.
 	CheckpointInterval time.Duration
+
+	// Grace returns the recorded rest of the grace period, and ShortenGrace records a
+	// smaller one. If both are nil, there is no such period.
+	Grace        func() (Grace, error)
+	ShortenGrace func(ctx context.Context, left time.Duration) error
 }
 
 // Keeper measures the time of leases while this member leads. Its methods may
@@ -82,7 +88,7 @@ func NewKeeper(t *Table, o KeeperOptions) *Keeper {
 // Run measures time and revokes expired leases until ctx is done; it returns ctx's
 // error. Call it only while this member leads in term and after the state
 // contains everything committed before. Every lease starts with the time of its
-// last checkpoint, or with its whole TTL.
+// last checkpoint, or with its whole TTL; an inherited one starts after the grace period.
 func (k *Keeper) Run(ctx context.Context, term uint64) error {
 	s, err := k.begin(term)
 	if err != nil {
@@ -95,6 +101,8 @@ func (k *Keeper) Run(ctx context.Context, term uint64) error {
 	for ctx.Err() == nil {
 		expired, checkpoints, idle := k.takeDue(s)
 		err := errors.Join(k.expire(ctx, s, expired), k.checkpoint(ctx, s, checkpoints))
+		untilRecord, failed := k.recordGrace(ctx, &s.grace)
+		idle, err = min(idle, untilRecord), errors.Join(err, failed)
 		switch {
 		case ctx.Err() != nil:
 			continue
@@ -122,7 +130,13 @@ func wait(ctx context.Context, timer <-chan time.Time, wake <-chan struct{}) {
 
 var errRunning = errors.New("lease: the keeper is already running")
 
-func (k *Keeper) begin(term uint64) (*clocks, error) {
+func (k *Keeper) begin(term uint64) (_ *clocks, err error) {
+	var grace Grace
+	if k.options.Grace != nil {
+		if grace, err = k.options.Grace(); err != nil {
+			return nil, fmt.Errorf("read the grace period: %w", err)
+		}
+	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.clocks != nil {
@@ -132,8 +146,9 @@ func (k *Keeper) begin(term uint64) (*clocks, error) {
 	s := &clocks{term: term, changes: changes, byID: make(map[int64]*clock, len(leases)), ended: make(chan struct{})}
 	s.interval = cmp.Or(k.options.CheckpointInterval, checkpointInterval)
 	now := k.now()
+	s.grace = startGrace(now, grace)
 	for _, l := range leases {
-		s.start(now, l)
+		s.start(s.grace.startOf(now, l), l)
 	}
 	k.clocks = s
 	return s, nil

@@ -11,6 +11,7 @@
 //
 // A lease never expires early. It may expire late, by at most its TTL for each
 // change of leader or restart, because nobody measures time in between.
+// After a take-over, a [Grace] period delays the leases of the former cluster.
 //
 // The package knows neither the log nor the store. The state machine passes the
 // current batch as [Writer]; the daemon gives the keeper functions that

@@ -31,6 +31,7 @@ type member struct {
 	hold        chan struct{} // proposals wait until it is closed
 	held        int           // number of waiting proposals
 	deposed     error         // error of ConfirmLeadership
+	grace       Grace
 }
 
 // first is the default term.
@@ -53,6 +54,8 @@ func (m *member) open() {
 		ConfirmLeadership: func(context.Context, uint64) error { return m.deposed },
 		Expire:            m.expire,
 		Checkpoint:        m.checkpoint,
+		Grace:             m.readGrace,
+		ShortenGrace:      m.shortenGrace,
 		Logger:            slog.New(slog.NewTextHandler(m.t.Output(), nil)),
 		Registerer:        m.metrics,
 	})

@@ -92,6 +92,7 @@ func (k *Keeper) renew(ctx context.Context, id int64) (renewal, *renewalWait, er
 		return renewal{}, &renewalWait{c.proposal, s.ended, false}, nil
 	}
 	c.reset(now, c.lease.TTL, s.interval)
+	s.advance(c)
 	if c.checkpointed {
 		if err := k.undoCheckpointLocked(ctx, c); err != nil {
 			return renewal{term: s.term}, nil, err

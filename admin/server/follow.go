@@ -28,7 +28,7 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// Follower implements admin.FollowServer. All fields are required.
+// Follower implements admin.FollowServer. All fields but TrustedCAUsers are required.
 type Follower struct {
 	admin.UnimplementedFollowServer
 
@@ -40,18 +40,24 @@ type Follower struct {
 	// bytes may be used there.
 	Dir  string
 	Free func() (int64, error)
+	// TrustedCAUsers returns the setting of that name.
+	TrustedCAUsers func() []string
 }
 
 // Register adds the service to the gRPC server of the Unix socket.
 func (f *Follower) Register(r grpc.ServiceRegistrar) { admin.RegisterFollowServer(r, f) }
 
 // State returns how far this cluster has got.
-func (f *Follower) State(context.Context, *admin.FollowStateRequest) (*admin.FollowState, error) {
+func (f *Follower) State(_ context.Context, r *admin.FollowStateRequest) (*admin.FollowState, error) {
 	diverged, err := f.Machine.SourceDiverged()
 	if err != nil {
 		return nil, err
 	}
 	successor, err := f.Machine.SourceSuccessor()
+	if err != nil {
+		return nil, err
+	}
+	grace, err := f.Machine.LeaseGrace()
 	if err != nil {
 		return nil, err
 	}
@@ -62,6 +68,12 @@ func (f *Follower) State(context.Context, *admin.FollowStateRequest) (*admin.Fol
 	}
 	if lag, known := f.Machine.FollowLag(time.Now()); known {
 		reached.Lag = durationpb.New(lag)
+	}
+	if reached.Source == 0 && grace.Left > 0 {
+		reached.LeaseGrace = durationpb.New(grace.Left)
+	}
+	if r.GetInventory() {
+		reached.Inventory = f.inventory()
 	}
 	return reached, nil
 }
@@ -129,14 +141,6 @@ func (f *Follower) ReplayParts(stream grpc.ClientStreamingServer[admin.ReplayPar
 		return err
 	}
 	return stream.SendAndClose(reached)
-}
-
-// TakeOver ends following.
-func (f *Follower) TakeOver(ctx context.Context, _ *admin.TakeOverRequest) (*admin.FollowState, error) {
-	if err := f.propose(ctx, state.TakeOverCommand()); err != nil {
-		return nil, err
-	}
-	return f.State(ctx, nil)
 }
 
 // Load takes a snapshot of the source.
@@ -265,6 +269,10 @@ func (f *Follower) propose(ctx context.Context, command []byte) error {
 	if err == nil {
 		_, err = state.ParseResult(result)
 	}
+	return explainFollowError(err)
+}
+
+func explainFollowError(err error) error {
 	for _, known := range followErrors {
 		if errors.Is(err, known.cause) {
 			return status.Error(known.code, known.text)
