@@ -50,6 +50,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 				s.Database.SourceLag = durationpb.New(lag)
 			}
 			s.Notices = append(s.Notices, m.wipeNotices()...)
+			s.Notices = append(s.Notices, m.agentOnlyNotices()...)
 		},
 		PeerAddress: m.listeners.PeerAddress, LoginAddress: m.listeners.LoginAddress,
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(),
@@ -76,6 +77,7 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 	m.adminServer.Register(r)
 	f := &adminserver.Follower{
 		Machine: m.machine, Authority: m.pki, Propose: m.view.Node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve,
+		TrustedCAUsers: func() []string { return m.config().TrustedCAUsers },
 	}
 	f.Register(r)
 	m.backups.Register(r)
