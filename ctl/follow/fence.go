@@ -40,6 +40,9 @@ func (s *sourceFence) find(ctx context.Context) error {
 }
 
 func (s *sourceFence) raise(ctx context.Context) error {
+	if s == nil {
+		return nil
+	}
 	if err := s.find(ctx); err != nil {
 		return err
 	}

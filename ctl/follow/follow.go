@@ -61,6 +61,8 @@ type Follower struct {
 	Report func(format string, args ...any)
 	// Confirm may refuse a take-over without the source, after its lag was reported. It may be nil.
 	Confirm func(question string) error
+	// Access serves to report what a move would change for the source's clients.
+	Access Access
 
 	// Timeout limits each call to a member; zero means 5 seconds. Calls whose work grows
 	// with the data get slowFactor times as long.
@@ -109,6 +111,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			return err
 		}
 	}
+	f.preview(ctx)
 	f.Report("Following cluster %x from revision %d on", f.sourceID.Load(), state.Revision)
 	for {
 		err := f.run(ctx, state, math.MaxInt)

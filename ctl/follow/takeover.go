@@ -48,6 +48,7 @@ func (f *Follower) TakeOver(ctx context.Context, fence bool) error {
 		return errors.Join(err, raised.lift(context.WithoutCancel(ctx), err))
 	}
 	f.Report("This cluster has taken over at revision %d", state.Revision)
+	f.reportGrace(state)
 	if err := raised.keep(context.WithoutCancel(ctx)); err != nil {
 		return err
 	}
@@ -55,6 +56,17 @@ func (f *Follower) TakeOver(ctx context.Context, fence bool) error {
 		return fmt.Errorf("the source was changed after that, up to revision %d; these changes are only there: next time stop its clients first, or use --fence", last)
 	}
 	return nil
+}
+
+// reportGrace says how long the holders of leases have to reach this cluster.
+func (f *Follower) reportGrace(state *admin.FollowState) {
+	switch {
+	case state.LeaseGrace != nil:
+		f.Report("Inherited leases have a grace period of %v, and then their remaining time: let their holders reach this cluster by then",
+			state.LeaseGrace.AsDuration().Round(time.Second))
+	case len(f.leases) > 0:
+		f.Report("Inherited leases have no grace period: they expire unless their holders renew them at this cluster")
+	}
 }
 
 // TakeOverWithoutSource lets the cluster accept changes although the source cannot be
@@ -71,7 +83,8 @@ func (f *Follower) TakeOverWithoutSource(ctx context.Context) error {
 	return err
 }
 
-func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.FollowState, error) {
+// prepareTakeOver returns the state from which the cluster can follow the source to its end.
+func (f *Follower) prepareTakeOver(ctx context.Context, fence *sourceFence) (*admin.FollowState, error) {
 	state, err := f.connect(ctx)
 	if err != nil {
 		return nil, err
@@ -84,8 +97,13 @@ func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.Fol
 	}
 	err = f.checkBeforeLoad(ctx, state)
 	if errors.Is(err, errSourceCompacted) || err == nil && f.revocationsNeedSnapshot(ctx) {
-		state, err = f.load(ctx)
+		return f.load(ctx)
 	}
+	return state, err
+}
+
+func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.FollowState, error) {
+	state, err := f.prepareTakeOver(ctx, fence)
 	if err != nil {
 		return nil, err
 	}
@@ -94,9 +112,10 @@ func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.Fol
 			if err := f.checkReady(ctx); err != nil {
 				return err
 			}
-			if err := fence.raise(ctx); err != nil {
-				return err
-			}
+		}
+		f.preview(ctx)
+		if err := fence.raise(ctx); err != nil {
+			return err
 		}
 		return f.awaitQuiet(ctx)
 	})
@@ -109,7 +128,7 @@ func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.Fol
 	if err := fence.check(ctx); err != nil {
 		return nil, err
 	}
-	return f.acceptWrites(ctx)
+	return f.acceptWrites(ctx, fence != nil)
 }
 
 // whileFollowing runs do while the cluster follows the source. A failure of either cancels both.
@@ -224,12 +243,12 @@ func hasUsersOrRoles(ctx context.Context, cluster clientv3.Auth) (bool, error) {
 }
 
 // acceptWrites is the point of no return. It ignores the cancellation of ctx, to learn the result.
-func (f *Follower) acceptWrites(ctx context.Context) (*admin.FollowState, error) {
+func (f *Follower) acceptWrites(ctx context.Context, fenced bool) (*admin.FollowState, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	ctx = context.WithoutCancel(ctx)
-	state, err := f.calls.TakeOver(ctx, &admin.TakeOverRequest{})
+	state, err := f.calls.TakeOver(ctx, &admin.TakeOverRequest{Fenced: fenced})
 	if err == nil || errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader) { // which proposes nothing
 		return state, err
 	}

@@ -7,6 +7,7 @@ package session
 import (
 	"cmp"
 	"context"
+	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -96,4 +97,41 @@ func TestFollow_AttachesAKeyWhoseLeaseIsRevokedAlready(t *testing.T) {
 	if r, err := here.TimeToLive(t.Context(), id, clientv3.WithAttachedKeys()); err != nil || len(r.Keys) != 1 {
 		t.Errorf("the key never expires: its lease is %+v, %v", r, err)
 	}
+}
+
+// A lease in its grace period shows more time than its TTL.
+func TestFollow_GivesLeasesOneGracePeriodOnlyBehindAFence(t *testing.T) {
+	t.Parallel()
+	first, data := startCleatd(t), "--data-dir="+t.TempDir()
+	fenced, forced, from := startCleatd(t, data), startCleatd(t), "unix://"+first.socket
+	source := faultyClient(t, nil, from)
+	idle, renewed := mustGrant(t, source), mustGrant(t, source)
+	mustDo(t, source, clientv3.OpPut("k", "v"))
+	fenced.followOnce(t, from)
+	forced.followOnce(t, from)
+	check := func(when string, m member, want map[clientv3.LeaseID]bool) {
+		t.Helper()
+		for id, grace := range want {
+			if r, err := editingClient(t, "unix://"+m.socket, func(any) {}).TimeToLive(t.Context(), id); err != nil || r.TTL > 600 != grace || r.TTL > 720 {
+				t.Errorf("%s: lease %x is %+v, %v; want a grace period: %t", when, id, r, err, grace)
+			}
+		}
+	}
+
+	forced.must(t, "follow --take-over --force")
+	if _, err := admin.NewFollowClient(faultyClient(t, nil, "unix://"+forced.socket).ActiveConnection()).TakeOver(t.Context(), &admin.TakeOverRequest{Fenced: true}); err == nil {
+		t.Error("a second take-over has succeeded")
+	}
+	check("after a forced take-over", forced, map[clientv3.LeaseID]bool{idle: false})
+
+	if out := fenced.must(t, "follow --take-over --fence --from="+from); !strings.Contains(out, "leases have a grace period of") {
+		t.Errorf("the take-over printed %s", out)
+	}
+	here := faultyClient(t, nil, "unix://"+fenced.socket)
+	_, err := here.KeepAliveOnce(t.Context(), renewed)
+	must(t, err)
+	want := map[clientv3.LeaseID]bool{idle: true, renewed: false, mustGrant(t, here): false}
+	check("after the take-over", fenced, want)
+	fenced.process.Stop()
+	check("after a restart", startCleatd(t, data), want)
 }

@@ -47,6 +47,10 @@ With --take-over it waits until no change is missing, compares the hash, lets th
 cluster accept writes, and exits. Stop the clients of the other cluster before, or use
 --fence, which is lifted again if the take-over fails. If the other cluster is lost, use
 --force instead of --from: it shows the lag, and on a terminal asks for confirmation.
+Only after --fence do leases get a grace period of 2 minutes for their holders to move.
+
+At its start and before the fence, it reports what the move changes for clients: plaintext,
+certificates and their rights, passwords, and the shortest TTL. --dry-run stops there.
 
 Examples:
   cleatctl follow --from https://10.0.0.7:2379 --cacert ca.crt --cert root.crt --key root.key
@@ -58,6 +62,7 @@ Examples:
 			&cli.BoolFlag{Name: "force", Usage: "With --take-over, accept that changes may be missing, because the other cluster is lost"},
 			&cli.BoolFlag{Name: "yes", Usage: "With --force, do not ask for confirmation"},
 			&cli.BoolFlag{Name: "fence", Usage: "With --take-over, first raise the alarm CORRUPT in the other cluster, with which it accepts no more writes"},
+			&cli.BoolFlag{Name: "dry-run", Usage: "With --take-over, only make the checks that precede the fence, and report what the move changes"},
 		},
 		Action: followCluster,
 	}
@@ -156,6 +161,10 @@ func followSource(c *cli.Context, source connect.Dialer) error {
 		return err
 	}
 	defer f.Source.Close()
+	f.Access = sourceAccess(c, source)
+	if c.Bool("dry-run") {
+		return f.CheckTakeOver(c.Context)
+	}
 	if c.Bool("take-over") {
 		ctx, stop := untilInterrupted(c.Context)
 		defer stop()
@@ -165,6 +174,18 @@ func followSource(c *cli.Context, source connect.Dialer) error {
 		defer connect.InBackground(c.Context, func(ctx context.Context) { trackMembers(ctx, bundle, f.Source) })()
 	}
 	return f.Run(c.Context)
+}
+
+// sourceAccess leaves out the certificate of a context: it is of the source's own CA, which a
+// second site is not expected to trust.
+func sourceAccess(c *cli.Context, source connect.Dialer) follow.Access {
+	access := follow.Access{Plaintext: source.Plaintext()}
+	if source.UsesTLS() && source.Context == "" {
+		source.Identity = &connect.Identity{}
+		access.Chain = source.PresentedChain
+		access.WithoutPassword = func() (*clientv3.Client, error) { return source.Connect(c) }
+	}
+	return access
 }
 
 // explainSourceUser replaces the usual hints, which are about this cluster's users. The
@@ -198,6 +219,8 @@ func sourceDialer(c *cli.Context) (connect.Dialer, error) {
 		return connect.Dialer{}, cmdline.Errorf("--force is for follow --take-over without --from, when the other cluster is lost")
 	case c.Bool("retry") && c.Bool("take-over"):
 		return connect.Dialer{}, cmdline.Errorf("--retry and --take-over cannot be combined")
+	case c.Bool("dry-run") && (!c.Bool("take-over") || c.Bool("force")):
+		return connect.Dialer{}, cmdline.Errorf("--dry-run needs --take-over, without --force")
 	case c.Bool("force"):
 		return connect.Dialer{}, nil
 	case len(from) == 0 && cmdline.SourceOf(c, "context") != cmdline.FromCommandLine:

@@ -1,0 +1,91 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package follow
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/usertext"
+)
+
+const (
+	// warningPrefix begins each line about something that the move breaks. The script
+	// replace-etcd looks for it, and for the number of the source's members.
+	warningPrefix = "Warning: "
+
+	withoutCertificates = "https://github.com/cleatd/cleat/blob/main/docs/start/migrate-from-etcd.md#clients-without-certificates"
+)
+
+func (f *Follower) warn(format string, args ...any) { f.Report(warningPrefix+format, args...) }
+
+// preview reports what a move to this cluster would change for the source's clients, as far as
+// the source shows it. It refuses nothing, because the operator may intend each change.
+func (f *Follower) preview(ctx context.Context) {
+	if err := f.compareClients(ctx); err != nil && ctx.Err() == nil {
+		f.warn("what the move changes for clients was not checked in full: %s", usertext.Line(status.Convert(err).Message()))
+	}
+}
+
+func (f *Follower) compareClients(ctx context.Context) error {
+	members, err := f.source.MemberList(ctx)
+	if err != nil {
+		return err
+	}
+	f.Report("Members of the source: %d", len(members.Members))
+	plaintext := f.Access.Plaintext
+	for _, m := range members.Members {
+		for _, url := range m.ClientURLs {
+			if plaintext == "" && strings.HasPrefix(url, "http://") {
+				plaintext = url
+			}
+		}
+	}
+	if plaintext != "" {
+		f.warn("the source serves plaintext, as at %.128q, and a member does not: such clients need a certificate or an agent; see %s", plaintext, withoutCertificates)
+	}
+	state, err := f.calls.State(ctx, &admin.FollowStateRequest{Inventory: true})
+	if err != nil {
+		return err
+	}
+	f.reportInventory(state.Inventory)
+	return f.compareLogins(ctx, state.Inventory)
+}
+
+// reportInventory says nothing for a member of an earlier version, which sends none.
+func (f *Follower) reportInventory(found *admin.FollowInventory) {
+	if found.GetAuthEnabled() && found.PasswordUsers > 0 {
+		f.Report("Users with a password: %d, such as %q; the passwords stay valid, but their clients log in again, and need a certificate or an agent as well",
+			found.PasswordUsers, found.FirstPasswordUsers)
+	}
+	if ttl := found.GetShortestTtl(); ttl > 0 {
+		f.Report("The shortest TTL of a lease is %v; a take-over with --fence adds a grace period of %v, and any other adds none",
+			time.Duration(ttl)*time.Second, found.GracePeriod.AsDuration())
+	}
+}
+
+// CheckTakeOver makes the checks that precede the fence of a take-over, and reports what the
+// move would change. The source stays as it is, and this cluster goes on following.
+func (f *Follower) CheckTakeOver(ctx context.Context) error {
+	state, err := f.prepareTakeOver(ctx, nil)
+	if err == nil {
+		err = f.whileFollowing(ctx, state, func(ctx context.Context) error {
+			if err := f.checkReady(ctx); err != nil {
+				return err
+			}
+			f.preview(ctx)
+			return ctx.Err()
+		})
+	}
+	if err != nil {
+		f.recordDivergence(ctx, err)
+		return fmt.Errorf("a take-over would fail: %w", err)
+	}
+	f.Report("This cluster is ready to take over")
+	return nil
+}
