@@ -45,7 +45,7 @@ var table = []struct {
 		{"client-cert-file client-key-file auto-tls peer-cert-file peer-key-file peer-client-cert-file peer-client-key-file peer-auto-tls",
 			"remove it: the cluster CA issues and renews the certificates of members"},
 		{"peer-trusted-ca-file", "remove it: members trust the cluster CA, which your own CA can sign (`cleatctl ca --help`)"},
-		{"client-cert-auth", "remove it: every client needs a certificate, of the cluster CA or of one in `trusted-ca-file`"},
+		{"client-cert-auth", "remove it: every client needs a certificate, whose name is its user, but if etcd ran without this flag, set `trusted-ca-users = [\"{}\"]`, so that the password decides"},
 		{"client-cert-allowed-hostname", "set `trusted-ca-users`, which limits common names and URI names"},
 		{"peer-client-cert-auth peer-cert-allowed-cn peer-cert-allowed-hostname peer-skip-client-san-verification", "remove it: only member certificates of the cluster CA are accepted as members"},
 		{"peer-crl-file", "shut a member out with `cleatctl member remove`"},
