@@ -57,6 +57,7 @@ contents:
 
   - { src: usr/share/cleat/grafana/cleat.json, dst: /usr/share/cleat/grafana/cleat.json }
   - { src: usr/share/cleat/prometheus/cleat.rules.yml, dst: /usr/share/cleat/prometheus/cleat.rules.yml }
+  - { src: usr/share/cleat/replace-etcd, dst: /usr/share/cleat/replace-etcd, file_info: { mode: 0755 } }
 
   - { src: usr/share/doc/cleat/copyright, dst: /usr/share/doc/cleat/copyright, packager: deb }
   - { src: usr/share/doc/cleat/changelog.gz, dst: /usr/share/doc/cleat/changelog.gz, packager: deb }

@@ -60,6 +60,7 @@ for arch in "$@"; do
 	place packaging/systemd/cleat.tmpfiles usr/lib/tmpfiles.d/cleat.conf
 	place packaging/grafana/cleat.json usr/share/cleat/grafana/cleat.json
 	place packaging/prometheus/cleat.rules.yml usr/share/cleat/prometheus/cleat.rules.yml
+	install packaging/replace-etcd.sh "$root/usr/share/cleat/replace-etcd"
 	mkdir -p "$root/usr/share/doc/cleat"
 	sh packaging/docs.sh "$root/usr/share/doc/cleat"
 	# Packages have the changelog under the name that Debian prescribes.

@@ -34,6 +34,7 @@ var expectedFiles = map[string]string{
 	"/usr/lib/tmpfiles.d/cleat.conf":                     "-rw-r--r--",
 	"/usr/share/cleat/grafana/cleat.json":                "-rw-r--r--",
 	"/usr/share/cleat/prometheus/cleat.rules.yml":        "-rw-r--r--",
+	"/usr/share/cleat/replace-etcd":                      "-rwxr-xr-x",
 	"/usr/share/bash-completion/completions/cleatctl":    "-rw-r--r--",
 	"/usr/share/bash-completion/completions/cleatd":      "-rw-r--r--",
 	"/usr/share/fish/vendor_completions.d/cleatctl.fish": "-rw-r--r--",

@@ -1,0 +1,284 @@
+#!/bin/sh
+# SPDX-License-Identifier: Apache-2.0
+#
+# Runs the steps of a migration in which writes fail; see docs/start/migrate-from-etcd.md.
+#
+# The script runs on one member, and sends itself to a shell on each machine for the steps
+# there. It stops etcd on all machines before it moves the first port: a fenced etcd still
+# serves reads and confirms renewals, so no client may reach both clusters.
+set -u
+
+usage() {
+	cat <<'END'
+Usage: replace-etcd [OPTIONS] (--unit NAME | --manifest FILE) MACHINE... -- FLAGS
+
+Checks every machine, takes over from etcd behind a fence, stops etcd everywhere, and moves
+cleatd to etcd's client port. Run it as root on a member, while cleatctl follow runs.
+
+  MACHINE            a destination for ssh that logs in as root, or localhost for this one;
+                     MACHINE=HOST:PORT sets its new listen-client (default: :2379)
+  FLAGS              those of the running cleatctl follow
+  --unit NAME        etcd is this systemd unit, which is disabled and stopped
+  --manifest FILE    etcd is this static pod, whose manifest moves one directory up
+  --check            stop after the checks, which only reload cleatd's present settings
+  --accept-warnings  go on although the checks print warnings
+  --resume           after a take-over, only stop etcd and move the ports; leave out a
+                     machine only if its etcd cannot run
+
+SSH replaces the command "ssh -o BatchMode=yes -o ConnectTimeout=10".
+END
+}
+
+fail() {
+	echo "replace-etcd: $*" >&2
+	exit 1
+}
+
+misused() {
+	echo "replace-etcd: $*; see replace-etcd --help" >&2
+	exit 2
+}
+
+# The functions up to machine_step run on each machine.
+
+# holders prints the name and the ID of each process that listens on the new client port.
+holders() {
+	ss -Hltnp "sport = :${address##*:}" | sed 's/.*users:(("\([^"]*\)",pid=\([0-9]*\),.*/\1 \2/' | sort -u
+}
+
+# etcd_id prints the ID of the port's only holder, if that is an etcd.
+etcd_id() {
+	holders | tr '\n' ' ' | sed -n 's/^etcd \([0-9]*\) $/\1/p'
+}
+
+has_moved() {
+	holders | grep -q '^cleatd '
+}
+
+new_settings() {
+	sed "s|^[[:space:]]*listen-client[[:space:]]*=.*|listen-client = \"$address\"|" "$config"
+}
+
+# step_check prints the ID of the member and that of its cluster.
+step_check() {
+	for program in ss systemctl "cleatctl" "cleatd"; do
+		command -v "$program" >/dev/null || fail "$program is not installed"
+	done
+	if [ ! -w "$config" ] || [ ! -w "${config%/*}" ]; then
+		fail "cannot change $config: log in as root"
+	fi
+	[ "$(grep -c '^[[:space:]]*listen-client[[:space:]]*=' "$config")" = 1 ] || fail "$config must set listen-client in one line"
+	! systemctl -q is-active cleatd-net.socket || fail "cleatd-net.socket overrides listen-client: disable it"
+	next=$(mktemp) || exit 1
+	trap 'rm -f "$next"' EXIT
+	new_settings >"$next" || exit 1
+	why=$(cleatd check --config "$next" 2>&1) || fail "cleatd would refuse the new settings: $why"
+	why=$(systemctl reload cleatd 2>&1) || fail "cleatd cannot reload its present settings: $why"
+	if [ "$kind" = unit ]; then
+		systemctl -q is-active "$etcd" || fail "the unit $etcd is not active"
+	else
+		[ -f "$etcd" ] || fail "there is no manifest $etcd"
+		if [ -e "$kept" ] || [ ! -w "${kept%/*}" ] || [ ! -w "${etcd%/*}" ]; then
+			fail "cannot move $etcd to $kept"
+		fi
+	fi
+	[ -n "$(etcd_id)" ] || fail "port ${address##*:} must be held by one etcd, and is held by: $(holders | grep . || echo nobody)"
+	status=$(own_status) || fail "cleatctl status reports a fault:
+$status"
+	echo "$status" | grep -q '^follows ' || fail "this member follows no other cluster"
+	echo "$status" | sed -n 's/^member .*, ID \([0-9a-f]*\), cluster \([0-9a-f]*\)$/\1 \2/p'
+}
+
+# step_stop first keeps etcd from being restarted.
+step_stop() {
+	if [ "$kind" = unit ]; then
+		systemctl -q disable "$etcd" || fail "cannot disable the unit $etcd"
+		systemctl stop --no-block "$etcd" || fail "cannot stop the unit $etcd"
+	elif [ -e "$etcd" ] || [ ! -e "$kept" ]; then
+		mv "$etcd" "$kept" || fail "cannot move the manifest $etcd"
+	fi
+	release_port
+}
+
+# release_port kills etcd by its process ID. That loses nothing, and saves the seconds for
+# which etcd would wait for open watches. The kubelet may restart it once more.
+release_port() {
+	tries=0
+	until [ -z "$(holders)" ] || has_moved; do
+		[ $tries -lt 150 ] || fail "port ${address##*:} is still held by: $(holders)"
+		id=$(etcd_id)
+		[ -z "$id" ] || kill -KILL "$id" 2>/dev/null
+		tries=$((tries + 1))
+		sleep 0.2
+	done
+}
+
+# step_move restores the previous settings after a failed reload, so that cleatd can restart.
+step_move() {
+	release_port
+	cp -p "$config" "$config.before" && cp -p "$config" "$config.next" && new_settings >"$config.next" &&
+		mv "$config.next" "$config" || exit 1
+	if ! systemctl reload cleatd >&2; then
+		mv "$config.before" "$config"
+		fail "cleatd has not reloaded, and $config is as before; see journalctl -u cleatd"
+	fi
+	rm "$config.before"
+	has_moved || fail "cleatd does not listen on $address: a flag or a variable overrides listen-client"
+}
+
+machine_step() {
+	step=$1 kind=$2 etcd=$3 address=$4
+	config=$(readlink -f "${CLEATD_CONFIG:-/etc/cleat/cleatd.toml}")
+	kept=$(dirname "$(dirname "$etcd")")/${etcd##*/}.before-cleat
+	case $step in
+	check) step_check ;;
+	stop) step_stop ;;
+	move) step_move ;;
+	esac
+}
+
+# own_status asks the member on this machine, whatever the environment selects.
+own_status() {
+	cleatctl --socket "${CLEATCTL_SOCKET:-/run/cleat/cleat.sock}" status -w simple 2>&1
+}
+
+# The remaining functions run where the script was started.
+
+# on runs a step on a machine. Its arguments need no quotes; see check_word.
+on() {
+	host=${1%%=*} address=:2379
+	[ "$host" = "$1" ] || address=${1#*=}
+	command="sh -s -- --step $2 $kind '$etcd' '$address'"
+	if [ "$host" = localhost ]; then
+		sh -c "$command" <"$0"
+	else
+		${SSH:-ssh -o BatchMode=yes -o ConnectTimeout=10} "$host" "$command" <"$0"
+	fi || fail "the step \"$2\" has failed on $host"
+}
+
+check_word() {
+	case $1 in
+	'' | -* | *[!]A-Za-z0-9_.:@/=[-]*) misused "\"$1\" is no unit, file or machine" ;;
+	esac
+}
+
+count() {
+	grep -c . || true
+}
+
+check_all() {
+	ids=
+	for machine in $machines; do
+		ids="$ids$(on "$machine" check)
+" || exit 1
+	done
+	status=$(own_status) || fail "cleatctl status reports a fault:
+$status"
+	cluster=$(echo "$status" | sed -n 's/^member .*, cluster \([0-9a-f]*\)$/\1/p')
+	named=$(echo "$machines" | tr ' ' '\n' | count)
+	[ "$(echo "$ids" | sort -u | grep " $cluster\$" | count)" = "$named" ] ||
+		fail "the machines are not $named different members of cluster $cluster"
+	members=$(cleatctl --socket "${CLEATCTL_SOCKET:-/run/cleat/cleat.sock}" member list -w simple) || exit 1
+	[ "$(echo "$members" | count)" = "$named" ] || fail "name the machine of each member:
+$members"
+	! echo "$members" | grep -q 'true$' || fail "a member is still a learner:
+$members"
+	report=$(cleatctl follow --take-over --dry-run "$@") || exit 1
+	echo "$report"
+	echo "$report" | grep -qx "Members of the source: $named" ||
+		fail "etcd does not have $named members, and one that is left running would serve stale data"
+	warnings=$(printf '%s\n' "$report" "$status" | grep -e '^Warning: ' -e '^  warning ')
+	echo "$status" | grep '^  warning ' # those of the report are printed already
+	[ -z "$warnings" ] || [ -n "$accept" ] || fail "fix the causes of these warnings, or add --accept-warnings"
+}
+
+# has_taken_over also refuses an empty cluster, which has never followed.
+has_taken_over() {
+	status=$(own_status)
+	echo "$status" | grep -q '^revision ' && ! echo "$status" | grep -q -e '^follows ' -e '^revision  *1,'
+}
+
+# report_state tells the operator where a failure or a signal has left the migration.
+report_state() {
+	[ "$phase" != take-over ] || ! has_taken_over || phase=switch
+	case $phase in
+	check)
+		echo "This run has not fenced or stopped etcd, and has moved no port."
+		! has_taken_over || echo "If an earlier run has taken over, run this command again with --resume."
+		;;
+	take-over)
+		echo "etcd still runs on all machines, and no port has moved. The message of cleatctl follow says"
+		echo "whether etcd is still fenced. Fix the cause, and run this command again."
+		;;
+	switch)
+		echo "cleat has taken over, and etcd is fenced. Do not disarm its alarm."
+		echo "etcd is stopped on:${stopped:- no machine}"
+		echo "cleatd has the port on:${moved:- no machine}"
+		echo "Writes fail on the other machines. Fix the cause, and run this command again with --resume."
+		;;
+	esac >&2
+}
+
+switch_all() {
+	for machine in $machines; do
+		on "$machine" stop
+		stopped="$stopped $host"
+		echo "$host: etcd is stopped"
+	done
+	for machine in $machines; do
+		on "$machine" move
+		moved="$moved $host"
+		echo "$host: cleatd listens on $address"
+	done
+}
+
+main() {
+	kind='' etcd='' machines='' only_check='' accept='' resume='' stopped='' moved=''
+	while [ $# -gt 0 ] && [ "$1" != -- ]; do
+		case $1 in
+		--unit | --manifest)
+			[ -z "$kind" ] || misused "give only one of --unit and --manifest"
+			kind=${1#--} etcd=${2-}
+			check_word "$etcd"
+			shift
+			;;
+		--check) only_check=1 ;;
+		--accept-warnings) accept=1 ;;
+		--resume) resume=1 ;;
+		--help | -h) usage && exit ;;
+		-*) misused "unknown option $1" ;;
+		*) check_word "$1" && machines="$machines $1" ;;
+		esac
+		shift
+	done
+	[ -n "$kind" ] || misused "--unit or --manifest is missing"
+	[ -n "$machines" ] || misused "no machine is named"
+	[ $# -gt 1 ] || misused "the flags of cleatctl follow are missing after --"
+	[ -z "$resume" ] || [ -z "$only_check" ] || misused "--check and --resume cannot be combined"
+	shift
+	set -f # an IPv6 address is no pattern
+	phase=
+	trap report_state EXIT
+	trap 'exit 1' INT TERM HUP
+	if [ -n "$resume" ]; then
+		has_taken_over || fail "this member's cluster has not taken over, so there is nothing to resume"
+	else
+		phase=check
+		check_all "$@"
+		[ -z "$only_check" ] || exit 0
+	fi
+	trap '' HUP PIPE # a lost terminal must not leave the cluster without writes
+	phase=take-over
+	[ -n "$resume" ] || cleatctl follow --take-over --fence "$@" || exit 1
+	phase=switch
+	switch_all
+	phase=
+	echo "cleat has replaced etcd on all machines."
+}
+
+if [ "${1-}" = --step ]; then
+	shift
+	machine_step "$@" </dev/null # standard input is this script
+	exit
+fi
+main "$@"

@@ -1,0 +1,216 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package session
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+// In these tests a machine is a directory. The stand-in for ssh runs the command there, and
+// the one for systemctl only reloads the member and records its calls. A file named
+// "unreachable" makes the first fail, and one named "stuck" the second, once etcd is stopped.
+const (
+	fakeSSH = `#!/bin/sh
+cd "$MACHINES/$1" && [ ! -e unreachable ] || exit 255
+CLEATD_CONFIG=$PWD/cleatd.toml CLEATCTL_SOCKET=$PWD/cleat.sock exec sh -c "$2"
+`
+	fakeSystemctl = `#!/bin/sh
+case $* in
+"reload cleatd") [ ! -e stuck ] || [ ! -e calls ] && exec cleatd reload --config "$CLEATD_CONFIG" ;;
+"-q is-active "*) [ "$3" = etcd ] ;;
+*) echo "$*" >>calls ;;
+esac
+`
+)
+
+// etcdMachine runs a member of etcd and one of cleat.
+type etcdMachine struct {
+	member
+	name, dir string
+	address   string // of etcd's clients
+	etcd      *testprocess.Process
+}
+
+// migration is at the step before the take-over: cleat follows etcd on the same machines.
+type migration struct {
+	outsidePKI
+	root     string
+	machines []etcdMachine
+	flags    []string // of cleatctl follow
+}
+
+func startMigration(t *testing.T, names ...string) *migration {
+	g := &migration{outsidePKI: newOutsidePKI(t), root: testprocess.TempDir(t)}
+	for name, target := range map[string]string{"etcd": etcd, "cleatd": cleatd, "cleatctl": cleatctl} {
+		must(t, os.Symlink(program(t, target), filepath.Join(g.root, name)))
+	}
+	for name, text := range map[string]string{"ssh": fakeSSH, "systemctl": fakeSystemctl} {
+		must(t, os.WriteFile(filepath.Join(g.root, name), []byte(text), 0o700))
+	}
+	var etcdPeers, peers []string
+	for _, name := range names {
+		etcdPeers, peers = append(etcdPeers, name+"=http://"+freeAddress(t)), append(peers, freeAddress(t))
+	}
+	for i, name := range names {
+		g.machines = append(g.machines, g.startMachine(t, name, peers[i], etcdPeers[i], etcdPeers))
+	}
+	one := g.machines[0]
+	for _, m := range g.machines[1:] {
+		join, address := one.invite(t, "")
+		m.must(t, join+" "+address)
+	}
+	for _, m := range g.machines {
+		testca.Write(t, m.dir+"/cleatd.toml", fmt.Appendf(m.settings(t), "join = [\"%s\"]\n", strings.Join(peers, `", "`)))
+	}
+	g.flags = append(g.outsidePKI.flags(t, g.Client(t, "operator")), "--from=https://"+one.address)
+	return g
+}
+
+func (g *migration) startMachine(t *testing.T, name, peer, etcdPeer string, etcdPeers []string) etcdMachine {
+	m := etcdMachine{name: name, dir: filepath.Join(g.root, name), address: freeAddress(t)}
+	must(t, os.MkdirAll(m.dir+"/manifests", 0o700))
+	testca.Write(t, m.dir+"/manifests/etcd.yaml", nil)
+	_, url, _ := strings.Cut(etcdPeer, "=")
+	m.etcd = testprocess.Start(t, exec.Command(g.root+"/etcd", "--name="+name, "--data-dir="+m.dir+"/etcd", "--log-level=panic",
+		"--listen-peer-urls="+url, "--initial-advertise-peer-urls="+url, "--initial-cluster="+strings.Join(etcdPeers, ","),
+		"--listen-client-urls=https://"+m.address, "--advertise-client-urls=https://"+m.address,
+		"--cert-file="+g.server, "--key-file="+g.server, "--trusted-ca-file="+g.bundle, "--client-cert-auth"))
+	m.socket = m.dir + "/cleat.sock"
+	config := testca.Write(t, m.dir+"/cleatd.toml", fmt.Appendf(nil, `name = %q
+data-dir = %q
+socket = %q
+advertise = "127.0.0.1"
+listen-client = %q
+listen-peer = %q
+listen-ca = "127.0.0.1:0"
+trusted-ca-file = [%q]
+cert-file = %q
+`, name, m.dir+"/cleat", m.socket, freeAddress(t), peer, g.bundle, g.server))
+	m.process = testprocess.Start(t, exec.Command(program(t, cleatd), "--config", config))
+	m.process.Await(t, `msg="?ready`, 1)
+	return m
+}
+
+func (m etcdMachine) settings(t *testing.T) []byte {
+	t.Helper()
+	text, err := os.ReadFile(m.dir + "/cleatd.toml")
+	must(t, err)
+	return text
+}
+
+// follow writes to etcd, and follows it until the cluster is healthy.
+func (g *migration) follow(t *testing.T) {
+	one := g.machines[0]
+	mustDo(t, g.connect(t, one), clientv3.OpPut("before", "v"))
+	testprocess.Start(t, exec.Command(program(t, cleatctl), append([]string{"--socket=" + one.socket, "follow"}, g.flags...)...)).Await(t, "Following", 1)
+	for _, m := range g.machines {
+		mustRun(t, cleatd, "reload", "--config", m.dir+"/cleatd.toml")
+	}
+	for _, m := range g.machines {
+		m.awaitOutput(t, "status", "with a lag of at most")
+		m.awaitOutput(t, "status", "No problems found")
+	}
+}
+
+// connect returns a client at etcd's address.
+func (g *migration) connect(t *testing.T, m etcdMachine) *clientv3.Client {
+	return connectTLS(t, g.tls(g.Client(t, "app")), member{client: m.address})
+}
+
+// replace runs the script on the first machine, and requires its result and parts of its output.
+func (g *migration) replace(t *testing.T, options string, machines []etcdMachine, succeeds bool, want ...string) {
+	t.Helper()
+	args := strings.Fields(options)
+	for _, m := range machines {
+		args = append(args, m.name+"="+m.address)
+	}
+	script := exec.CommandContext(t.Context(), "sh", slices.Concat([]string{"../../packaging/replace-etcd.sh"}, args, []string{"--"}, g.flags)...)
+	script.Env = append(os.Environ(), "PATH="+g.root+":"+os.Getenv("PATH"), "SSH="+g.root+"/ssh", "MACHINES="+g.root, "CLEATCTL_SOCKET="+g.machines[0].socket)
+	out, err := script.CombinedOutput()
+	if (err == nil) != succeeds || slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(string(out), text) }) {
+		t.Fatalf("replace-etcd %s: %v, want %q in\n%s", args, err, want, out)
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestReplaceEtcd_ChecksSwitchesAndResumes(t *testing.T) {
+	t.Parallel()
+	g := startMigration(t, "one", "two", "three")
+	all, one, three := g.machines, g.machines[0], g.machines[2]
+	const unchanged = "has not fenced or stopped etcd"
+	g.replace(t, "--unit etcd --resume", all, false, "nothing to resume")
+	g.follow(t)
+	app := g.connect(t, one)
+	held := mustGrant(t, app)
+
+	g.replace(t, "--unit etcd --resume", all, false, "nothing to resume")
+	g.replace(t, "--unit other", all, false, "the unit other is not active", unchanged)
+	g.replace(t, "--unit etcd", all[:2], false, "name the machine of each member", unchanged)
+	g.replace(t, "--unit etcd", []etcdMachine{one, three, three}, false, "not 3 different members", unchanged)
+	testca.Write(t, three.dir+"/unreachable", nil)
+	g.replace(t, "--unit etcd", all, false, "has failed on three", unchanged)
+	must(t, os.Remove(three.dir+"/unreachable"))
+	g.replace(t, "--unit etcd --check", all, true, "ready to take over", unchanged)
+	revision := mustDo(t, app, clientv3.OpPut("lock", "v", clientv3.WithLease(held))) // etcd is not fenced
+
+	testca.Write(t, all[1].dir+"/stuck", nil)
+	before := all[1].settings(t)
+	g.replace(t, "--unit etcd", all, false, "grace period of", "etcd is stopped on: one two three\n", "cleatd has the port on: one\n", "--resume")
+	if after := all[1].settings(t); !slices.Equal(before, after) {
+		t.Errorf("after a failed reload the settings are\n%s", after)
+	}
+	must(t, os.Remove(all[1].dir+"/stuck"))
+	g.replace(t, "--unit etcd", all, false, "If an earlier run has taken over")
+	g.replace(t, "--unit etcd --resume", all, true, "has replaced etcd")
+
+	for _, m := range all {
+		m.etcd.Wait()
+		if calls, _ := os.ReadFile(m.dir + "/calls"); !strings.HasPrefix(string(calls), "-q disable etcd\nstop --no-block etcd\n") {
+			t.Errorf("systemctl was called on %s with %q", m.name, calls)
+		}
+		if revision++; mustDo(t, g.connect(t, m), clientv3.OpPut("after", m.name)) != revision {
+			t.Errorf("a put on %s has not made revision %d", m.name, revision)
+		}
+	}
+	testprocess.Eventually(t, "the old client renews its lease", func() error {
+		_, err := app.KeepAliveOnce(t.Context(), held)
+		return err
+	})
+}
+
+func TestReplaceEtcd_MovesAManifestOnlyOnceWarningsAreAccepted(t *testing.T) {
+	t.Parallel()
+	g := startMigration(t, "one")
+	g.follow(t)
+	one := g.machines[0]
+	manifest := one.dir + "/manifests/etcd.yaml"
+	testca.Write(t, one.dir+"/cleatd.toml", append(one.settings(t), `trusted-ca-users = ["app"]`...))
+	g.replace(t, "--manifest "+manifest, g.machines, false, "Warning: the source admits a certificate", "--accept-warnings", "has not fenced")
+	g.replace(t, "--accept-warnings --manifest "+manifest, g.machines, true, "has replaced etcd")
+	one.etcd.Wait()
+	_, moved := os.Stat(manifest)
+	if _, kept := os.Stat(one.dir + "/etcd.yaml.before-cleat"); !errors.Is(moved, os.ErrNotExist) || kept != nil {
+		t.Errorf("the manifest: %v; its copy: %v", moved, kept)
+	}
+	mustDo(t, g.connect(t, one), clientv3.OpPut("after", "v"))
+}
