@@ -194,21 +194,20 @@ func TestFollow_CopiesALeaseThatExpiresBehindTheFence(t *testing.T) {
 	first, second := startCleatd(t), startCleatd(t)
 	from := "unix://" + first.socket
 	second.followOnce(t, from)
-	first.must(t, "put k v --lease "+strings.Fields(first.must(t, "lease grant 600"))[1])
+	granting, here := faultyClient(t, nil, from), faultyClient(t, nil, "unix://"+second.socket)
+	id := mustGrant(t, granting)
+	mustDo(t, granting, clientv3.OpPut("k", "v", clientv3.WithLease(id)))
 	source := editingClient(t, from, func(reply any) {
 		if r, ok := reply.(*pb.LeaseTimeToLiveResponse); ok {
 			r.TTL = -3 // as etcd reports it
 		}
 	})
-	if err := newFollower(t, source, faultyClient(t, nil, "unix://"+second.socket)).TakeOver(t.Context(), true); err != nil {
+	if err := newFollower(t, source, here).TakeOver(t.Context(), true); err != nil {
 		t.Fatal(err)
 	}
-	testprocess.Eventually(t, "the key expires", func() error {
-		if got := second.must(t, "get k"); got != "" {
-			return errors.New(got)
-		}
-		return nil
-	})
+	if r, err := here.TimeToLive(t.Context(), id, clientv3.WithAttachedKeys()); err != nil || len(r.Keys) != 1 || r.TTL > 121 {
+		t.Errorf("the key does not expire a second after the grace period: its lease is %+v, %v", r, err)
+	}
 }
 
 // etcd 3.4 omits the deletes of the compact revision from a watch. Here it compacts between

@@ -139,7 +139,8 @@ func (g *migration) replace(t *testing.T, options string, machines []etcdMachine
 		args = append(args, m.name+"="+m.address)
 	}
 	script := exec.CommandContext(t.Context(), "sh", slices.Concat([]string{"../../packaging/replace-etcd.sh"}, args, []string{"--"}, g.flags)...)
-	script.Env = append(os.Environ(), "PATH="+g.root+":"+os.Getenv("PATH"), "SSH="+g.root+"/ssh", "MACHINES="+g.root, "CLEATCTL_SOCKET="+g.machines[0].socket)
+	script.Env = append(os.Environ(), "PATH="+g.root+":"+os.Getenv("PATH"), "SSH="+g.root+"/ssh", "MACHINES="+g.root,
+		"CLEATCTL_SOCKET="+g.machines[0].socket, "CLEATD_CONFIG="+g.machines[0].dir+"/cleatd.toml")
 	out, err := script.CombinedOutput()
 	if (err == nil) != succeeds || slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(string(out), text) }) {
 		t.Fatalf("replace-etcd %s: %v, want %q in\n%s", args, err, want, out)
@@ -200,7 +201,7 @@ func TestReplaceEtcd_ChecksSwitchesAndResumes(t *testing.T) {
 
 func TestReplaceEtcd_MovesAManifestOnlyOnceWarningsAreAccepted(t *testing.T) {
 	t.Parallel()
-	g := startMigration(t, "one")
+	g := startMigration(t, "localhost") // which needs no ssh
 	g.follow(t)
 	one := g.machines[0]
 	manifest := one.dir + "/manifests/etcd.yaml"
