@@ -66,6 +66,7 @@ func (m *member) notices() []*admin.Notice {
 		m.loadingNotices(),
 		m.wipeNotices(),
 		m.clientNotices(),
+		m.agentOnlyNotices(),
 	)
 }
 
@@ -88,6 +89,7 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 	m.adminServer.Register(r)
 	f := &adminserver.Follower{
 		Machine: m.machine, Authority: m.pki, Propose: m.view.Node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve,
+		TrustedCAUsers: func() []string { return m.config().TrustedCAUsers },
 	}
 	f.Register(r)
 	m.backups.Register(r)
