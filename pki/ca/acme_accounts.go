@@ -3,8 +3,10 @@
 package ca
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
@@ -15,7 +17,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
-// The id of an account is the thumbprint of its key, so that two members cannot
+// The id of an account is the thumbprint of its first key, so that two members cannot
 // create two accounts for one key.
 //
 //	pki/acme_accounts:  <thumbprint>  ->  accountRecord, in JSON
@@ -53,6 +55,13 @@ func (r accountRecord) op(id string, old []byte) pki.Op {
 	return op
 }
 
+// keyID returns the thumbprint of the current key of the account with this id.
+func (r accountRecord) keyID(id string) string { return cmp.Or(r.Key.KeyID, id) }
+
+func (r accountRecord) account(id string) *acme.Account {
+	return &acme.Account{ID: id, Key: r.Key, Contact: r.Contact, Status: r.Status, ProvisionerName: r.Provisioner}
+}
+
 // CreateAccount creates the account of a key.
 func (t *acmeDatabase) CreateAccount(ctx context.Context, acc *acme.Account) error {
 	if len(acc.Contact) > maxContacts {
@@ -71,7 +80,7 @@ func (t *acmeDatabase) CreateAccount(ctx context.Context, acc *acme.Account) err
 	}
 	done, err := t.ledger.Commit(ctx, []pki.Op{record.op(acc.ID, nil)})
 	if err == nil && !done {
-		err = malformed("another request has just registered the key; try again")
+		err = malformed("another request has just registered the key, or its account has replaced it; try again, or use another key")
 	}
 	return err
 }
@@ -129,12 +138,19 @@ func (t *acmeDatabase) GetAccount(ctx context.Context, id string) (*acme.Account
 	if err != nil {
 		return nil, err
 	}
-	return &acme.Account{ID: id, Key: r.Key, Contact: r.Contact, Status: r.Status, ProvisionerName: r.Provisioner}, nil
+	return r.account(id), nil
 }
 
-// GetAccountByKeyID is GetAccount: the key id is the thumbprint, too.
+// GetAccountByKeyID returns the account whose current key has the thumbprint, or acme.ErrNotFound.
 func (t *acmeDatabase) GetAccountByKeyID(ctx context.Context, thumbprint string) (*acme.Account, error) {
-	return t.GetAccount(ctx, thumbprint)
+	r, _, err := t.readAccount(ctx, thumbprint)
+	if errors.Is(err, acme.ErrNotFound) || err == nil && r.keyID(thumbprint) != thumbprint {
+		return t.findChangedKey(ctx, thumbprint)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return r.account(thumbprint), nil
 }
 
 // UpdateAccount saves the contacts and the status.

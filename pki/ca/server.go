@@ -104,7 +104,7 @@ func (s *Server) routes(more map[string]http.Handler) http.Handler {
 	r.Route("/1.0", s.routeStep)
 	r.Route("/acme", func(r chi.Router) {
 		r.Use(s.requireNames, s.requireSignature, s.acmeContext)
-		routeACME(r)
+		s.routeACME(r)
 	})
 	for path, handler := range more {
 		r.Mount(path, handler)
