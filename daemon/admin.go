@@ -45,7 +45,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
 			s.Trust, s.Notices = m.port.Digest(), m.notices()
 			m.repairs.CompleteStatus(s)
-			m.port.CompleteStatus(s, m.listeners.ClientURLs())
+			m.port.CompleteStatus(s, m.listeners.ClientURLs(), m.hasOwnClients)
 			if lag, known := m.machine.FollowLag(time.Now()); known {
 				s.Database.SourceLag = durationpb.New(lag)
 			}

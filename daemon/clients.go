@@ -3,9 +3,13 @@
 package daemon
 
 import (
+	"slices"
+	"time"
+
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/clienttls"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/pki"
 )
 
 // monitorClients starts to report the certificates and handshakes of the server's clients. It
@@ -27,4 +31,10 @@ func (m *member) clientNotices() []*admin.Notice {
 		return monitor.Notices()
 	}
 	return nil
+}
+
+// hasOwnClients reports whether the audit log has a valid client certificate of the cluster CA.
+func (m *member) hasOwnClients() bool {
+	all, _ := m.pki.Issuances() // without them, status gives a warning that it might have omitted
+	return slices.ContainsFunc(all, func(i pki.Issuance) bool { return i.Profile == pki.Client && time.Now().Before(i.NotAfter) })
 }

@@ -94,7 +94,7 @@ func (i *issuer) sign(ctx context.Context, csr *x509.CertificateRequest, p Profi
 	if i.locked != nil {
 		return nil, i.locked
 	}
-	if err := i.checkExpiry(p); err != nil {
+	if err := i.checkExpiry(); err != nil {
 		return nil, err
 	}
 	if p == Peer {

@@ -18,12 +18,11 @@ import (
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
-// No certificate outlives its CA. A lifetime that would is shortened, and the certificate
-// then records the requested TTL. Renewals ask for that TTL again, so that the holder has
-// its full lifetime back once the CA is replaced, and never more than it was granted.
-//
-// Holders renew after at least half of a lifetime, so each renewal at least halves the time
-// until the CA expires. That makes at most 25 renewals in the CA's last year.
+// No certificate outlives the intermediate that signs it. A lifetime that would is shortened,
+// and the certificate then records the requested TTL. Renewals ask for that TTL again, so that
+// the holder has its full lifetime back once the CA is replaced, and never more than it was
+// granted. The certificates above the intermediate set no limit: a company may renew them with
+// the same keys, and the cluster does not learn of that.
 
 // signingService signs for smallstep's authority. Every leaf certificate passes through it,
 // whichever API requested it.
@@ -40,8 +39,12 @@ func newSigningService(ca func() *issuer) signingService {
 
 // CreateCertificate signs the template, whose validity the caller has set.
 func (s signingService) CreateCertificate(r *casapi.CreateCertificateRequest) (*casapi.CreateCertificateResponse, error) {
+	return s.sign(r, false)
+}
+
+func (s signingService) sign(r *casapi.CreateCertificateRequest, renewal bool) (*casapi.CreateCertificateResponse, error) {
 	i := s.ca() // read once, so that the CA that limits the lifetime is the one that signs
-	if err := i.limitLifetime(r.Template); err != nil {
+	if err := i.limitLifetime(r.Template, renewal); err != nil {
 		return nil, err
 	}
 	return (&softcas.SoftCAS{CertificateSigner: i.chainAndSigner}).CreateCertificate(r)
@@ -49,9 +52,9 @@ func (s signingService) CreateCertificate(r *casapi.CreateCertificateRequest) (*
 
 // RenewCertificate signs the template, which has the extensions of the old certificate.
 func (s signingService) RenewCertificate(r *casapi.RenewCertificateRequest) (*casapi.RenewCertificateResponse, error) {
-	now, ttl := time.Now(), cmp.Or(recordedTTL(r.Template.ExtraExtensions), r.Lifetime)
+	now, ttl := time.Now(), cmp.Or(shorteningOf(r.Template.ExtraExtensions).requested, r.Lifetime)
 	r.Template.NotBefore, r.Template.NotAfter = now.Add(-r.Backdate), now.Add(ttl)
-	made, err := s.CreateCertificate(&casapi.CreateCertificateRequest{Template: r.Template, Lifetime: ttl, Backdate: r.Backdate})
+	made, err := s.sign(&casapi.CreateCertificateRequest{Template: r.Template, Lifetime: ttl, Backdate: r.Backdate}, true)
 	if err != nil {
 		return nil, err
 	}
@@ -63,46 +66,49 @@ func (i *issuer) chainAndSigner() ([]*x509.Certificate, crypto.Signer, error) {
 }
 
 // limitLifetime shortens the template's validity to the CA's.
-func (i *issuer) limitLifetime(template *x509.Certificate) error {
-	p := profile.Of(template)
-	if err := i.checkExpiry(p); err != nil {
+func (i *issuer) limitLifetime(template *x509.Certificate, renewal bool) error {
+	if err := i.checkExpiry(); err != nil {
 		return err
 	}
-	end := i.expiry(p)
+	end := i.intermediate.NotAfter
 	if !template.NotAfter.After(end) {
-		return recordTTL(template.ExtraExtensions, 0)
+		return recordShortening(template.ExtraExtensions, shortening{})
 	}
 	if !template.NotBefore.Before(end) { // an ACME order may choose the beginning
 		return fmt.Errorf("%w: the CA expires at %s, before the certificate would become valid", ErrTTL, profile.FormatTime(end))
 	}
 	requested := template.NotAfter.Sub(issuedAt(template)).Truncate(time.Second)
 	template.NotAfter = end
-	return recordTTL(template.ExtraExtensions, requested)
-}
-
-// expiry returns the latest time until which a certificate of the profile can be verified.
-// Clients verify the whole chain. Members verify one another only up to the intermediate,
-// so they keep their quorum, and can replace the CA, if a certificate above it has expired.
-func (g generation) expiry(p Profile) time.Time {
-	if p == Peer {
-		return g.intermediate.NotAfter
-	}
-	return firstToExpire(g.root, g.firstIntermediateToExpire()).NotAfter
+	return recordShortening(template.ExtraExtensions, shortening{requested, renewal})
 }
 
 func (g generation) firstIntermediateToExpire() *x509.Certificate {
-	return firstToExpire(append([]*x509.Certificate{g.intermediate}, g.between...)...)
-}
-
-func firstToExpire(certs ...*x509.Certificate) *x509.Certificate {
-	return slices.MinFunc(certs, func(x, y *x509.Certificate) int { return x.NotAfter.Compare(y.NotAfter) })
+	return slices.MinFunc(append([]*x509.Certificate{g.intermediate}, g.between...), func(x, y *x509.Certificate) int { return x.NotAfter.Compare(y.NotAfter) })
 }
 
 // checkExpiry fails if the CA has less than the shortest TTL left. A certificate from the
 // CA's last second would be due for renewal at once.
-func (i *issuer) checkExpiry(p Profile) error {
-	if end := i.expiry(p); time.Until(end) < profile.MinTTL {
+func (i *issuer) checkExpiry() error {
+	if end := i.intermediate.NotAfter; time.Until(end) < profile.MinTTL {
 		return expiredCAError{end, i.imported()}
+	}
+	return nil
+}
+
+// maxRenewalPause is the longest time for which throttleRenewal refuses a certificate.
+const maxRenewalPause = time.Hour
+
+// throttleRenewal refuses to repeat a renewal that cannot extend the certificate. A daemon that
+// renews at a fixed time before the expiry, as step ca renew --expires-in does, finds each
+// shortened certificate due. It would renew, and reload its service, in a loop for weeks.
+func (i *issuer) throttleRenewal(held *x509.Certificate) error {
+	if !shorteningOf(held.Extensions).renewal || !held.NotAfter.Equal(i.intermediate.NotAfter) {
+		return nil
+	}
+	issued := issuedAt(held)
+	if next := issued.Add(min(held.NotAfter.Sub(issued)/2, maxRenewalPause)); time.Now().Before(next) {
+		return fmt.Errorf("%w: the certificate was just renewed, and is valid until the CA expires at %s; replace the CA, or renew again after %s",
+			ErrTTL, profile.FormatTime(held.NotAfter), profile.FormatTime(next))
 	}
 	return nil
 }
@@ -112,9 +118,9 @@ func (i *issuer) imported() bool { return i.record.RootKey == nil }
 // Imported reports whether an external CA signed the intermediate that issues.
 func (a *Authority) Imported() bool { return a.ca().imported() }
 
-// Expired returns an error if a certificate in the CA's chain has expired, so that it
-// issues no certificates to clients. The error is an ErrTTL.
-func (a *Authority) Expired() error { return a.ca().checkExpiry(Client) }
+// Expired returns an error if the intermediate has expired, so that the CA issues no
+// certificates. The error is an ErrTTL.
+func (a *Authority) Expired() error { return a.ca().checkExpiry() }
 
 // expiredCAError is an ErrTTL: no TTL is short enough.
 type expiredCAError struct {
@@ -132,19 +138,27 @@ func (e expiredCAError) Error() string {
 
 func (expiredCAError) Unwrap() error { return ErrTTL }
 
-// requestedTTLKey is the key of the requested TTL among the key-value pairs of smallstep's
-// provisioner extension, which every certificate has. Older versions ignore the pair.
-const requestedTTLKey = "requested-ttl"
+// shortening is what a shortened certificate records among the key-value pairs of smallstep's
+// provisioner extension, which every certificate has. Older versions ignore the pairs.
+type shortening struct {
+	requested time.Duration // 0: the certificate was not shortened
+	renewal   bool          // it is the result of step's renewal
+}
 
-// recordTTL writes the TTL into the provisioner extension, or removes it if it is 0.
-func recordTTL(extensions []pkix.Extension, ttl time.Duration) error {
+const requestedTTLKey, renewalKey = "requested-ttl", "renewal"
+
+// recordShortening replaces the pairs of the provisioner extension.
+func recordShortening(extensions []pkix.Extension, s shortening) error {
 	mark, marked := provisioner.GetProvisionerExtension(&x509.Certificate{Extensions: extensions})
 	if !marked {
 		return nil
 	}
 	mark.KeyValuePairs = nil
-	if ttl > 0 {
-		mark.KeyValuePairs = []string{requestedTTLKey, ttl.String()}
+	if s.requested > 0 {
+		mark.KeyValuePairs = []string{requestedTTLKey, s.requested.String()}
+	}
+	if s.renewal {
+		mark.KeyValuePairs = append(mark.KeyValuePairs, renewalKey, "true")
 	}
 	encoded, err := mark.ToExtension()
 	if err != nil {
@@ -154,15 +168,14 @@ func recordTTL(extensions []pkix.Extension, ttl time.Duration) error {
 	return nil
 }
 
-// recordedTTL returns the TTL that was requested for a shortened certificate, else 0.
-func recordedTTL(extensions []pkix.Extension) time.Duration {
+func shorteningOf(extensions []pkix.Extension) shortening {
 	mark, marked := provisioner.GetProvisionerExtension(&x509.Certificate{Extensions: extensions})
 	if !marked || len(mark.KeyValuePairs) < 2 || mark.KeyValuePairs[0] != requestedTTLKey {
-		return 0
+		return shortening{}
 	}
 	ttl, err := time.ParseDuration(mark.KeyValuePairs[1])
 	if err != nil || ttl < profile.MinTTL {
-		return 0
+		return shortening{}
 	}
-	return min(ttl, profile.MaxTTL)
+	return shortening{min(ttl, profile.MaxTTL), slices.Contains(mark.KeyValuePairs, renewalKey)}
 }

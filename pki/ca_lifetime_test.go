@@ -74,7 +74,7 @@ func renewalsOf(t *testing.T, a *Authority) map[string]func(*x509.Certificate) *
 	}
 }
 
-func TestLifetime_IsShortenedToTheFirstExpiryInTheChain(t *testing.T) {
+func TestLifetime_IsShortenedToTheIntermediate(t *testing.T) {
 	const short, long = 40 * oneDay, 400 * oneDay
 	for name, lives := range map[string][3]time.Duration{"root": {short, long, long}, "chain": {long, short, long}, "intermediate": {long, long, short}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -88,8 +88,8 @@ func TestLifetime_IsShortenedToTheFirstExpiryInTheChain(t *testing.T) {
 				got[how] = renew(got["login"])
 			}
 			for how, leaf := range got {
-				if !leaf.NotAfter.Equal(end) {
-					t.Errorf("%s, with a short %s: valid until %v, want %v", how, name, leaf.NotAfter, end)
+				if leaf.NotAfter.Equal(end) != (name == "intermediate") {
+					t.Errorf("%s, with a short %s: valid until %v, and that until %v", how, name, leaf.NotAfter, end)
 				}
 			}
 			if life := lifeOf(issueFor(t, a, "bob", oneDay).Leaf); life != oneDay {
@@ -125,8 +125,8 @@ func TestLifetime_IsTheRequestedOneAgainUnderTheNextCA(t *testing.T) {
 			for before, held := range shortened {
 				for how, renew := range ways {
 					leaf := renew(held)
-					if lifeOf(leaf) != ttl || recordedTTL(leaf.Extensions) != 0 {
-						t.Errorf("%s after %s: lifetime %v, recorded %v; want %v and none", how, before, lifeOf(leaf), recordedTTL(leaf.Extensions), ttl)
+					if lifeOf(leaf) != ttl || shorteningOf(leaf.Extensions).requested != 0 {
+						t.Errorf("%s after %s: lifetime %v, recorded %v; want %v and none", how, before, lifeOf(leaf), shorteningOf(leaf.Extensions).requested, ttl)
 					}
 				}
 			}
@@ -134,9 +134,31 @@ func TestLifetime_IsTheRequestedOneAgainUnderTheNextCA(t *testing.T) {
 	}
 }
 
+func TestLifetime_StepCannotRenewInALoop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := openImported(t, 400*oneDay, 400*oneDay, 40*oneDay)
+		step, err := a.NewStepAuthority(func(*x509.Certificate) error { return nil })
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer step.Close()
+		held := login(t, a, TokenRequest{Client: "alice"})
+		for i, after := range []time.Duration{0, time.Minute, time.Hour} {
+			pass(after)
+			chain, err := step.Renew(t.Context(), held, nil)
+			if throttled := i == 1; errors.Is(err, ErrTTL) != throttled || (err != nil) != throttled {
+				t.Fatalf("after %v: %v", after, err)
+			}
+			if err == nil {
+				held = chain[0]
+			}
+		}
+	})
+}
+
 func TestLifetime_AnExpiredCASaysHowToReplaceIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		own, imported := open(t, testConfig(t)), openImported(t, 40*oneDay, 400*oneDay, 400*oneDay)
+		own, imported := open(t, testConfig(t)), openImported(t, 400*oneDay, 400*oneDay, 40*oneDay)
 		refuses := func(a *Authority, advice string) {
 			_, err := a.Issue(t.Context(), request(t, newKey(t), named("alice")), Client, 0)
 			if !errors.Is(err, ErrTTL) || !strings.Contains(err.Error(), "the CA expired at") || !strings.Contains(err.Error(), advice) {
@@ -145,9 +167,6 @@ func TestLifetime_AnExpiredCASaysHowToReplaceIt(t *testing.T) {
 		}
 		pass(41 * oneDay)
 		refuses(imported, "ca import --csr")
-		if err := imported.own.renew(t.Context()); err != nil {
-			t.Errorf("the member cannot renew, though its intermediate is valid: %v", err)
-		}
 		pass(time.Until(own.ca().root.NotAfter))
 		refuses(own, "ca rotate --root")
 	})
@@ -166,7 +185,7 @@ func TestLifetime_MembersDoNotRenewInALoopAroundTheExpiry(t *testing.T) {
 	})
 }
 
-func FuzzRecordedTTL(f *testing.F) {
+func FuzzShortening(f *testing.F) {
 	for _, text := range []string{"2160h0m0s", "-1s", "999999h", "soon"} {
 		seed, err := (&provisioner.Extension{Name: "client", KeyValuePairs: []string{requestedTTLKey, text}}).Marshal()
 		if err != nil {
@@ -175,7 +194,7 @@ func FuzzRecordedTTL(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, value []byte) {
-		ttl := recordedTTL([]pkix.Extension{{Id: provisioner.StepOIDProvisioner, Value: value}})
+		ttl := shorteningOf([]pkix.Extension{{Id: provisioner.StepOIDProvisioner, Value: value}}).requested
 		if ttl != 0 && (ttl < profile.MinTTL || ttl > profile.MaxTTL) {
 			t.Errorf("TTL %v", ttl)
 		}

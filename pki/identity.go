@@ -123,7 +123,7 @@ func (r *renewer) open(ctx context.Context) error {
 		r.use(id)
 		return nil
 	}
-	if expired := r.trust.ca().checkExpiry(Peer); id != nil && expired != nil { // a rotation needs a running member
+	if expired := r.trust.ca().checkExpiry(); id != nil && expired != nil { // a rotation needs a running member
 		r.log.Error("the CA has expired, so TLS connections fail", "err", expired)
 		r.use(id)
 		return nil

@@ -95,7 +95,7 @@ func (r *renewer) renewWithRetries(ctx context.Context) bool {
 		}
 		r.metrics.renewals.WithLabelValues("failed").Inc()
 		delay := delays.Next()
-		if tried.checkExpiry(Peer) != nil { // the last certificate was short, and so are its delays
+		if tried.checkExpiry() != nil { // the last certificate was short, and so are its delays
 			delay = max(delay, min(r.options.Load().ttl/10, maxRetry))
 		}
 		retry := time.Now().Add(delay/2 + rand.N(delay))

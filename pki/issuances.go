@@ -20,6 +20,7 @@ const Backdate = profile.Backdate
 type Issuance struct {
 	Name, Serial   string
 	Time, NotAfter time.Time
+	Profile        Profile
 	Replaces       string // the serial number of the certificate whose holder renewed it, if any
 	Login          bool   // it was issued for a login token
 }
@@ -48,7 +49,7 @@ func (a *Authority) Issuances() ([]Issuance, error) {
 		if e.Kind != audit.Issue && e.Kind != audit.Renew {
 			continue
 		}
-		i := Issuance{Name: e.Name, Serial: e.Serial, Time: e.Time, NotAfter: e.NotAfter, Login: e.Token != ""}
+		i := Issuance{Name: e.Name, Serial: e.Serial, Profile: Profile(e.Profile), Time: e.Time, NotAfter: e.NotAfter, Login: e.Token != ""}
 		if old, found := strings.CutPrefix(e.Detail, replacesDetail); found {
 			i.Replaces = old
 		}

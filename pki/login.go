@@ -73,7 +73,7 @@ func (a *Authority) RenewClient(ctx context.Context, shown *x509.Certificate, re
 // shortening to the CA's expiry, and the rounding to full seconds at both ends, which
 // would lengthen the life with each renewal.
 func requestedTTL(leaf *x509.Certificate) time.Duration {
-	if ttl := recordedTTL(leaf.Extensions); ttl != 0 {
+	if ttl := shorteningOf(leaf.Extensions).requested; ttl != 0 {
 		return ttl
 	}
 	return min(max(leaf.NotAfter.Sub(issuedAt(leaf))-time.Second, profile.MinTTL), profile.MaxTTL)

@@ -82,7 +82,8 @@ func (renewableProfile) AuthorizeRenew(context.Context, *x509.Certificate) error
 // Renew replaces a certificate that its holder has shown in a handshake by one with
 // the same names, profile and TTL. The key is the same unless another is given.
 // Members renew their certificates themselves, not here. The error is that of
-// VerifyIssued, ErrPublicKey, ErrProfile, ErrTTL if the CA has expired, or the ledger's.
+// VerifyIssued, ErrPublicKey, ErrProfile, ErrTTL if the CA has expired or the
+// renewal is throttled, or the ledger's.
 func (e *StepAuthority) Renew(ctx context.Context, held *x509.Certificate, key crypto.PublicKey) ([]*x509.Certificate, error) {
 	p, err := e.pki.VerifyIssued(ctx, held)
 	if err != nil {
@@ -97,6 +98,9 @@ func (e *StepAuthority) Renew(ctx context.Context, held *x509.Certificate, key c
 		}
 	}
 	if err := e.pki.Expired(); err != nil {
+		return nil, err
+	}
+	if err := e.pki.ca().throttleRenewal(held); err != nil && key == nil {
 		return nil, err
 	}
 	chain, err := e.RenewContext(ctx, held, key)

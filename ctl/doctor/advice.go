@@ -171,7 +171,7 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 	f.kept(name, own)
 	f.clusterKey(name, own.GetClusterKey())
 	for _, c := range own.GetCertificates() {
-		if c.GetKind() == "member" {
+		if c.GetKind() == "member" && !expiresWithCA(own, c) {
 			f.certificate(name, c, now)
 		}
 	}

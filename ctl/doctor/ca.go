@@ -13,13 +13,14 @@ const (
 	// minCAWarning leaves a month to get an intermediate signed before certificates of the
 	// default 90 days are shortened.
 	minCAWarning = 120 * 24 * time.Hour
+	caAlert      = 60 * 24 * time.Hour      // of CleatCertificateExpires, which refers to the status
 	maxCAWarning = 2 * 365 * 24 * time.Hour // cleat's own CA is backdated by years
 )
 
 // caWarning returns how long before its expiry a CA certificate is reported: a fifth of its
-// lifetime within the bounds, but never more than a third, so that a new one raises nothing.
+// lifetime within the bounds. For a short lifetime, it is a third, but not less than the alert's.
 func caWarning(c *admin.Certificate) time.Duration {
-	return min(max(lifetime(c)/5, minCAWarning), maxCAWarning, lifetime(c)/3)
+	return max(min(max(lifetime(c)/5, minCAWarning), maxCAWarning, lifetime(c)/3), caAlert)
 }
 
 // caCertificates checks the CA's certificates, which are the same on all members and are
@@ -28,7 +29,7 @@ func caWarning(c *admin.Certificate) time.Duration {
 func (f *Findings) caCertificates(s *admin.StatusResponse, now time.Time) {
 	issuing, other := splitCA(s)
 	for _, c := range issuing {
-		replace := replaceCA(c)
+		replace := replaceCA(s, c)
 		if s.GetRotation() == "issuing" { // this is the new CA already
 			replace = "complete the CA rotation, then " + replace
 		} else if len(other) > 0 {
@@ -39,6 +40,9 @@ func (f *Findings) caCertificates(s *admin.StatusResponse, now time.Time) {
 		case now.Before(begin):
 			f.add(Fault, "certificate", checkClock, "the CA's %s certificate is valid only from %s, so TLS connections fail", c.GetKind(), begin.Format(time.RFC3339))
 		case now.After(end):
+			if s.GetRaft().GetLeader() == 0 {
+				checkClock += "; that needs a leader, so first stop the other members and run cleatctl recover --force-new-cluster on the one with the newest log"
+			}
 			f.add(Fault, "certificate", checkClock, "the CA's %s certificate expired on %s, so TLS connections fail", c.GetKind(), end.Format(time.RFC3339))
 		case end.Sub(now) < caWarning(c):
 			f.add(Warning, "certificate", "before then, "+replace,
@@ -77,7 +81,10 @@ func splitCA(s *admin.StatusResponse) (issuing, other []*admin.Certificate) {
 
 // replaceCA returns the steps that replace a certificate of the CA. An intermediate below
 // cleat's own root expires with that root.
-func replaceCA(c *admin.Certificate) string {
+func replaceCA(s *admin.StatusResponse, c *admin.Certificate) string {
+	if !c.GetImported() && s.GetClientTls() == nil { // an older member reports neither
+		return "run cleatctl ca import --csr if the CA was imported, or else cleatctl ca rotate --root"
+	}
 	if !c.GetImported() {
 		return "run cleatctl ca rotate --root"
 	}
@@ -86,4 +93,13 @@ func replaceCA(c *admin.Certificate) string {
 		signer = "a CA whose whole chain is valid for longer"
 	}
 	return "run cleatctl ca import --csr, have " + signer + " sign the request, and run cleatctl ca import --cert FILE"
+}
+
+// expiresWithCA reports whether a member's certificate lasts as long as its intermediate. No
+// renewal can extend it then, and caCertificates reports the cause.
+func expiresWithCA(own *admin.StatusResponse, member *admin.Certificate) bool {
+	issuing, _ := splitCA(own)
+	return slices.ContainsFunc(issuing, func(c *admin.Certificate) bool {
+		return c.GetKind() == "intermediate" && c.GetNotAfter().AsTime().Equal(member.GetNotAfter().AsTime())
+	})
 }

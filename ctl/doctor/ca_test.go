@@ -45,7 +45,7 @@ func TestAdvise_WarnsInTimeOfTheCAsExpiry(t *testing.T) {
 		"one year, with 130 days left": {all{root, imported("intermediate", 365, 130)}, ""},
 		"one year, with 110 days left": {all{root, imported("intermediate", 365, 110)}, "^warning the CA's intermediate .*import --csr, have your CA"},
 		"90 days, and new":             {all{root, imported("intermediate", 90, 89)}, ""},
-		"90 days, with 29 left":        {all{root, imported("intermediate", 90, 29)}, "^warning the CA's intermediate"},
+		"90 days, with 59 left":        {all{root, imported("intermediate", 90, 59)}, "^warning the CA's intermediate"},
 		"a parent expires first": {all{root, imported("intermediate", 365, 100), imported("chain", 3650, 3000), imported("chain", 3650, 50)},
 			"^warning the CA's chain .*whole chain is valid for longer"},
 		"an expired import": {all{root, imported("intermediate", 365, -1)}, "^fault the CA's intermediate certificate expired .*import --csr"},
@@ -58,6 +58,11 @@ func TestAdvise_WarnsInTimeOfTheCAsExpiry(t *testing.T) {
 		s.Certificates = c.certificates
 		wantFinding(t, name, Advise(s, now), c.want)
 	}
+
+	s := healthyCluster(now)
+	s.Certificates = all{root, imported("intermediate", 365, 1), own("member", 30, 1)}
+	s.Members[0].Status.Certificates = s.Certificates
+	wantFinding(t, "a member expires with the CA", Advise(s, now), "^warning the CA's intermediate")
 
 	var found Findings
 	found.caCertificates(&admin.StatusResponse{Rotation: "issuing", Certificates: all{root, imported("intermediate", 365, 80), imported("intermediate", 3650, 3000)}}, now)

@@ -21,8 +21,8 @@ const maxKeyIDBytes = 32
 
 // CompleteStatus adds what the port presents to clients, which cleatctl status compares
 // between members, and a notice for each of the member's client URLs at which clients cannot
-// verify it.
-func (p *Port) CompleteStatus(s *admin.StatusResponse, clientURLs []string) {
+// verify it. hasOwnClients reports whether the cluster CA has clients; it may be slow.
+func (p *Port) CompleteStatus(s *admin.StatusResponse, clientURLs []string, hasOwnClients func() bool) {
 	config, v := p.cluster.ClientListenerTLS(), p.current.Load()
 	s.ClientTls = &admin.ClientTLS{
 		MinVersion: strings.ReplaceAll(tls.VersionName(cmp.Or(v.MinVersion, config.MinVersion)), " ", ""),
@@ -41,7 +41,7 @@ func (p *Port) CompleteStatus(s *admin.StatusResponse, clientURLs []string) {
 		if err != nil {
 			continue // an address with a zone, which no certificate can name
 		}
-		if n := checkHost(address.Hostname(), served.pair, member.Leaf); n != nil {
+		if n := checkHost(address.Hostname(), served.pair, member.Leaf, hasOwnClients); n != nil {
 			s.Notices = append(s.Notices, n)
 		}
 	}
@@ -57,8 +57,9 @@ func describeIssuer(c *x509.Certificate) *admin.CertificateIssuer {
 
 // checkHost returns nil if etcd's clients accept the certificate that they get when they dial
 // the host. outside is the pair of cert-file, or nil. With one, the clients are assumed to
-// trust only its CA, since that is the purpose of the setting.
-func checkHost(host string, outside *tls.Certificate, member *x509.Certificate) *admin.Notice {
+// trust only its CA, since that is the purpose of the setting. But a cluster with clients of
+// both CAs needs a name that only the member's certificate has.
+func checkHost(host string, outside *tls.Certificate, member *x509.Certificate, hasOwnClients func() bool) *admin.Notice {
 	if outside == nil {
 		if member.VerifyHostname(host) == nil {
 			return nil
@@ -78,6 +79,9 @@ func checkHost(host string, outside *tls.Certificate, member *x509.Certificate) 
 	}
 	who := "clients"
 	if needsMember(hello, outside.Leaf, member) {
+		if hasOwnClients() {
+			return nil
+		}
 		who = "clients get the cluster CA's certificate, and those that trust only the CA of cert-file"
 	}
 	return &admin.Notice{
