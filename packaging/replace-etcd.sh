@@ -6,7 +6,16 @@
 # The script runs on one member, and sends itself to a shell on each machine for the steps
 # there. It stops etcd on all machines before it moves the first port: a fenced etcd still
 # serves reads and confirms renewals, so no client may reach both clusters.
+#
+# It kills only an etcd that the checks have found to be a member of the source, and only
+# while the source is fenced. Before the take-over it saves what it has checked in a record
+# beside cleatd's settings. --resume accepts only the machines of that record, and asks the
+# source again whether it is fenced.
 set -u
+set -f # an IPv6 address is no pattern
+
+config=$(readlink -f "${CLEATD_CONFIG:-/etc/cleat/cleatd.toml}")
+record=${config%/*}/replace-etcd.record
 
 usage() {
 	cat <<'END'
@@ -22,10 +31,10 @@ cleatd to etcd's client port. Run it as root on a member, while cleatctl follow 
   --manifest FILE    etcd is this static pod, whose manifest moves one directory up
   --check            stop after the checks, which only reload cleatd's present settings
   --accept-warnings  go on although the checks print warnings
-  --resume           after a take-over, only stop etcd and move the ports; leave out a
-                     machine only if its etcd cannot run
+  --resume           after this script has taken over, only stop etcd and move the ports;
+                     leave out a machine only if its etcd cannot run
 
-SSH replaces the command "ssh -o BatchMode=yes -o ConnectTimeout=10".
+SSH replaces the command "ssh -o BatchMode=yes -o ConnectTimeout=10 -o ServerAliveInterval=5".
 END
 }
 
@@ -59,9 +68,29 @@ new_settings() {
 	sed "s|^[[:space:]]*listen-client[[:space:]]*=.*|listen-client = \"$address\"|" "$config"
 }
 
-# step_check prints the ID of the member and that of its cluster.
+# step_identify fails unless the new client port on this machine is a client URL of the source.
+step_identify() {
+	for url in $(echo "$sources" | tr , ' '); do
+		name=${url#*://}
+		[ "${name##*:}" = "${address##*:}" ] || continue
+		name=$(echo "${name%:*}" | tr -d '[]')
+		for ip in "$name" $(getent ahosts "$name" | cut -d ' ' -f 1); do
+			! ip route get "$ip" 2>/dev/null | grep -q '^local ' || return 0
+		done
+	done
+	fail "the etcd on port ${address##*:} may be another cluster's, because the source's client URLs are $sources"
+}
+
+# warn_of_addresses names those of etcd on which cleatd would not listen.
+warn_of_addresses() {
+	case ${address%:*} in '' | 0.0.0.0 | '[::]') return ;; esac
+	ss -Hltn "sport = :${address##*:}" | awk '{ print $4 }' | grep -vxF "$address" |
+		sed "s|.*|Warning: etcd listens on &, and cleatd would listen only on $address|"
+}
+
+# step_check prints warnings, and a line with the ID of the member and that of its cluster.
 step_check() {
-	for program in ss systemctl "cleatctl" "cleatd"; do
+	for program in ss ip getent systemctl "cleatctl" "cleatd"; do
 		command -v "$program" >/dev/null || fail "$program is not installed"
 	done
 	if [ ! -w "$config" ] || [ ! -w "${config%/*}" ]; then
@@ -83,6 +112,7 @@ step_check() {
 		fi
 	fi
 	[ -n "$(etcd_id)" ] || fail "port ${address##*:} must be held by one etcd, and is held by: $(holders | grep . || echo nobody)"
+	warn_of_addresses
 	status=$(own_status) || fail "cleatctl status reports a fault:
 $status"
 	echo "$status" | grep -q '^follows ' || fail "this member follows no other cluster"
@@ -127,11 +157,11 @@ step_move() {
 }
 
 machine_step() {
-	step=$1 kind=$2 etcd=$3 address=$4
-	config=$(readlink -f "${CLEATD_CONFIG:-/etc/cleat/cleatd.toml}")
+	step=$1 kind=$2 etcd=$3 address=$4 sources=$5
 	kept=$(dirname "$(dirname "$etcd")")/${etcd##*/}.before-cleat
 	case $step in
 	check) step_check ;;
+	identify) step_identify ;;
 	stop) step_stop ;;
 	move) step_move ;;
 	esac
@@ -148,17 +178,17 @@ own_status() {
 on() {
 	host=${1%%=*} address=:2379
 	[ "$host" = "$1" ] || address=${1#*=}
-	command="sh -s -- --step $2 $kind '$etcd' '$address'"
+	command="sh -s -- --step $2 $kind '$etcd' '$address' '$sources'"
 	if [ "$host" = localhost ]; then
 		sh -c "$command" <"$0"
 	else
-		${SSH:-ssh -o BatchMode=yes -o ConnectTimeout=10} "$host" "$command" <"$0"
+		${SSH:-ssh -o BatchMode=yes -o ConnectTimeout=10 -o ServerAliveInterval=5} "$host" "$command" <"$0"
 	fi || fail "the step \"$2\" has failed on $host"
 }
 
 check_word() {
 	case $1 in
-	'' | -* | *[!]A-Za-z0-9_.:@/=[-]*) misused "\"$1\" is no unit, file or machine" ;;
+	'' | -* | *[!]A-Za-z0-9_.:@/=,[-]*) misused "\"$1\" is no unit, file, machine or URL" ;;
 	esac
 }
 
@@ -166,36 +196,86 @@ count() {
 	grep -c . || true
 }
 
+own_cluster() {
+	own_status | sed -n 's/^member .*, cluster \([0-9a-f]*\)$/\1/p'
+}
+
+own_members() {
+	cleatctl --socket "${CLEATCTL_SOCKET:-/run/cleat/cleat.sock}" member list -w simple
+}
+
+# ask prints the status of some endpoints, one line for each that responds. It connects as
+# cleatctl follow does with the remaining arguments, and so as one of etcd's clients.
+ask() {
+	endpoints=$1 skip=
+	shift
+	for flag; do
+		shift
+		case $skip$flag in
+		--from) skip=1 ;;
+		--from=*) ;;
+		*) [ -n "$skip" ] || set -- "$@" "$flag" && skip= ;;
+		esac
+	done
+	cleatctl endpoint status -w simple --endpoints "$endpoints" "$@"
+}
+
 check_all() {
-	ids=
+	found=
 	for machine in $machines; do
-		ids="$ids$(on "$machine" check)
+		found="$found$(on "$machine" check)
 " || exit 1
 	done
 	status=$(own_status) || fail "cleatctl status reports a fault:
 $status"
-	cluster=$(echo "$status" | sed -n 's/^member .*, cluster \([0-9a-f]*\)$/\1/p')
+	cluster=$(own_cluster)
 	named=$(echo "$machines" | tr ' ' '\n' | count)
-	[ "$(echo "$ids" | sort -u | grep " $cluster\$" | count)" = "$named" ] ||
+	[ "$(echo "$found" | sort -u | grep " $cluster\$" | count)" = "$named" ] ||
 		fail "the machines are not $named different members of cluster $cluster"
-	members=$(cleatctl --socket "${CLEATCTL_SOCKET:-/run/cleat/cleat.sock}" member list -w simple) || exit 1
+	members=$(own_members) || exit 1
 	[ "$(echo "$members" | count)" = "$named" ] || fail "name the machine of each member:
 $members"
 	! echo "$members" | grep -q 'true$' || fail "a member is still a learner:
 $members"
 	report=$(cleatctl follow --take-over --dry-run "$@") || exit 1
 	echo "$report"
+	sources=$(echo "$report" | sed -n 's/^Client URLs of the source: //p')
+	check_word "$sources"
+	for machine in $machines; do
+		on "$machine" identify
+	done
 	echo "$report" | grep -qx "Members of the source: $named" ||
 		fail "etcd does not have $named members, and one that is left running would serve stale data"
-	warnings=$(printf '%s\n' "$report" "$status" | grep -e '^Warning: ' -e '^  warning ')
-	echo "$status" | grep '^  warning ' # those of the report are printed already
-	[ -z "$warnings" ] || [ -n "$accept" ] || fail "fix the causes of these warnings, or add --accept-warnings"
+	ask "$(echo "$members" | awk -F ', ' '{ print $5 }' | paste -s -d ,)" "$@" >/dev/null ||
+		found="${found}Warning: a client of etcd cannot use every member of cleat: check cert-file and trusted-ca-file"
+	printf '%s\n' "$found" "$status" | grep -e '^Warning: ' -e '^  warning '
+	! printf '%s\n' "$report" "$found" "$status" | grep -q -e '^Warning: ' -e '^  warning ' || [ -n "$accept" ] ||
+		fail "fix the causes of these warnings, or add --accept-warnings"
 }
 
-# has_taken_over also refuses an empty cluster, which has never followed.
+save_record() {
+	printf '%s\n' "cluster $cluster" "sources $sources" "$kind $etcd" "machines$machines " >"$record" || exit 1
+}
+
+# has_taken_over reports whether the cluster that followed etcd at the checks no longer does.
 has_taken_over() {
 	status=$(own_status)
-	echo "$status" | grep -q '^revision ' && ! echo "$status" | grep -q -e '^follows ' -e '^revision  *1,'
+	[ -f "$record" ] && grep -qx "cluster $(own_cluster)" "$record" &&
+		echo "$status" | grep -q '^revision ' && ! echo "$status" | grep -q '^follows '
+}
+
+check_resume() {
+	has_taken_over || fail "this script has not made this member's cluster take over, so there is nothing to resume"
+	grep -qxF "$kind $etcd" "$record" || fail "the run that has taken over had no --$kind $etcd"
+	for machine in $machines; do
+		grep '^machines ' "$record" | grep -qF " $machine " || fail "the run that has taken over has not checked $machine"
+	done
+	sources=$(sed -n 's/^sources //p' "$record")
+	members=$(own_members) || exit 1
+	# cleat responds where a port has moved already.
+	unfenced=$(ask "$sources" "$@" 2>/dev/null | grep -v CORRUPT | grep -vwF "$(echo "$members" | sed 's/^0*//; s/,.*//')")
+	[ -z "$unfenced" ] || fail "etcd is no longer fenced, and may have writes that cleat lacks; roll back, and migrate again:
+$unfenced"
 }
 
 # report_state tells the operator where a failure or a signal has left the migration.
@@ -233,7 +313,7 @@ switch_all() {
 }
 
 main() {
-	kind='' etcd='' machines='' only_check='' accept='' resume='' stopped='' moved=''
+	kind='' etcd='' machines='' only_check='' accept='' resume='' stopped='' moved='' sources=''
 	while [ $# -gt 0 ] && [ "$1" != -- ]; do
 		case $1 in
 		--unit | --manifest)
@@ -252,26 +332,28 @@ main() {
 		shift
 	done
 	[ -n "$kind" ] || misused "--unit or --manifest is missing"
+	[ "$kind" = unit ] || [ -z "${etcd%%/*}" ] || misused "--manifest needs an absolute path"
 	[ -n "$machines" ] || misused "no machine is named"
 	[ $# -gt 1 ] || misused "the flags of cleatctl follow are missing after --"
 	[ -z "$resume" ] || [ -z "$only_check" ] || misused "--check and --resume cannot be combined"
 	shift
-	set -f # an IPv6 address is no pattern
 	phase=
 	trap report_state EXIT
 	trap 'exit 1' INT TERM HUP
 	if [ -n "$resume" ]; then
-		has_taken_over || fail "this member's cluster has not taken over, so there is nothing to resume"
+		check_resume "$@"
 	else
 		phase=check
 		check_all "$@"
 		[ -z "$only_check" ] || exit 0
+		save_record
 	fi
 	trap '' HUP PIPE # a lost terminal must not leave the cluster without writes
 	phase=take-over
 	[ -n "$resume" ] || cleatctl follow --take-over --fence "$@" || exit 1
 	phase=switch
 	switch_all
+	rm -f "$record"
 	phase=
 	echo "cleat has replaced etcd on all machines."
 }

@@ -3,8 +3,10 @@
 package follow
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,7 +18,7 @@ import (
 
 const (
 	// warningPrefix begins each line about something that the move breaks. The script
-	// replace-etcd looks for it, and for the number of the source's members.
+	// replace-etcd looks for it, and for the lines about the source's members.
 	warningPrefix = "Warning: "
 
 	withoutCertificates = "https://github.com/cleatd/cleat/blob/main/docs/start/migrate-from-etcd.md#clients-without-certificates"
@@ -38,13 +40,14 @@ func (f *Follower) compareClients(ctx context.Context) error {
 		return err
 	}
 	f.Report("Members of the source: %d", len(members.Members))
-	plaintext := f.Access.Plaintext
+	var urls []string
 	for _, m := range members.Members {
-		for _, url := range m.ClientURLs {
-			if plaintext == "" && strings.HasPrefix(url, "http://") {
-				plaintext = url
-			}
-		}
+		urls = append(urls, m.ClientURLs...)
+	}
+	f.Report("Client URLs of the source: %s", usertext.Line(strings.Join(urls, ",")))
+	plaintext := f.Access.Plaintext
+	if at := slices.IndexFunc(urls, func(url string) bool { return strings.HasPrefix(url, "http://") }); at >= 0 {
+		plaintext = cmp.Or(plaintext, urls[at])
 	}
 	if plaintext != "" {
 		f.warn("the source serves plaintext, as at %.128q, and a member does not: such clients need a certificate or an agent; see %s", plaintext, withoutCertificates)
@@ -57,8 +60,10 @@ func (f *Follower) compareClients(ctx context.Context) error {
 	return f.compareLogins(ctx, state.Inventory)
 }
 
-// reportInventory says nothing for a member of an earlier version, which sends none.
 func (f *Follower) reportInventory(found *admin.FollowInventory) {
+	if found == nil {
+		f.warn("this member has an earlier version, which gives leases no grace period: upgrade cleatd first")
+	}
 	if found.GetAuthEnabled() && found.PasswordUsers > 0 {
 		f.Report("Users with a password: %d, such as %q; the passwords stay valid, but their clients log in again, and need a certificate or an agent as well",
 			found.PasswordUsers, found.FirstPasswordUsers)

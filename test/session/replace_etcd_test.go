@@ -5,6 +5,7 @@
 package session
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -214,4 +215,36 @@ func TestReplaceEtcd_MovesAManifestOnlyOnceWarningsAreAccepted(t *testing.T) {
 		t.Errorf("the manifest: %v; its copy: %v", moved, kept)
 	}
 	mustDo(t, g.connect(t, one), clientv3.OpPut("after", "v"))
+}
+
+func TestReplaceEtcd_KillsOnlyTheFencedSource(t *testing.T) {
+	t.Parallel()
+	g, other := startMigration(t, "one"), startMigration(t, "other")
+	one := g.machines[0]
+	other.machines[0].must(t, "put trial v")
+	other.replace(t, "--unit etcd --resume", other.machines, false, "nothing to resume")
+
+	g.follow(t)
+	at := func(address string) []etcdMachine {
+		m := one
+		m.address = address
+		return []etcdMachine{m}
+	}
+	g.replace(t, "--unit etcd", at(other.machines[0].address), false, "may be another cluster's")
+	g.replace(t, "--unit etcd", at(strings.Replace(one.address, "127.0.0.1", "127.0.0.2", 1)), false, "cleatd would listen only on")
+	g.replace(t, "--manifest etcd.yaml", g.machines, false, "absolute path")
+	settings := one.settings(t)
+	testca.Write(t, one.dir+"/cleatd.toml", bytes.Replace(settings, []byte("cert-file"), []byte("#"), 1))
+	g.replace(t, "--unit etcd", g.machines, false, "cannot use every member", "has not fenced")
+	testca.Write(t, one.dir+"/cleatd.toml", settings)
+
+	must(t, os.Mkdir(one.dir+"/calls", 0o700)) // so that systemctl fails after the take-over
+	g.replace(t, "--unit etcd --accept-warnings", g.machines, false, "cannot disable", "etcd is stopped on: no machine")
+	must(t, os.Remove(one.dir+"/calls"))
+	g.replace(t, "--unit etcd --resume", at(other.machines[0].address), false, "has not checked")
+	source := g.connect(t, one)
+	_, err := source.AlarmDisarm(t.Context(), new(clientv3.AlarmMember))
+	must(t, err)
+	g.replace(t, "--unit etcd --resume", g.machines, false, "no longer fenced")
+	mustDo(t, source, clientv3.OpPut("still", "running"))
 }
