@@ -12,7 +12,6 @@ import (
 	"net/http/httputil"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -21,6 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/agent/proxy"
+	"github.com/cleatd/cleat/internal/accept"
 )
 
 // Requests over HTTP/1.1, such as those of etcd's gateway, go to the member as they
@@ -112,12 +112,7 @@ func forLoopback(r *http.Request) bool {
 	if r.Context().Value(callerKey{}).(*caller).peer != nil {
 		return true
 	}
-	host := r.Host
-	if h, _, err := net.SplitHostPort(host); err == nil {
-		host = h
-	}
-	ip := net.ParseIP(strings.Trim(host, "[]"))
-	return host == "localhost" || ip != nil && ip.IsLoopback()
+	return accept.HostIP(r.Host).IsLoopback()
 }
 
 func (a *Agent) forwardHTTP(w http.ResponseWriter, r *http.Request) {
