@@ -89,7 +89,7 @@ func (c *caller) resolve(ctx context.Context) {
 	token, given := requestToken(ctx)
 	if !given {
 		c.id = c.Peer.Identity
-		if !c.id.Root {
+		if !c.id.Root && !c.Peer.Anonymous {
 			c.id.Revision = c.rules.Revision
 		}
 		return

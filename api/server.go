@@ -272,6 +272,13 @@ func (s *Server) ServeSocket(l net.Listener) error {
 	return s.listeners.ServeSocket(l)
 }
 
+// ServePlaintext is ServeTLS without TLS, for a listener that only this machine
+// reaches. Its callers have no name until they log in with a password.
+func (s *Server) ServePlaintext(l net.Listener) error {
+	s.start()
+	return s.listeners.ServePlaintext(l)
+}
+
 // ServeTrusted is ServeSocket for a listener in this process. All its callers
 // have the same identity.
 func (s *Server) ServeTrusted(l net.Listener, identity state.Identity) error {

@@ -27,6 +27,10 @@ type Peer struct {
 	UID      int64  // of the process at the Unix socket; otherwise -1
 	Host     string // an IP address, or "uid N"; empty for a peer in this process
 
+	// Anonymous is set at a trial's plaintext listeners. Unlike a certificate without a
+	// name, such a peer does not count as authenticated.
+	Anonymous bool
+
 	// Certificate is nil at the Unix socket.
 	Certificate *Certificate
 
@@ -191,6 +195,7 @@ func (p Peer) forwarded(ctx context.Context) (*Peer, error) {
 	}
 	origin := found.(*Peer)
 	p.Remote, p.UID, p.Host, p.Certificate = origin.Remote, origin.UID, origin.Host, origin.Certificate
+	p.Anonymous = origin.Anonymous
 	return &p, nil
 }
 

@@ -15,6 +15,7 @@
 //
 // The invariant: a [Group] identifies the peer before a server reads a request. The
 // exception is [Metrics], which serves only health and metrics, without authentication.
+// A trial's client port is plaintext like the socket, and its peers have no name.
 //
 // Neighbours: api provides the services and handlers, and stops the parts in order;
 // admission counts the connections.

@@ -44,7 +44,7 @@ func NewHTTP(g *grpc.Server, handler http.Handler, log *slog.Logger) *HTTP {
 	// Browsers present the user's certificate to requests from any website.
 	ownSite := http.NewCrossOriginProtection()
 	h.server = newHTTPServer(&http.Server{
-		Handler:           refuseUnauthorized(closeDraining(ownSite.Handler(dispatchGRPC(h.grpc.Load, handler)))),
+		Handler:           refuseUnauthorized(refuseRebinding(closeDraining(ownSite.Handler(dispatchGRPC(h.grpc.Load, handler))))),
 		Protocols:         plainProtocols(),
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxConcurrentStreams},
 		ConnContext:       admission.WithPeer,

@@ -49,6 +49,11 @@ func (g *Group) acceptSocket(c net.Conn) {
 }
 
 func (g *Group) acceptPlaintext(c net.Conn, from *admission.Peer) {
+	g.handOffPlaintext(c, from, g.config.SocketGRPC)
+}
+
+// handOffPlaintext gives a connection to server if it speaks HTTP/2, else to the HTTP server.
+func (g *Group) handOffPlaintext(c net.Conn, from *admission.Peer, server *GRPC) {
 	_ = c.SetReadDeadline(time.Now().Add(handshakeTimeout)) // if this fails, so does the read
 	unhook := context.AfterFunc(g.silent, func() { _ = c.Close() })
 	http2, replayed, err := accept.DetectHTTP2(c)
@@ -59,7 +64,7 @@ func (g *Group) acceptPlaintext(c net.Conn, from *admission.Peer) {
 	}
 	_ = c.SetReadDeadline(time.Time{}) // as above
 	if http2 {
-		g.config.SocketGRPC.HandOff(&admission.Conn{Conn: replayed, Peer: from})
+		server.HandOff(&admission.Conn{Conn: replayed, Peer: from})
 		return
 	}
 	accepted := &admission.Conn{Conn: replayed, Peer: from}
