@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"os/signal"
 	"syscall"
@@ -55,6 +56,12 @@ type Options struct {
 	// notifications and credentials. The socket's directory must exist and be private.
 	Embedded bool
 
+	// Trial, unless empty, has the addresses at which the member serves clients in plaintext
+	// instead of at listen-client: Unix sockets, and TCP addresses on loopback. Such a member
+	// opens only a data directory that trials alone have used, and stays in its own cluster.
+	// It ignores systemd like an embedded one, and SIGHUP terminates the process.
+	Trial []net.Addr
+
 	newestFormat uint32        // zero: state.Format
 	stopTimeout  time.Duration // zero: defaultStopTimeout
 	closeTimeout time.Duration // zero: defaultCloseTimeout
@@ -80,7 +87,7 @@ type Daemon struct {
 	loadConfig func() (settings.Config, error)
 	sighup     chan os.Signal
 
-	restoreCredentials func() // set if embedded
+	restoreCredentials func() // set if ignoresSystemd
 }
 
 // role is a member, an agent or a repair. The data directory says which one runs. A login or
@@ -98,15 +105,19 @@ type role interface {
 // opened. Errors that the administrator can fix wrap ErrConfig.
 func Open(ctx context.Context, o Options) (*Daemon, error) {
 	d := newDaemon(o)
-	if o.Embedded {
+	if d.ignoresSystemd() {
 		d.restoreCredentials = credential.Ignore()
 	} else {
 		signal.Notify(d.sighup, syscall.SIGHUP) // now, because an unhandled SIGHUP terminates the process
 	}
 	endReport := d.startProgress.Report(d.systemd, false)
+	listening := "open the Unix socket"
+	if d.isTrial() {
+		listening = "open the listeners"
+	}
 	err := d.runSteps(d.advisor, []step{
 		{"open the data directory", d.openDataDir}, // first: its lock protects everything below
-		{"open the Unix socket", d.openListeners},  // early: clients wait instead of being refused
+		{listening, d.openListeners},               // early: clients wait instead of being refused
 		{"log in as an agent", func() error { return d.joiner.LogInFromCredential(ctx) }},
 		{"check the settings", d.checkSettings}, // before a join uses up its token
 		{"join a cluster", func() error { return d.joiner.AtStart(ctx) }},

@@ -28,6 +28,7 @@ import (
 var (
 	errJoining    = status.Error(codes.Aborted, "this machine is already joining a cluster or logging in")
 	errRestarting = status.Error(codes.Aborted, "cleatd is already restarting")
+	errTrial      = status.Error(codes.FailedPrecondition, "this member is a trial under the name etcd, and serves in plaintext: start it as cleatd first")
 )
 
 // switchCluster makes this machine join a cluster. When it returns, the new identity is on

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"path/filepath"
 	"runtime/debug"
 	"slices"
@@ -41,6 +42,7 @@ type process struct {
 	logs         *logqueue.Handler // that of log; nil in a recovery or a restore
 	systemd      systemd.Notifier
 	embedded     bool
+	trial        []net.Addr // see Options
 	version      string
 	newestFormat uint32 // of the replicated data, that this version reads
 	stopTimeout  time.Duration
@@ -70,7 +72,7 @@ type process struct {
 func newProcess(o Options) *process {
 	p := &process{
 		settings: live.New(o.Config), level: o.Level, log: o.Logger, version: o.Version,
-		systemd: systemd.Notifier{Log: o.Logger, Disabled: o.Embedded}, embedded: o.Embedded,
+		systemd: systemd.Notifier{Log: o.Logger, Disabled: o.Embedded || len(o.Trial) > 0}, embedded: o.Embedded, trial: o.Trial,
 		newestFormat: cmp.Or(o.newestFormat, state.Format),
 		stopTimeout:  cmp.Or(o.stopTimeout, defaultStopTimeout), closeTimeout: cmp.Or(o.closeTimeout, defaultCloseTimeout),
 		goMemLimit: debug.SetMemoryLimit(-1), faults: o.faults, probe: o.Probe, steps: o.Steps,
@@ -84,6 +86,11 @@ func newProcess(o Options) *process {
 
 // config returns the active settings, which the caller must not change.
 func (p *process) config() *settings.Config { return p.settings.Config() }
+
+func (p *process) isTrial() bool { return len(p.trial) > 0 }
+
+// ignoresSystemd reports whether systemd's variables, if any, are meant for another program.
+func (p *process) ignoresSystemd() bool { return p.embedded || p.isTrial() }
 
 type step struct {
 	name string
@@ -102,10 +109,16 @@ func (p *process) runSteps(advisor func() diagnosis.Advisor, steps []step) error
 
 func (p *process) openDataDir() error {
 	err := datadir.CheckForeignFiles(p.config())
+	if err == nil && p.isTrial() {
+		err = datadir.CheckTrial(p.config().DataDir) // before Open changes anything
+	}
 	if err != nil {
 		return err
 	}
 	if p.dir, err = datadir.Open(p.config().DataDir, p.config().RaftLog); err != nil {
+		return err
+	}
+	if err := p.dir.NoteTrial(p.isTrial()); err != nil {
 		return err
 	}
 	if p.reserve, err = disk.OpenReserve(p.dir.Path(), p.config().ReserveBytes, p.faults.diskSpace, p.log); err != nil {
@@ -119,11 +132,14 @@ func (p *process) openDataDir() error {
 }
 
 func (p *process) openListeners() (err error) {
-	open := listen.Open
-	if p.embedded {
-		open = listen.OpenPrivate
+	switch socket := p.config().Socket; {
+	case p.isTrial():
+		p.listeners, err = listen.OpenPlaintext(socket, p.trial, p.log)
+	case p.embedded:
+		p.listeners, err = listen.OpenPrivate(socket, p.advertised, p.log)
+	default:
+		p.listeners, err = listen.Open(socket, p.advertised, p.log)
 	}
-	p.listeners, err = open(p.config().Socket, p.advertised, p.log)
 	p.joiner = join.New(p.dir, p.reserve, p.settings, p.listeners, &p.startProgress, p.newestFormat, p.log)
 	return err
 }
@@ -242,8 +258,12 @@ func (p *process) unlessFatal(act func() error) error {
 
 // lockOwner takes joinLock for a join, a login, a logout or a recovery. It refuses while
 // another one is in flight: the later restart would be dropped, or would apply to the next
-// owner of the directory.
+// owner of the directory. A trial always refuses, because it would serve the next owner's data
+// in plaintext.
 func (p *process) lockOwner() error {
+	if p.isTrial() {
+		return errTrial
+	}
 	if !p.joinLock.TryLock() {
 		return errJoining
 	}

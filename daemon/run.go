@@ -143,7 +143,7 @@ func (d *Daemon) timeToClose() time.Duration {
 
 func (d *Daemon) closeInOrder(ctx context.Context) error {
 	signal.Stop(d.sighup)
-	if d.embedded {
+	if d.ignoresSystemd() {
 		defer d.restoreCredentials()
 	}
 	var errs []error

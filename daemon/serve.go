@@ -105,6 +105,10 @@ func (m *member) serveOn(run context.Context, name string, l *listen.Listener) {
 	}
 	switch name {
 	case listen.Client:
+		if m.isTrial() {
+			m.serveUntilRetired(run, name, l, m.server.ServePlaintext)
+			return
+		}
 		m.serveUntilRetired(run, name, l, func(l net.Listener) error { return m.server.ServeTLS(l, m.port.TLS()) })
 	case listen.Peer:
 		m.peers.AddListener(l.Borrow())

@@ -34,12 +34,15 @@ import (
 type Build struct{ Version, Commit string }
 
 // Main runs a command line, whose first element is the name of the program, and
-// returns the exit code.
+// returns the exit code. Under the name etcd it may run a trial; see package trial.
 func (b Build) Main(args []string, stderr io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
 	signal.Ignore(syscall.SIGPIPE) // or a write to standard error kills the process once its reader has exited
 	syscall.Umask(0o077)           // for the files that libraries create
+	if t := asTrial(args, stderr); t != nil {
+		return exitCode(stderr, b.runTrial(ctx, t))
+	}
 	app := b.App()
 	args = argumentsLast(commandFirst(app, args))
 	overridden := overriddenFlags(args)
@@ -47,7 +50,11 @@ func (b Build) Main(args []string, stderr io.Writer) int {
 	if len(overridden) > 0 && app.Command(args[1]) != nil {
 		fmt.Fprintf(stderr, "%s%s: %s; %s\n", warningPrefix, strings.Join(overridden, ", "), repeatWarning, repeatAdvice)
 	}
-	err := app.RunContext(ctx, args)
+	return exitCode(stderr, app.RunContext(ctx, args))
+}
+
+// exitCode also prints the error.
+func exitCode(stderr io.Writer, err error) int {
 	if err == nil {
 		return 0
 	}

@@ -3,6 +3,7 @@
 package command
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"log/slog"
@@ -122,15 +123,21 @@ func (b Build) run(c *cli.Context) error {
 	if host, err := os.Hostname(); err == nil {
 		logChangedName(log, host, config.Name)
 	}
-	d, err := daemon.Open(c.Context, o)
-	if err != nil && c.Context.Err() != nil {
+	return serve(c.Context, o)
+}
+
+// serve runs a member or an agent until ctx is done.
+func serve(ctx context.Context, o daemon.Options) error {
+	log := o.Logger
+	d, err := daemon.Open(ctx, o)
+	if err != nil && ctx.Err() != nil {
 		log.Info("stopped during startup", "cause", err)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	err = d.Run(c.Context)
+	err = d.Run(ctx)
 	if closing := d.Close(); closing != nil && err != nil {
 		log.Warn("cannot close cleanly after a failure", "cause", closing)
 	} else if closing != nil {

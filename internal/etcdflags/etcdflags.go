@@ -2,9 +2,10 @@
 
 // Package etcdflags knows the server flags of etcd, and what replaces each in cleat.
 //
-// No flag or variable of etcd configures cleatd. The one table here is the source of
-// the messages that say so, in daemon/command and daemon/settings, and of
-// docs/reference/etcd-settings.md. Package daemon asks it whether a machine was meant to join.
+// No flag or variable of etcd configures cleatd, except in a trial (daemon/internal/trial).
+// The one table here is the source of the messages that say so, in daemon/command and
+// daemon/settings, and of docs/reference/etcd-settings.md. Package daemon asks it whether a
+// machine was meant to join.
 package etcdflags
 
 import (
@@ -19,7 +20,7 @@ import (
 // Advice returns what to do instead of a flag of etcd, which is given without dashes
 // or as its variable. It returns "" for any other name.
 func Advice(name string) string {
-	flag := strings.TrimPrefix(flagName(name), "experimental-")
+	flag := strings.TrimPrefix(FlagName(name), "experimental-")
 	for _, section := range table {
 		for _, r := range section.rows {
 			if slices.Contains(strings.Fields(r.flags), flag) {
@@ -30,9 +31,9 @@ func Advice(name string) string {
 	return ""
 }
 
-// flagName returns the flag of a variable. CLEATD_ counts like ETCD_, because people
+// FlagName returns the flag of a variable. CLEATD_ counts like ETCD_, because people
 // rename the variables of an environment file.
-func flagName(name string) string {
+func FlagName(name string) string {
 	name = strings.TrimPrefix(strings.TrimPrefix(name, "ETCD_"), "CLEATD_")
 	return strings.ToLower(strings.ReplaceAll(name, "_", "-"))
 }
@@ -59,10 +60,10 @@ func JoinVariable(environ []string) (string, error) {
 		if !strings.HasPrefix(name, "ETCD_") && !strings.HasPrefix(name, "CLEATD_") {
 			continue
 		}
-		if joins(flagName(name), value) {
+		if Joins(FlagName(name), value) {
 			return name, nil
 		}
-		if path := unquote(value); flagName(name) == "config-file" && path != "" {
+		if path := unquote(value); FlagName(name) == "config-file" && path != "" {
 			if found, err := fileJoins(path); found || err != nil {
 				return name, err
 			}
@@ -74,7 +75,8 @@ func JoinVariable(environ []string) (string, error) {
 // unquote removes the quotes that docker run --env-file keeps.
 func unquote(value string) string { return strings.Trim(value, `"' `) }
 
-func joins(flag, value string) bool {
+// Joins reports whether etcd would not start as a cluster of one with this value of a flag.
+func Joins(flag, value string) bool {
 	value = unquote(value)
 	switch flag {
 	case "initial-cluster-state":
@@ -107,7 +109,7 @@ func fileJoins(path string) (bool, error) {
 		return false, fmt.Errorf("%s is not a valid configuration of etcd; cleatd's own file is given with --config", path)
 	}
 	for flag, value := range flags {
-		if text, _ := value.(string); joins(flag, text) {
+		if text, _ := value.(string); Joins(flag, text) {
 			return true, nil
 		}
 	}

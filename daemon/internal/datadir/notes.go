@@ -32,10 +32,11 @@ const (
 	NamesakeNote   = "namesake"   // a running member had its name, which is the text
 	AwaitedNote    = "awaited"    // it is an unused founder and has seen clusters, whose addresses are the text
 	RepairNote     = "repair"     // it has found corruption; see Repair
+	TrialNote      = "trial"      // it has only ever run as a trial; see HasRegularData
 )
 
 var notes = []string{
-	StartedNote, RemovedNote, OutdatedNote, SupersededNote, WipedNote, FoundingNote, RecoveredNote, NamesakeNote, AwaitedNote, RepairNote,
+	StartedNote, RemovedNote, OutdatedNote, SupersededNote, WipedNote, FoundingNote, RecoveredNote, NamesakeNote, AwaitedNote, RepairNote, TrialNote,
 }
 
 func (d *Dir) noteHeading(name string) string {

@@ -34,7 +34,9 @@ func (ls *Set) PeerURLs() []string { return ls.advertisedURLs(Peer) }
 func (ls *Set) advertisedURLs(name string) []string {
 	var urls []string
 	for _, l := range ls.Named(name) {
-		if address := ls.advertisedAddress(name, l); address != "" {
+		if ls.plaintext {
+			urls = append(urls, plaintextURL(l.Addr()))
+		} else if address := ls.advertisedAddress(name, l); address != "" {
 			urls = append(urls, "https://"+address)
 		}
 	}

@@ -49,6 +49,7 @@ const (
 type Set struct {
 	socket     []*Listener
 	advertised func() Advertised // see Open
+	plaintext  bool              // see OpenPlaintext
 	log        *slog.Logger
 	usage      usage
 	refused    atomic.Uint64

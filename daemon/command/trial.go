@@ -1,0 +1,58 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package command
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"runtime"
+
+	"go.etcd.io/etcd/api/v3/version"
+
+	"github.com/cleatd/cleat/daemon/internal/logqueue"
+	"github.com/cleatd/cleat/daemon/internal/trial"
+)
+
+// asTrial returns the trial that a command line asks for, or nil if cleatd handles it as
+// under its own name. If it was meant for etcd, asTrial says why it is no trial, because
+// cleatd's message names only the first flag of etcd.
+func asTrial(args []string, stderr io.Writer) *trial.Trial {
+	if len(args) == 0 || filepath.Base(args[0]) != "etcd" {
+		return nil
+	}
+	t, err := trial.Parse(args[1:], os.Environ())
+	if err != nil && !errors.Is(err, trial.ErrRegular) {
+		fmt.Fprintf(stderr, "%sthis is no trial of one plaintext member on loopback (etcd --help): %v\n", warningPrefix, err)
+	}
+	return t
+}
+
+func (b Build) runTrial(ctx context.Context, t *trial.Trial) error {
+	switch {
+	case t.Help:
+		fmt.Print(trial.Usage())
+		return nil
+	case t.Version: // test rigs read the first line
+		fmt.Printf("etcd Version: %s\nGit SHA: %s\nGo Version: %s\nGo OS/Arch: %s/%s\ncleatd version %s\n",
+			version.Version, b.Commit, runtime.Version(), runtime.GOOS, runtime.GOARCH, b.App().Version)
+		return nil
+	}
+	_ = disableCoreDumps(nil) // it only warns
+	config, err := t.Config()
+	if err != nil {
+		return err
+	}
+	o := b.options(config, config.LogLevel)
+	o.Trial, o.Logger = t.Addresses, slog.New(logqueue.Wrap(o.Logger.Handler()))
+	redirectLibraries(o.Logger)
+	o.Logger.Info("cleatd runs as a trial under the name etcd: everybody on this machine can connect, in plaintext", "ignored", t.Ignored)
+	for _, url := range t.Wildcards {
+		o.Logger.Warn("a trial listens on loopback only, so 127.0.0.1 replaces the wildcard address", "url", url)
+	}
+	return serve(ctx, o)
+}
