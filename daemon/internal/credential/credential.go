@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -89,6 +90,13 @@ func Path(name string) (string, error) {
 		}
 	}
 	return "", nil
+}
+
+// AnyIn reports whether a directory has one of cleatd's credentials.
+func AnyIn(dir string) bool {
+	files, _ := os.ReadDir(dir) // an unreadable one has none to use
+	names := []string{joinCredential, tokenCredential, clusterTokenCredential, AgentToken, S3, ClusterKey}
+	return slices.ContainsFunc(files, func(f os.DirEntry) bool { return slices.Contains(names, strings.TrimPrefix(f.Name(), Prefix)) })
 }
 
 // JoinAddresses returns the members to join at the first start, from the settings

@@ -27,6 +27,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/accept"
@@ -117,12 +118,8 @@ func isRegular(flags map[string]string, environ []string) bool {
 	if hasEtcdFlag(flags) {
 		return false
 	}
-	for _, pair := range environ {
-		name, value, _ := strings.Cut(pair, "=")
-		isSetting := slices.ContainsFunc(settings.All(), func(s settings.Setting) bool { return s.Env() == name })
-		if value != "" && (isSetting || name == "CLEATD_CONFIG") {
-			return true
-		}
+	if slices.ContainsFunc(environ, configuresCleatd) {
+		return true
 	}
 	if dir, given := flags["data-dir"]; given {
 		return filepath.IsAbs(dir) && datadir.HasRegularData(dir)
@@ -130,6 +127,21 @@ func isRegular(flags map[string]string, environ []string) bool {
 	dir := settings.Default().DataDir
 	info, err := os.Stat(filepath.Join(dir, "LOCK"))
 	return err == nil && int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid() && datadir.HasRegularData(dir)
+}
+
+// configuresCleatd reports whether a variable has a setting, or sockets or credentials that
+// systemd has passed to cleatd. A test inherits those of the service that runs it, too.
+func configuresCleatd(pair string) bool {
+	switch name, value, _ := strings.Cut(pair, "="); {
+	case value == "":
+		return false
+	case name == "LISTEN_PID":
+		return value == strconv.Itoa(os.Getpid())
+	case name == "CREDENTIALS_DIRECTORY":
+		return credential.AnyIn(value)
+	default:
+		return name == "CLEATD_CONFIG" || slices.ContainsFunc(settings.All(), func(s settings.Setting) bool { return s.Env() == name })
+	}
 }
 
 func hasEtcdFlag(flags map[string]string) bool {

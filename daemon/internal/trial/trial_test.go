@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -32,7 +33,7 @@ func parse(t *testing.T, line string) (*Trial, error) {
 
 func TestParse_AcceptsTheCommandLinesOfTestRigs(t *testing.T) {
 	for name, c := range map[string]struct{ line, addresses string }{
-		"no flags": {"ETCD_VERSION=3.6.5 ETCD_UNSUPPORTED_ARCH=arm", "[127.0.0.1:2379]"},
+		"no flags": {"ETCD_VERSION=3.6.5 ETCD_UNSUPPORTED_ARCH=arm LISTEN_PID=0 CREDENTIALS_DIRECTORY=/", "[127.0.0.1:2379]"},
 		"envtest": {"--advertise-client-urls=http://127.0.0.1:7 --data-dir=/d --listen-client-urls=http://127.0.0.1:7 " +
 			"--listen-peer-urls=http://localhost:0 --unsafe-no-fsync=true", "[127.0.0.1:7]"},
 		"kwokctl": {"--name=node0 --auto-compaction-retention=1 --quota-backend-bytes=8589934592 --data-dir=/d " +
@@ -85,7 +86,12 @@ func TestParse_SaysWhyItIsNoTrial(t *testing.T) {
 }
 
 func TestParse_LeavesItsOwnCommandLinesToCleatd(t *testing.T) {
+	credentials := t.TempDir()
+	if err := os.WriteFile(filepath.Join(credentials, "cleatd.join-token"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
 	for _, line := range []string{
+		"CREDENTIALS_DIRECTORY=" + credentials, fmt.Sprint("LISTEN_PID=", os.Getpid()),
 		"check", "--data-dir /d restore /s", "help", "-v", "--config /c", "--name a --socket /s", "--trusted-ca-file /c",
 		"CLEATD_CONFIG=/c", "CLEATD_JOIN=a:1 --data-dir /d", "ETCD_CERT_FILE=/c --listen-client :1",
 	} {
