@@ -27,6 +27,9 @@ type Peer struct {
 	UID      int64  // of the process at the Unix socket; otherwise -1
 	Host     string // an IP address, or "uid N"; empty for a peer in this process
 
+	// Trial is set at a trial's plaintext listeners.
+	Trial bool
+
 	// Certificate is nil at the Unix socket.
 	Certificate *Certificate
 

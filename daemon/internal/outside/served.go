@@ -38,8 +38,8 @@ func (p *Port) CompleteStatus(s *admin.StatusResponse, clientURLs []string, hasO
 	}
 	for _, text := range clientURLs {
 		address, err := url.Parse(text)
-		if err != nil {
-			continue // an address with a zone, which no certificate can name
+		if err != nil || address.Scheme != "https" {
+			continue // an address with a zone, which no certificate can name, or a trial's
 		}
 		if n := checkHost(address.Hostname(), served.pair, member.Leaf, hasOwnClients); n != nil {
 			s.Notices = append(s.Notices, n)
