@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"context"
 	"slices"
 	"time"
 
@@ -84,14 +85,42 @@ func (m *member) loadingNotices() []*admin.Notice {
 // registerAdmin adds the services of the Unix socket that are for root only.
 func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 	if refusal := m.refuseIfWiped(); refusal != nil {
-		r = wipedRegistrar{r, refusal}
+		r = refusingRegistrar{r, refusal, wipedMethods}
 	}
 	m.adminServer.Register(r)
 	f := &adminserver.Follower{
 		Machine: m.machine, Authority: m.pki, Propose: m.view.Node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve,
 		TrustedCAUsers: func() []string { return m.config().TrustedCAUsers },
 	}
-	f.Register(r)
+	if m.isTrial() { // it would serve the source's data in plaintext
+		f.Register(refusingRegistrar{r, errTrial, nil})
+	} else {
+		f.Register(r)
+	}
 	m.backups.Register(r)
 	admin.RegisterTrustServer(r, outside.Service{Port: m.port})
+}
+
+// refusingRegistrar registers services whose methods return a refusal, except the allowed
+// unary ones.
+type refusingRegistrar struct {
+	next    grpc.ServiceRegistrar
+	refusal error
+	allowed []string // full names
+}
+
+func (r refusingRegistrar) RegisterService(original *grpc.ServiceDesc, implementation any) {
+	service := *original
+	service.Methods, service.Streams = slices.Clone(service.Methods), slices.Clone(service.Streams)
+	for i, method := range service.Methods {
+		if !slices.Contains(r.allowed, "/"+service.ServiceName+"/"+method.MethodName) {
+			service.Methods[i].Handler = func(any, context.Context, func(any) error, grpc.UnaryServerInterceptor) (any, error) {
+				return nil, r.refusal
+			}
+		}
+	}
+	for i := range service.Streams {
+		service.Streams[i].Handler = func(any, grpc.ServerStream) error { return r.refusal }
+	}
+	r.next.RegisterService(&service, implementation)
 }

@@ -8,10 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -200,28 +198,6 @@ func (m *member) refuseIfWiped() error {
 var wipedMethods = []string{
 	admin.Admin_Status_FullMethodName, admin.Admin_Join_FullMethodName, admin.Admin_LogInAgent_FullMethodName,
 	admin.Admin_Recover_FullMethodName, admin.Admin_Reload_FullMethodName, admin.Admin_DeleteKept_FullMethodName,
-}
-
-// wipedRegistrar registers services whose methods return refusal, except for wipedMethods.
-type wipedRegistrar struct {
-	next    grpc.ServiceRegistrar
-	refusal error
-}
-
-func (r wipedRegistrar) RegisterService(original *grpc.ServiceDesc, implementation any) {
-	service := *original
-	service.Methods, service.Streams = slices.Clone(service.Methods), slices.Clone(service.Streams)
-	for i, method := range service.Methods {
-		if !slices.Contains(wipedMethods, "/"+service.ServiceName+"/"+method.MethodName) {
-			service.Methods[i].Handler = func(any, context.Context, func(any) error, grpc.UnaryServerInterceptor) (any, error) {
-				return nil, r.refusal
-			}
-		}
-	}
-	for i := range service.Streams {
-		service.Streams[i].Handler = func(any, grpc.ServerStream) error { return r.refusal }
-	}
-	r.next.RegisterService(&service, implementation)
 }
 
 // recoverRunning also accepts a wiped member, although its cluster of one has a quorum.

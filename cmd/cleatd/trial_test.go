@@ -140,6 +140,21 @@ func TestTrial_CallersHaveNoNameAndNoPrivilege(t *testing.T) {
 	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "trial") {
 		t.Errorf("join: %v", err)
 	}
+	_, err = admin.NewFollowClient(p.client().ActiveConnection()).State(ctx, new(admin.FollowStateRequest))
+	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "trial") {
+		t.Errorf("follow: %v", err)
+	}
+}
+
+func TestTrial_ARefusedVariableStartsNoRegularMember(t *testing.T) {
+	for _, variable := range []string{"ETCD_CERT_FILE=/server.crt", "ETCD_INITIAL_CLUSTER_STATE=existing"} {
+		dir := filepath.Join(t.TempDir(), "data")
+		p := launch(t, []string{variable}, etcdLink(t), "--data-dir", dir)
+		p.await(`cannot run as a trial`)
+		if _, err := os.Stat(dir); p.code() != 2 || err == nil {
+			t.Errorf("%s: exit code %d, data directory: %v", variable, p.code(), err)
+		}
+	}
 }
 
 func TestTrial_NeverOpensWhatARegularMemberHasUsed(t *testing.T) {

@@ -40,7 +40,10 @@ func (b Build) Main(args []string, stderr io.Writer) int {
 	defer stop()
 	signal.Ignore(syscall.SIGPIPE) // or a write to standard error kills the process once its reader has exited
 	syscall.Umask(0o077)           // for the files that libraries create
-	if t := asTrial(args, stderr); t != nil {
+	switch t, err := asTrial(args, stderr); {
+	case err != nil:
+		return exitCode(stderr, err)
+	case t != nil:
 		return exitCode(stderr, b.runTrial(ctx, t))
 	}
 	app := b.App()

@@ -14,22 +14,26 @@ import (
 
 	"go.etcd.io/etcd/api/v3/version"
 
+	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/daemon/internal/logqueue"
 	"github.com/cleatd/cleat/daemon/internal/trial"
 )
 
 // asTrial returns the trial that a command line asks for, or nil if cleatd handles it as
 // under its own name. If it was meant for etcd, asTrial says why it is no trial, because
-// cleatd's message names only the first flag of etcd.
-func asTrial(args []string, stderr io.Writer) *trial.Trial {
+// cleatd's message names only the first flag of etcd. After an error, nothing may start.
+func asTrial(args []string, stderr io.Writer) (*trial.Trial, error) {
 	if len(args) == 0 || filepath.Base(args[0]) != "etcd" {
-		return nil
+		return nil, nil
 	}
 	t, err := trial.Parse(args[1:], os.Environ())
-	if err != nil && !errors.Is(err, trial.ErrRegular) {
-		fmt.Fprintf(stderr, "%sthis is no trial of one plaintext member on loopback (etcd --help): %v\n", warningPrefix, err)
+	if errors.Is(err, trial.ErrVariable) {
+		return nil, fmt.Errorf("%w: %w", daemon.ErrConfig, err)
 	}
-	return t
+	if err != nil && !errors.Is(err, trial.ErrRegular) {
+		fmt.Fprintf(stderr, "%scannot run as a trial, which is one plaintext member on loopback: %v; see etcd --help\n", warningPrefix, err)
+	}
+	return t, nil
 }
 
 func (b Build) runTrial(ctx context.Context, t *trial.Trial) error {

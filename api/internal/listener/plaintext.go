@@ -27,11 +27,12 @@ func (g *Group) ServePlaintext(l net.Listener) error {
 
 // refuseRebinding refuses requests from a website whose name resolves to this machine.
 // The browser takes them for the site's own, and without TLS no certificate tells it
-// otherwise. A wildcard address is accepted, because test rigs dial what they listen on.
+// otherwise. A wildcard address is accepted, because test rigs dial what they listen on,
+// and so is a health check without a host, which no browser sends.
 func refuseRebinding(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if from, err := admission.HTTPPeerOf(r.Context()); err == nil && from.Trial && from.Remote != "" {
-			if ip := accept.HostIP(r.Host); !ip.IsLoopback() && !ip.IsUnspecified() {
+			if ip := accept.HostIP(r.Host); r.Host != "" && !ip.IsLoopback() && !ip.IsUnspecified() {
 				http.Error(w, "cleat: use 127.0.0.1 or localhost as the host", http.StatusForbidden)
 				return
 			}

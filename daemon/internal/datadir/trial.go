@@ -11,7 +11,8 @@ import (
 // A trial serves its data to everybody on the machine, so it must never open data that
 // was stored behind TLS. TrialNote proves that only trials have run on a directory: a trial
 // writes it before its first data, any other start removes it before it serves, and a join,
-// a restore or a recovery changes the IDs for which it holds.
+// a restore or a recovery changes the IDs for which it holds. Only a version from before
+// trials leaves the note in place.
 
 // HasRegularData reports whether a directory holds an agent, or a member that is not a
 // trial's. It neither locks nor changes the directory.

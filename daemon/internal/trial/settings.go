@@ -30,8 +30,9 @@ var (
 		grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout auth-token auth-token-ttl bcrypt-cost
 		distributed-tracing-address distributed-tracing-sampling-rate`)
 	ignoredValues = strings.Fields(`advertise-client-urls listen-peer-urls initial-advertise-peer-urls initial-cluster initial-cluster-state
-		initial-cluster-token heartbeat-interval snapshot-count logger log-outputs`)
-	ignoredSwitches = []string{"unsafe-no-fsync", "enable-distributed-tracing", "enable-grpc-gateway", "debug"}
+		initial-cluster-token heartbeat-interval snapshot-count logger log-outputs log-format metrics max-wals max-snapshots
+		backend-batch-limit backend-batch-interval`)
+	ignoredSwitches = []string{"unsafe-no-fsync", "enable-distributed-tracing", "enable-grpc-gateway", "enable-pprof", "strict-reconfig-check", "debug"}
 
 	accepted = slices.Concat(translated, sameName, ignoredValues, ignoredSwitches)
 )

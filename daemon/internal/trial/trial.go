@@ -5,7 +5,8 @@
 //
 // The invariant: a command line is a trial only if all of it is understood, and asks for
 // neither TLS, nor other members, nor an address that other machines reach. No host name is
-// ever resolved. Every other command line is left to cleatd, as under its own name.
+// ever resolved. Every other command line is left to cleatd, as under its own name, unless
+// cleatd would ignore the variable that rules out the trial.
 //
 // Neighbours: daemon/command runs the trial, listen opens its addresses, and datadir keeps
 // it from the data of regular members.
@@ -34,8 +35,13 @@ import (
 	"github.com/cleatd/cleat/internal/etcdflags"
 )
 
-// ErrRegular means that a command line is meant for cleatd itself.
-var ErrRegular = errors.New("trial: the command line is cleatd's")
+var (
+	// ErrRegular means that a command line is meant for cleatd itself.
+	ErrRegular = errors.New("trial: the command line is cleatd's")
+	// ErrVariable means that a variable of etcd rules out a trial. cleatd must not start in
+	// its place: it would ignore the variable, and create a regular member that nobody asked for.
+	ErrVariable = errors.New("cannot run as a trial under the name etcd")
+)
 
 // Trial is an accepted command line.
 type Trial struct {
@@ -162,11 +168,15 @@ func addVariables(values map[string]string, environ []string) error {
 		variable, value, _ := strings.Cut(pair, "=")
 		name := strings.TrimPrefix(etcdflags.FlagName(variable), "experimental-")
 		if !slices.Contains(accepted, name) {
-			return fmt.Errorf("%s is not supported", variable)
+			return fmt.Errorf("%w: %s is not supported; unset it, or start a regular member as cleatd: %s", ErrVariable, variable, etcdflags.Advice(variable))
 		}
-		if _, given := values[name]; !given {
-			values[name] = value
+		if _, given := values[name]; given {
+			continue
 		}
+		if err := checkAlone(name, value); err != nil {
+			return fmt.Errorf("%w: %s: %w; unset it, or start a regular member as cleatd: %s", ErrVariable, variable, err, etcdflags.Advice(variable))
+		}
+		values[name] = value
 	}
 	return nil
 }
