@@ -33,8 +33,11 @@ func (m *member) clientNotices() []*admin.Notice {
 	return nil
 }
 
-// hasOwnClients reports whether the audit log has a valid client certificate of the cluster CA.
+// hasOwnClients reports whether the audit log has a valid client certificate that an
+// administrator has issued. Logins do not count: cleatctl and agents accept the member anyway.
 func (m *member) hasOwnClients() bool {
 	all, _ := m.pki.Issuances() // without them, status gives a warning that it might have omitted
-	return slices.ContainsFunc(all, func(i pki.Issuance) bool { return i.Profile == pki.Client && time.Now().Before(i.NotAfter) })
+	return slices.ContainsFunc(all, func(i pki.Issuance) bool {
+		return i.Profile == pki.Client && i.ByAdministrator() && time.Now().Before(i.NotAfter)
+	})
 }

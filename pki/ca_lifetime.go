@@ -3,6 +3,7 @@
 package pki
 
 import (
+	"bytes"
 	"cmp"
 	"crypto"
 	"crypto/x509"
@@ -95,18 +96,18 @@ func (i *issuer) checkExpiry() error {
 	return nil
 }
 
-// maxRenewalPause is the longest time for which throttleRenewal refuses a certificate.
-const maxRenewalPause = time.Hour
+// maxRenewalThrottle is the longest time for which throttleRenewal refuses a certificate.
+const maxRenewalThrottle = time.Hour
 
 // throttleRenewal refuses to repeat a renewal that cannot extend the certificate. A daemon that
 // renews at a fixed time before the expiry, as step ca renew --expires-in does, finds each
 // shortened certificate due. It would renew, and reload its service, in a loop for weeks.
 func (i *issuer) throttleRenewal(held *x509.Certificate) error {
-	if !shorteningOf(held.Extensions).renewal || !held.NotAfter.Equal(i.intermediate.NotAfter) {
+	if !shorteningOf(held.Extensions).renewal || !bytes.Equal(held.AuthorityKeyId, i.intermediate.SubjectKeyId) {
 		return nil
 	}
 	issued := issuedAt(held)
-	if next := issued.Add(min(held.NotAfter.Sub(issued)/2, maxRenewalPause)); time.Now().Before(next) {
+	if next := issued.Add(min(held.NotAfter.Sub(issued)/2, maxRenewalThrottle)); time.Now().Before(next) {
 		return fmt.Errorf("%w: the certificate was just renewed, and is valid until the CA expires at %s; replace the CA, or renew again after %s",
 			ErrTTL, profile.FormatTime(held.NotAfter), profile.FormatTime(next))
 	}

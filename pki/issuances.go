@@ -25,6 +25,9 @@ type Issuance struct {
 	Login          bool   // it was issued for a login token
 }
 
+// ByAdministrator reports whether the certificate is neither a renewal nor for a token.
+func (i Issuance) ByAdministrator() bool { return i.Replaces == "" && !i.Login }
+
 // Issuances returns the certificates that this member's copy of the audit log still has, in
 // no order, except the revoked ones. It needs no quorum.
 // EventsChanged says when the result may have changed.

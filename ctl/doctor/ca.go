@@ -40,7 +40,7 @@ func (f *Findings) caCertificates(s *admin.StatusResponse, now time.Time) {
 		case now.Before(begin):
 			f.add(Fault, "certificate", checkClock, "the CA's %s certificate is valid only from %s, so TLS connections fail", c.GetKind(), begin.Format(time.RFC3339))
 		case now.After(end):
-			if s.GetRaft().GetLeader() == 0 {
+			if c.GetKind() == "intermediate" && s.GetRaft().GetLeader() == 0 { // members verify nothing above it
 				checkClock += "; that needs a leader, so first stop the other members and run cleatctl recover --force-new-cluster on the one with the newest log"
 			}
 			f.add(Fault, "certificate", checkClock, "the CA's %s certificate expired on %s, so TLS connections fail", c.GetKind(), end.Format(time.RFC3339))

@@ -28,10 +28,14 @@ type Summary struct {
 	Member              bool // it is a member's
 }
 
+// ShortLifetime is the lifetime below which a certificate is presumed to renew automatically.
+// It includes a week, with any backdating.
+const ShortLifetime = 8 * 24 * time.Hour
+
 const maxNameBytes = 128
 
 // Summarize returns the summary of a verified certificate. outside is nil for the cluster CA's.
-// An intermediate that expires first determines the validity.
+// The validity may be that of an intermediate; see Client.
 func Summarize(leaf *x509.Certificate, outside *Client) Summary {
 	name := Holder(leaf)
 	s := Summary{

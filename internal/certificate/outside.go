@@ -40,8 +40,8 @@ type Client struct {
 	// Anonymous means that the certificate only admits the client, and does not authenticate it.
 	Anonymous bool
 
-	// NotBefore and NotAfter are those of the first certificate to expire that the client sends.
-	// They are zero for the cluster CA.
+	// NotBefore and NotAfter are those of the first certificate to expire that the client sends,
+	// ignoring those with a short lifetime if there are others. They are zero for the cluster CA.
 	NotBefore, NotAfter time.Time
 
 	// Check reports whether an outside certificate still stands for that user, and if not,

@@ -136,6 +136,7 @@ func (t *acmeDatabase) replaceKey(ctx context.Context, change keyChange) (accoun
 		}
 		r.Key = change.newKey
 		r.Key.KeyID = change.newKeyID // as smallstep sets it for a new account
+		r.Key.Algorithm = ""          // nothing has checked it, and a wrong one would lock the account
 		if done, err := t.ledger.Commit(ctx, []pki.Op{r.op(change.account, old)}); err != nil || done {
 			return r, err
 		}

@@ -23,13 +23,11 @@ import (
 //   - A client that is known to reload its files presents the last renewal of its certificate.
 //   - Healthy connections outlive a short-lived certificate that renews automatically. Of an
 //     outside CA's nothing more is known, so it is never reported. For the cluster CA's, the
-//     newest login or renewal with the same name and lifetime counts.
+//     newest with the same name and lifetime counts if it came automatically: from a login, a
+//     renewal, or repeated issuance, as by cleatctl cert secret.
 //   - Any other client may have read its files only once, so the connection's certificate
 //     counts even if it was replaced. Silence would be worse than a needless restart.
-const (
-	shortLifetime = 8 * 24 * time.Hour // includes a week, with any backdating
-	maxWarning    = 30 * 24 * time.Hour
-)
+const maxWarning = 30 * 24 * time.Hour
 
 // validity is the period from a certificate's issuance to its expiry.
 type validity struct{ from, to time.Time }
@@ -42,7 +40,7 @@ func validityOf(c certificate.Summary) validity {
 }
 
 func (v validity) lifetime() time.Duration { return v.to.Sub(v.from) }
-func (v validity) short() bool             { return v.lifetime() < shortLifetime }
+func (v validity) short() bool             { return v.lifetime() < certificate.ShortLifetime }
 
 // due reports whether automatic renewal should have replaced the certificate by now. cleat
 // renews by 80 % of the lifetime, most other tools by two thirds. A short one gets a larger
@@ -133,7 +131,8 @@ func (h *history) judge(c certificate.Connection, now time.Time) (validity, reme
 		if !other.to.After(own.to) || other.due(now) {
 			continue
 		}
-		if own.short() && !other.reissued && sameLifetime(own, other.validity) {
+		automatic := !other.reissued || other.previous.After(own.to)
+		if own.short() && automatic && sameLifetime(own, other.validity) {
 			return other.validity, renew
 		}
 		replaced = replaced || other.reissued

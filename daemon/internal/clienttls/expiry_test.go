@@ -127,6 +127,7 @@ func TestExpiry_ReportsOnlyClientsThatNeedAStep(t *testing.T) {
 		"short, awaits an hourly timer":   {connected(21*hour, day), nil, ""},
 		"short, not replaced":             {connected(23*hour, day), nil, issue},
 		"short, replaced every day":       {connected(30*day, 7*day), events{issuance("2", "1", 9*day, 7*day), issuance("9", "8", hour, 7*day)}, ""},
+		"short, in a Secret":              {connected(8*day, 7*day), events{issuance("3", "", hour, 7*day), issuance("2", "", day, 7*day)}, ""},
 		"short, issued again":             {connected(8*day, 7*day), events{issuance("2", "", hour, 7*day)}, restart},
 		"short, logged in again":          {connected(3*day, day, reloads), events{issuance("2", "1", 2*day, day), issuance("9", "8", hour, day)}, ""},
 		"short, no longer replaced":       {connected(30*day, 7*day), events{issuance("9", "", 8*day, 7*day)}, issue},

@@ -4,6 +4,7 @@ package clienttls
 
 import (
 	"slices"
+	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki"
@@ -21,6 +22,8 @@ type issued struct {
 	validity
 	serial   string
 	reissued bool // by an administrator; a login or a renewal may be that of another machine with the name
+
+	previous time.Time // in history.newest: the expiry of the one before it
 }
 
 // loadHistory returns the current history. It reads the audit log only if an aging connection
@@ -63,16 +66,20 @@ func isClosed(c <-chan struct{}) bool {
 }
 
 func (h *history) add(i pki.Issuance) {
-	c := issued{validity{i.Time, i.NotAfter}, i.Serial, i.Replaces == "" && !i.Login}
+	c := issued{validity: validity{i.Time, i.NotAfter}, serial: i.Serial, reissued: i.ByAdministrator()}
 	if i.Replaces != "" {
 		h.link(i.Replaces, c)
 	}
 	known := h.newest[i.Name]
 	at := slices.IndexFunc(known, func(k issued) bool { return k.reissued == c.reissued && sameLifetime(k.validity, c.validity) })
-	if at < 0 {
+	switch {
+	case at < 0:
 		h.newest[i.Name] = append(known, c)
-	} else if c.to.After(known[at].to) {
+	case c.to.After(known[at].to):
+		c.previous = known[at].to
 		known[at] = c
+	case c.to.After(known[at].previous):
+		known[at].previous = c.to
 	}
 }
 

@@ -167,12 +167,20 @@ func (p *Port) client(admitted user, chain []*x509.Certificate) *certificate.Cli
 		now, why := p.judge(p.current.Load(), chain)
 		return why == nil && now == admitted, why != nil && why.reason == pki.ReasonRevoked
 	}
-	sent := chain[:max(1, len(chain)-1)] // the notices of its file report the trusted CA
-	first := slices.MinFunc(sent, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
+	first := firstToExpire(chain[:max(1, len(chain)-1)]) // the notices of its file report the trusted CA
 	return &certificate.Client{
 		User: admitted.name, Anonymous: admitted.anonymous, Issuer: issuerOf(chain[0]),
 		NotBefore: first.NotBefore, NotAfter: first.NotAfter, Check: check,
 	}
+}
+
+// firstToExpire prefers long-lived certificates, since nothing renews them automatically.
+func firstToExpire(certs []*x509.Certificate) *x509.Certificate {
+	long := slices.DeleteFunc(slices.Clone(certs), func(c *x509.Certificate) bool { return c.NotAfter.Sub(c.NotBefore) < certificate.ShortLifetime })
+	if len(long) > 0 {
+		certs = long
+	}
+	return slices.MinFunc(certs, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
 }
 
 // Identify returns whom a handshake with these certificates would admit, or why none.

@@ -146,12 +146,15 @@ func TestAdmit_RefusesADroppedRootOfTheCluster(t *testing.T) {
 
 func TestClient_ExpiresWithItsIntermediate(t *testing.T) {
 	root := testca.Root(t, "ca", testca.Valid(-time.Hour, time.Minute))
-	below := root.Intermediate(t, "below", testca.Valid(-2*time.Hour, time.Hour))
-	alice := below.Client(t, "alice")
-	client, err := open(t, Config{CAFiles: []string{file(t, testca.PEM(root))}}).Identify(alice.Chain)
-	must(t, err)
-	if s := certificate.Summarize(alice.Certificate, client); s.Name != "alice" || !s.NotBefore.Equal(below.NotBefore) || !s.NotAfter.Equal(below.NotAfter) {
-		t.Errorf("got %+v", s)
+	p := open(t, Config{CAFiles: []string{file(t, testca.PEM(root))}})
+	for _, validity := range []testca.Change{testca.Valid(-2*time.Hour, time.Hour), testca.Valid(-1000*time.Hour, 48*time.Hour)} {
+		below := root.Intermediate(t, "below", validity)
+		alice := below.Client(t, "alice") // for a day
+		client, err := p.Identify(alice.Chain)
+		must(t, err)
+		if s := certificate.Summarize(alice.Certificate, client); s.Name != "alice" || !s.NotBefore.Equal(below.NotBefore) || !s.NotAfter.Equal(below.NotAfter) {
+			t.Errorf("got %+v", s)
+		}
 	}
 }
 
