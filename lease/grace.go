@@ -22,10 +22,10 @@ import (
 // A longer lease only delays the next holder of a lock, and never admits two. That delay is
 // the cost, so a take-over without a fence has no period: its holders may be dead.
 //
-// The period is bounded. The leader records the rest every second, and the next one continues
+// The period is bounded. The leader records the remaining time every second, and the next one continues
 // from there. The record only falls. As for every lease, time without a leader is not
 // counted, and a change of leader loses the time since the last record. A deposed leader may
-// still record: it has measured true time since it read a rest that was not too small, so its
+// still record: it has measured true time since it read a value that was not too small, so its
 // value is not too small either.
 //
 // Only inherited leases that nobody has renewed here have it. A later grant has a higher
@@ -40,7 +40,7 @@ import (
 // behind a fence.
 const GracePeriod = 2 * time.Minute
 
-// graceInterval is the time between two records of the period's rest.
+// graceInterval is the time between two records of the period's remaining time.
 const graceInterval = time.Second
 
 // Grace is what is left of a grace period. The zero value means none.
@@ -71,7 +71,7 @@ func (l Lease) awaitsRenewal() bool { return l.Remaining < l.TTL || l.TTL == 1 }
 type graceClock struct {
 	inherited uint64
 	end       moment
-	record    moment // when to record the rest; never once it is recorded as zero
+	record    moment // when to record the remaining time; never once it is recorded as zero
 }
 
 func startGrace(now moment, g Grace) graceClock {
@@ -89,7 +89,7 @@ func (g graceClock) startOf(now moment, l Lease) moment {
 	return now
 }
 
-// recordGrace records the rest of the grace period if that is due, and returns the time until
+// recordGrace records the remaining time of the grace period if that is due, and returns the time until
 // the next record.
 func (k *Keeper) recordGrace(ctx context.Context, g *graceClock) (idle time.Duration, err error) {
 	if now := k.now(); g.record <= now {
@@ -108,7 +108,7 @@ func (k *Keeper) recordGrace(ctx context.Context, g *graceClock) (idle time.Dura
 	return time.Duration(g.record - k.now()), nil
 }
 
-// advance moves a clock forward in the queue if a renewal has ended its grace period. No other
+// advance moves a clock to an earlier place in the queue if a renewal has ended its grace period. No other
 // renewal makes a deadline earlier. Run notices it in time, because it wakes every second
 // during the period.
 func (s *clocks) advance(c *clock) {

@@ -59,7 +59,7 @@ type KeeperOptions struct {
 	// CheckpointInterval is the time between two checkpoints of a lease. Zero: 5 minutes.
 	CheckpointInterval time.Duration
 
-	// Grace returns the recorded rest of the grace period, and ShortenGrace records a
+	// Grace returns the recorded remaining time of the grace period, and ShortenGrace records a
 	// smaller one. If both are nil, there is no such period.
 	Grace        func() (Grace, error)
 	ShortenGrace func(ctx context.Context, left time.Duration) error

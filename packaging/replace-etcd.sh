@@ -9,8 +9,8 @@
 #
 # It kills only an etcd that the checks have found to be a member of the source, and only
 # while the source is fenced. Before the take-over it saves what it has checked in a record
-# beside cleatd's settings. --resume accepts only the machines of that record, and asks the
-# source again whether it is fenced.
+# beside cleatd's settings. --resume accepts only the machines of that record, and each etcd
+# that still runs must confirm the fence.
 set -u
 set -f # an IPv6 address is no pattern
 
@@ -68,8 +68,8 @@ new_settings() {
 	sed "s|^[[:space:]]*listen-client[[:space:]]*=.*|listen-client = \"$address\"|" "$config"
 }
 
-# step_identify fails unless the new client port on this machine is a client URL of the source.
-step_identify() {
+# is_source reports whether the new client port on this machine is one of the URLs in $sources.
+is_source() {
 	for url in $(echo "$sources" | tr , ' '); do
 		name=${url#*://}
 		[ "${name##*:}" = "${address##*:}" ] || continue
@@ -78,7 +78,18 @@ step_identify() {
 			! ip route get "$ip" 2>/dev/null | grep -q '^local ' || return 0
 		done
 	done
-	fail "the etcd on port ${address##*:} may be another cluster's, because the source's client URLs are $sources"
+	return 1
+}
+
+step_identify() {
+	is_source || fail "the etcd on port ${address##*:} may be another cluster's, because the source's client URLs are $sources"
+}
+
+# step_confirm is given only the URLs that have reported the fence.
+step_confirm() {
+	[ -z "$(etcd_id)" ] || is_source || fail "this etcd has not confirmed that it is still fenced.
+If its alarm was disarmed, it may have writes that cleat lacks: roll back, and migrate again.
+If it was not, as when etcd has lost its quorum, stop it yourself, and run this command again."
 }
 
 # warn_of_addresses names those of etcd on which cleatd would not listen.
@@ -105,8 +116,11 @@ step_check() {
 	why=$(systemctl reload cleatd 2>&1) || fail "cleatd cannot reload its present settings: $why"
 	if [ "$kind" = unit ]; then
 		systemctl -q is-active "$etcd" || fail "the unit $etcd is not active"
+		[ "$(systemctl show -p MainPID --value "$etcd")" = "$(etcd_id)" ] ||
+			echo "Warning: the main process of the unit $etcd is not the etcd on port ${address##*:}"
 	else
 		[ -f "$etcd" ] || fail "there is no manifest $etcd"
+		grep -qw "${address##*:}" "$etcd" || echo "Warning: the manifest $etcd does not mention port ${address##*:}"
 		if [ -e "$kept" ] || [ ! -w "${kept%/*}" ] || [ ! -w "${etcd%/*}" ]; then
 			fail "cannot move $etcd to $kept"
 		fi
@@ -162,6 +176,7 @@ machine_step() {
 	case $step in
 	check) step_check ;;
 	identify) step_identify ;;
+	confirm) step_confirm ;;
 	stop) step_stop ;;
 	move) step_move ;;
 	esac
@@ -247,7 +262,7 @@ $members"
 	echo "$report" | grep -qx "Members of the source: $named" ||
 		fail "etcd does not have $named members, and one that is left running would serve stale data"
 	ask "$(echo "$members" | awk -F ', ' '{ print $5 }' | paste -s -d ,)" "$@" >/dev/null ||
-		found="${found}Warning: a client of etcd cannot use every member of cleat: check cert-file and trusted-ca-file"
+		found="${found}Warning: a client of etcd cannot use every member of cleat: check trusted-ca-file, and that cert-file is valid for advertise"
 	printf '%s\n' "$found" "$status" | grep -e '^Warning: ' -e '^  warning '
 	! printf '%s\n' "$report" "$found" "$status" | grep -q -e '^Warning: ' -e '^  warning ' || [ -n "$accept" ] ||
 		fail "fix the causes of these warnings, or add --accept-warnings"
@@ -266,16 +281,31 @@ has_taken_over() {
 
 check_resume() {
 	has_taken_over || fail "this script has not made this member's cluster take over, so there is nothing to resume"
-	grep -qxF "$kind $etcd" "$record" || fail "the run that has taken over had no --$kind $etcd"
+	grep -qxF "$kind $etcd" "$record" || fail "the earlier run had no --$kind $etcd"
 	for machine in $machines; do
-		grep '^machines ' "$record" | grep -qF " $machine " || fail "the run that has taken over has not checked $machine"
+		grep '^machines ' "$record" | grep -qF " $machine " || fail "the earlier run did not check $machine"
 	done
-	sources=$(sed -n 's/^sources //p' "$record")
-	members=$(own_members) || exit 1
-	# cleat responds where a port has moved already.
-	unfenced=$(ask "$sources" "$@" 2>/dev/null | grep -v CORRUPT | grep -vwF "$(echo "$members" | sed 's/^0*//; s/,.*//')")
-	[ -z "$unfenced" ] || fail "etcd is no longer fenced, and may have writes that cleat lacks; roll back, and migrate again:
-$unfenced"
+	sources=$(ask "$(sed -n 's/^sources //p' "$record")" "$@" | grep CORRUPT | cut -d , -f 1 | paste -s -d ,)
+	for machine in $machines; do
+		on "$machine" confirm
+	done
+}
+
+# finish keeps the record while a machine of it has been left out.
+finish() {
+	left=
+	for machine in $(sed -n 's/^machines//p' "$record"); do
+		case "$machines " in
+		*" $machine "*) ;;
+		*) left="$left $machine" ;;
+		esac
+	done
+	if [ -n "$left" ]; then
+		echo "cleat has replaced etcd, except on:$left. Keep etcd from starting there, and use --resume with all machines."
+		return
+	fi
+	rm -f "$record"
+	echo "cleat has replaced etcd on all machines."
 }
 
 # report_state tells the operator where a failure or a signal has left the migration.
@@ -353,9 +383,8 @@ main() {
 	[ -n "$resume" ] || cleatctl follow --take-over --fence "$@" || exit 1
 	phase=switch
 	switch_all
-	rm -f "$record"
 	phase=
-	echo "cleat has replaced etcd on all machines."
+	finish
 }
 
 if [ "${1-}" = --step ]; then

@@ -22,7 +22,7 @@ const (
 	graceKey    = "leases"
 )
 
-// LeaseGrace returns the recorded rest of the grace period. It is zero without one.
+// LeaseGrace returns the recorded remaining time of the grace period. It is zero without one.
 func (m *Machine) LeaseGrace() (lease.Grace, error) {
 	raw, err := m.readGrace()
 	return decodeGrace(raw), err
@@ -42,7 +42,7 @@ func (m *Machine) BeginGraceCommand(g lease.Grace) ([]byte, error) {
 	return graceCommand(old, g), nil
 }
 
-// ShortenGraceCommand returns the command that lowers the rest of the grace period, or nil if
+// ShortenGraceCommand returns the command that lowers the remaining time of the grace period, or nil if
 // it is not above left. The result is ErrConflict if another command was faster.
 func (m *Machine) ShortenGraceCommand(left time.Duration) ([]byte, error) {
 	old, err := m.readGrace()

@@ -33,6 +33,7 @@ CLEATD_CONFIG=$PWD/cleatd.toml CLEATCTL_SOCKET=$PWD/cleat.sock exec sh -c "$2"
 case $* in
 "reload cleatd") [ ! -e stuck ] || [ ! -e calls ] && exec cleatd reload --config "$CLEATD_CONFIG" ;;
 "-q is-active "*) [ "$3" = etcd ] ;;
+"show -p MainPID "*) cat "$MACHINES/$(basename "${CLEATD_CONFIG%/*}")/pid" ;;
 *) echo "$*" >>calls ;;
 esac
 `
@@ -84,12 +85,14 @@ func startMigration(t *testing.T, names ...string) *migration {
 func (g *migration) startMachine(t *testing.T, name, peer, etcdPeer string, etcdPeers []string) etcdMachine {
 	m := etcdMachine{name: name, dir: filepath.Join(g.root, name), address: freeAddress(t)}
 	must(t, os.MkdirAll(m.dir+"/manifests", 0o700))
-	testca.Write(t, m.dir+"/manifests/etcd.yaml", nil)
+	testca.Write(t, m.dir+"/manifests/etcd.yaml", []byte("--listen-client-urls=https://"+m.address))
 	_, url, _ := strings.Cut(etcdPeer, "=")
-	m.etcd = testprocess.Start(t, exec.Command(g.root+"/etcd", "--name="+name, "--data-dir="+m.dir+"/etcd", "--log-level=panic",
+	server := exec.Command(g.root+"/etcd", "--name="+name, "--data-dir="+m.dir+"/etcd", "--log-level=panic",
 		"--listen-peer-urls="+url, "--initial-advertise-peer-urls="+url, "--initial-cluster="+strings.Join(etcdPeers, ","),
 		"--listen-client-urls=https://"+m.address, "--advertise-client-urls=https://"+m.address,
-		"--cert-file="+g.server, "--key-file="+g.server, "--trusted-ca-file="+g.bundle, "--client-cert-auth"))
+		"--cert-file="+g.server, "--key-file="+g.server, "--trusted-ca-file="+g.bundle, "--client-cert-auth")
+	m.etcd = testprocess.Start(t, server)
+	testca.Write(t, m.dir+"/pid", fmt.Append(nil, server.Process.Pid))
 	m.socket = m.dir + "/cleat.sock"
 	config := testca.Write(t, m.dir+"/cleatd.toml", fmt.Appendf(nil, `name = %q
 data-dir = %q
@@ -183,7 +186,8 @@ func TestReplaceEtcd_ChecksSwitchesAndResumes(t *testing.T) {
 	}
 	must(t, os.Remove(all[1].dir+"/stuck"))
 	g.replace(t, "--unit etcd", all, false, "If an earlier run has taken over")
-	g.replace(t, "--unit etcd --resume", all, true, "has replaced etcd")
+	g.replace(t, "--unit etcd --resume", all[:2], true, "except on: three=")
+	g.replace(t, "--unit etcd --resume", all, true, "has replaced etcd on all")
 
 	for _, m := range all {
 		m.etcd.Wait()
@@ -235,16 +239,21 @@ func TestReplaceEtcd_KillsOnlyTheFencedSource(t *testing.T) {
 	g.replace(t, "--manifest etcd.yaml", g.machines, false, "absolute path")
 	settings := one.settings(t)
 	testca.Write(t, one.dir+"/cleatd.toml", bytes.Replace(settings, []byte("cert-file"), []byte("#"), 1))
-	g.replace(t, "--unit etcd", g.machines, false, "cannot use every member", "has not fenced")
+	testca.Write(t, one.dir+"/pid", []byte("1"))
+	g.replace(t, "--unit etcd", g.machines, false, "cannot use every member", "is not the etcd on port", "has not fenced")
 	testca.Write(t, one.dir+"/cleatd.toml", settings)
 
 	must(t, os.Mkdir(one.dir+"/calls", 0o700)) // so that systemctl fails after the take-over
 	g.replace(t, "--unit etcd --accept-warnings", g.machines, false, "cannot disable", "etcd is stopped on: no machine")
 	must(t, os.Remove(one.dir+"/calls"))
-	g.replace(t, "--unit etcd --resume", at(other.machines[0].address), false, "has not checked")
+	g.replace(t, "--unit etcd --resume", at(other.machines[0].address), false, "did not check")
+	flags := g.flags
+	g.flags = append([]string{"--cacert=/missing"}, flags[1:]...)
+	g.replace(t, "--unit etcd --resume", g.machines, false, "/missing", "has not confirmed")
+	g.flags = flags
 	source := g.connect(t, one)
 	_, err := source.AlarmDisarm(t.Context(), new(clientv3.AlarmMember))
 	must(t, err)
-	g.replace(t, "--unit etcd --resume", g.machines, false, "no longer fenced")
+	g.replace(t, "--unit etcd --resume", g.machines, false, "has not confirmed")
 	mustDo(t, source, clientv3.OpPut("still", "running"))
 }
