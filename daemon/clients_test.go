@@ -78,3 +78,20 @@ func TestClients_RenewalsAreFoundInTheAuditLog(t *testing.T) {
 		return fmt.Errorf("%v, %v", all, err)
 	})
 }
+
+func TestClients_ScheduledCertificatesAreMarkedInTheAuditLog(t *testing.T) {
+	m := startMember(t, advertisedOptions(t, "one"))
+	_, request, err := certificate.NewRequest("app")
+	must(t, err)
+	issued, err := m.member().adminServer.IssueCertificate(testContext(t), &admin.IssueCertificateRequest{Csr: request, Profile: "client", Scheduled: true})
+	must(t, err)
+	testprocess.Eventually(t, "the issuance is recorded", func() error {
+		all, err := m.member().pki.Issuances()
+		for _, i := range all {
+			if i.Serial == issued.Serial && i.Scheduled {
+				return nil
+			}
+		}
+		return fmt.Errorf("%v, %v", all, err)
+	})
+}

@@ -71,6 +71,7 @@ func (m *member) serve(run context.Context) error {
 	}
 	m.supervise(run, "revocations", m.pki.FollowRevocations)
 	m.supervise(run, "outside certificates", m.followOutsideFiles)
+	m.supervise(run, "renewals of clients", m.clients.Load().Run)
 	m.supervise(run, "closing revoked connections", m.closeRevokedConnections)
 	m.superviseAsLeader(run, "member names in ACME certificates", m.pki.GuardMemberNames)
 	m.superviseAsLeader(run, "CRL publication", m.pki.PublishCRLs)

@@ -138,7 +138,7 @@ step_stop() {
 	if [ "$kind" = unit ]; then
 		systemctl -q disable "$etcd" || fail "cannot disable the unit $etcd"
 		systemctl stop --no-block "$etcd" || fail "cannot stop the unit $etcd"
-	elif [ -e "$etcd" ] || [ ! -e "$kept" ]; then
+	elif [ -e "$etcd" ]; then
 		mv "$etcd" "$kept" || fail "cannot move the manifest $etcd"
 	fi
 	release_port
@@ -301,7 +301,7 @@ finish() {
 		esac
 	done
 	if [ -n "$left" ]; then
-		echo "cleat has replaced etcd, except on:$left. Keep etcd from starting there, and use --resume with all machines."
+		echo "cleat has replaced etcd, except on:$left. This run left them out; keep etcd from starting there, and use --resume with all machines."
 		return
 	fi
 	rm -f "$record"

@@ -197,6 +197,15 @@ func (a *Authority) useIssuer(i *issuer) {
 // the request is refused. Any other error is the ledger's: the certificate may then
 // be recorded, but nobody has it.
 func (a *Authority) Issue(ctx context.Context, csr *x509.CertificateRequest, p Profile, ttl time.Duration) ([]*x509.Certificate, error) {
+	return a.issue(ctx, csr, p, ttl, "")
+}
+
+// IssueScheduled is Issue for a caller that replaces the certificate automatically.
+func (a *Authority) IssueScheduled(ctx context.Context, csr *x509.CertificateRequest, p Profile, ttl time.Duration) ([]*x509.Certificate, error) {
+	return a.issue(ctx, csr, p, ttl, scheduledDetail)
+}
+
+func (a *Authority) issue(ctx context.Context, csr *x509.CertificateRequest, p Profile, ttl time.Duration, detail string) ([]*x509.Certificate, error) {
 	s, err := profile.CheckRequest(csr, p)
 	if err != nil {
 		return nil, err
@@ -208,7 +217,7 @@ func (a *Authority) Issue(ctx context.Context, csr *x509.CertificateRequest, p P
 	if err != nil {
 		return nil, fmt.Errorf("sign a %s certificate: %w", p, err)
 	}
-	a.auditIssued(ctx, chain[0], audit.Event{Kind: audit.Issue, Message: "certificate issued"})
+	a.auditIssued(ctx, chain[0], audit.Event{Kind: audit.Issue, Message: "certificate issued", Detail: detail})
 	return chain, nil
 }
 

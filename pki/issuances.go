@@ -16,6 +16,9 @@ import (
 // Backdate is how long before its issuance a certificate of the cluster CA is valid.
 const Backdate = profile.Backdate
 
+// scheduledDetail marks the audit events of IssueScheduled.
+const scheduledDetail = "scheduled"
+
 // Issuance is the audit log's record of a certificate that was issued.
 type Issuance struct {
 	Name, Serial   string
@@ -23,6 +26,7 @@ type Issuance struct {
 	Profile        Profile
 	Replaces       string // the serial number of the certificate whose holder renewed it, if any
 	Login          bool   // it was issued for a login token
+	Scheduled      bool   // it is from IssueScheduled
 }
 
 // ByAdministrator reports whether the certificate is neither a renewal nor for a token.
@@ -52,7 +56,7 @@ func (a *Authority) Issuances() ([]Issuance, error) {
 		if e.Kind != audit.Issue && e.Kind != audit.Renew {
 			continue
 		}
-		i := Issuance{Name: e.Name, Serial: e.Serial, Profile: Profile(e.Profile), Time: e.Time, NotAfter: e.NotAfter, Login: e.Token != ""}
+		i := Issuance{Name: e.Name, Serial: e.Serial, Profile: Profile(e.Profile), Time: e.Time, NotAfter: e.NotAfter, Login: e.Token != "", Scheduled: e.Detail == scheduledDetail}
 		if old, found := strings.CutPrefix(e.Detail, replacesDetail); found {
 			i.Replaces = old
 		}

@@ -135,7 +135,11 @@ func (s *Server) issue(ctx context.Context, r *admin.IssueCertificateRequest) ([
 	if r.TtlSeconds > math.MaxInt64/int64(time.Second) || r.TtlSeconds < 0 {
 		return nil, fmt.Errorf("%w: %d seconds", pki.ErrTTL, r.TtlSeconds)
 	}
-	return s.config.Authority.Issue(ctx, csr, profile, time.Duration(r.TtlSeconds)*time.Second)
+	issue := s.config.Authority.Issue
+	if r.Scheduled {
+		issue = s.config.Authority.IssueScheduled
+	}
+	return issue(ctx, csr, profile, time.Duration(r.TtlSeconds)*time.Second)
 }
 
 // Join makes this member join another cluster.

@@ -22,9 +22,9 @@ import (
 //
 //   - A client that is known to reload its files presents the last renewal of its certificate.
 //   - Healthy connections outlive a short-lived certificate that renews automatically. Of an
-//     outside CA's nothing more is known, so it is never reported. For the cluster CA's, the
-//     newest with the same name and lifetime counts if it came automatically: from a login, a
-//     renewal, or repeated issuance, as by cleatctl cert secret.
+//     outside CA's nothing more is known, so it is never reported. For the cluster CA's, its
+//     last renewal counts, or the last one that cleatctl cert secret has issued for the name.
+//     No other certificate with the name counts: it may be another machine's.
 //   - Any other client may have read its files only once, so the connection's certificate
 //     counts even if it was replaced. Silence would be worse than a needless restart.
 const maxWarning = 30 * 24 * time.Hour
@@ -123,29 +123,19 @@ func (h *history) judge(c certificate.Connection, now time.Time) (validity, reme
 		return own, renewOutside
 	}
 	last, renewed := h.lastRenewal(c.Serial)
-	if renewed && c.Reloads {
-		own, renewed = last.validity, false
+	scheduled := h.scheduled[c.Name]
+	switch {
+	case renewed && (c.Reloads || own.short()):
+		return last.validity, renew
+	case own.short() && scheduled.to.After(own.to):
+		return scheduled, renew
 	}
-	replaced := renewed && !last.due(now)
-	for _, other := range h.newest[c.Name] {
-		if !other.to.After(own.to) || other.due(now) {
-			continue
+	for _, other := range []validity{last.validity, scheduled, h.manual[c.Name]} {
+		if other.to.After(own.to) && !other.due(now) {
+			return own, restart
 		}
-		automatic := !other.reissued || other.previous.After(own.to)
-		if own.short() && automatic && sameLifetime(own, other.validity) {
-			return other.validity, renew
-		}
-		replaced = replaced || other.reissued
-	}
-	if replaced {
-		return own, restart
 	}
 	return own, renew
-}
-
-// sameLifetime allows for the rounding of certificates to seconds, and the time to record one.
-func sameLifetime(a, b validity) bool {
-	return (a.lifetime() - b.lifetime()).Abs() <= 2*time.Second+a.lifetime()/100
 }
 
 func expiryNotices(all []*client, now time.Time) (notices []*admin.Notice) {

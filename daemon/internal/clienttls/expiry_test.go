@@ -3,6 +3,7 @@
 package clienttls
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"math"
@@ -102,6 +103,11 @@ func TestExpiry_ReportsOnlyClientsThatNeedAStep(t *testing.T) {
 	type events = []pki.Issuance
 	login := issuance("2", "", day, life)
 	login.Login = true
+	scheduled := func(age time.Duration) pki.Issuance {
+		i := issuance("9", "", age, 7*day)
+		i.Scheduled = true
+		return i
+	}
 	for name, c := range map[string]struct {
 		connection certificate.Connection
 		log        events
@@ -126,11 +132,11 @@ func TestExpiry_ReportsOnlyClientsThatNeedAStep(t *testing.T) {
 		"short, new despite backdating":   {connected(time.Second, 20*time.Second), nil, ""},
 		"short, awaits an hourly timer":   {connected(21*hour, day), nil, ""},
 		"short, not replaced":             {connected(23*hour, day), nil, issue},
-		"short, replaced every day":       {connected(30*day, 7*day), events{issuance("2", "1", 9*day, 7*day), issuance("9", "8", hour, 7*day)}, ""},
-		"short, in a Secret":              {connected(8*day, 7*day), events{issuance("3", "", hour, 7*day), issuance("2", "", day, 7*day)}, ""},
-		"short, issued again":             {connected(8*day, 7*day), events{issuance("2", "", hour, 7*day)}, restart},
-		"short, logged in again":          {connected(3*day, day, reloads), events{issuance("2", "1", 2*day, day), issuance("9", "8", hour, day)}, ""},
-		"short, no longer replaced":       {connected(30*day, 7*day), events{issuance("9", "", 8*day, 7*day)}, issue},
+		"short, renewed":                  {connected(12*day, 7*day), events{issuance("2", "1", 6*day, 7*day), issuance("3", "2", hour, 7*day)}, ""},
+		"short, another machine renews":   {connected(3*day, day, reloads), events{issuance("9", "8", hour, day)}, issue},
+		"short, issued again twice":       {connected(8*day, 7*day), events{issuance("2", "", hour, 7*day), issuance("3", "", day, 7*day)}, restart},
+		"short, in a Secret":              {connected(30*day, 7*day), events{scheduled(hour)}, ""},
+		"short, in a stale Secret":        {connected(30*day, 7*day), events{scheduled(8 * day)}, issue},
 		"short, replaced with a long one": {connected(2*hour, hour), events{issuance("2", "", hour, life)}, restart},
 	} {
 		m, _ := monitorOf(c.log, c.connection)
@@ -165,10 +171,12 @@ func TestExpiry_RemembersRenewalsThatTheAuditLogHasDropped(t *testing.T) {
 func TestExpiry_RemembersARenewalLongBeforeTheCertificateIsDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, log := monitorOf([]pki.Issuance{issuance("2", "1", 0, 365*day)}, connected(200*day, 365*day, reloads))
-		got := report(m)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		_ = m.Run(ctx) // it never fails
 		time.Sleep(140 * day)
 		log.set()
-		if got += report(m); got != "" {
+		if got := report(m); got != "" {
 			t.Errorf("got %q", got)
 		}
 	})

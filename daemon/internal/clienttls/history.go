@@ -4,7 +4,6 @@ package clienttls
 
 import (
 	"slices"
-	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki"
@@ -13,17 +12,16 @@ import (
 // history is what the audit log says about newer certificates. It is immutable. An event that
 // is missing from it can cause a warning, but never hides one.
 type history struct {
-	outdated  <-chan struct{}     // closed when the audit log has changed
-	successor map[string]issued   // by the serial number that its holder has renewed
-	newest    map[string][]issued // by name: the last one of each lifetime and origin
+	outdated  <-chan struct{}   // closed when the audit log has changed
+	successor map[string]issued // by the serial number that its holder has renewed
+
+	// The last certificates of each name from cleatctl cert issue and cleatctl cert secret.
+	manual, scheduled map[string]validity
 }
 
 type issued struct {
 	validity
-	serial   string
-	reissued bool // by an administrator; a login or a renewal may be that of another machine with the name
-
-	previous time.Time // in history.newest: the expiry of the one before it
+	serial string
 }
 
 // loadHistory returns the current history. It reads the audit log only if an aging connection
@@ -38,7 +36,7 @@ func (m *Monitor) loadHistory(aging []certificate.Connection) *history {
 	if !slices.ContainsFunc(aging, func(c certificate.Connection) bool { return !c.Outside }) {
 		return old
 	}
-	h := &history{outdated: m.authority.EventsChanged(), successor: map[string]issued{}, newest: map[string][]issued{}}
+	h := &history{outdated: m.authority.EventsChanged(), successor: map[string]issued{}, manual: map[string]validity{}, scheduled: map[string]validity{}}
 	all, err := m.authority.Issuances()
 	if err != nil {
 		m.log.Warn("cannot find out which client certificates were renewed", "err", err)
@@ -66,20 +64,14 @@ func isClosed(c <-chan struct{}) bool {
 }
 
 func (h *history) add(i pki.Issuance) {
-	c := issued{validity: validity{i.Time, i.NotAfter}, serial: i.Serial, reissued: i.ByAdministrator()}
-	if i.Replaces != "" {
-		h.link(i.Replaces, c)
+	v, last := validity{i.Time, i.NotAfter}, h.manual
+	if i.Scheduled {
+		last = h.scheduled
 	}
-	known := h.newest[i.Name]
-	at := slices.IndexFunc(known, func(k issued) bool { return k.reissued == c.reissued && sameLifetime(k.validity, c.validity) })
-	switch {
-	case at < 0:
-		h.newest[i.Name] = append(known, c)
-	case c.to.After(known[at].to):
-		c.previous = known[at].to
-		known[at] = c
-	case c.to.After(known[at].previous):
-		known[at].previous = c.to
+	if i.Replaces != "" {
+		h.link(i.Replaces, issued{v, i.Serial})
+	} else if i.ByAdministrator() && v.to.After(last[i.Name].to) {
+		last[i.Name] = v
 	}
 }
 

@@ -13,6 +13,7 @@
 package clienttls
 
 import (
+	"context"
 	"fmt"
 	"iter"
 	"log/slog"
@@ -25,6 +26,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki"
 )
@@ -48,6 +50,18 @@ type Monitor struct {
 // New returns a monitor that iterates over the open connections for each report.
 func New(connections iter.Seq[certificate.Connection], authority Authority, log *slog.Logger) *Monitor {
 	return &Monitor{connections: connections, authority: authority, log: log}
+}
+
+// pollInterval is shorter than the time for which the audit log of a large fleet keeps an event.
+const pollInterval = 10 * time.Minute
+
+// Run follows the renewals of connected clients until ctx is done, so that none is missed
+// while nobody asks for a report.
+func (m *Monitor) Run(ctx context.Context) error {
+	for range backoff.Ticks(ctx, pollInterval) {
+		m.loadHistory(m.agingConnections(time.Now()))
+	}
+	return nil
 }
 
 // Refused records a failed handshake of the client port.

@@ -98,7 +98,7 @@ func certIssue(c *cli.Context) error {
 		}
 	}
 	return connect.WithSocket(c, output.AnyFormat, func(ctx context.Context, s *connect.Session) error {
-		issued, key, err := issueCertificate(ctx, s, name)
+		issued, key, err := issueCertificate(ctx, s, name, false)
 		if err != nil {
 			return err
 		}
@@ -135,14 +135,14 @@ func renewalCommand(c *cli.Context, name string) string {
 }
 
 // issueCertificate makes a private key, and asks the cluster CA for a client certificate
-// that is valid for --ttl.
-func issueCertificate(ctx context.Context, s *connect.Session, name string) (_ *admin.IssueCertificateResponse, keyPEM []byte, _ error) {
+// that is valid for --ttl. scheduled says that this process will replace it.
+func issueCertificate(ctx context.Context, s *connect.Session, name string, scheduled bool) (_ *admin.IssueCertificateResponse, keyPEM []byte, _ error) {
 	request, keyPEM, err := signingRequest(name)
 	if err != nil {
 		return nil, nil, err
 	}
 	issued, err := s.Admin().IssueCertificate(ctx, &admin.IssueCertificateRequest{
-		Csr: request, Profile: "client", TtlSeconds: int64(s.CLI.Duration("ttl") / time.Second),
+		Csr: request, Profile: "client", TtlSeconds: int64(s.CLI.Duration("ttl") / time.Second), Scheduled: scheduled,
 	})
 	if err != nil {
 		return nil, nil, fmt.Errorf("issue a certificate for %s: %w", name, err)

@@ -188,7 +188,7 @@ func (t *secretTarget) issue(ctx context.Context, s *connect.Session) error {
 	if own, err := s.Admin().Status(ctx, &admin.StatusRequest{Members: true}); err == nil && clockIsOutvoted(own) {
 		return errors.New("this member's clock differs from most others', so it leaves the Secret to them: correct the clock")
 	}
-	issued, key, err := issueCertificate(ctx, s, t.user)
+	issued, key, err := issueCertificate(ctx, s, t.user, true)
 	if err != nil {
 		return err
 	}

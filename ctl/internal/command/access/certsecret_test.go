@@ -11,6 +11,7 @@ import (
 	"crypto/x509/pkix"
 	"encoding/json"
 	"encoding/pem"
+	"errors"
 	"math/big"
 	"net/http"
 	"strconv"
@@ -176,6 +177,9 @@ func (o *secretCA) IssueCertificate(_ context.Context, r *admin.IssueCertificate
 	request, err := x509.ParseCertificateRequest(r.GetCsr())
 	if err != nil {
 		return nil, err
+	}
+	if !r.GetScheduled() {
+		return nil, errors.New("the request is not marked as scheduled")
 	}
 	o.issued++
 	leaf := &x509.Certificate{SerialNumber: big.NewInt(o.issued), Subject: request.Subject, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)}
