@@ -38,6 +38,6 @@ func (m *member) clientNotices() []*admin.Notice {
 func (m *member) hasOwnClients() bool {
 	all, _ := m.pki.Issuances() // without them, status gives a warning that it might have omitted
 	return slices.ContainsFunc(all, func(i pki.Issuance) bool {
-		return i.Profile == pki.Client && i.ByAdministrator() && time.Now().Before(i.NotAfter)
+		return i.Profile == pki.Client && i.ByAdministrator() && !i.Revoked && time.Now().Before(i.NotAfter)
 	})
 }

@@ -5,7 +5,6 @@ package pki
 import (
 	"encoding/json"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -27,13 +26,14 @@ type Issuance struct {
 	Replaces       string // the serial number of the certificate whose holder renewed it, if any
 	Login          bool   // it was issued for a login token
 	Scheduled      bool   // it is from IssueScheduled
+	Revoked        bool
 }
 
 // ByAdministrator reports whether the certificate is neither a renewal nor for a token.
 func (i Issuance) ByAdministrator() bool { return i.Replaces == "" && !i.Login }
 
 // Issuances returns the certificates that this member's copy of the audit log still has, in
-// no order, except the revoked ones. It needs no quorum.
+// no order. It needs no quorum.
 // EventsChanged says when the result may have changed.
 func (a *Authority) Issuances() ([]Issuance, error) {
 	if a.config.Replica == nil {
@@ -62,5 +62,8 @@ func (a *Authority) Issuances() ([]Issuance, error) {
 		}
 		all = append(all, i)
 	}
-	return slices.DeleteFunc(all, func(i Issuance) bool { return revoked[i.Serial] }), nil
+	for i := range all {
+		all[i].Revoked = revoked[all[i].Serial]
+	}
+	return all, nil
 }

@@ -73,14 +73,14 @@ type client struct {
 
 // expiring returns the clients that need attention, by expiry.
 func (m *Monitor) expiring(now time.Time) []*client {
-	aging := m.agingConnections(now)
-	h := m.loadHistory(aging)
+	watched := m.watchedConnections()
+	h := m.loadHistory(watched)
 	type key struct {
 		name   string
 		remedy remedy
 	}
 	clients := map[key]*client{}
-	for _, conn := range aging {
+	for _, conn := range watched {
 		if !validityOf(conn.Summary).due(now) {
 			continue
 		}
@@ -104,15 +104,14 @@ func (m *Monitor) expiring(now time.Time) []*client {
 	})
 }
 
-// agingConnections returns those in the second half of their certificate's lifetime, when
-// renewals begin. It omits members, which report their own certificates.
-func (m *Monitor) agingConnections(now time.Time) (aging []certificate.Connection) {
+// watchedConnections omits those that are never reported. Members report their own certificates.
+func (m *Monitor) watchedConnections() (watched []certificate.Connection) {
 	for c := range m.connections {
-		if v := validityOf(c.Summary); v.to.Sub(now) < v.lifetime()/2 && !c.Member && !(c.Outside && v.short()) {
-			aging = append(aging, c)
+		if !c.Member && !(c.Outside && validityOf(c.Summary).short()) {
+			watched = append(watched, c)
 		}
 	}
-	return aging
+	return watched
 }
 
 // judge returns the validity of the certificate that the client will present next, and what
@@ -123,6 +122,9 @@ func (h *history) judge(c certificate.Connection, now time.Time) (validity, reme
 		return own, renewOutside
 	}
 	last, renewed := h.lastRenewal(c.Serial)
+	if h.revoked[last.serial] {
+		last, renewed = issued{}, false
+	}
 	scheduled := h.scheduled[c.Name]
 	switch {
 	case renewed && (c.Reloads || own.short()):

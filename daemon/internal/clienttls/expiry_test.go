@@ -62,6 +62,11 @@ func issuance(serial, replaces string, age, lifetime time.Duration) pki.Issuance
 	return pki.Issuance{Name: "app", Serial: serial, Replaces: replaces, Time: from, NotAfter: from.Add(lifetime)}
 }
 
+func revoked(i pki.Issuance) pki.Issuance {
+	i.Revoked = true
+	return i
+}
+
 func report(m *Monitor) (text string) {
 	for _, n := range m.Notices() {
 		text += n.What + ": " + n.Advice + "\n"
@@ -127,6 +132,8 @@ func TestExpiry_ReportsOnlyClientsThatNeedAStep(t *testing.T) {
 		"renewed, may not reload":       {connected(80*day, life), events{issuance("2", "1", 20*day, life)}, restart},
 		"renewed twice, reloads":        {connected(170*day, life, reloads), events{issuance("3", "2", 20*day, life), issuance("2", "1", 89*day, life)}, ""},
 		"renewed once and never again":  {connected(140*day, life, reloads), events{issuance("2", "1", 80*day, life)}, issue},
+		"its renewal is revoked":        {connected(80*day, life, reloads), events{revoked(issuance("2", "1", day, life))}, issue},
+		"an earlier one is revoked":     {connected(80*day, life, reloads), events{revoked(issuance("2", "1", 9*day, life)), issuance("3", "2", day, life)}, ""},
 		"another machine has renewed":   {connected(80*day, life, reloads), events{issuance("8", "7", day, life), login}, issue},
 
 		"short, new despite backdating":   {connected(time.Second, 20*time.Second), nil, ""},
@@ -170,11 +177,11 @@ func TestExpiry_RemembersRenewalsThatTheAuditLogHasDropped(t *testing.T) {
 
 func TestExpiry_RemembersARenewalLongBeforeTheCertificateIsDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m, log := monitorOf([]pki.Issuance{issuance("2", "1", 0, 365*day)}, connected(200*day, 365*day, reloads))
+		m, log := monitorOf([]pki.Issuance{issuance("2", "1", 0, 365*day)}, connected(100*day, 365*day, reloads))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		_ = m.Run(ctx) // it never fails
-		time.Sleep(140 * day)
+		time.Sleep(240 * day)
 		log.set()
 		if got := report(m); got != "" {
 			t.Errorf("got %q", got)

@@ -14,6 +14,7 @@ import (
 type history struct {
 	outdated  <-chan struct{}   // closed when the audit log has changed
 	successor map[string]issued // by the serial number that its holder has renewed
+	revoked   map[string]bool   // serial numbers
 
 	// The last certificates of each name from cleatctl cert issue and cleatctl cert secret.
 	manual, scheduled map[string]validity
@@ -24,19 +25,22 @@ type issued struct {
 	serial string
 }
 
-// loadHistory returns the current history. It reads the audit log only if an aging connection
+// loadHistory returns the current history. It reads the audit log only if a connection
 // needs it, and the log has changed.
-func (m *Monitor) loadHistory(aging []certificate.Connection) *history {
+func (m *Monitor) loadHistory(watched []certificate.Connection) *history {
 	old := m.history.Load()
 	if old == nil {
 		old = new(history)
 	} else if !isClosed(old.outdated) {
 		return old
 	}
-	if !slices.ContainsFunc(aging, func(c certificate.Connection) bool { return !c.Outside }) {
+	if !slices.ContainsFunc(watched, func(c certificate.Connection) bool { return !c.Outside }) {
 		return old
 	}
-	h := &history{outdated: m.authority.EventsChanged(), successor: map[string]issued{}, manual: map[string]validity{}, scheduled: map[string]validity{}}
+	h := &history{
+		outdated: m.authority.EventsChanged(), successor: map[string]issued{}, revoked: map[string]bool{},
+		manual: map[string]validity{}, scheduled: map[string]validity{},
+	}
 	all, err := m.authority.Issuances()
 	if err != nil {
 		m.log.Warn("cannot find out which client certificates were renewed", "err", err)
@@ -45,7 +49,7 @@ func (m *Monitor) loadHistory(aging []certificate.Connection) *history {
 	for _, i := range all {
 		h.add(i)
 	}
-	for _, c := range aging { // a connection can outlive the events of its first renewals
+	for _, c := range watched { // a connection can outlive the events of its first renewals
 		if last, renewed := old.lastRenewal(c.Serial); renewed {
 			h.link(c.Serial, last)
 		}
@@ -68,9 +72,12 @@ func (h *history) add(i pki.Issuance) {
 	if i.Scheduled {
 		last = h.scheduled
 	}
+	if i.Revoked {
+		h.revoked[i.Serial] = true
+	}
 	if i.Replaces != "" {
 		h.link(i.Replaces, issued{v, i.Serial})
-	} else if i.ByAdministrator() && v.to.After(last[i.Name].to) {
+	} else if i.ByAdministrator() && !i.Revoked && v.to.After(last[i.Name].to) {
 		last[i.Name] = v
 	}
 }

@@ -59,7 +59,7 @@ const pollInterval = 10 * time.Minute
 // while nobody asks for a report.
 func (m *Monitor) Run(ctx context.Context) error {
 	for range backoff.Ticks(ctx, pollInterval) {
-		m.loadHistory(m.agingConnections(time.Now()))
+		m.loadHistory(m.watchedConnections())
 	}
 	return nil
 }

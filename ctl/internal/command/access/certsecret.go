@@ -115,6 +115,10 @@ type secretTarget struct {
 
 func (t *secretTarget) String() string { return t.namespace + "/" + t.name }
 
+func (t *secretTarget) path() string {
+	return "/api/v1/namespaces/" + url.PathEscape(t.namespace) + "/secrets/" + url.PathEscape(t.name)
+}
+
 // parseTargets parses USER=[NAMESPACE/]SECRET. The default namespace is the pod's.
 func parseTargets(a *kubeapi.Client, arguments []string) ([]*secretTarget, error) {
 	if len(arguments) == 0 {
@@ -167,7 +171,10 @@ func refreshSecret(ctx context.Context, a *kubeapi.Client, s *connect.Session, t
 	}
 	due, err := t.due(ctx, s, t.unwritten)
 	if err == nil && due {
-		err = t.issue(ctx, s)
+		// Members take a scheduled certificate for delivered, so one that the Secret will
+		// refuse must not be marked. Otherwise status would not report the old one's expiry.
+		writable := a.Call(ctx, http.MethodPatch, t.path()+"?dryRun=All", secret, nil) == nil
+		err = t.issue(ctx, s, writable)
 	}
 	if err != nil {
 		return err
@@ -183,12 +190,12 @@ func refreshSecret(ctx context.Context, a *kubeapi.Client, s *connect.Session, t
 	return s.Out.Printf("Secret %s: user %s, valid until %s", t, t.user, t.notAfter.Format(time.RFC3339))
 }
 
-func (t *secretTarget) issue(ctx context.Context, s *connect.Session) error {
+func (t *secretTarget) issue(ctx context.Context, s *connect.Session, scheduled bool) error {
 	// Without a status the certificate is issued: a Secret that expires is the greater harm.
 	if own, err := s.Admin().Status(ctx, &admin.StatusRequest{Members: true}); err == nil && clockIsOutvoted(own) {
 		return errors.New("this member's clock differs from most others', so it leaves the Secret to them: correct the clock")
 	}
-	issued, key, err := issueCertificate(ctx, s, t.user, true)
+	issued, key, err := issueCertificate(ctx, s, t.user, scheduled)
 	if err != nil {
 		return err
 	}
@@ -266,8 +273,7 @@ func pemDigests(text []byte) (digests []string) {
 }
 
 func callSecret(ctx context.Context, a *kubeapi.Client, method string, t *secretTarget, body, reply any) error {
-	path := "/api/v1/namespaces/" + url.PathEscape(t.namespace) + "/secrets/" + url.PathEscape(t.name)
-	if err := a.Call(ctx, method, path, body, reply); err != nil {
+	if err := a.Call(ctx, method, t.path(), body, reply); err != nil {
 		return fmt.Errorf("secret %s: %w", t, err)
 	}
 	return nil

@@ -11,7 +11,6 @@ import (
 	"crypto/x509/pkix"
 	"encoding/json"
 	"encoding/pem"
-	"errors"
 	"math/big"
 	"net/http"
 	"strconv"
@@ -65,7 +64,7 @@ func (f *fakeSecrets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			w.WriteHeader(http.StatusBadRequest)
 		} else if change.Metadata.ResourceVersion != current.Metadata.ResourceVersion {
 			w.WriteHeader(http.StatusConflict)
-		} else {
+		} else if !r.URL.Query().Has("dryRun") {
 			f.version, f.data = f.version+1, change.Data
 		}
 	default:
@@ -171,6 +170,7 @@ type secretCA struct {
 	revoked, unknown bool
 	next             []*admin.CACertificate // of a rotation
 	issuing          bool                   // next issues
+	scheduled        bool                   // the last request was marked so
 }
 
 func (o *secretCA) IssueCertificate(_ context.Context, r *admin.IssueCertificateRequest) (*admin.IssueCertificateResponse, error) {
@@ -178,10 +178,7 @@ func (o *secretCA) IssueCertificate(_ context.Context, r *admin.IssueCertificate
 	if err != nil {
 		return nil, err
 	}
-	if !r.GetScheduled() {
-		return nil, errors.New("the request is not marked as scheduled")
-	}
-	o.issued++
+	o.issued, o.scheduled = o.issued+1, r.GetScheduled()
 	leaf := &x509.Certificate{SerialNumber: big.NewInt(o.issued), Subject: request.Subject, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)}
 	der, err := x509.CreateCertificate(rand.Reader, leaf, o.cert, request.PublicKey, o.key)
 	return &admin.IssueCertificateResponse{ChainPem: append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), o.bundle()...), BundlePem: o.bundle()}, err
@@ -255,6 +252,13 @@ func TestCertSecret_IssuesOneCertificateForAllAttempts(t *testing.T) {
 	app := &cli.App{Flags: cmdline.GlobalFlags(), Commands: []*cli.Command{command}, Writer: new(strings.Builder)}
 	if err := app.RunContext(t.Context(), []string{"cleatctl", "--socket", o.serve(t, o), "secret", "--every", "30m"}); err != nil || o.issued != 1 || f.version != 1 {
 		t.Errorf("%v: %d certificates and %d changes of the Secret, want one each", err, o.issued, f.version)
+	}
+	if o.scheduled {
+		t.Error("a certificate for a Secret that refuses changes is marked as scheduled")
+	}
+	f.data = nil
+	if err := app.RunContext(t.Context(), []string{"cleatctl", "--socket", o.serve(t, o), "secret", "--every", "30m"}); err != nil || !o.scheduled {
+		t.Errorf("%v, or a certificate for a writable Secret is not marked as scheduled", err)
 	}
 }
 
