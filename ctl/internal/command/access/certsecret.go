@@ -111,6 +111,9 @@ type secretTarget struct {
 	// attempt uses them again, so that a refusal does not fill the ledger with certificates.
 	unwritten        map[string][]byte
 	issued, notAfter time.Time // of the last certificate that this process has requested
+
+	// refused means that the last write failed, so the Secret is still due.
+	refused bool
 }
 
 func (t *secretTarget) String() string { return t.namespace + "/" + t.name }
@@ -163,7 +166,7 @@ func refreshSecret(ctx context.Context, a *kubeapi.Client, s *connect.Session, t
 	if err := callSecret(ctx, a, http.MethodGet, t, nil, &secret); err != nil {
 		return err
 	}
-	if due, err := t.due(ctx, s, secret.Data); err != nil || !due {
+	if due, err := t.due(ctx, s, secret.Data); err != nil || !due && !t.refused {
 		return err
 	}
 	if secret.Immutable {
@@ -173,6 +176,7 @@ func refreshSecret(ctx context.Context, a *kubeapi.Client, s *connect.Session, t
 	if err == nil && due {
 		// Members take a scheduled certificate for delivered, so one that the Secret will
 		// refuse must not be marked. Otherwise status would not report the old one's expiry.
+		secret.Data = map[string][]byte{"tls.crt": []byte("dry run"), "tls.key": []byte("dry run")}
 		writable := a.Call(ctx, http.MethodPatch, t.path()+"?dryRun=All", secret, nil) == nil
 		err = t.issue(ctx, s, writable)
 	}
@@ -181,9 +185,13 @@ func refreshSecret(ctx context.Context, a *kubeapi.Client, s *connect.Session, t
 	}
 	// The version makes the API server refuse the change if another member was faster.
 	secret.Data = t.unwritten
-	if err := callSecret(ctx, a, http.MethodPatch, t, secret, nil); kubeapi.HasCode(err, http.StatusConflict) {
+	err = callSecret(ctx, a, http.MethodPatch, t, secret, nil)
+	conflict := kubeapi.HasCode(err, http.StatusConflict)
+	t.refused = err != nil && !conflict
+	if conflict {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	t.unwritten = nil

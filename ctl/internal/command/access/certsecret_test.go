@@ -272,3 +272,30 @@ func TestClockIsOutvoted_OnlyByAMajority(t *testing.T) {
 		}
 	}
 }
+
+func TestCertSecret_RetriesARefusedWrite(t *testing.T) {
+	f, o := new(fakeSecrets), new(secretCA)
+	api, err := kubeapi.New(ctltest.EnterPod(t, f))
+	if err != nil {
+		t.Fatal(err)
+	}
+	command := certSecretCommand()
+	command.Action = func(c *cli.Context) error {
+		refresh := func(target *secretTarget) error {
+			return connect.WithSocket(c, output.AnyFormat, func(ctx context.Context, s *connect.Session) error { return refreshSecret(ctx, api, s, target) })
+		}
+		if err := refresh(&secretTarget{user: "app", namespace: "shop", name: "cleat-app"}); err != nil {
+			return err
+		}
+		f.refusals = 2 // the dry run and the write
+		later := &secretTarget{user: "app", namespace: "shop", name: "cleat-app"}
+		if refresh(later) == nil {
+			t.Error("the write was not refused")
+		}
+		return refresh(later)
+	}
+	app := &cli.App{Flags: cmdline.GlobalFlags(), Commands: []*cli.Command{command}, Writer: new(strings.Builder)}
+	if err := app.RunContext(t.Context(), []string{"cleatctl", "--socket", o.serve(t, o), "secret", "--every", "30m"}); err != nil || f.version != 2 {
+		t.Errorf("%v, and %d changes of the Secret, want 2", err, f.version)
+	}
+}
