@@ -97,6 +97,7 @@ type member struct {
 // start runs the member on the data directory, which is open. Its tasks get the context run,
 // which outlasts ctx. A step may refuse the start; package lifecycle lists the reasons.
 func (m *member) start(ctx, run context.Context) error {
+	checkFormerCluster := func(ctx context.Context) error { return m.checkFormerCluster(ctx, run) }
 	return m.runSteps(m.advisor, []step{
 		{"open the network listeners", func() error { return m.openNetworkListeners(ctx) }},
 		{"check the data directory", func() error { return m.advisor().Refusal(m.facts) }},
@@ -109,9 +110,9 @@ func (m *member) start(ctx, run context.Context) error {
 		{"start background tasks", func() error { return m.startClusterTasks(run) }},      // before this member can lead
 		{"form the cluster", func() error { return m.cancelOnFatal(ctx, m.formCluster) }}, // before the CA, whose keys are replicated
 		{"create the certificates", func() error { return m.cancelOnFatal(ctx, m.openCertificates) }},
-		{"check whether to join a cluster", func() error { return m.checkInUse(ctx) }}, // before anybody can connect to a member that is alone
+		{"check whether to join a cluster", func() error { return m.cancelOnFatal(ctx, m.checkInUse) }}, // before anybody can connect to a member that is alone
 		{"accept other members", m.acceptPeers},
-		{"check for a former cluster", func() error { return m.checkFormerCluster(ctx, run) }},
+		{"check for a former cluster", func() error { return m.cancelOnFatal(ctx, checkFormerCluster) }},
 		{"look for other restored members", func() error { return m.checkSiblings(ctx, run) }},
 		{"start background tasks", func() error { return m.startOutwardTasks(run) }},
 		{"start tracing", func() error { return m.openTracing(run) }},
