@@ -88,7 +88,8 @@ func (m *member) checkFormerCluster(ctx, run context.Context) error {
 		listened = listened.Add(m.listeningTime())
 	}
 	sign := m.signInJoin(ctx)
-	if err := backoff.Sleep(ctx, time.Until(listened)); err != nil {
+	// After a cancellation, an established member may not have been recognized as one.
+	if err := cmp.Or(backoff.Sleep(ctx, time.Until(listened)), ctx.Err()); err != nil {
 		return err
 	}
 	select {
