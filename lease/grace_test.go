@@ -36,6 +36,7 @@ func (m *member) shortenGrace(ctx context.Context, left time.Duration) error {
 }
 
 // wantExpiry requires that a lease expires exactly at a time.
+// It must run in a synctest bubble, where the sleeps take no real time.
 func (m *member) wantExpiry(id int64, at time.Time) {
 	m.t.Helper()
 	time.Sleep(time.Until(at) - tick)

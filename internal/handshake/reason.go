@@ -56,6 +56,7 @@ func Reason(err error) string {
 	case errors.As(err, &network) && network.Op == "remote error":
 		return "client_refused"
 	// In TLS 1.3, OpenSSL refuses the server's certificate with an alert that is not encrypted.
+	// crypto/tls does not export the type of the resulting error; a test checks its text.
 	case errors.As(err, &network) && network.Op == "local error" && strings.Contains(err.Error(), "bad record MAC"):
 		return "client_refused"
 	case errors.As(err, &network):

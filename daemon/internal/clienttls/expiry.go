@@ -17,16 +17,7 @@ import (
 	"github.com/cleatd/cleat/pki"
 )
 
-// A member sees only the certificate with which a connection was opened. What matters is the
-// one that the client will present at its next handshake, which it infers as follows:
-//
-//   - A client that is known to reload its files presents the last renewal of its certificate.
-//   - Healthy connections outlive a short-lived certificate that renews automatically. Of an
-//     outside CA's nothing more is known, so it is never reported. For the cluster CA's, its
-//     last renewal counts, or the last one that cleatctl cert secret has issued for the name.
-//     No other certificate with the name counts: it may be another machine's.
-//   - Any other client may have read its files only once, so the connection's certificate
-//     counts even if it was replaced. Silence would be worse than a needless restart.
+// maxWarning is the longest time before its expiry at which a certificate is reported.
 const maxWarning = 30 * 24 * time.Hour
 
 // validity is the period from a certificate's issuance to its expiry.
@@ -104,7 +95,8 @@ func (m *Monitor) expiring(now time.Time) []*client {
 	})
 }
 
-// watchedConnections omits those that are never reported. Members report their own certificates.
+// watchedConnections omits members, which report their own certificates, and short-lived outside
+// certificates, whose renewals the cluster cannot see.
 func (m *Monitor) watchedConnections() (watched []certificate.Connection) {
 	for c := range m.connections {
 		if !c.Member && !(c.Outside && validityOf(c.Summary).short()) {
@@ -114,8 +106,16 @@ func (m *Monitor) watchedConnections() (watched []certificate.Connection) {
 	return watched
 }
 
-// judge returns the validity of the certificate that the client will present next, and what
-// it needs if that is due.
+// judge returns the validity of the certificate that the client will present at its next
+// handshake, and the remedy if that certificate is due. The member knows only the certificate
+// that opened the connection, so it predicts the next one:
+//
+//   - A client that is known to reload its files will present the latest renewal.
+//   - Healthy connections outlive short-lived certificates. For these, judge uses the latest
+//     renewal, or the latest certificate that cleatctl cert secret has issued for the name. It
+//     ignores other certificates with that name, which may belong to other machines.
+//   - Any other client may read its files only at startup, so judge uses the connection's
+//     certificate even if it has been replaced. A needless restart is better than an outage.
 func (h *history) judge(c certificate.Connection, now time.Time) (validity, remedy) {
 	own := validityOf(c.Summary)
 	if c.Outside {

@@ -37,7 +37,7 @@ type source struct {
 	handshake.Diagnosis
 }
 
-// streak is the failures of a source, none of which came more than maxQuiet after the one before.
+// streak counts the consecutive failures of a source. A gap longer than maxQuiet resets it.
 type streak struct {
 	source
 	count        int
@@ -94,7 +94,8 @@ func (f *failures) makeRoomLocked(now time.Time) bool {
 			delete(f.streaks, from)
 			return true
 		}
-		if tries--; tries == 0 {
+		tries--
+		if tries == 0 {
 			break
 		}
 	}

@@ -15,6 +15,7 @@ import (
 var errAlert = errors.New("remote error: tls: bad certificate")
 
 // fail makes a handshake fail after each pause, from a new port.
+// It must run in a synctest bubble, where the pauses take no real time.
 func fail(m *Monitor, reason, host string, err error, pauses ...time.Duration) {
 	for i, pause := range pauses {
 		time.Sleep(pause)

@@ -9,8 +9,8 @@ import (
 	"github.com/cleatd/cleat/pki"
 )
 
-// history is what the audit log says about newer certificates. It is immutable. An event that
-// is missing from it can cause a warning, but never hides one.
+// history is what the audit log says about newer certificates. It is immutable. A missing
+// issuance can cause a false warning, but cannot hide a true one.
 type history struct {
 	outdated  <-chan struct{}   // closed when the audit log has changed
 	successor map[string]issued // by the serial number that its holder has renewed
