@@ -186,11 +186,10 @@ func refreshSecret(ctx context.Context, a *kubeapi.Client, s *connect.Session, t
 	// The version makes the API server refuse the change if another member was faster.
 	secret.Data = t.unwritten
 	err = callSecret(ctx, a, http.MethodPatch, t, secret, nil)
-	conflict := kubeapi.HasCode(err, http.StatusConflict)
-	t.refused = err != nil && !conflict
-	if conflict {
+	if kubeapi.HasCode(err, http.StatusConflict) {
 		return nil
 	}
+	t.refused = err != nil
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ import (
 	"crypto/x509/pkix"
 	"encoding/json"
 	"encoding/pem"
+	"errors"
 	"math/big"
 	"net/http"
 	"strconv"
@@ -292,10 +293,11 @@ func TestCertSecret_RetriesARefusedWrite(t *testing.T) {
 		if refresh(later) == nil {
 			t.Error("the write was not refused")
 		}
-		return refresh(later)
+		f.onGet = func() { f.version, f.onGet = 10, nil } // an unrelated change causes a conflict
+		return errors.Join(refresh(later), refresh(later))
 	}
 	app := &cli.App{Flags: cmdline.GlobalFlags(), Commands: []*cli.Command{command}, Writer: new(strings.Builder)}
-	if err := app.RunContext(t.Context(), []string{"cleatctl", "--socket", o.serve(t, o), "secret", "--every", "30m"}); err != nil || f.version != 2 {
-		t.Errorf("%v, and %d changes of the Secret, want 2", err, f.version)
+	if err := app.RunContext(t.Context(), []string{"cleatctl", "--socket", o.serve(t, o), "secret", "--every", "30m"}); err != nil || f.version != 11 {
+		t.Errorf("%v, and version %d of the Secret, want 11", err, f.version)
 	}
 }
