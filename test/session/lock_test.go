@@ -130,7 +130,7 @@ func emptyPipe(t *testing.T) string {
 	return path
 }
 
-// If the lock is lost while the command runs, cleatctl fails.
+// If the lock is lost, cleatctl fails, also if the command may run on.
 func TestLock_ReportsALoss(t *testing.T) {
 	t.Parallel()
 	ours := cleatctlAtCleatd(t)
@@ -141,7 +141,7 @@ func TestLock_ReportsALoss(t *testing.T) {
 	if code := held.Wait(); code != 1 || !strings.Contains(held.stderr.String(), "was lost") {
 		t.Errorf("exit code %d, stderr %s", code, held.stderr)
 	}
-	run := ours.start(t, "lock", "name", "--", "sh", "-c", "echo $ETCD_LOCK_KEY; read x <$0", path)
+	run := ours.start(t, "lock", "name", "--keep-running", "--", "sh", "-c", "echo $ETCD_LOCK_KEY; read x <$0", path)
 	run.awaitOutput(t, "name/")
 	lease := strings.TrimPrefix(strings.TrimSpace(run.stdout.String()), "name/")
 	ours.output(t, "lease", "revoke", lease)

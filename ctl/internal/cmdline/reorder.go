@@ -37,6 +37,7 @@ type givenFlag struct {
 	name, value  string
 	typed        string // the name or alias on the command line, with its hyphens
 	withoutValue bool   // a switch without "=true" or "=false"
+	wordsBefore  int
 }
 
 // text returns the flag as one token, so that its value is not mistaken for a flag.
@@ -133,6 +134,7 @@ func Reorder(app *cli.App, args []string) ([]string, error) {
 		return nil, err
 	}
 	noteOverriddenCluster(app.ErrWriter, line.flags)
+	noteFlagsAfterJob(app.ErrWriter, levels, line)
 	return append(append(args[:1:1], placed...), placeArguments(levels, words, line)...), nil
 }
 
@@ -171,7 +173,7 @@ func parseTokens(names flagNames, commands []*cli.Command, tokens []string) (par
 			i++
 			value = tokens[i]
 		}
-		line.flags = append(line.flags, givenFlag{flag.Names()[0], value, name, !attached && !takesValue(flag)})
+		line.flags = append(line.flags, givenFlag{flag.Names()[0], value, name, !attached && !takesValue(flag), len(line.words)})
 	}
 	return line, nil
 }

@@ -8,17 +8,15 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"os/signal"
-	"syscall"
+	"strings"
 
 	"github.com/urfave/cli/v2"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/v3/concurrency"
 
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/internal/job"
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 )
@@ -29,30 +27,40 @@ func lockCommand() *cli.Command {
 		Usage:     "Acquire a lock and hold it while a command runs",
 		ArgsUsage: "NAME [COMMAND ARG...]",
 		Description: `Waits for the lock, then runs COMMAND with ETCD_LOCK_KEY and ETCD_LOCK_REV in its
-environment and exits with its exit code. Put -- before COMMAND if one of its
-arguments begins with a hyphen. Without COMMAND, prints the lock's key and holds the
-lock until SIGINT or SIGTERM.
+environment and exits with its exit code. Put -- before COMMAND: until there, flags are
+cleatctl's. Without COMMAND, prints the lock's key and holds the lock until it is
+interrupted. "cleatctl locks" shows who holds a lock and who waits.
+
+If cleatctl is signaled or loses the lock, it sends SIGTERM to COMMAND and, on Linux, to
+its descendants, and waits for them before it releases the lock. The lock is lost when its
+key is deleted, or when the cluster confirms no renewal for nine tenths of --ttl.
+
+The exit code is 1 if the lock was not acquired, or if its loss has stopped COMMAND.
 
 Examples:
   cleatctl lock backup -- sh -c './backup && ./clean'
-  cleatctl lock deploy --ttl 30`,
-		Flags:  []cli.Flag{&cmdline.SecondsFlag{IntFlag: cli.IntFlag{Name: "ttl", Value: 10, Usage: "Release the lock `SECONDS` after its holder has crashed"}}},
+  cleatctl lock deploy --ttl 30 --timeout 5m -- ./deploy.sh --verbose`,
+		Flags: []cli.Flag{
+			&cmdline.SecondsFlag{IntFlag: cli.IntFlag{Name: "ttl", Value: 10, Usage: "Release the lock `SECONDS` after its holder has crashed"}},
+			&cli.DurationFlag{Name: "timeout", DefaultText: "no limit", Usage: "Fail if the lock is not acquired within `DURATION`; with 0, if it is held"},
+			&cli.BoolFlag{Name: "keep-running", Usage: "Let COMMAND run on if the lock is lost, even beside the next holder's"},
+		},
 		Action: lock,
 	}
 }
 
 func lock(c *cli.Context) error {
-	name, command, ttl := c.Args().First(), c.Args().Tail(), c.Int("ttl")
+	name, command := c.Args().First(), c.Args().Tail()
 	if name == "" {
 		return cmdline.Errorf("lock needs NAME, optionally followed by COMMAND")
 	}
-	if ttl < 1 {
-		return cmdline.Errorf("--ttl is at least 1 second, not %d", ttl)
+	if c.Duration("timeout") < 0 {
+		return cmdline.Errorf("--timeout is 0 or more, not %s", c.Duration("timeout"))
 	}
-	return withLease(c, ttl, func(ctx context.Context, h *heldLease) error {
+	return withLease(c, func(ctx context.Context, h *heldLease) error {
 		mutex := concurrency.NewMutex(h.lease, name)
-		if err := mutex.Lock(ctx); err != nil {
-			return errors.Join(fmt.Errorf("wait for lock %s: %w", name, connect.Interrupted(ctx, err)), h.release("the place in the queue"))
+		if err := h.acquire(ctx, mutex, name); err != nil {
+			return errors.Join(err, h.release("the place in the queue"))
 		}
 		if len(command) > 0 {
 			return errors.Join(h.runCommand(ctx, mutex, command), h.release("lock "+name))
@@ -61,167 +69,68 @@ func lock(c *cli.Context) error {
 	})
 }
 
-func (h *heldLease) hold(ctx context.Context, key string) error {
-	if err := h.printKey(ctx, key); err != nil {
-		return err
+func (h *heldLease) acquire(ctx context.Context, mutex *concurrency.Mutex, name string) error {
+	take := mutex.Lock
+	if h.CLI.IsSet("timeout") && h.CLI.Duration("timeout") == 0 {
+		take = mutex.TryLock
 	}
-	select {
-	case <-ctx.Done():
-		terminal.Note(h.CLI, "interrupted, releasing %s", key)
+	err := h.queue(ctx, take)
+	holder := "cleatctl locks " + output.ShellWord(name) + " shows who holds it"
+	switch {
+	case err == nil:
 		return nil
-	case <-h.lease.Done():
-		return fmt.Errorf("%s was lost: its lease expired or was revoked", key)
+	case errors.Is(err, concurrency.ErrLocked):
+		return fmt.Errorf("lock %s is held by another client: %s", name, holder)
+	case errors.Is(err, errWaitedTooLong):
+		return fmt.Errorf("lock %s was not acquired within %s: %s", name, h.CLI.Duration("timeout"), holder)
 	}
+	return fmt.Errorf("wait for lock %s: %w", name, err)
 }
 
-// runCommand forwards SIGTERM, so that the lock is held until the command has
-// exited. A terminal sends SIGINT to both.
+// runCommand runs the job while the lock is held. When it returns, the lock may be released.
 func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, command []string) error {
-	terminated, stop := signal.NotifyContext(h.CLI.Context, syscall.SIGTERM)
-	defer stop()
-	if ctx.Err() != nil {
-		return fmt.Errorf("%s was not run: %w", command[0], connect.Interrupted(ctx, nil))
+	key, program, keepRunning := mutex.Key(), command[0], h.CLI.Bool("keep-running")
+	if err := h.confirm(ctx); err != nil {
+		return fmt.Errorf("%s was not run: %w", program, err)
 	}
-	run := exec.CommandContext(terminated, command[0], command[1:]...)
-	run.Cancel = func() error {
-		terminal.Note(h.CLI, "terminated, releasing %s when %s has exited", mutex.Key(), command[0])
-		return run.Process.Signal(syscall.SIGTERM)
-	}
+	run := exec.Command(program, command[1:]...)
 	run.Stdout, run.Stderr = h.CLI.App.Writer, h.CLI.App.ErrWriter
-	run.Env = append(os.Environ(), "ETCD_LOCK_KEY="+mutex.Key(), fmt.Sprintf("ETCD_LOCK_REV=%d", mutex.Header().GetRevision()))
-	stopWarning := connect.InBackground(h.CLI.Context, func(ctx context.Context) { h.warnWhenLost(ctx, mutex.Key(), command[0]) })
-	err := run.Run()
-	stopWarning()
+	run.Env = append(os.Environ(), "ETCD_LOCK_KEY="+key, fmt.Sprintf("ETCD_LOCK_REV=%d", mutex.Header().GetRevision()))
+
+	var loss error
+	stopJob := make(chan struct{})
+	stopGuard := connect.InBackground(h.CLI.Context, func(ctx context.Context) {
+		loss = h.awaitLoss(ctx, key)
+		switch {
+		case loss == nil:
+		case keepRunning:
+			terminal.Note(h.CLI, "%v: another client may acquire the lock while %s still runs", loss, program)
+		default:
+			close(stopJob)
+			terminal.Note(h.CLI, "%v: stopping %s", loss, program)
+		}
+	})
+	err := job.Job{
+		Command: run,
+		Stop:    stopJob,
+		Signaled: func(received os.Signal) {
+			terminal.Note(h.CLI, "%s, releasing %s when %s has exited", received, key, program)
+		},
+		Lingering: func(running []string) {
+			terminal.Note(h.CLI, "still running after SIGTERM: %s", strings.Join(running, ", "))
+		},
+	}.Run(ctx)
+	stopGuard()
+
 	switch {
-	case run.ProcessState == nil: // it has not begun
-		return err
+	case err != nil:
+		return fmt.Errorf("%s was not run: %w", program, err)
+	case loss != nil && !keepRunning:
+		return fmt.Errorf("%s was stopped because %s was lost: use a longer --ttl to outlast outages, or --keep-running", program, key)
 	case !run.ProcessState.Success():
-		return failure.ChildFailed{Command: command[0], State: run.ProcessState}
-	case h.lost():
-		return fmt.Errorf("%s was lost before %s exited", mutex.Key(), command[0])
+		return failure.ChildFailed{Command: program, State: run.ProcessState}
+	case loss != nil:
+		return fmt.Errorf("%s was lost before %s exited", key, program)
 	}
 	return nil
-}
-
-// warnWhenLost prints a warning if the lock is lost before ctx is done.
-func (h *heldLease) warnWhenLost(ctx context.Context, key, command string) {
-	select {
-	case <-h.lease.Done():
-		terminal.Note(h.CLI, "%s was lost: another client may acquire the lock while %s still runs", key, command)
-	case <-ctx.Done():
-	}
-}
-
-// heldLease is a lease that is kept alive while lock or elect runs.
-type heldLease struct {
-	*connect.Session
-	lease *concurrency.Session
-}
-
-// withLease grants a lease and keeps it alive while act runs. SIGINT and SIGTERM cancel
-// act's context, but not the lease, so that act can still release it.
-func withLease(c *cli.Context, ttl int, act func(context.Context, *heldLease) error) error {
-	return connect.WithConnection(c, output.KeyFormats, connect.Choose, func(_ context.Context, s *connect.Session) error {
-		ctx, stop := connect.Interruptible(c)
-		defer stop()
-		granted, err := s.Grant(ctx, int64(ttl))
-		if err != nil {
-			return fmt.Errorf("grant a lease: %w", connect.Interrupted(ctx, err))
-		}
-		lease, err := concurrency.NewSession(s.Client, concurrency.WithTTL(ttl), concurrency.WithLease(granted.ID))
-		if err != nil {
-			return fmt.Errorf("keep lease %016x alive: %w", uint64(granted.ID), err)
-		}
-		return act(ctx, &heldLease{Session: s, lease: lease})
-	})
-}
-
-// release revokes the lease and thereby deletes its key.
-func (h *heldLease) release(name string) error {
-	if err := h.lease.Close(); err != nil && !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		return fmt.Errorf("release %s, which otherwise expires with lease %016x: %w", name, uint64(h.lease.Lease()), err)
-	}
-	return nil
-}
-
-// lost reports whether the lease has expired, or may have because no member
-// confirmed it in time.
-func (h *heldLease) lost() bool {
-	select {
-	case <-h.lease.Done():
-		return true
-	default:
-		return false
-	}
-}
-
-func (h *heldLease) printKey(ctx context.Context, key string) error {
-	reply, err := h.Get(ctx, key)
-	if err != nil {
-		return err
-	}
-	if len(reply.Kvs) == 0 {
-		return errors.New("the lock key " + key + " was deleted immediately")
-	}
-	return h.Out.Print(getResult((*pb.RangeResponse)(reply)))
-}
-
-// electTTL is how long, in seconds, a leader may be gone before others lead.
-const electTTL = 60
-
-func electCommand() *cli.Command {
-	return &cli.Command{
-		Name:      "elect",
-		Usage:     "Take part in a leader election, or observe it",
-		ArgsUsage: "NAME [PROPOSAL]",
-		Description: `With PROPOSAL, waits until it is elected, prints the key, and leads until SIGINT or
-SIGTERM. With -l, prints the key and proposal of the current leader and of each new
-one.
-
-Examples:
-  cleatctl elect primary host1
-  cleatctl elect primary -l`,
-		Flags:  []cli.Flag{&cli.BoolFlag{Name: "listen", Aliases: []string{"l"}, Usage: "Observe the election without taking part"}},
-		Action: elect,
-	}
-}
-
-func elect(c *cli.Context) error {
-	name, listen := c.Args().First(), c.Bool("listen")
-	switch {
-	case name == "" || c.NArg() > 2:
-		return cmdline.Errorf("elect needs NAME, and PROPOSAL or -l")
-	case c.NArg() == 1 && !listen:
-		return cmdline.Errorf("elect needs a PROPOSAL to take part in the election, or -l to observe it")
-	case c.NArg() == 2 && listen:
-		return cmdline.Errorf("elect -l takes no PROPOSAL")
-	}
-	return withLease(c, electTTL, func(ctx context.Context, h *heldLease) error {
-		election := concurrency.NewElection(h.lease, name)
-		if listen {
-			return errors.Join(h.observe(ctx, election), h.release("the lease"))
-		}
-		return errors.Join(h.campaign(ctx, election, c.Args().Get(1)), h.release("election "+name))
-	})
-}
-
-func (h *heldLease) observe(ctx context.Context, election *concurrency.Election) error {
-	watching, stop := context.WithCancel(ctx)
-	defer stop()
-	for leader := range election.Observe(watching) {
-		if err := h.Out.Print(getResult((*pb.RangeResponse)(leader))); err != nil {
-			return err
-		}
-	}
-	if ctx.Err() != nil {
-		return nil
-	}
-	return errors.New("the connection was lost: run the command again")
-}
-
-func (h *heldLease) campaign(ctx context.Context, election *concurrency.Election, proposal string) error {
-	if err := election.Campaign(ctx, proposal); err != nil {
-		return fmt.Errorf("wait to be elected: %w", connect.Interrupted(ctx, err))
-	}
-	return h.hold(ctx, election.Key())
 }

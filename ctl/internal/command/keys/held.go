@@ -1,0 +1,219 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package keys
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/signal"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/job"
+	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+)
+
+var errWaitedTooLong = errors.New("--timeout has passed")
+
+// heldLease is a lease that is kept alive while lock or elect runs.
+type heldLease struct {
+	*connect.Session
+	lease    *concurrency.Session
+	ttl      time.Duration // as it was granted
+	deadline time.Time     // for the acquisition; zero: none
+}
+
+// withLease grants a lease of --ttl and keeps it alive while act runs. A signal cancels
+// act's context, but not the lease, so that act can still release it.
+func withLease(c *cli.Context, act func(context.Context, *heldLease) error) error {
+	ttl := c.Int("ttl")
+	if ttl < 1 {
+		return cmdline.Errorf("--ttl is at least 1 second, not %d", ttl)
+	}
+	return connect.WithConnection(c, output.KeyFormats, connect.Choose, func(ctx context.Context, s *connect.Session) error {
+		ctx, stop := signal.NotifyContext(ctx, job.Signals()...)
+		defer stop()
+		h := &heldLease{Session: s, deadline: acquisitionDeadline(c)}
+		granting, cancel := h.untilDeadline(ctx)
+		defer cancel()
+		granted, err := s.Grant(granting, int64(ttl))
+		if err != nil {
+			return fmt.Errorf("grant a lease: %w", connect.Interrupted(ctx, err))
+		}
+		h.ttl = time.Duration(granted.TTL) * time.Second
+		h.lease, err = concurrency.NewSession(s.Client, concurrency.WithTTL(ttl), concurrency.WithLease(granted.ID))
+		if err != nil {
+			return fmt.Errorf("keep lease %016x alive: %w", uint64(granted.ID), err)
+		}
+		return act(ctx, h)
+	})
+}
+
+// acquisitionDeadline applies --timeout. Even a single try needs time for its requests.
+func acquisitionDeadline(c *cli.Context) time.Time {
+	switch {
+	case !c.IsSet("timeout"):
+		return time.Time{}
+	case c.Duration("timeout") == 0:
+		return time.Now().Add(c.Duration("command-timeout"))
+	}
+	return time.Now().Add(c.Duration("timeout"))
+}
+
+func (h *heldLease) untilDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
+	if h.deadline.IsZero() {
+		return context.WithCancel(ctx)
+	}
+	return context.WithDeadline(ctx, h.deadline)
+}
+
+// queue calls take, which waits for a lock or an election, until a signal or the deadline.
+func (h *heldLease) queue(ctx context.Context, take func(context.Context) error) error {
+	waiting, cancel := h.untilDeadline(ctx)
+	defer cancel()
+	// A canceled take deletes its key without a deadline. During an outage, only closing
+	// the connection makes it return.
+	stopWatchdog := connect.InBackground(h.CLI.Context, func(taking context.Context) {
+		select {
+		case <-waiting.Done():
+		case <-taking.Done():
+			return
+		}
+		select {
+		case <-time.After(h.CLI.Duration("command-timeout")):
+			h.Close()
+		case <-taking.Done():
+		}
+	})
+	err := take(waiting)
+	stopWatchdog()
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, concurrency.ErrSessionExpired):
+		return errors.New("the place in the queue was lost, because its lease expired or was revoked: run the command again")
+	case errors.Is(waiting.Err(), context.DeadlineExceeded) && h.CLI.Duration("timeout") > 0:
+		return errWaitedTooLong
+	}
+	return connect.Interrupted(ctx, err)
+}
+
+// confirm renews the lease, so that awaitLoss can count a whole TTL from now.
+func (h *heldLease) confirm(ctx context.Context) error {
+	renewing, cancel := context.WithTimeout(ctx, h.ttl)
+	defer cancel()
+	_, err := h.KeepAliveOnce(renewing, h.lease.Lease())
+	if err != nil {
+		err = fmt.Errorf("renew the lease: %w", err)
+	}
+	return connect.Interrupted(ctx, err)
+}
+
+// hold prints a key of the lease, and waits for a signal or the loss of the key.
+func (h *heldLease) hold(ctx context.Context, key string) error {
+	if err := h.confirm(ctx); err != nil {
+		return err
+	}
+	if err := h.printKey(ctx, key); err != nil {
+		return err
+	}
+	if err := h.awaitLoss(ctx, key); err != nil {
+		return err
+	}
+	terminal.Note(h.CLI, "interrupted, releasing %s", key)
+	return nil
+}
+
+func (h *heldLease) printKey(ctx context.Context, key string) error {
+	response, err := h.Get(ctx, key)
+	if err != nil {
+		return err
+	}
+	if len(response.Kvs) == 0 {
+		return errors.New("the lock key " + key + " was deleted immediately")
+	}
+	return h.Out.Print(getResult((*pb.RangeResponse)(response)))
+}
+
+// awaitLoss says why the next client may now get the lock or election that key holds. It
+// returns nil if ctx is done first.
+//
+// A holder that is cut off hears of no deletion. The cluster lets the lease expire a TTL
+// after the last renewal at the earliest, so the holder gives up a tenth earlier. That
+// leaves time for the renewal's response to arrive, and for the job to stop.
+func (h *heldLease) awaitLoss(ctx context.Context, key string) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	deleted := make(chan struct{})
+	stopWatch := connect.InBackground(ctx, func(ctx context.Context) {
+		if h.awaitDeletion(ctx, key) {
+			close(deleted)
+		}
+	})
+	defer stopWatch()
+
+	// The client sends one renewal for all who keep a lease alive.
+	renewals, err := h.KeepAlive(ctx, h.lease.Lease())
+	if err != nil {
+		return fmt.Errorf("%s was lost: renew its lease: %w", key, err)
+	}
+	limit := h.ttl - h.ttl/10
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-deleted:
+			return fmt.Errorf("%s was lost: its lease expired or was revoked, or the key was deleted", key)
+		case <-time.After(limit):
+			return fmt.Errorf("%s was lost: the cluster has confirmed no renewal for %s", key, limit)
+		case _, alive := <-renewals:
+			if !alive && ctx.Err() == nil {
+				return fmt.Errorf("%s was lost: its lease expired or was revoked", key)
+			}
+		}
+	}
+}
+
+// awaitDeletion reports whether key was deleted before ctx was done. A watch that fails,
+// as after a compaction, is begun again.
+func (h *heldLease) awaitDeletion(ctx context.Context, key string) bool {
+	for {
+		current, err := h.Get(ctx, key, clientv3.WithCountOnly())
+		if err == nil && current.Count == 0 {
+			return true
+		}
+		if err == nil {
+			for response := range h.Watch(ctx, key, clientv3.WithRev(current.Header.Revision+1), clientv3.WithFilterPut()) {
+				if len(response.Events) > 0 {
+					return true
+				}
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+// release revokes the lease and thereby deletes its key.
+func (h *heldLease) release(name string) error {
+	h.lease.Orphan()
+	ctx, cancel := context.WithTimeout(h.CLI.Context, min(h.ttl, connect.TimeoutAtLeast(h.CLI, 10*time.Second)))
+	defer cancel()
+	_, err := h.Revoke(ctx, h.lease.Lease())
+	if err != nil && !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+		return fmt.Errorf("release %s, which otherwise expires with lease %016x: %w", name, uint64(h.lease.Lease()), err)
+	}
+	return nil
+}

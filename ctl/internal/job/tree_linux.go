@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package job
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"syscall"
+
+	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
+)
+
+// tree finds a job's processes in /proc.
+//
+// cleatctl is a subreaper while the job runs: a descendant whose parent exits becomes
+// cleatctl's child, even if it has left the process group or the session. So as long as
+// the job has any process, cleatctl has a child, and that child is listed until cleatctl
+// itself reaps it. A listing without children therefore proves that the job is gone,
+// although /proc cannot be read atomically.
+type tree struct {
+	// inherited are the children from before the job, such as the reader in "> >(tee log)".
+	// They are never reaped, so their IDs are not reused.
+	inherited map[int]bool
+
+	terminated map[identity]bool // have been sent SIGTERM
+	exits      chan os.Signal
+}
+
+// identity distinguishes a process from a later one with the same ID.
+type identity struct {
+	pid     int
+	started uint64
+}
+
+// track prepares a command that has not been started.
+func track(command *exec.Cmd) processes {
+	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM} // for a cleatctl that is killed
+
+	// A program that calls ctl.Main with streams of its own may have other children.
+	ownsProcess := command.Stdout == os.Stdout
+	self, err := procfs.Self()
+	hasOwnProc := err == nil && self.PID == os.Getpid()
+	if !ownsProcess || !hasOwnProc {
+		return &commandOnly{}
+	}
+	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
+		return &commandOnly{}
+	}
+	t := &tree{inherited: map[int]bool{}, terminated: map[identity]bool{}, exits: make(chan os.Signal, 1)}
+	for _, child := range listByParent()[os.Getpid()] {
+		t.inherited[child.PID] = true
+	}
+	signal.Notify(t.exits, syscall.SIGCHLD)
+	return t
+}
+
+// terminate signals a parent before its children, so that a shell does not start its next
+// command when the current one exits.
+func (t *tree) terminate(*os.Process) {
+	children := listByParent()
+	for _, child := range children[os.Getpid()] {
+		if !t.inherited[child.PID] && !t.terminated[identity{child.PID, child.Starttime}] {
+			t.terminateBranch(child, children)
+		}
+	}
+}
+
+func (t *tree) terminateBranch(p procfs.ProcStat, children map[int][]procfs.ProcStat) {
+	id := identity{p.PID, p.Starttime}
+	if !t.terminated[id] {
+		t.terminated[id] = true
+		// The process may have exited, or belong to another user. It is awaited anyway.
+		_ = syscall.Kill(p.PID, syscall.SIGTERM)
+		_ = syscall.Kill(p.PID, syscall.SIGCONT) // a stopped process does not handle signals
+	}
+	for _, child := range children[p.PID] {
+		t.terminateBranch(child, children)
+	}
+}
+
+// sweep still lists an orphan that it reaps, because the listing may lack the children
+// that the orphan has left.
+func (t *tree) sweep(command *os.Process) []string {
+	var remaining []string
+	for _, child := range listByParent()[os.Getpid()] {
+		if t.inherited[child.PID] {
+			continue
+		}
+		remaining = append(remaining, fmt.Sprintf("%s (process %d)", child.Comm, child.PID))
+		if child.PID != command.Pid { // exec.Cmd waits for the command
+			_, _ = syscall.Wait4(child.PID, nil, syscall.WNOHANG, nil) // the next sweep tries again
+		}
+	}
+	return remaining
+}
+
+func (t *tree) childExited() <-chan os.Signal { return t.exits }
+
+func (t *tree) close() {
+	signal.Stop(t.exits)
+	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0) // setting it has succeeded
+}
+
+// listByParent returns the processes that are visible, by the ID of their parent.
+func listByParent() map[int][]procfs.ProcStat {
+	children := map[int][]procfs.ProcStat{}
+	all, _ := procfs.AllProcs() // track has checked that /proc is mounted
+	for _, p := range all {
+		stat, err := p.Stat()
+		if err != nil { // it has exited
+			continue
+		}
+		children[stat.PPID] = append(children[stat.PPID], stat)
+	}
+	return children
+}
+
+// inForeground reports whether the keys of a terminal signal cleatctl's process group.
+func inForeground() bool {
+	terminal, err := os.Open("/dev/tty")
+	if err != nil {
+		return false
+	}
+	defer terminal.Close()
+	foreground, err := unix.IoctlGetUint32(int(terminal.Fd()), unix.TIOCGPGRP)
+	return err == nil && int(foreground) == unix.Getpgrp()
+}
