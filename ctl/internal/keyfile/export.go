@@ -59,6 +59,11 @@ type parser struct {
 
 const needsEntries = `"keys" needs indented lines of the form "name: value", or {} for none`
 
+const afterEnd = `this follows "end: true", which closes an export: move it up, and indent it below "keys"`
+
+// appendedText matches an export up to the first character that follows its end, except in comments.
+var appendedText = regexp.MustCompile(`(?m)^keys:(?s:.*)^end:[ \t]+(?i:true)(?:\s*#.*$)*\s+[^\s#]`)
+
 func (p *parser) field(name, value *yaml.Node) (err error) {
 	if p.fields[name.Value] {
 		return errorAt(name.Line, "duplicate field %q", name.Value)
@@ -84,6 +89,9 @@ func (p *parser) field(name, value *yaml.Node) (err error) {
 			return errorAt(name.Line, `expected "end: true", with all keys above it`)
 		}
 	default:
+		if p.fields["keys"] && p.fields["end"] {
+			return errorAt(name.Line, afterEnd)
+		}
 		return errorAt(name.Line, `unknown field %.80q: the fields are prefix, cluster, revision, keys and end; indent keys below "keys"`, name.Value)
 	}
 	return err

@@ -277,6 +277,9 @@ func yamlError(data []byte, err error) error {
 			return errorAt(lineAt(data, at[0]), "%s", pasted.advice)
 		}
 	}
+	if at := appendedText.FindIndex(data); at != nil {
+		return errorAt(lineAt(data, at[1]-1), afterEnd)
+	}
 	line, _ := strconv.Atoi(found[1]) // the first line has no number
 	if strings.Contains(found[2], "expected ',' or") {
 		line++ // the library counts the line of an unclosed bracket from zero
