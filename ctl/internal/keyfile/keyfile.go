@@ -49,6 +49,8 @@ type File struct {
 	Entries   []Entry // sorted by name, without duplicates
 	Foreign   bool    // an application's file: nested or .env
 	IsEnv     bool    // the names are variables: see [File.MatchVariables]
+
+	lists map[string]int // the lengths of a nested file's lists, by the text before an index
 }
 
 func (f *File) hasOrigin() bool { return f.Cluster != 0 || f.Revision != 0 }

@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 )
@@ -34,7 +35,7 @@ func flatten(root *yaml.Node) (*File, error) {
 	case len(root.Content) == 0:
 		return nil, errorAt(root.Line, "the file is empty")
 	}
-	f := flattener{builder: builder{file: File{Foreign: true}}, aliased: map[*yaml.Node]bool{}}
+	f := flattener{builder: builder{file: File{Foreign: true, lists: map[string]int{}}}, aliased: map[*yaml.Node]bool{}}
 	f.findAliases(root)
 	if err := f.children("", root, 0); err != nil {
 		return nil, err
@@ -51,6 +52,7 @@ func (f *flattener) findAliases(n *yaml.Node) {
 
 func (f *flattener) children(parent string, n *yaml.Node, depth int) error {
 	if n.Kind == yaml.SequenceNode {
+		f.file.lists[parent] = len(n.Content)
 		for i, item := range n.Content {
 			if err := f.value(parent+strconv.Itoa(i), item, item, depth); err != nil {
 				return err
@@ -82,6 +84,8 @@ func (f *flattener) value(name string, key, value *yaml.Node, depth int) (err er
 		return errorAt(n.Line, unsupportedTag)
 	case len(n.Content) > 0:
 		return f.children(name+"/", &n, depth+1)
+	case n.Kind == yaml.SequenceNode:
+		f.file.lists[name+"/"] = 0
 	case n.Kind != yaml.ScalarNode:
 	case n.Tag == nullTag:
 		text = "null"
@@ -139,4 +143,18 @@ func (f *flattener) pairs(mapping *yaml.Node, depth int) (all []pair, err error)
 		}
 	}
 	return all, nil
+}
+
+// IsBeyondList reports whether a name belongs to an element after the last of a list in the file.
+func (f *File) IsBeyondList(name string) bool {
+	start := 0
+	for part := range strings.SplitSeq(name, "/") {
+		length, isList := f.lists[name[:start]]
+		index, err := strconv.Atoi(part)
+		if isList && err == nil && index >= length {
+			return true
+		}
+		start += len(part) + len("/")
+	}
+	return false
 }

@@ -61,6 +61,21 @@ func TestRead_FlattensNestedFiles(t *testing.T) {
 	}
 }
 
+func TestIsBeyondList_FindsTheElementsOfShortenedLists(t *testing.T) {
+	f, err := Read("f", strings.NewReader("a: [x, {b: [y]}]\nnone: []\nmap: {0: x}\n"), false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]bool{
+		"a/2": true, "a/10/b": true, "a/1/b/1": true, "none/0": true,
+		"a/1": false, "a/1/c": false, "a/x": false, "map/1": false, "2": false,
+	} {
+		if got := f.IsBeyondList(name); got != want {
+			t.Errorf("%s: got %v", name, got)
+		}
+	}
+}
+
 func TestRead_LimitsWhatAliasesExpandTo(t *testing.T) {
 	text := "l0: &l0 " + strings.Repeat("x", 1<<20) + "\n"
 	for i := range 30 {

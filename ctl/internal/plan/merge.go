@@ -3,9 +3,7 @@
 package plan
 
 import (
-	"bytes"
 	"context"
-	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
@@ -17,33 +15,46 @@ type Merge struct {
 	Conflicts []string // both, in different ways
 }
 
-// Merge compares both sides of each change with the key at the revision of base, which it reads
-// only if the store may have changed. If that fails, it returns the error, and as conflicts the
-// keys that were written since.
-func (p *Plan) Merge(ctx context.Context, base Source) (m Merge, err error) {
-	if !slices.ContainsFunc(p.Changes, func(c Change) bool { return c.Kind == Added || c.Seen > base.Revision }) {
-		return Merge{Ours: p.Changes}, nil
-	}
+// Merge compares both sides of each change with its base. That is the key in applied if this is
+// newer than the revision of base, and otherwise the key at that revision, which it reads only if
+// the store may have changed. If that fails, it returns the error, and as conflicts the keys that
+// were written since.
+func (p *Plan) Merge(ctx context.Context, base Source, applied *Applied) (m Merge, err error) {
 	cursor := base.cursor()
 	defer cursor.closeStream()
 	for _, c := range p.Changes {
+		if c.Kind != Added && c.Seen <= base.Revision {
+			m.Ours = append(m.Ours, c)
+			continue
+		}
+		if v := applied.agreed[c.Key]; v.revision > base.Revision {
+			m.add(c, v.hash)
+			continue
+		}
 		var record *mvccpb.KeyValue
 		if err == nil {
 			record, err = cursor.find(ctx, c.Key)
 		}
-		isBase := func(value []byte, exists bool) bool {
-			return exists == (record != nil) && bytes.Equal(value, record.GetValue())
-		}
 		switch {
-		case err != nil && c.Seen > base.Revision:
-			m.Conflicts = append(m.Conflicts, c.Key)
-		case err != nil || isBase(c.Old, c.Kind != Added):
+		case err == nil:
+			m.add(c, hashOf(c.Key, record.GetValue(), record != nil))
+		case c.Kind == Added:
 			m.Ours = append(m.Ours, c)
-		case isBase(c.New, c.Kind != Deleted):
-			m.Theirs = append(m.Theirs, c.Key)
 		default:
 			m.Conflicts = append(m.Conflicts, c.Key)
 		}
 	}
 	return m, err
+}
+
+// add groups a change by the side that still has the hash of the base.
+func (m *Merge) add(c Change, base string) {
+	switch base {
+	case hashOf(c.Key, c.Old, c.Kind != Added):
+		m.Ours = append(m.Ours, c)
+	case hashOf(c.Key, c.New, c.Kind != Deleted):
+		m.Theirs = append(m.Theirs, c.Key)
+	default:
+		m.Conflicts = append(m.Conflicts, c.Key)
+	}
 }

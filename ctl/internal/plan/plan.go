@@ -94,7 +94,7 @@ func diff(ctx context.Context, from, to Source, fn func(Change) error) error {
 // Plan turns a snapshot into the content of a file.
 type Plan struct {
 	Changes []Change // in key order
-	Kept    int      // keys that only pruning would delete
+	Kept    []string // keys that only pruning would delete
 	Leased  int      // keys on leases that the file does not have
 	Theirs  []string // keys that a merge has left as others changed them
 }
@@ -134,7 +134,7 @@ func (p *Plan) addUnlisted(record *mvccpb.KeyValue, prune bool) {
 	case prune:
 		p.Changes = append(p.Changes, changeOf(Deleted, record, nil))
 	default:
-		p.Kept++
+		p.Kept = append(p.Kept, string(record.Key))
 	}
 }
 

@@ -5,7 +5,7 @@
 //
 //	Source.Read ─► Snapshot ─ File ─► keyfile.File, which a user edits
 //	Snapshot.Plan(file)     ─► Plan ─ Writes ─► guarded.Writer
-//	Plan.Merge(source)      ─► the changes that only the file made since that revision
+//	Plan.Merge(source, …)   ─► the changes that only the file made since then, or since it was Applied
 //	Diff(source, source)    ─► a stream of changes
 //
 // The invariant: each write of a plan is conditional on the key's revision in the snapshot.

@@ -12,7 +12,6 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
@@ -32,8 +31,9 @@ func applyCommand() *cli.Command {
 		Description: `Shows the difference, and writes it in one transaction if it fits. FILE is an export,
 or - for standard input. With --prefix it may also be nested YAML or JSON, or a .env file.
 
-Changes that others made after the export are merged. The command refuses to overwrite
-them, and to apply another cluster's export.
+Changes that others made after the export are kept and named. The command refuses to
+overwrite them, and to apply another cluster's export. It records on this machine what it
+wrote from FILE, so you can edit or revert FILE and apply it again.
 
 Examples:
   cleatctl apply app.yaml --prune --dry-run
@@ -74,10 +74,7 @@ func runApply(c *cli.Context) error {
 	}
 	connect.LiftRequestLimit(c)
 	return timeline.WithMoment(c, "since", func(s *connect.Session, since timeline.Moment) error {
-		if c.Bool("force") {
-			f.Revision = 0
-		}
-		return applyFile(s, f, cmp.Or(since.Revision, f.Revision))
+		return applyFile(s, f, since.Revision)
 	})
 }
 
@@ -138,120 +135,97 @@ func planFile(s *connect.Session, f *keyfile.File, prune bool) (*plan.Snapshot, 
 	return now, p, err
 }
 
+// applyFile merges the file against a revision, or overwrites the store if that is zero.
 func applyFile(s *connect.Session, f *keyfile.File, since int64) error {
+	exported := f.Revision
+	if s.CLI.Bool("force") {
+		f.Revision = 0
+	}
+	since = cmp.Or(since, f.Revision)
 	now, p, err := planFile(s, f, s.CLI.Bool("prune"))
 	if err != nil {
 		return err
 	}
-	refusal := merge(s, f, since, now, p)
+	record := openRecord(s.CLI, now, exported)
+	record.Agree(now, f.Entries, exported)
+	refusal := merge(s, f, since, now, p, &record.Applied)
 	if err := showPlan(s, p); err != nil {
 		return err
 	}
-	if p.Kept > 0 {
-		terminal.Note(s.CLI, "the store has %s that the file does not, which --prune would delete", terminal.FormatKeys(int64(p.Kept)))
-	}
+	noteUnlisted(s.CLI, f, now.Prefix, p.Kept)
 	if refusal != nil {
 		return refusal
 	}
-	if len(p.Theirs) > 0 {
-		terminal.Note(s.CLI, "kept what changed in %s after revision %d, because the file did not change it: export again before further edits, or use --force to revert it", guarded.Quote(p.Theirs), since)
-	}
+	noteTheirs(s.CLI, p.Theirs, since)
+
+	writes := p.Writes()
+	record.Begin(writes)
+	record.save(s.CLI)
 	done, err := writePlan(s, now, p)
+	record.Finish(writes, done)
+	record.save(s.CLI)
 	if errors.As(err, new(*guarded.ConflictError)) {
 		return fmt.Errorf("%w: run the command with --dry-run to see the new difference", err)
 	}
 	if err != nil && done.Keys+done.Unknown > 0 {
 		return fmt.Errorf("%w; it is safe to repeat the command, which writes only what still differs", err)
 	}
-	if err == nil && f.Revision != 0 && done.Keys > 0 && len(p.Theirs) == 0 {
+	needsSince := f.Revision != 0 && !record.persists()
+	if err == nil && needsSince && done.Keys > 0 && len(p.Theirs) == 0 {
 		noteNextApply(s, f, now, done.Revisions)
 	}
 	return err
 }
 
-// merge removes from the plan the keys that only others have changed after a
-// revision. It refuses a plan that overwrites what the file's author has not seen.
-func merge(s *connect.Session, f *keyfile.File, since int64, now *plan.Snapshot, p *plan.Plan) (err error) {
-	refuse := func(format string, args ...any) error {
-		return fmt.Errorf("nothing was written: %s: to write this difference anyway, use --since %d or --force", fmt.Sprintf(format, args...), now.Revision)
-	}
-	var counts changeCounts
-	counts.add(p.Changes...)
-	m := plan.Merge{Ours: p.Changes}
-	switch {
-	case len(p.Changes) == 0 || s.CLI.Bool("force"):
-		return nil
-	case f.Cluster != 0 && f.Cluster != now.Cluster:
-		return fmt.Errorf("nothing was written: the file is from cluster %x, and this is cluster %x: check the context, or use --force", f.Cluster, now.Cluster)
-	case f.Foreign && counts.Deleted > 0 && counts.Deleted == len(now.Records)-p.Leased: // such as an error page that a download has saved
-		return errors.New("nothing was written: the file has none of the stored keys, so --prune would delete all: check the file and the prefix, or use --force")
-	case since > now.Revision:
-		return refuse("the cluster has not reached revision %d, so it may have been restored", since)
-	case since != 0 && since != now.Revision:
-		m, err = p.Merge(s.CLI.Context, prefixAt(s, now.Prefix, since))
-	}
-	var reasons []string
-	if len(m.Conflicts) > 0 {
-		reasons = append(reasons, fmt.Sprintf("another client or an earlier apply changed %s after revision %d", guarded.Quote(m.Conflicts), since))
-	}
-	if len(m.Conflicts) > 0 && len(m.Theirs) > 0 { // with a later --since, the whole difference is the file's
-		reasons = append(reasons, "overwriting would also revert "+guarded.Quote(m.Theirs))
-	}
-	if errors.Is(err, rpctypes.ErrCompacted) {
-		reasons = append(reasons, fmt.Sprintf("revision %d was compacted, so it is unknown whether keys shown as added were deleted since", since))
-	} else if err != nil {
-		return err
-	}
-	if len(reasons) > 0 {
-		return fmt.Errorf("nothing was written: %s: first copy the values and deletions that you want to keep into the file, then use --since %d or --force", strings.Join(reasons, ", and "), now.Revision)
-	}
-	if len(m.Ours) == 0 && !isEdited(s, f, now.Prefix, since) { // probably a restore
-		return refuse("the file has no edits, and would only revert what changed after revision %d", since)
-	}
-	// An apply without --prune does not show the keys that others added, so --since must
-	// not permit deleting them.
-	var unseen []string
-	for _, change := range m.Ours {
-		if change.Kind == plan.Deleted && f.Revision != 0 && change.Seen > f.Revision {
-			unseen = append(unseen, change.Key)
+// noteUnlisted names the keys that stay because --prune is not set.
+func noteUnlisted(c *cli.Context, f *keyfile.File, prefix string, keys []string) {
+	var elements, others []string
+	for _, key := range keys {
+		if f.IsBeyondList(key[len(prefix):]) {
+			elements = append(elements, key)
+		} else {
+			others = append(others, key)
 		}
 	}
-	if len(unseen) > 0 {
-		return fmt.Errorf("nothing was written: --prune would delete %s, written after the export: omit --prune, or export again", guarded.Quote(unseen))
+	if len(elements) > 0 {
+		terminal.Note(c, "a list is shorter in the file than in the store, so applications still read %s: "+
+			"to delete all keys that the file does not have, run %s", guarded.Quote(elements), repeatApply(c, "prune"))
 	}
-	p.Changes, p.Theirs = m.Ours, m.Theirs
-	return nil
+	if len(others) > 0 {
+		terminal.Note(c, "the store has %s that the file does not, which --prune would delete: %s",
+			terminal.FormatKeys(int64(len(others))), guarded.Quote(others))
+	}
 }
 
-// isEdited reports whether the file is known to differ from the prefix at a revision.
-func isEdited(s *connect.Session, f *keyfile.File, prefix string, revision int64) bool {
-	base, err := readPrefix(s, prefix, revision, plan.Limit{})
-	if err != nil {
-		return false
-	}
-	p, err := base.Plan(f, s.CLI.Bool("prune"))
-	return err == nil && len(p.Changes) > 0
-}
-
-// noteNextApply names the revision that the file now matches, unless that would hide what
-// others wrote after the export.
-func noteNextApply(s *connect.Session, f *keyfile.File, now *plan.Snapshot, written []int64) {
-	last := written[len(written)-1]
-	if last != now.Revision+int64(len(written)) {
-		after, err := readPrefix(s, now.Prefix, last, plan.Limit{})
-		if err != nil {
-			return // the keys are written, and only the advice is missing
-		}
-		if p, err := after.Plan(f, s.CLI.Bool("prune")); err != nil || len(p.Changes) > 0 {
-			return
-		}
-		now = after
-	}
-	if unseen := now.Unseen(f); len(unseen) > 0 {
-		terminal.Note(s.CLI, "the file does not have %s, written after the export: export again before further edits", guarded.Quote(unseen))
+// noteTheirs names the keys in which the store differs from the file after a merge.
+func noteTheirs(c *cli.Context, keys []string, since int64) {
+	if len(keys) == 0 {
 		return
 	}
-	terminal.Note(s.CLI, "to apply further edits of this file, use --since %d", last)
+	terminal.Note(c, "the store still differs from the file: kept %s, which %s changed after revision %d",
+		guarded.Quote(keys), otherWriter, since)
+	terminal.Note(c, "export again to get these changes, or overwrite them with %s", repeatApply(c, "force"))
+}
+
+// repeatApply returns the command line with one more switch. It omits --dry-run, --yes, and
+// --since, which cannot be combined with --force.
+func repeatApply(c *cli.Context, added string) string {
+	path := c.Args().First()
+	if path != "-" && strings.HasPrefix(path, "-") {
+		path = "./" + path
+	}
+	line := "cleatctl " + repeatConnection(c) + "apply " + output.ShellWord(path)
+	for _, name := range []string{"prefix", "max-txn-ops"} {
+		if c.IsSet(name) {
+			line += " --" + name + " " + output.ShellWord(c.String(name))
+		}
+	}
+	for _, name := range []string{"raw-prefix", "nested", "keys-only", "prune", "force"} {
+		if c.Bool(name) || name == added {
+			line += " --" + name
+		}
+	}
+	return line
 }
 
 // showPlan prints the differences. In JSON it prints nothing, because the result is the only

@@ -1,0 +1,157 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package plan
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/cleatd/cleat/ctl/internal/guarded"
+	"github.com/cleatd/cleat/ctl/internal/keyfile"
+)
+
+// Applied records, for one file, the keys on which the file and the store have agreed since the
+// export. For these it replaces the export as the base of a merge, so that a second edit is no
+// conflict, and a reverted edit is a change.
+//
+// Each key has its own revision. One revision for the whole file would also cover what others
+// had changed before it, and the next merge would revert that. Values are kept as hashes, so the
+// record needs no history and outlasts a compaction.
+//
+// The zero value is an empty record.
+type Applied struct {
+	agreed  map[string]version
+	pending map[string]version // writes whose outcome is unknown; they have no revision
+}
+
+// version is the state of a key at a revision.
+type version struct {
+	revision int64
+	hash     string // empty: the key does not exist
+}
+
+// hashOf includes the key, so that a record does not show which keys have equal values.
+func hashOf(key string, value []byte, exists bool) string {
+	if !exists {
+		return ""
+	}
+	return fmt.Sprintf("%x", sha256.Sum256(append([]byte(key), value...)))
+}
+
+// Reconcile updates the record from the store. It forgets the revisions that a restore has
+// removed, and decides the pending writes by their values.
+func (a *Applied) Reconcile(now *Snapshot) {
+	maps.DeleteFunc(a.agreed, func(_ string, v version) bool { return v.revision > now.Revision })
+	for key, intended := range a.pending {
+		stored := now.find(key)
+		if hashOf(key, stored.GetValue(), stored != nil) == intended.hash {
+			a.set(key, version{now.Revision, intended.hash})
+		}
+	}
+	a.pending = nil
+}
+
+// Agree adds the keys that were written after the export, and that have the file's value.
+// The file's author has seen these, whoever wrote them.
+func (a *Applied) Agree(now *Snapshot, entries []keyfile.Entry, exported int64) {
+	for _, entry := range entries {
+		key := now.Prefix + entry.Name
+		stored := now.find(key)
+		if stored.GetModRevision() > exported && bytes.Equal(stored.GetValue(), entry.Value) {
+			a.set(key, version{stored.GetModRevision(), hashOf(key, entry.Value, true)})
+		}
+	}
+}
+
+// Begin makes the writes pending. If the record is saved before they are sent, it stays right
+// wherever the process is interrupted.
+func (a *Applied) Begin(writes []guarded.Write) {
+	a.pending = map[string]version{}
+	for _, w := range writes {
+		a.pending[w.Key] = version{hash: hashOf(w.Key, w.Value, !w.Delete)}
+	}
+}
+
+// Finish adds the writes that were made, and leaves pending those with an unknown outcome.
+func (a *Applied) Finish(writes []guarded.Write, done guarded.Result) {
+	for _, w := range writes[:done.Keys] {
+		a.set(w.Key, version{slices.Max(done.Revisions), hashOf(w.Key, w.Value, !w.Delete)})
+	}
+	a.Begin(writes[done.Keys : done.Keys+done.Unknown])
+}
+
+// Covers reports whether the value that a change replaces is the recorded one.
+func (a *Applied) Covers(c Change) bool {
+	v, recorded := a.agreed[c.Key]
+	return recorded && v.hash == hashOf(c.Key, c.Old, c.Kind != Added)
+}
+
+// Empty reports whether the record has no keys.
+func (a *Applied) Empty() bool { return len(a.agreed)+len(a.pending) == 0 }
+
+func (a *Applied) set(key string, v version) {
+	if a.agreed == nil {
+		a.agreed = map[string]version{}
+	}
+	a.agreed[key] = v
+}
+
+// appliedJSON has lists, because the names of a JSON object cannot be binary.
+type appliedJSON struct {
+	Agreed  []versionJSON `json:"agreed,omitempty"`
+	Pending []versionJSON `json:"pending,omitempty"`
+}
+
+type versionJSON struct {
+	Key      []byte `json:"key"`
+	Revision int64  `json:"revision,omitempty"`
+	Hash     string `json:"sha256,omitempty"`
+}
+
+// Encode returns the record as JSON. Equal records have equal encodings.
+func (a *Applied) Encode() []byte {
+	data, _ := json.Marshal(appliedJSON{listVersions(a.agreed), listVersions(a.pending)}) // these types always encode
+	return data
+}
+
+// DecodeApplied is the inverse of [Applied.Encode].
+func DecodeApplied(data []byte) (Applied, error) {
+	var decoded appliedJSON
+	if err := json.Unmarshal(data, &decoded); err != nil {
+		return Applied{}, err
+	}
+	return Applied{indexVersions(decoded.Agreed), indexVersions(decoded.Pending)}, nil
+}
+
+func listVersions(versions map[string]version) (list []versionJSON) {
+	for _, key := range slices.Sorted(maps.Keys(versions)) {
+		list = append(list, versionJSON{[]byte(key), versions[key].revision, versions[key].hash})
+	}
+	return list
+}
+
+func indexVersions(list []versionJSON) map[string]version {
+	versions := map[string]version{}
+	for _, v := range list {
+		versions[string(v.Key)] = version{v.Revision, v.Hash}
+	}
+	return versions
+}
+
+// find returns a key of the snapshot, or nil.
+func (s *Snapshot) find(key string) *mvccpb.KeyValue {
+	i, found := slices.BinarySearchFunc(s.Records, key, func(stored *mvccpb.KeyValue, key string) int {
+		return strings.Compare(string(stored.Key), key)
+	})
+	if !found {
+		return nil
+	}
+	return s.Records[i]
+}
