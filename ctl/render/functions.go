@@ -23,7 +23,7 @@ import (
 
 // functions are those of a template. To parse one, the view may be nil.
 func functions(ctx context.Context, v *view) template.FuncMap {
-	k := keys{func(r keyRange) ([]Pair, error) { return v.read(ctx, r) }}
+	k := keys{func(r keyRange) ([]Pair, error) { return v.read(ctx, r) }, v.note}
 	lookup := func(separator string) any {
 		return func(host string) ([]string, error) { return v.addresses(ctx, host, separator) }
 	}
@@ -73,6 +73,7 @@ func functionNames() string {
 // keys are the functions that read keys.
 type keys struct {
 	read func(keyRange) ([]Pair, error)
+	note func(string) // says why a list is empty
 }
 
 func (k keys) one(key string) ([]Pair, error) {
@@ -131,6 +132,9 @@ func defaultText(value any) (any, error) {
 // prefix returns a copy, which the template may sort.
 func (k keys) prefix(prefix string) ([]Pair, error) {
 	pairs, err := k.read(withPrefix(prefix))
+	if err == nil && len(pairs) == 0 {
+		k.note("no key begins with " + quoteKey(prefix) + patternHint(prefix))
+	}
 	return slices.Clone(pairs), err
 }
 
@@ -144,13 +148,16 @@ func (k keys) match(pattern string) ([]Pair, error) {
 	if end := strings.IndexAny(pattern, `*?[\`); end >= 0 {
 		literal = pattern[:end]
 	}
-	all, err := k.prefix(literal)
+	all, err := k.read(withPrefix(literal))
 	var found []Pair
 	for _, each := range all {
 		marker := strings.HasSuffix(each.Key, "/") && !strings.HasSuffix(pattern, "/")
 		if matches, _ := path.Match(pattern, each.Key); matches && !marker { // the pattern is valid
 			found = append(found, each)
 		}
+	}
+	if err == nil && len(found) == 0 {
+		k.note(explainNoMatch(pattern, literal, all))
 	}
 	return found, err
 }
@@ -169,23 +176,43 @@ func (k keys) values(pattern string) ([]string, error) {
 // own name.
 func (k keys) list(dir string) ([]string, error) {
 	names, err := k.names(dir, false)
-	if err != nil || dir == "" || strings.HasSuffix(dir, "/") {
-		return names, err
+	if err != nil {
+		return nil, err
 	}
-	leaf, err := k.read(keyRange{key: dir, optional: true})
-	if len(leaf) > 0 {
-		names = append(names, path.Base(dir))
-		slices.Sort(names)
+	if dir != "" && !strings.HasSuffix(dir, "/") {
+		leaf, err := k.read(keyRange{key: dir, optional: true})
+		if err != nil {
+			return nil, err
+		}
+		if len(leaf) > 0 {
+			names = append(names, path.Base(dir))
+			slices.Sort(names)
+		}
 	}
-	return slices.Compact(names), err
+	if len(names) == 0 {
+		k.note(explainNoNames(dir))
+	}
+	return slices.Compact(names), nil
 }
 
 // dirs returns the names directly below a directory that have keys below them.
-func (k keys) dirs(dir string) ([]string, error) { return k.names(dir, true) }
+func (k keys) dirs(dir string) ([]string, error) {
+	dirs, err := k.names(dir, true)
+	if err != nil || len(dirs) > 0 {
+		return dirs, err
+	}
+	names, err := k.names(dir, false)
+	if len(names) > 0 {
+		k.note(fmt.Sprintf("%s has keys, but no directories: use ls instead of lsdir", quoteKey(dir)))
+	} else {
+		k.note(explainNoNames(dir))
+	}
+	return dirs, err
+}
 
 func (k keys) names(dir string, onlyDirs bool) ([]string, error) {
 	dir = strings.TrimSuffix(dir, "/") + "/"
-	below, err := k.prefix(dir)
+	below, err := k.read(withPrefix(dir))
 	var names []string
 	for _, each := range below {
 		name, _, isDir := strings.Cut(strings.TrimPrefix(each.Key, dir), "/")

@@ -52,12 +52,14 @@ type Renderer struct {
 	Wrote     func(path string, revision int64)
 	Failed    func(error)
 	Recovered func(path string) // the file is up to date after a failure
+	Noted     func(text string) // optional: why a list of keys is empty
 }
 
 // service is the files that are rendered together.
 type service struct {
 	files    []File
 	reported map[string]string // by file, the last failure
+	notes    []string          // of the last rendering that could read the keys
 }
 
 // services groups the files by the command that runs after a change.
@@ -92,7 +94,10 @@ func (r *Renderer) Once(ctx context.Context, files []File) error {
 
 // Text returns the result of a template.
 func (r *Renderer) Text(ctx context.Context, t *Template) ([]byte, error) {
-	return t.execute(ctx, newView(r.Store, r.Timeout))
+	v := newView(r.Store, r.Timeout)
+	text, err := t.execute(ctx, v)
+	r.reportNotes(v.notes, nil)
+	return text, err
 }
 
 // Run renders the files until ctx is done. It calls ready when each file was written or has
@@ -201,6 +206,10 @@ func (r *Renderer) render(ctx context.Context, s *service) rendering {
 	v, texts, failures := r.execute(ctx, s)
 	if len(failures) > 0 && errors.Is(failures[0].err, rpctypes.ErrCompacted) { // between two reads
 		v, texts, failures = r.execute(ctx, s)
+	}
+	if texts != nil {
+		r.reportNotes(v.notes, s.notes)
+		s.notes = v.notes
 	}
 	for _, f := range s.files {
 		text, rendered := texts[f.Path]

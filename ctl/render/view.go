@@ -50,6 +50,7 @@ type view struct {
 	revision int64         // 0 before the first read
 	ranges   []keyRange    // in the order of their first read
 	pairs    map[keyRange][]Pair
+	notes    []string // why lists were empty
 
 	resolver resolver
 	polled   bool // a template has read DNS or the file system, which cannot be watched

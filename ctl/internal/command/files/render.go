@@ -148,6 +148,7 @@ func newRenderer(s *connect.Session) *render.Renderer {
 		},
 		Failed:    func(err error) { failure.Print(c.App.ErrWriter, err) },
 		Recovered: func(path string) { terminal.Note(c, "%s is up to date again", path) },
+		Noted:     func(text string) { terminal.Note(c, "%s", text) },
 	}
 }
 
