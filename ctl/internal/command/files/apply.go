@@ -35,6 +35,9 @@ Changes that others made after the export are kept and named. The command refuse
 overwrite them, and to apply another cluster's export. It records on this machine what it
 wrote from FILE, so you can edit or revert FILE and apply it again.
 
+For a file that you keep in Git, use export --git. A file without a revision always wins:
+after apply --prune, the store has exactly its keys, whoever changed them.
+
 Examples:
   cleatctl apply app.yaml --prune --dry-run
   cleatctl apply .env --prefix /app/
@@ -46,7 +49,7 @@ Examples:
 			cmdline.RawPrefixFlag(),
 			nestedFlag(),
 			&cli.StringFlag{Name: "since", Usage: "Protect the changes after `TIME` or a revision, instead of after the export"},
-			&cli.BoolFlag{Name: "force", Usage: "Ignore the cluster and revision of the export"},
+			&cli.BoolFlag{Name: "force", Usage: "Overwrite the changes of others, and accept the export of another cluster"},
 			&cli.BoolFlag{Name: "yes", Usage: "Do not ask before pruning most keys, or with an empty prefix"},
 			&cli.BoolFlag{Name: "keys-only", Usage: "Print keys without their values"},
 			&cli.IntFlag{Name: "max-txn-ops", Value: guarded.DefaultMaxOps, Usage: "Change at most `N` keys in one transaction"},
@@ -127,6 +130,9 @@ func planFile(s *connect.Session, f *keyfile.File, prune bool) (*plan.Snapshot, 
 	}
 	if err != nil {
 		return nil, nil, err
+	}
+	if len(now.Records)+len(f.Entries) == 0 {
+		terminal.Note(s.CLI, "the file has no keys, and no key begins with %q%s", now.Prefix, suggestPrefix(s, now.Prefix))
 	}
 	p, err := now.Plan(f, prune)
 	if err == nil && prune && p.Leased > 0 {

@@ -4,7 +4,6 @@ package files
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 
@@ -37,12 +36,12 @@ With -w json, it prints one object for each key, with key and values in base64.
 
 Examples:
   cleatctl diff app.yaml
-  cleatctl diff /app/ --at '10 minutes ago'
-  cleatctl diff /app/ --context prod --with staging`,
+  cleatctl diff --prefix /app/ --at '10 minutes ago'
+  cleatctl diff --prefix /app/ --context prod --with staging`,
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "with", Usage: "Compare with the cluster of `CONTEXT`"},
 			&cli.StringFlag{Name: "at", Usage: "Compare with the state at `TIME` or a revision"},
-			&cli.StringFlag{Name: "prefix", Usage: "Compare `PREFIX` instead of the file's own"},
+			&cli.StringFlag{Name: "prefix", Usage: "Compare `PREFIX`, instead of the argument or the file's own"},
 			cmdline.RawPrefixFlag(),
 			nestedFlag(),
 			&cli.BoolFlag{Name: "keys-only", Usage: "Print keys without their values"},
@@ -70,6 +69,10 @@ func runDiff(c *cli.Context) error {
 }
 
 func diffFile(c *cli.Context, counts *changeCounts) error {
+	if c.NArg() == 0 && c.IsSet("prefix") {
+		return cmdline.Errorf("diff needs something to compare %q with: add FILE, --at TIME or --with CONTEXT",
+			c.String("prefix"))
+	}
 	if c.NArg() != 1 {
 		return cmdline.Errorf("diff needs FILE, or PREFIX with --at TIME or --with CONTEXT")
 	}
@@ -88,7 +91,8 @@ func diffFile(c *cli.Context, counts *changeCounts) error {
 }
 
 func diffStores(c *cli.Context, counts *changeCounts) error {
-	if c.NArg() > 1 || c.IsSet("prefix") == (c.NArg() == 1) {
+	prefix, given := prefixArgument(c)
+	if !given {
 		return cmdline.Errorf("diff needs one PREFIX, and no file, with --at or --with")
 	}
 	if c.IsSet("with") && c.String("with") == "" {
@@ -102,7 +106,7 @@ func diffStores(c *cli.Context, counts *changeCounts) error {
 			}
 			defer other.Close()
 		}
-		prefix, read := cmp.Or(c.Args().First(), c.String("prefix")), 0
+		read := 0
 		from, to := prefixAt(s, prefix, at.Revision), prefixAt(other, prefix, 0)
 		to.Context = c.String("with")
 		to.Progress = func(keys int) { read += keys }
@@ -114,7 +118,9 @@ func diffStores(c *cli.Context, counts *changeCounts) error {
 			return err
 		}
 		if read+counts.total() == 0 {
-			terminal.Note(c, "no key begins with %q on either side", prefix)
+			terminal.Note(c, "no key begins with %q on either side%s", prefix, suggestPrefix(s, prefix))
+		} else if counts.total() == 0 {
+			noteEqualSides(s, other, prefix, at.Revision)
 		}
 		return printCounts(s, *counts)
 	})

@@ -141,6 +141,9 @@ func draftOfPrefix(s *connect.Session, prefix string) (*draft, error) {
 	if err := from.Check(); err != nil {
 		return nil, err
 	}
+	if len(from.Records) == 0 {
+		noteEmptyPrefix(s, prefix, 0)
+	}
 	retry, exported := "apply --prune", from.File(false)
 	if from.Raw {
 		retry += " --raw-prefix"

@@ -23,6 +23,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/keyfile"
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/plan"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
 )
 
 const (
@@ -99,7 +100,8 @@ func readVariables(s *connect.Session, prefixes []string, envPrefix string) (all
 			return nil, err
 		}
 		if revision = snapshot.Revision; len(snapshot.Records) == 0 {
-			return nil, fmt.Errorf("no key begins with %q, so %s was not run", prefix, s.CLI.Args().Get(1))
+			return nil, fmt.Errorf("no key begins with %q, so %s was not run%s",
+				prefix, s.CLI.Args().Get(1), suggestPrefix(s, prefix))
 		}
 		for _, record := range snapshot.Records {
 			if err := plan.CheckKey(prefix, string(record.Key)); err != nil && !snapshot.Raw {
@@ -109,6 +111,9 @@ func readVariables(s *connect.Session, prefixes []string, envPrefix string) (all
 		variables, err := snapshot.File(true).Variables(envPrefix)
 		if err != nil {
 			return nil, err
+		}
+		if len(variables) == 0 {
+			terminal.Note(s.CLI, "%q sets no variable: it has only an empty key that marks the directory", prefix)
 		}
 		all = append(all, variables...)
 	}

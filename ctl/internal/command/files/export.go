@@ -39,11 +39,17 @@ revision that they come from. Only you can read the files that --out creates.
 The name in --out selects the format: .json, .env, a new or empty directory for a tree,
 and otherwise YAML. A .env file has variables that are named as in exec.
 
+For a file that you keep in Git, use --git. The same keys then give the same bytes, and
+apply overwrites the changes of others instead of merging them: the file always wins.
+
 Examples:
-  cleatctl export /app/ --out app.yaml
-  cleatctl export /app/ --out app/
-  cleatctl export /app/ --at '1 hour ago' -w json`,
+  cleatctl export --prefix /app/ --out app.yaml
+  cleatctl export --prefix /app/ --out app.yaml --git --force
+  cleatctl export --prefix /app/ --out app/
+  cleatctl export --prefix /app/ --at '1 hour ago' -w json`,
 		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "prefix", Usage: "Export `PREFIX`, instead of the argument"},
+			&cli.BoolFlag{Name: "git", Usage: "Omit the cluster and revision, so that the file is the source of truth"},
 			&cli.StringFlag{Name: "out", Usage: "Write to `PATH` instead of standard output"},
 			&cli.StringFlag{Name: "format", Usage: "Write `FORMAT`: yaml, json, env or tree"},
 			&cli.StringFlag{Name: "at", Usage: "Read the state at `TIME` or a revision"},
@@ -57,7 +63,8 @@ Examples:
 }
 
 func runExport(c *cli.Context) error {
-	if c.NArg() != 1 {
+	prefix, given := prefixArgument(c)
+	if !given {
 		return cmdline.Errorf("export needs one PREFIX; use --out to name a file")
 	}
 	path := cmp.Or(c.String("out"), "-")
@@ -76,7 +83,7 @@ func runExport(c *cli.Context) error {
 		if serializable {
 			s.KV = serializableKV{s.KV}
 		}
-		snapshot, err := readPrefix(s, c.Args().First(), at.Revision, plan.Limit{})
+		snapshot, err := readPrefix(s, prefix, at.Revision, plan.Limit{})
 		if err != nil {
 			return err
 		}
@@ -87,14 +94,25 @@ func runExport(c *cli.Context) error {
 		if omitted := len(snapshot.Records) - len(f.Entries); omitted > 0 {
 			terminal.Note(c, "omitted %s on leases: use --leased to include them", terminal.FormatKeys(int64(omitted)))
 		} else if len(f.Entries) == 0 {
-			terminal.Note(c, "no key begins with %q", f.Prefix)
+			noteEmptyPrefix(s, prefix, at.Revision)
+		}
+		if c.Bool("git") {
+			f.Cluster, f.Revision = 0, 0
 		}
 		if err := writeKeyFile(c, f, format, path); err != nil || output.IsStdout(path) {
 			return err
 		}
-		return s.Out.PrintOutcome(map[string]any{"path": path, "keys": len(f.Entries), "revision": f.Revision},
-			"Exported %s at revision %d to %s", terminal.FormatKeys(int64(len(f.Entries))), f.Revision, path)
+		return s.Out.PrintOutcome(map[string]any{"path": path, "keys": len(f.Entries), "revision": snapshot.Revision},
+			"Exported %s at revision %d to %s", terminal.FormatKeys(int64(len(f.Entries))), snapshot.Revision, path)
 	})
+}
+
+// prefixArgument returns --prefix or the only argument, if exactly one of them is given.
+func prefixArgument(c *cli.Context) (prefix string, given bool) {
+	if c.IsSet("prefix") {
+		return c.String("prefix"), c.NArg() == 0
+	}
+	return c.Args().First(), c.NArg() == 1
 }
 
 // serializableKV reads without a quorum.
