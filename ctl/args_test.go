@@ -210,7 +210,7 @@ func TestFlags_TakeAValueInAllCommandsOrNone(t *testing.T) {
 	check := func(where string, flags []cli.Flag) {
 		for _, flag := range flags {
 			for _, name := range flag.Names() {
-				if name == "prefix" && hasValue(flag) && (slices.Contains([]string{"make-mirror", "diff", "apply", "exec"}, where) || strings.HasPrefix(where, "check ")) {
+				if name == "prefix" && hasValue(flag) && (slices.Contains([]string{"make-mirror", "export", "diff", "apply", "exec"}, where) || strings.HasPrefix(where, "check ")) {
 					continue // covered by the next test
 				}
 				if !hasValue(flag) && (where == "ls" && name == "l" || where == "grep" && name == "i") {
