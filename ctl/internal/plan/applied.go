@@ -3,7 +3,6 @@
 package plan
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
@@ -14,20 +13,20 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/cleatd/cleat/ctl/internal/guarded"
-	"github.com/cleatd/cleat/ctl/internal/keyfile"
 )
 
-// Applied records, for one file, the keys on which the file and the store have agreed since the
-// export. For these it replaces the export as the base of a merge, so that a second edit is no
-// conflict, and a reverted edit is a change.
+// Applied records what the applies of one file have written. As long as nobody has touched such a
+// key since, the file may change it again: a second edit is no conflict, and a reverted edit is a
+// change. The record says nothing about any other key, so it never permits overwriting a change of
+// others.
 //
 // Each key has its own revision. One revision for the whole file would also cover what others
-// had changed before it, and the next merge would revert that. Values are kept as hashes, so the
-// record needs no history and outlasts a compaction.
+// had changed before it, and the next merge would revert that. Values are kept as hashes, because
+// a restored cluster can repeat a revision with another value.
 //
 // The zero value is an empty record.
 type Applied struct {
-	agreed  map[string]version
+	written map[string]version
 	pending map[string]version // writes whose outcome is unknown; they have no revision
 }
 
@@ -48,7 +47,7 @@ func hashOf(key string, value []byte, exists bool) string {
 // Reconcile updates the record from the store. It forgets the revisions that a restore has
 // removed, and decides the pending writes by their values.
 func (a *Applied) Reconcile(now *Snapshot) {
-	maps.DeleteFunc(a.agreed, func(_ string, v version) bool { return v.revision > now.Revision })
+	maps.DeleteFunc(a.written, func(_ string, v version) bool { return v.revision > now.Revision })
 	for key, intended := range a.pending {
 		stored := now.find(key)
 		if hashOf(key, stored.GetValue(), stored != nil) == intended.hash {
@@ -56,18 +55,6 @@ func (a *Applied) Reconcile(now *Snapshot) {
 		}
 	}
 	a.pending = nil
-}
-
-// Agree adds the keys that were written after the export, and that have the file's value.
-// The file's author has seen these, whoever wrote them.
-func (a *Applied) Agree(now *Snapshot, entries []keyfile.Entry, exported int64) {
-	for _, entry := range entries {
-		key := now.Prefix + entry.Name
-		stored := now.find(key)
-		if stored.GetModRevision() > exported && bytes.Equal(stored.GetValue(), entry.Value) {
-			a.set(key, version{stored.GetModRevision(), hashOf(key, entry.Value, true)})
-		}
-	}
 }
 
 // Begin makes the writes pending. If the record is saved before they are sent, it stays right
@@ -87,25 +74,26 @@ func (a *Applied) Finish(writes []guarded.Write, done guarded.Result) {
 	a.Begin(writes[done.Keys : done.Keys+done.Unknown])
 }
 
-// Covers reports whether the value that a change replaces is the recorded one.
-func (a *Applied) Covers(c Change) bool {
-	v, recorded := a.agreed[c.Key]
-	return recorded && v.hash == hashOf(c.Key, c.Old, c.Kind != Added)
+// Covers reports whether a change replaces what an apply wrote after a revision.
+func (a *Applied) Covers(c Change, after int64) bool {
+	v := a.written[c.Key]
+	untouched := c.Seen <= v.revision && v.hash == hashOf(c.Key, c.Old, c.Kind != Added)
+	return v.revision > after && untouched
 }
 
 // Empty reports whether the record has no keys.
-func (a *Applied) Empty() bool { return len(a.agreed)+len(a.pending) == 0 }
+func (a *Applied) Empty() bool { return len(a.written)+len(a.pending) == 0 }
 
 func (a *Applied) set(key string, v version) {
-	if a.agreed == nil {
-		a.agreed = map[string]version{}
+	if a.written == nil {
+		a.written = map[string]version{}
 	}
-	a.agreed[key] = v
+	a.written[key] = v
 }
 
 // appliedJSON has lists, because the names of a JSON object cannot be binary.
 type appliedJSON struct {
-	Agreed  []versionJSON `json:"agreed,omitempty"`
+	Written []versionJSON `json:"written,omitempty"`
 	Pending []versionJSON `json:"pending,omitempty"`
 }
 
@@ -117,7 +105,7 @@ type versionJSON struct {
 
 // Encode returns the record as JSON. Equal records have equal encodings.
 func (a *Applied) Encode() []byte {
-	data, _ := json.Marshal(appliedJSON{listVersions(a.agreed), listVersions(a.pending)}) // these types always encode
+	data, _ := json.Marshal(appliedJSON{listVersions(a.written), listVersions(a.pending)}) // these types always encode
 	return data
 }
 
@@ -127,7 +115,7 @@ func DecodeApplied(data []byte) (Applied, error) {
 	if err := json.Unmarshal(data, &decoded); err != nil {
 		return Applied{}, err
 	}
-	return Applied{indexVersions(decoded.Agreed), indexVersions(decoded.Pending)}, nil
+	return Applied{indexVersions(decoded.Written), indexVersions(decoded.Pending)}, nil
 }
 
 func listVersions(versions map[string]version) (list []versionJSON) {

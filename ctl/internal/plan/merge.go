@@ -15,20 +15,18 @@ type Merge struct {
 	Conflicts []string // both, in different ways
 }
 
-// Merge compares both sides of each change with its base. That is the key in applied if this is
-// newer than the revision of base, and otherwise the key at that revision, which it reads only if
-// the store may have changed. If that fails, it returns the error, and as conflicts the keys that
-// were written since.
+// Merge finds out which side has made each change of the plan. A change is the file's if the key
+// has not been written since the revision of base, or only by the applies in the record. For all
+// other keys, Merge reads the value at that revision, and looks which side still has it.
+//
+// If that read fails, Merge returns the error, and as conflicts the keys that were written since.
 func (p *Plan) Merge(ctx context.Context, base Source, applied *Applied) (m Merge, err error) {
 	cursor := base.cursor()
 	defer cursor.closeStream()
 	for _, c := range p.Changes {
-		if c.Kind != Added && c.Seen <= base.Revision {
+		unchanged := c.Kind != Added && c.Seen <= base.Revision
+		if unchanged || applied.Covers(c, base.Revision) {
 			m.Ours = append(m.Ours, c)
-			continue
-		}
-		if v := applied.agreed[c.Key]; v.revision > base.Revision {
-			m.add(c, v.hash)
 			continue
 		}
 		var record *mvccpb.KeyValue

@@ -153,7 +153,6 @@ func applyFile(s *connect.Session, f *keyfile.File, since int64) error {
 		return err
 	}
 	record := openRecord(s.CLI, now, exported)
-	record.Agree(now, f.Entries, exported)
 	refusal := merge(s, f, since, now, p, &record.Applied)
 	if err := showPlan(s, p); err != nil {
 		return err
@@ -164,12 +163,7 @@ func applyFile(s *connect.Session, f *keyfile.File, since int64) error {
 	}
 	noteTheirs(s.CLI, p.Theirs, since)
 
-	writes := p.Writes()
-	record.Begin(writes)
-	record.save(s.CLI)
-	done, err := writePlan(s, now, p)
-	record.Finish(writes, done)
-	record.save(s.CLI)
+	done, err := writePlan(s, now, p, record)
 	if errors.As(err, new(*guarded.ConflictError)) {
 		return fmt.Errorf("%w: run the command with --dry-run to see the new difference", err)
 	}
@@ -213,8 +207,8 @@ func noteTheirs(c *cli.Context, keys []string, since int64) {
 	terminal.Note(c, "export again to get these changes, or overwrite them with %s", repeatApply(c, "force"))
 }
 
-// repeatApply returns the command line with one more switch. It omits --dry-run, --yes, and
-// --since, which cannot be combined with --force.
+// repeatApply returns the command line with one more switch. It omits --yes, and --since,
+// which cannot be combined with --force.
 func repeatApply(c *cli.Context, added string) string {
 	path := c.Args().First()
 	if path != "-" && strings.HasPrefix(path, "-") {
@@ -226,7 +220,7 @@ func repeatApply(c *cli.Context, added string) string {
 			line += " --" + name + " " + output.ShellWord(c.String(name))
 		}
 	}
-	for _, name := range []string{"raw-prefix", "nested", "keys-only", "prune", "force"} {
+	for _, name := range []string{"raw-prefix", "nested", "keys-only", "prune", "dry-run", "force"} {
 		if c.Bool(name) || name == added {
 			line += " --" + name
 		}
@@ -253,7 +247,7 @@ type applyReport struct {
 }
 
 // writePlan makes the changes, unless --dry-run is set, and prints the result.
-func writePlan(s *connect.Session, from *plan.Snapshot, p *plan.Plan) (done guarded.Result, err error) {
+func writePlan(s *connect.Session, from *plan.Snapshot, p *plan.Plan, record *applyRecord) (done guarded.Result, err error) {
 	report := applyReport{From: from.Revision}
 	report.add(p.Changes...)
 	writer, writes := guarded.Writer{Client: s.Client, Timeout: s.CLI.Duration("command-timeout"), MaxOps: s.CLI.Int("max-txn-ops")}, p.Writes()
@@ -264,7 +258,12 @@ func writePlan(s *connect.Session, from *plan.Snapshot, p *plan.Plan) (done guar
 		if err := confirmPrune(s, from.Prefix, report.Deleted, len(from.Records)-p.Leased); err != nil {
 			return done, err
 		}
-		if done, err = sendWrites(s, writer, writes); err != nil {
+		record.Begin(writes)
+		record.save(s.CLI)
+		done, err = sendWrites(s, writer, writes)
+		record.Finish(writes, done)
+		record.save(s.CLI)
+		if err != nil {
 			return done, err
 		}
 	}

@@ -185,7 +185,7 @@ func editDraft(s *connect.Session, editor string, d *draft) error {
 		return errors.Join(err, unreadable)
 	case unchanged && err == nil:
 		terminal.Note(s.CLI, "the file was not changed; a graphical editor must wait, as in EDITOR='code --wait'")
-		_, err = writePlan(s, d.from, new(plan.Plan))
+		_, err = writePlan(s, d.from, new(plan.Plan), new(applyRecord))
 	case unchanged || len(bytes.Trim(usertext.Decode(edited), "\r\n")) == 0:
 		err = cmp.Or(err, errors.New("canceled, because the file is empty: use put or del to clear a key"))
 	default:
@@ -275,7 +275,7 @@ func saveDraft(s *connect.Session, d *draft, path string, edited []byte) error {
 	if err := confirmSyntax(s, p); err != nil {
 		return err
 	}
-	_, err = writePlan(s, d.from, p)
+	_, err = writePlan(s, d.from, p, new(applyRecord))
 	return err
 }
 

@@ -18,7 +18,7 @@ import (
 
 // otherWriter names who has changed a key. An apply from another machine, another path or
 // standard input counts as another client.
-const otherWriter = "another client or an unrecorded apply"
+const otherWriter = "another client, or an apply of another file,"
 
 // merge removes from the plan the keys that only others have changed after a
 // revision. It refuses a plan that overwrites what the file's author has not seen.
@@ -65,7 +65,7 @@ func merge(s *connect.Session, f *keyfile.File, since int64, now *plan.Snapshot,
 	var unseen []string
 	for _, change := range m.Ours {
 		afterExport := f.Revision != 0 && change.Seen > f.Revision
-		if change.Kind == plan.Deleted && afterExport && !applied.Covers(change) {
+		if change.Kind == plan.Deleted && afterExport && !applied.Covers(change, f.Revision) {
 			unseen = append(unseen, change.Key)
 		}
 	}

@@ -23,11 +23,12 @@ import (
 // applied file, where a revert would take it back with the edit.
 //
 // Without the record, a merge takes the file's own writes for those of others, and so overwrites
-// less. That is safe, so no failure of the record fails the command.
+// less. That is safe, so no failure of the record fails the command. The zero value is a record
+// that is never saved.
 type applyRecord struct {
 	plan.Applied
 	path  string // empty: it is not saved
-	saved []byte // what the path has
+	saved []byte // the content of the file at path
 }
 
 // openRecord returns the record of the command's file, which was exported at a revision.
@@ -37,7 +38,7 @@ func openRecord(c *cli.Context, now *plan.Snapshot, exported int64) *applyRecord
 	if exported == 0 || !named { // a file without a revision always wins
 		return r
 	}
-	dir, err := os.UserConfigDir()
+	dir, err := ownConfigDir()
 	if err != nil {
 		terminal.Note(c, "cannot record what this file writes: %v", err)
 		return r
@@ -56,6 +57,23 @@ func openRecord(c *cli.Context, now *plan.Snapshot, exported int64) *applyRecord
 	return r
 }
 
+// ownConfigDir refuses another user's directory, as root gets it under "sudo -E". What root
+// creates there would lock that user out of their contexts.
+func ownConfigDir() (string, error) {
+	dir, err := os.UserConfigDir()
+	if err != nil || os.Geteuid() != 0 {
+		return dir, err
+	}
+	info, err := os.Stat(dir)
+	if err != nil {
+		info, err = os.Stat(filepath.Dir(dir))
+	}
+	if err == nil && durable.OwnerOf(info).UID > 0 {
+		return "", fmt.Errorf("%s belongs to another user", dir)
+	}
+	return dir, nil
+}
+
 // canonicalPath returns the one name of a file or directory. A pipe has none: if all pipes shared
 // a record, two scripts that edit the same export would revert each other's changes.
 func canonicalPath(path string) (canonical string, named bool) {
@@ -72,7 +90,7 @@ func canonicalPath(path string) (canonical string, named bool) {
 
 // save writes the record if it has changed. After a failure it no longer persists.
 func (r *applyRecord) save(c *cli.Context) {
-	if !r.persists() || c.Bool("dry-run") || r.Empty() && r.saved == nil {
+	if !r.persists() || r.Empty() && r.saved == nil {
 		return
 	}
 	data := r.Encode()
