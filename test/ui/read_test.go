@@ -37,11 +37,16 @@ func TestOverview_FollowsTheLossOfLeaderAndQuorum(t *testing.T) {
 
 	one.member.Signal(t, syscall.SIGKILL)
 	b.sees("tr", "one", "unreachable")
+	for _, width := range []int{390, 1280} {
+		b.resize(width, 768)
+		b.sees(".finding", "one (", "unreachable")
+		b.until(`[...document.querySelectorAll(".figure, canvas, table")].every(e =>
+			e.getBoundingClientRect().top > document.querySelector(".finding").getBoundingClientRect().bottom)`)
+	}
 	b.until(`[...document.querySelectorAll(".figure")].some(e => /^Leader(two|three)$/.test(e.textContent))`)
 	two.member.Signal(t, syscall.SIGKILL)
 	b.sees(".figure", "no leader")
-	b.sees("[role=alert]", "reaches 1 of 3 voters")
-	b.sees(".finding", "cleatctl recover")
+	b.sees(".finding", "reaches 1 of 3 voters", "cleatctl recover")
 	b.sees("header", "outage")
 	three.member.Signal(t, syscall.SIGKILL)
 	b.sees("[role=alert]", "get the status")
@@ -242,7 +247,7 @@ func TestOverview_WorksThroughAnAgent(t *testing.T) {
 	m, agent := startMember(t, "one"), startMember(t, "web")
 	agent.run(m.printed("token create --client web") + " --agent")
 	b := agent.open("")
-	b.sees("main", "This machine is an agent", "Advice")
+	b.sees("main", "This machine is an agent", "No problems found")
 	b.sees("header", "web", "cluster ")
 }
 

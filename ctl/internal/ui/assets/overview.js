@@ -20,7 +20,10 @@ export function overview(_, signal, about) {
     about.doctor && card("", h(".row", h("h2.grow", "This machine"), button("Run doctor", examine)), checks));
 }
 
-const agent = (o) => [notice("This machine is an agent. To see the members, start cleatctl ui with --context, or on a member."), advice(o)];
+const agent = (o) => [
+  problems(o),
+  notice("This machine is an agent. To see the members, start cleatctl ui with --context, or on a member."),
+];
 
 function cluster(o) {
   const sum = (name) => o.members.reduce((total, m) => total + m[name], 0);
@@ -33,7 +36,7 @@ function cluster(o) {
   const reached = o.members.filter((m) => !m.unreached).length;
   const leader = o.members.find((m) => m.role === "leader" && !m.unreached);
   return [
-    o.outage && notice(o.outage, "fault"),
+    problems(o),
     h(".columns",
       figure("Members reachable", `${reached} of ${o.members.length}`, reached < o.members.length ? "fault" : "ok"),
       figure("Leader", leader?.name ?? "no leader", leader ? "plain" : "fault"),
@@ -41,15 +44,15 @@ function cluster(o) {
       figure("Database", bytes(most("size"))),
       figure("Alarms", o.alarms ? plural(o.alarms.length, "alarm") : "none", o.alarms ? "fault" : "plain")),
     o.alarms?.map((alarm) => notice(alarm, "fault")),
-    h(".columns.last", requests.element, latency.element, size.element),
-    h(".stack.late", card("Members", members(o.members))),
-    h(".columns.apart", advice(o), h(".stack.last",
+    card("Members", members(o.members)),
+    h(".columns", requests.element, latency.element, size.element),
+    h(".columns",
       card("Certificates", table(o.certificates, {
         Kind: (c) => [c.kind, " ", c.member], "Valid until": (c) => time(c.until), "#Expires": (c) => relative(c.until),
       }, "None reported.")),
       card("Backups", table(o.backups, {
         Member: (b) => b.member, To: (b) => h("span.key", b.to), "#Every": (b) => seconds(b.every), "#Newest": newest,
-      }, "No reachable member makes backups. Set backup-to or continuous-backup-to.")))),
+      }, "No reachable member makes backups. Set backup-to or continuous-backup-to."))),
   ];
 }
 
@@ -60,8 +63,15 @@ function newest(b) {
 }
 
 const figure = (label, text, tone = "plain") => h(`.card.figure.${tone}`, muted(label), h("strong", text));
-const advice = (o) => card("Advice", o.advice ? findings(o.advice) : muted("No problems found."));
-const findings = (all) => all.map((f) => h(".finding", badge(f.grade, f.grade), h("div", f.what, muted(f.mend))));
+const grades = ["fault", "warning", "skipped", "ok"];
+const gravestFirst = (all) => all.toSorted((a, b) => grades.indexOf(a.grade) - grades.indexOf(b.grade));
+const findings = (all) => gravestFirst(all).map((f) => h(".finding", badge(f.grade, f.grade), h("div", f.what, muted(f.mend))));
+
+// problems shows the advice, which includes an outage.
+function problems({ advice }) {
+  if (!advice) return notice("No problems found.", "ok");
+  return h(`section.card.problems.${gravestFirst(advice)[0].grade}`, h("h2", "Problems"), findings(advice));
+}
 
 function members(all) {
   const known = (name, format) => (m) => (m.unreached ? "–" : format(m[name]));
