@@ -285,3 +285,25 @@ func TestKey_ReportsATunnelThatHangsWithinAResponse(t *testing.T) {
 	hangs.Store(true)
 	b.sees(".stale", "version 1")
 }
+
+func TestSpace_EveryTileHasALabel(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("skewed/large", strings.Repeat("x", 1<<20))
+	m.put("skewed/tiny", "")
+	for i := 1; i <= 80; i++ {
+		m.put(fmt.Sprint("many/", i), strings.Repeat("x", 6000/i))
+	}
+	b := m.open("")
+	for prefix, labels := range map[string][]string{"skewed/": {"large", "tiny"}, "many/": {"6 kB", " others"}} {
+		b.visit("space?prefix=" + prefix)
+		for _, width := range []int{390, 1280} {
+			b.resize(width, 768)
+			b.sees(".treemap", labels...)
+			b.until(`[...document.querySelectorAll(".treemap a")].every(tile => {
+				const name = tile.querySelector("b"), inner = name.getBoundingClientRect(), outer = tile.getBoundingClientRect();
+				const isWhole = name.scrollWidth <= name.clientWidth && name.scrollHeight <= name.clientHeight;
+				return isWhole && inner.right <= outer.right && inner.bottom <= outer.bottom && outer.right <= innerWidth;
+			})`)
+		}
+	}
+}
