@@ -20,15 +20,14 @@ import (
 
 type object = map[string]any
 
-// browser drives one tab through Chromium's DevTools pipe. An uncaught exception or a
-// violation of the page's policy fails the test.
+// browser drives one tab through Chromium's DevTools pipe. An uncaught exception, a
+// violation of the page's policy or one of the browser's own dialogs fails the test.
 type browser struct {
 	t        *testing.T
 	to, from *os.File
 	reader   *bufio.Reader
 	session  string
 	sent     int
-	dismiss  bool // dialogs are accepted otherwise
 }
 
 func openBrowser(t *testing.T, address string) *browser {
@@ -105,7 +104,8 @@ func (b *browser) try(method string, parameters object) (object, error) {
 		case message.ID == id:
 			return message.Result, nil
 		case message.Method == "Page.javascriptDialogOpening":
-			b.send("Page.handleJavaScriptDialog", object{"accept": !b.dismiss})
+			b.t.Errorf("the page opened %s", raw)
+			b.send("Page.handleJavaScriptDialog", object{"accept": true})
 		case message.Method == "Runtime.exceptionThrown", message.Params.Entry.Source == "security":
 			b.t.Errorf("the page reported %s", raw)
 		}
@@ -151,6 +151,13 @@ func (b *browser) click(text string) {
 	b.until(`[...document.querySelectorAll("main :is(a, button, [role=treeitem] span)")].some(e => e.textContent === %s && !e.click())`, text)
 }
 
+// choose clicks a button of the open dialog, and returns when the page has handled that.
+func (b *browser) choose(text string) {
+	b.t.Helper()
+	b.until(`[...document.querySelectorAll("dialog:modal button")].some(e => e.textContent === %s && !e.click())`, text)
+	b.until(`!document.querySelector("dialog")`)
+}
+
 // visit returns when the page has handled the new address.
 func (b *browser) visit(fragment string) {
 	b.t.Helper()
@@ -191,7 +198,8 @@ func (b *browser) press(keys string) {
 	b.t.Helper()
 	for _, key := range strings.Fields(keys) {
 		b.call("Input.dispatchKeyEvent", object{
-			"type": "keyDown", "key": key, "text": map[string]string{"Enter": "\r"}[key], "windowsVirtualKeyCode": map[string]int{"Tab": 9, "Enter": 13}[key],
+			"type": "keyDown", "key": key, "text": map[string]string{"Enter": "\r"}[key],
+			"windowsVirtualKeyCode": map[string]int{"Tab": 9, "Enter": 13, "Escape": 27}[key],
 		})
 	}
 }

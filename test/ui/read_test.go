@@ -66,6 +66,8 @@ func TestPages_NameTheMissingMembers(t *testing.T) {
 	b.sees("header", "outage")
 	b.click("Save")
 	b.sees("[role=alert]", "nothing was written: the cluster has no leader")
+	b.click("Cancel")
+	b.choose("Discard")
 	for _, page := range []string{"keys", "locks", "leases", "search?pattern=k", "space", "edit?prefix=", "compare?prefix=&at=1"} {
 		b.visit(page)
 		b.sees("[role=alert]", "two (", "is missing")
@@ -87,6 +89,7 @@ func TestKeys_GoToFindsAFolderAndShowsOuterSpaces(t *testing.T) {
 	}
 	b.sees("[aria-selected=true]", `host\x20`)
 	b.click("Delete")
+	b.choose("Delete key")
 	b.sees("[role=status]", "Done")
 	m.holds("/app/", "/app/host=")
 }
@@ -167,6 +170,8 @@ func TestPages_HaveOnlyTheRightsOfTheContext(t *testing.T) {
 	}
 	b.visit("keys?key=app/key")
 	b.click("Delete")
+	b.sees("dialog h2", "from cluster production?")
+	b.choose("Delete key")
 	b.sees("[role=alert]", "nothing was written", "permission denied")
 }
 

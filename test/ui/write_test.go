@@ -22,10 +22,9 @@ func TestKey_EditConflictAndRestore(t *testing.T) {
 	b.click("Edit")
 	b.enter(".editor", "mine")
 
-	b.dismiss = true
 	b.visit("overview")
+	b.choose("Keep editing")
 	b.until(`location.hash === "#keys?key=k" && document.querySelector(".editor").value === "mine"`)
-	b.dismiss = false
 
 	m.put("k", "theirs")
 	b.sees("pre", "theirs")
@@ -41,10 +40,13 @@ func TestKey_EditConflictAndRestore(t *testing.T) {
 	b.sees("pre", "- theirs", "+ mine")
 	b.sees("p", "version 3")
 	b.click("Delete")
+	b.choose("Delete key")
 	b.sees("[role=status]", "Done")
 	b.sees("td", "deleted")
 	m.holds("k", "")
 	b.until(`!document.querySelector("tbody tr:last-child button").click()`) // from before the compaction
+	b.choose("Restore")
+	b.sees("[role=status]", "Done")
 	b.sees("pre", "first")
 	m.holds("k", "k=first")
 }
@@ -67,6 +69,7 @@ func TestKey_EditKeepsBytesAndLease(t *testing.T) {
 	must(t, err)
 	b.sees("td .badge")
 	b.click("Restore this version")
+	b.choose("Restore")
 	b.sees("[role=alert]", "lease not found")
 	m.holds("k", "")
 }
@@ -111,6 +114,8 @@ func TestEditAndCompare_RefuseAnAmbiguousPrefix(t *testing.T) {
 		b.enter(".editor", "keys:\n  host: 2\n")
 		b.click("Review changes")
 		b.sees("[role=alert]", "is ambiguous", prefix+"host")
+		b.visit("overview")
+		b.choose("Discard")
 	}
 	b.visit("edit?prefix=/web")
 	b.enter(".editor", "keys:\n  1: 1\n  2: 2\n")
@@ -242,6 +247,7 @@ func TestKey_FailedRestoreIsShownInTheWindow(t *testing.T) {
 	b.sees("main", "does not exist", "Restore this version")
 	b.until(`!document.querySelector("tbody tr:last-child button").focus()`)
 	b.press("Enter")
+	b.choose("Restore")
 	b.sees("[role=alert]", "nothing was written")
 	b.until(`document.querySelector("[role=alert]:not(:empty)").getBoundingClientRect().top >= document.querySelector("header").offsetHeight - 1`)
 }
@@ -256,6 +262,7 @@ func TestKey_UpdateKeepsTheFocusOnItsVersion(t *testing.T) {
 	m.put("k", "worse")
 	b.sees("tbody tr:nth-child(3)")
 	b.press("Enter")
+	b.choose("Restore")
 	b.sees("[role=status]", "Done")
 	m.holds("k", "k=good")
 }

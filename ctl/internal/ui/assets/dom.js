@@ -23,7 +23,12 @@ const nodes = (children) => children.flat(Infinity).filter((child) => child || c
 export function fill(parent, ...children) {
   const focused = parent.contains(document.activeElement) && document.activeElement;
   parent.replaceChildren(...nodes(children));
-  if (focused) [...parent.querySelectorAll(focused.tagName)].find((e) => e.isEqualNode(focused))?.focus({ preventScroll: true });
+  if (focused) refocus(parent, focused);
+}
+
+// refocus gives the focus to the element that equals a replaced one.
+export function refocus(parent, replaced) {
+  [...parent.querySelectorAll(replaced.tagName)].find((e) => e.isEqualNode(replaced))?.focus({ preventScroll: true });
 }
 
 export const address = (page, parameters) => `#${page}?${new URLSearchParams(parameters)}`;
@@ -75,6 +80,3 @@ export function difference(lines) {
   const kinds = { "+": ".added", "-": ".removed", " ": "div" };
   return h("pre", { tabindex: 0 }, lines.map((line) => h(kinds[line[0]] ?? ".muted", marked(line, 2))));
 }
-
-export const hasUnsavedText = () => [...document.querySelectorAll(".editor")].some((area) => area.value !== area.defaultValue);
-export const mayDiscard = () => !document.body.inert && (!hasUnsavedText() || confirm("Discard your changes?"));

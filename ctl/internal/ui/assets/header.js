@@ -8,7 +8,8 @@ import { plural } from "./format.js";
 
 const pause = 3000;
 
-// identity calls renamed when it has set about.name, which the title and the questions use.
+// identity keeps about.cluster and about.members current for the dialogs. It calls renamed when
+// it has set about.name, which the title uses.
 export function identity(about, renamed) {
   const name = h("strong"), detail = h("span.muted"), health = h("a", { href: "#overview", role: "status" });
   function describe({ cluster, name: member }) {
@@ -30,6 +31,8 @@ export function identity(about, renamed) {
   poll(new AbortController().signal, async () => {
     try {
       const o = await callInTime("overview", {});
+      about.cluster = o.cluster;
+      about.members = o.members.map((m) => m.name || m.id);
       if (described !== (described = `${o.cluster} ${o.name}`)) describe(o); // which would end a selection
       report(...verdict(o), o.outage || (o.advice ?? []).map((f) => f.what).join("\n"));
     } catch (error) {

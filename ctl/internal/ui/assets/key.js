@@ -4,22 +4,38 @@
 // user saw, and fails if the key has changed since.
 
 import { callInTime, live, show, write } from "./api.js";
-import { badge, button, card, difference, fill, h, marked, mayDiscard, muted, notice, table, user } from "./dom.js";
+import { ask, clusterName, mayDiscard } from "./dialog.js";
+import { badge, button, card, difference, fill, h, marked, muted, notice, table, user } from "./dom.js";
 import { bytes, time } from "./format.js";
 
 export function keyDetails(key, signal, about) {
   const outcome = h(".stack"), editing = h(".stack"), changes = h(".stack");
   let format; // that the user chose
 
-  const change = (question, method, request) => confirm(question) && show(outcome, "Writing…", async () =>
-    notice(`Done, at revision ${await write(method, { key, ...request })}.`, "ok")).then(() => scrollTo(0, 0));
+  async function change(dialog, method, request) {
+    if (!(await ask(about, dialog))) return;
+    await show(outcome, "Writing…", async () => notice(`Done, at revision ${await write(method, { key, ...request })}.`, "ok"));
+    scrollTo(0, 0);
+  }
+
+  const remove = (seen) => change({
+    question: ["Delete ", h("span.key", key), ` from ${clusterName(about)}?`],
+    details: h("p", "The key is deleted on all members. You can restore it from its history until that is compacted."),
+    verb: "Delete key",
+  }, "delete", { seen });
+
+  const restore = (revision, seen) => change({
+    question: [`Restore revision ${revision} of `, h("span.key", key), ` in ${clusterName(about)}?`],
+    details: h("p", "The key gets the value of that revision on all members."),
+    verb: "Restore",
+  }, "restore", { revision, seen });
 
   async function edit(shown) {
-    if (!mayDiscard()) return;
+    if (!(await mayDiscard(about))) return;
     fill(outcome);
     // A key that has gone meanwhile is edited as it was shown, which ends in a conflict.
     const newest = () => callInTime("key", { key }, signal).then((now) => (now.revision ? now : shown));
-    await show(editing, "Reading…", async () => editor(key, await newest(), signal, (message) => {
+    await show(editing, "Reading…", async () => editor(key, await newest(), signal, about, (message) => {
       fill(editing);
       fill(outcome, notice(message, "ok"));
     }));
@@ -30,7 +46,7 @@ export function keyDetails(key, signal, about) {
   function value(current) {
     const actions = about.write && [
       button(current.revision ? "Edit" : "Create", () => edit(current)),
-      current.revision > 0 && button("Delete", () => change(`Delete ${key} in ${about.name}?`, "delete", { seen: current.revision })),
+      current.revision > 0 && button("Delete", () => remove(current.revision)),
     ];
     const heading = h(".row", h("h2.key.grow", key), current.kind && badge(current.kind, "leader"), actions);
     if (!current.revision) return card("", heading, muted("This key does not exist."));
@@ -56,8 +72,7 @@ export function keyDetails(key, signal, about) {
         User: user,
         "#Size": (v) => (v.deleted ? badge(v.expired ? "expired" : "deleted", "fault") : bytes(v.bytes)),
         "#": (v, i) => [
-          about.write && !v.deleted && i > 0 &&
-            action(v, "Restore this version", () => change(`Restore revision ${v.revision} of ${key} in ${about.name}?`, "restore", { revision: v.revision, seen })),
+          about.write && !v.deleted && i > 0 && action(v, "Restore this version", () => restore(v.revision, seen)),
           " ", action(v, versions[i + 1] ? "Changes" : "Value", () => compare(v, versions[i + 1])),
         ],
       }, "No versions are kept."),
@@ -94,7 +109,7 @@ function unwrap(escaped) {
   };
 }
 
-async function editor(key, { revision, editable, escaped, lease, syntax }, signal, close) {
+async function editor(key, { revision, editable, escaped, lease, syntax }, signal, about, close) {
   const { textEditor } = await import("./editor.js");
   signal.throwIfAborted();
   const { text, kept, wrap } = escaped ? unwrap(editable) : { text: editable, wrap: (same) => same };
@@ -118,8 +133,9 @@ async function editor(key, { revision, editable, escaped, lease, syntax }, signa
       ];
     }
   }).then(() => problem.scrollIntoView({ block: "nearest" }));
+  const cancel = async () => (await mayDiscard(about)) && close();
   return card("Edit the value",
     escaped && muted(kept && `The value keeps its ${kept}. `, "\\xNN stands for a byte."),
-    area, h(".row", button("Save", () => save(revision), "primary"), !hasEscapes && area.format, button("Cancel", () => mayDiscard() && close())),
+    area, h(".row", button("Save", () => save(revision), "primary"), !hasEscapes && area.format, button("Cancel", cancel)),
     area.problem, problem);
 }

@@ -5,7 +5,8 @@
 
 import { clients, leases, locks } from "./activity.js";
 import { facts, takeToken } from "./api.js";
-import { fill, h, hasUnsavedText, mayDiscard, notice } from "./dom.js";
+import { dismiss, hasUnsavedText, mayDiscard } from "./dialog.js";
+import { fill, h, notice } from "./dom.js";
 import { compare, edit } from "./files.js";
 import { identity } from "./header.js";
 import { keys } from "./keys.js";
@@ -17,7 +18,7 @@ const pages = { overview, keys, search, space, edit, compare, clients, locks, le
 const main = document.querySelector("main");
 const title = (name) => name[0].toUpperCase() + name.slice(1);
 const links = Object.keys(pages).map((name) => h("a", { href: `#${name}` }, title(name)));
-let about, leaving, current;
+let about, leaving, current, navigations = 0;
 const setTitle = () => (document.title = `${links.find((link) => link.ariaCurrent)?.text} · ${about.name} · cleat`);
 
 // parametersOf writes the spaces in typed keys as the server does, so that they are visible.
@@ -27,10 +28,14 @@ function parametersOf(query) {
   return parameters;
 }
 
-function route() {
+async function route() {
   if (takeToken() || !about) return location.reload();
-  if (!mayDiscard()) return history.replaceState(null, "", current);
-  current = location.hash;
+  dismiss(); // the browser's Back button works despite a dialog
+  const target = location.hash, turn = ++navigations;
+  const leaves = await mayDiscard(about);
+  if (turn !== navigations) return;
+  if (!leaves) return history.replaceState(null, "", current);
+  current = target;
   const [, wanted, parameters] = current.match(/^#?([^?]*)(.*)/);
   const name = Object.hasOwn(pages, wanted) ? wanted : "overview";
   leaving?.abort();
@@ -50,7 +55,7 @@ try {
   about = await facts;
   fill(document.querySelector("nav"), links);
   document.getElementById("identity").append(...identity(about, setTitle));
-  route();
+  await route();
 } catch (error) {
   fill(main, notice(error.message, "fault"));
 }
