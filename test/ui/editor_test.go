@@ -96,3 +96,20 @@ func TestEditor_WarnsBeforeItBreaksTheSyntax(t *testing.T) {
 	b.click("Review changes")
 	b.sees("main", "/y: the value is no longer valid YAML", "Apply anyway")
 }
+
+func TestEditor_ReplacesTheValue(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("/shop/motd", "first")
+	b := m.open("--write")
+	b.visit("keys?key=/shop/motd")
+	b.click("Edit")
+	b.sees(".card:has(.editor) h2", "/shop/motd")
+	b.lacks("pre", "first")
+	b.lacks("button", "Delete")
+
+	b.enter(".editor", "mine")
+	b.click("Cancel")
+	b.choose("Discard")
+	b.sees(":focus pre", "first")
+	b.until(`!document.querySelector(".editor")`)
+}

@@ -27,7 +27,6 @@ func TestKey_EditConflictAndRestore(t *testing.T) {
 	b.until(`location.hash === "#keys?key=k" && document.querySelector(".editor").value === "mine"`)
 
 	m.put("k", "theirs")
-	b.sees("pre", "theirs")
 	b.click("Save")
 	b.sees("main", "Not saved", "- first", "+ theirs")
 	m.holds("k", "k=theirs")

@@ -4,17 +4,29 @@
 // user saw, and fails if the key has changed since.
 
 import { callInTime, live, show, write } from "./api.js";
-import { ask, clusterName, mayDiscard } from "./dialog.js";
+import { ask, clusterName, hasUnsavedText, mayDiscard } from "./dialog.js";
 import { badge, button, card, difference, fill, h, marked, muted, notice, table, user } from "./dom.js";
 import { bytes, time } from "./format.js";
 
 export function keyDetails(key, signal, about) {
-  const outcome = h(".stack"), editing = h(".stack"), changes = h(".stack");
+  const outcome = h(".stack"), opening = h(".stack");
+  const view = h(".stack.view", { tabindex: -1 }); // the value or its editor
   let format; // that the user chose
+  let following; // aborts the updates of the value
+
+  // showValue reads the value anew, so that the one from before a write never reappears.
+  function showValue() {
+    following?.abort();
+    following = new AbortController();
+    const hadFocus = view.contains(document.activeElement);
+    view.replaceChildren(live("key", { key }, AbortSignal.any([signal, following.signal]), value));
+    if (hadFocus) view.focus({ preventScroll: true });
+  }
 
   async function change(dialog, method, request) {
     if (!(await ask(about, dialog))) return;
     await show(outcome, "Writing…", async () => notice(`Done, at revision ${await write(method, { key, ...request })}.`, "ok"));
+    if (!hasUnsavedText()) showValue();
     scrollTo(0, 0);
   }
 
@@ -30,18 +42,21 @@ export function keyDetails(key, signal, about) {
     verb: "Restore",
   }, "restore", { revision, seen });
 
-  async function edit(shown) {
-    if (!(await mayDiscard(about))) return;
-    fill(outcome);
-    // A key that has gone meanwhile is edited as it was shown, which ends in a conflict.
-    const newest = () => callInTime("key", { key }, signal).then((now) => (now.revision ? now : shown));
-    await show(editing, "Reading…", async () => editor(key, await newest(), signal, about, (message) => {
-      fill(editing);
-      fill(outcome, notice(message, "ok"));
-    }));
-    editing.scrollIntoView({ block: "nearest" });
-    editing.querySelector(".editor")?.focus();
+  function closeEditor(message) {
+    showValue();
+    fill(outcome, notice(message, "ok"));
   }
+
+  const edit = (shown) => show(opening, "Reading…", async () => {
+    // A key that has gone meanwhile is edited as it was shown, which ends in a conflict.
+    const now = await callInTime("key", { key }, signal);
+    const form = await editor(key, now.revision ? now : shown, signal, about, closeEditor);
+    following.abort();
+    fill(outcome);
+    fill(view, form);
+    view.scrollIntoView({ block: "nearest" });
+    view.querySelector(".editor").focus();
+  });
 
   function value(current) {
     const actions = about.write && [
@@ -57,7 +72,14 @@ export function keyDetails(key, signal, about) {
       formats(current.formats, format, (name) => (format = name)));
   }
 
-  function history({ versions, more, oldest }) {
+  showValue();
+  return [outcome, view, opening, history(key, signal, about.write && restore)];
+}
+
+// history lists the versions. It offers to restore them if it is given that function.
+function history(key, signal, restore) {
+  const changes = h(".stack");
+  function render({ versions, more, oldest }) {
     const seen = versions?.[0].deleted ? 0 : versions?.[0].revision;
     const compare = (v, older) => show(changes, "Comparing…", async () => card(
       older ? `Revision ${older.revision} → ${v.revision}` : `Revision ${v.revision}`,
@@ -72,15 +94,14 @@ export function keyDetails(key, signal, about) {
         User: user,
         "#Size": (v) => (v.deleted ? badge(v.expired ? "expired" : "deleted", "fault") : bytes(v.bytes)),
         "#": (v, i) => [
-          about.write && !v.deleted && i > 0 && action(v, "Restore this version", () => restore(v.revision, seen)),
+          restore && !v.deleted && i > 0 && action(v, "Restore this version", () => restore(v.revision, seen)),
           " ", action(v, versions[i + 1] ? "Changes" : "Value", () => compare(v, versions[i + 1])),
         ],
       }, "No versions are kept."),
       more ? muted("cleatctl history lists the older versions.") : oldest > 1 && muted(`The history before revision ${oldest} was compacted.`),
     ];
   }
-
-  return [outcome, editing, live("key", { key }, signal, value), card("History", live("history", { key }, signal, history)), changes];
+  return [card("History", live("history", { key }, signal, render)), changes];
 }
 
 // formats shows a value in the format of a name, or else in the first.
@@ -134,7 +155,7 @@ async function editor(key, { revision, editable, escaped, lease, syntax }, signa
     }
   }).then(() => problem.scrollIntoView({ block: "nearest" }));
   const cancel = async () => (await mayDiscard(about)) && close();
-  return card("Edit the value",
+  return card("", h(".row", h("h2.key.grow", key), badge(revision ? `editing revision ${revision}` : "new key", "warning")),
     escaped && muted(kept && `The value keeps its ${kept}. `, "\\xNN stands for a byte."),
     area, h(".row", button("Save", () => save(revision), "primary"), !hasEscapes && area.format, button("Cancel", cancel)),
     area.problem, problem);
