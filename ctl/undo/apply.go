@@ -22,6 +22,7 @@ const DefaultMaxOps = guarded.DefaultMaxOps
 type Result struct {
 	Revisions []int64 // of its transactions
 	Keys      int     // that were put back
+	Unknown   int     // further keys that may have been put back, all or none
 }
 
 // ConflictError means that others have changed its Keys since the comparison. Nothing
@@ -45,6 +46,7 @@ func (u *Undo) Apply(ctx context.Context, d *Difference, maxOps int, force bool)
 		part, err := writer.Apply(ctx, writes[done.Keys:])
 		done.Revisions = append(done.Revisions, part.Revisions...)
 		done.Keys += part.Keys
+		done.Unknown = part.Unknown
 		if err == nil {
 			return done, nil
 		}

@@ -51,6 +51,7 @@ type Undo struct {
 	Client  Client
 	Range   Range
 	To      int64          // the revision to go back to
+	From    int64          // the revision to go back from; zero: the current one. Load needs zero.
 	Timeout time.Duration  // of each request
 	Match   *regexp.Regexp // if set, it selects the keys of the range
 
@@ -118,7 +119,7 @@ type entry struct {
 	created, mod int64
 }
 
-// Compare reads the range at the revision To and at the current one. It reads
+// Compare reads the range at the revisions To and From. It reads
 // values only of keys that have changed in between, except after Load.
 func (u *Undo) Compare(ctx context.Context) (*Difference, error) {
 	if u.backup != nil {
@@ -128,7 +129,7 @@ func (u *Undo) Compare(ctx context.Context) (*Difference, error) {
 	if err != nil {
 		return nil, err
 	}
-	now, seen, err := u.list(ctx, 0)
+	now, seen, err := u.list(ctx, u.From)
 	if err != nil {
 		return nil, err
 	}
