@@ -186,6 +186,7 @@ func TestCompare_TwoClusters(t *testing.T) {
 	b.visit("compare?prefix=/app/")
 	b.click("Compare")
 	b.sees("main", "1 key differs", "- two", "+ nine")
+	b.lacks("main", "undo")
 }
 
 func TestLaunch_PassesTheTokenInAPrivateFile(t *testing.T) {

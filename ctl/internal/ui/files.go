@@ -162,13 +162,23 @@ func (s store) compare(ctx context.Context, r compareRequest) (_ any, err error)
 			return nil, err
 		}
 	}
-	var list changeList
-	err = plan.Diff(ctx, from, plan.Source{Client: s.cluster, Prefix: string(r.Prefix), Timeout: s.timeout}, func(c plan.Change) error {
+	to := plan.Source{Client: s.cluster, Prefix: string(r.Prefix), Timeout: s.timeout}
+	var result struct {
+		changeList
+		Undo *undoRequest `json:"undo"` // set if a prefix is compared with its own past
+	}
+	if !r.Other && r.OtherPrefix == r.Prefix && from.Revision > 0 {
+		if to.Revision, err = s.revision(ctx, r.Prefix); err != nil {
+			return nil, err
+		}
+		result.Undo = &undoRequest{Prefix: r.Prefix, To: from.Revision, From: to.Revision}
+	}
+	err = plan.Diff(ctx, from, to, func(c plan.Change) error {
 		c.Key = string(r.Prefix) + c.Key[len(from.Prefix):]
-		list.add(c)
+		result.add(c)
 		return nil
 	})
-	return list, err
+	return result, err
 }
 
 // changeList counts all changes, and shows the first.

@@ -57,6 +57,9 @@ func methods(c Config) map[string]method {
 		"restore": typed(s.restore).within(c.Timeout).writing(c.Write),
 		"delete":  typed(s.delete).within(c.Timeout).writing(c.Write),
 		"apply":   typed(s.apply).within(c.Timeout).writing(c.Write),
+
+		"reviewUndo": typed(s.reviewUndo).within(c.Timeout).writing(c.Write),
+		"undo":       typed(s.undo).within(c.Timeout).writing(c.Write),
 	}
 }
 

@@ -33,6 +33,7 @@ func TestServer_Guards(t *testing.T) {
 		{"restore", "POST", own + "/api/restore", own, s.token, http.StatusForbidden},
 		{"delete", "POST", own + "/api/delete", own, s.token, http.StatusForbidden},
 		{"apply", "POST", own + "/api/apply", own, s.token, http.StatusForbidden},
+		{"undo", "POST", own + "/api/undo", own, s.token, http.StatusForbidden},
 	} {
 		request, response := httptest.NewRequest(c.method, c.url, strings.NewReader("{}")), httptest.NewRecorder()
 		request.Header.Set("Origin", c.origin)

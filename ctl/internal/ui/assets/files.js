@@ -5,6 +5,7 @@
 import { call, callInTime, once, show, write } from "./api.js";
 import { badge, button, card, choice, difference, field, fill, h, keyLink, muted, notice, query } from "./dom.js";
 import { plural } from "./format.js";
+import { undoOffer } from "./undo.js";
 
 const tones = { added: "ok", changed: "warning", deleted: "fault" };
 
@@ -62,7 +63,12 @@ export function compare({ prefix, otherPrefix, at, cluster }, signal, about) {
   const results = async () => {
     const request = { prefix, otherPrefix: otherPrefix || prefix, at, other };
     const from = [request.otherPrefix || "all keys", other && `in ${about.other}`, at && `at ${at}`].filter(Boolean).join(" ");
-    return changeList(await call("compare", request, signal), muted(`From ${from} (−) to ${prefix || "all keys"} here and now (+).`));
+    const comparison = await call("compare", request, signal);
+    const element = h(".stack");
+    fill(element, changeList(comparison,
+      muted(`From ${from} (−) to ${prefix || "all keys"} here and now (+).`),
+      undoOffer(comparison, signal, about, (report) => fill(element, report))));
+    return element;
   };
   return h(".stack",
     card("", query("compare", "Compare",

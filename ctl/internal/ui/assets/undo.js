@@ -1,0 +1,59 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// The undo of the differences between a prefix and its past.
+
+import { callInTime, show, write } from "./api.js";
+import { ask, clusterName } from "./dialog.js";
+import { address, badge, button, h, muted, notice } from "./dom.js";
+import { plural } from "./format.js";
+
+const tones = { restore: "ok", revert: "warning", delete: "fault" };
+
+// undoOffer returns the button that undoes a comparison, or says what to use instead. After the
+// undo it calls done with the elements that report it.
+export function undoOffer({ undo, changes, count }, signal, about, done) {
+  if (!undo || !count) return;
+  if (count > changes.length) return muted(`To undo this many changes, use cleatctl undo with this prefix and --to ${undo.to}.`);
+  if (!about.write) return muted("To undo these changes, start cleatctl ui with --write.");
+  const problem = h(".stack");
+  const run = () => show(problem, "Checking…", async () => {
+    try {
+      const review = await callInTime("reviewUndo", undo, signal);
+      if (await ask(about, question(undo, review, changes, about))) done(report(undo, await write("undo", undo)));
+    } catch (error) {
+      throw error.conflict ? new Error(`${error.message}. Compare again to see the new differences.`) : error;
+    }
+  });
+  return [
+    h(".row", button("Undo these changes", run, "primary"), muted(`Puts the keys back as they were at revision ${undo.to}.`)),
+    problem,
+  ];
+}
+
+function question({ to }, { steps, atomic, kubernetes }, changes, about) {
+  const compared = new Set(changes.map((c) => c.key));
+  const remark = ({ key, leaseGone }) => {
+    if (leaseGone) return " without its lease, which is gone";
+    return compared.has(key) ? "" : " only its lease differs";
+  };
+  const keys = plural(steps.length, "key");
+  return {
+    question: `Put ${keys} back to revision ${to} in ${clusterName(about)}?`,
+    details: [
+      kubernetes && notice("If these are Kubernetes' keys, stop every kube-controller-manager before the undo and start them " +
+        "afterwards, or the garbage collector deletes restored objects again.", "warning"),
+      !atomic && notice("The undo takes several transactions. Applications see the states between them.", "warning"),
+      h("ul.steps", { tabindex: 0, "aria-label": "Changes" }, steps.map((step) =>
+        h("li", badge(step.action, tones[step.action]), h("div", h("span.key", step.key), h("span.muted", remark(step)))))),
+    ],
+    verb: `Put back ${keys}`,
+  };
+}
+
+function report({ prefix, from }, { keys, withoutLease }) {
+  const back = h("a", { href: address("compare", { prefix, at: from }) }, `compare with revision ${from}`);
+  return [
+    notice([`Put back ${plural(keys, "key")}. To take that back, `, back, "."], "ok"),
+    withoutLease && notice(`These keys are back without their lease, which is gone: ${withoutLease.join(", ")}`, "warning"),
+  ];
+}

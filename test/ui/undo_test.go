@@ -1,0 +1,108 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package ui
+
+import (
+	"fmt"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+func TestUndo_DoesWhatIsShownAndCanBeTakenBack(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("/app/a", "1")
+	at := m.put("/app/b\xff", "1")
+	m.run("del /app/a", "put /app/c 2", "put /other 2")
+	m.put("/app/b\xff", "2")
+	b := m.open("--write")
+	b.visit(fmt.Sprint("compare?prefix=/app/&at=", at))
+	b.click("Undo these changes")
+	b.sees("dialog", "in cluster ", "restore/app/a", `revert/app/b\xff`, "delete/app/c")
+	b.choose("Cancel")
+	m.holds("/", "/app/b\xff=2 /app/c=2 /other=2")
+
+	b.click("Undo these changes")
+	before := m.put("/other", "3")
+	b.choose("Put back 3 keys")
+	b.sees("[role=status]", "Put back 3 keys")
+	b.lacks("main", "keys differ")
+	m.holds("/", "/app/a=1 /app/b\xff=1 /other=3")
+
+	b.click(fmt.Sprint("compare with revision ", before-1))
+	b.click("Undo these changes")
+	b.choose("Put back 3 keys")
+	b.sees("[role=status]", "Put back 3 keys")
+	m.holds("/", "/app/b\xff=2 /app/c=2 /other=3")
+}
+
+func TestUndo_RefusesChangesThatWereNotShown(t *testing.T) {
+	m := startMember(t, "one")
+	at := m.put("a", "1")
+	m.put("a", "2")
+	b := m.open("--write")
+	b.visit(fmt.Sprint("compare?prefix=&at=", at))
+	b.sees("main", "1 key differs")
+	m.put("a", "theirs")
+	b.click("Undo these changes")
+	b.sees("[role=alert]", `"a"`, "Compare again")
+
+	b.click("Compare")
+	b.sees("pre", "+ theirs")
+	b.click("Undo these changes")
+	b.sees("dialog")
+	m.put("b", "theirs")
+	b.choose("Put back 1 key")
+	b.sees("[role=alert]", "nothing was written", `"b"`)
+	m.holds("", "a=theirs b=theirs")
+}
+
+func TestUndo_WarnsOfLeasesAndKubernetes(t *testing.T) {
+	m := startMember(t, "one", "--max-txn-ops=1")
+	gone, err := m.client.Grant(t.Context(), 600)
+	must(t, err)
+	alive, err := m.client.Grant(t.Context(), 600)
+	must(t, err)
+	m.put("/registry/a", "1", clientv3.WithLease(gone.ID))
+	at := m.put("/registry/b", "1")
+	m.put("/registry/b", "1", clientv3.WithLease(alive.ID))
+	_, err = m.client.Revoke(t.Context(), gone.ID)
+	must(t, err)
+	b := m.open("--write")
+	b.visit(fmt.Sprint("compare?prefix=/registry/&at=", at))
+	b.click("Undo these changes")
+	b.sees("dialog", "kube-controller-manager", "/registry/a without its lease", "/registry/b only its lease differs")
+	b.choose("Put back 2 keys")
+	b.sees("[role=status]", "without their lease", "/registry/a")
+	_, err = m.client.Revoke(t.Context(), alive.ID)
+	must(t, err)
+	m.holds("/", "/registry/a=1 /registry/b=1")
+}
+
+func TestUndo_IsOfferedOnlyWhereItIsSafe(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("/web1", "")
+	for i := range 201 {
+		m.put(fmt.Sprint("/many/", i), "")
+	}
+	m.put("/app/a", "")
+	b := m.open("--write")
+	for _, c := range [][2]string{
+		{"prefix=/app/&otherPrefix=/old/&at=1", "1 key differs"},
+		{"prefix=/many/&at=1", "use cleatctl undo"},
+	} {
+		b.visit("compare?" + c[0])
+		b.sees("main", c[1])
+		b.lacks("button", "Undo")
+	}
+	b.visit("compare?prefix=/web&at=1")
+	b.click("Undo these changes")
+	b.sees("[role=alert]", "is ambiguous")
+
+	b = m.open("")
+	b.visit("compare?prefix=/app/&at=1")
+	b.sees("main", "start cleatctl ui with --write")
+	b.lacks("button", "Undo")
+}
