@@ -64,6 +64,9 @@ func (p *Proxy) forward(stream grpc.ServerStream) error {
 	if !ok {
 		return status.Error(codes.Internal, "cleat: the call has no method")
 	}
+	if method == pb.Auth_AuthStatus_FullMethodName {
+		down.SetTrailer(metadata.Pairs(admin.AgentUserTrailer, p.userName, admin.AgentNamespaceTrailer, string(p.namespace)))
+	}
 	if err := p.namespace.admit(method); err != nil {
 		return err
 	}

@@ -22,6 +22,8 @@ type Options struct {
 	// Namespace is the prefix of all keys that the programs can reach. They do
 	// not see it.
 	Namespace string
+	// User is the name under which conn authenticates. Programs can ask for it.
+	User string
 	// OnStall is called every two seconds while the member renews no leases,
 	// because it hangs or has lost the quorum. conn should then lead to another
 	// member, before the leases expire. May be nil.
@@ -42,6 +44,7 @@ type Options struct {
 // concurrently.
 type Proxy struct {
 	conn      grpc.ClientConnInterface
+	userName  string
 	namespace namespace
 	onStall   func()
 	onCached  func()
@@ -70,6 +73,7 @@ type Proxy struct {
 // and authenticates as this user; the caller closes it after [Proxy.Close].
 func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 	p := &Proxy{conn: conn, namespace: namespace(o.Namespace), onStall: o.OnStall, onCached: o.OnCachedRead, log: o.Logger, answered: o.Answered, hubs: map[bool]*hub{}}
+	p.userName = o.User
 	p.renewals, p.reads, p.leases = newRenewals(p), newReadCache(p), newTenantLeases(p)
 	if o.Budget == nil {
 		o.Budget = NewBudget(defaultMemory)
