@@ -26,7 +26,10 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
-const discardFlag = "discard"
+const (
+	discardFlag = "discard"
+	yesFlag     = "yes" // the alias of discardFlag
+)
 
 // offlineHelp describes what loadOffline and offline.change do.
 const offlineHelp = `Without --config and --data-dir, the command reads /etc/cleat/cleatd.toml if it

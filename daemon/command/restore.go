@@ -94,7 +94,7 @@ Examples:
 			&cli.StringFlag{Name: clusterKeyFlag, Usage: "keep the CA of the snapshot, which the cluster key in `FILE` decrypts", Action: refuseEmpty(clusterKeyFlag)},
 			&cli.StringFlag{Name: passphraseFlag, Usage: "read the passphrase of the cluster key from the first line of `FILE`", Action: refuseEmpty(passphraseFlag)},
 			&cli.BoolFlag{Name: compactFlag, DisableDefaultText: true, Usage: "mark earlier revisions as compacted (requires --" + bumpFlag + ")"},
-			&cli.BoolFlag{Name: discardFlag, DisableDefaultText: true, Usage: "move the old member's data to kept/ without asking"},
+			&cli.BoolFlag{Name: discardFlag, Aliases: []string{yesFlag}, DisableDefaultText: true, Usage: "move the old member's data to kept/ without asking"},
 			&cli.BoolFlag{Name: jsonFlag, DisableDefaultText: true, Usage: "print the result as JSON"},
 			&cli.IntFlag{Name: progressFlag, Hidden: true}, // for cleatctl, which shows the progress
 			&cli.BoolFlag{Name: skipHashFlag, DisableDefaultText: true, Usage: "accept a file without a checksum, such as a copy of member/snap/db of a stopped etcd"},
