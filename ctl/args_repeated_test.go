@@ -21,7 +21,9 @@ func TestFlags_RepeatedValueIsKeptOrRefused(t *testing.T) {
 	for name, leaf := range leaves(app.Commands) {
 		words := strings.Fields(name)
 		for _, flag := range leaf.Flags {
-			if !hasValue(flag) {
+			// The command gets each such prefix as an argument, and refuses a second one.
+			isArgument := flag.Names()[0] == "prefix" && strings.HasSuffix(leaf.ArgsUsage, "PREFIX]")
+			if !hasValue(flag) || isArgument || name == "export" && flag.Names()[0] == "prefix" {
 				continue
 			}
 			twice := func(first, second string) []string {

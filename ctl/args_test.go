@@ -74,7 +74,9 @@ func invent(random *rand.Rand, app *cli.App) typed {
 	names := sorted(all)
 	want := typed{command: names[random.IntN(len(names))], flags: map[string]string{}}
 	for _, flag := range append(slices.Clone(all[want.command].Flags), app.Flags...) {
-		if random.IntN(3) == 0 {
+		// Where PREFIX is an argument, the flag may become one. See conventions_test.go.
+		mayMove := flag.Names()[0] == "prefix" && strings.Contains(all[want.command].ArgsUsage, "PREFIX")
+		if random.IntN(3) == 0 && !mayMove {
 			want.flags[flag.Names()[0]] = value(random, flag)
 		}
 	}
@@ -210,13 +212,16 @@ func TestFlags_TakeAValueInAllCommandsOrNone(t *testing.T) {
 	check := func(where string, flags []cli.Flag) {
 		for _, flag := range flags {
 			for _, name := range flag.Names() {
-				if name == "prefix" && hasValue(flag) && (slices.Contains([]string{"make-mirror", "export", "diff", "apply", "exec"}, where) || strings.HasPrefix(where, "check ")) {
+				if name == "prefix" && hasValue(flag) {
 					continue // covered by the next test
 				}
 				if !hasValue(flag) && (where == "ls" && name == "l" || where == "grep" && name == "i") {
 					continue // see TestFlags_LettersOfUnixToolsLeaveOthersAlone
 				}
 				kind := fmt.Sprintf("%s %v", flag.Names()[0], hasValue(flag))
+				if name == "at" || name == "yes" { // they are also aliases
+					kind = fmt.Sprintf("%s %v", name, hasValue(flag))
+				}
 				if before, ok := kinds[name]; ok && before != kind {
 					t.Errorf("--%s of %s is %s, elsewhere %s", name, where, kind, before)
 				}

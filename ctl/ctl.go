@@ -6,7 +6,7 @@
 // Scripts rely on its output: results go to standard output, byte for byte as etcdctl
 // prints them, and messages to standard error with the prefix "cleatctl: " and a hint
 // on what to try next. The exit code is 0 for success, 1 for a failure and 2 for an
-// invalid command line, which is detected before any request is sent.
+// invalid command line, which is detected before anything is changed.
 //
 // This package only assembles the application. Each group of "cleatctl --help" is a
 // package in internal/command, and no group imports another. They share these packages
@@ -16,6 +16,7 @@
 //	terminal  notes, prompts and progress
 //	output    results in each format, and output files
 //	failure   error messages with hints, and exit codes
+//	grant     the advice after "permission denied"
 //	connect   the choice of a member, the connection, and why it fails
 //	timeline  revisions that are named by a time or a backup
 //
@@ -90,6 +91,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 func finish(command *cli.Command) {
 	command.HideHelpCommand = true
 	command.CustomHelpTemplate = commandHelp
+	cmdline.AddSpellings(command)
 	cmdline.FinishFlags(command.Flags)
 	command.OnUsageError = cmdline.ExplainUsageError
 	if len(command.Subcommands) > 0 {
@@ -107,7 +109,7 @@ func finish(command *cli.Command) {
 // subcommand.
 func unknownCommand(c *cli.Context) error {
 	if word := c.Args().First(); word != "" {
-		return cmdline.Errorf("unknown command %q: see %s --help", word, c.Command.HelpName)
+		return cmdline.UnknownCommandError(c, word)
 	}
 	return cli.ShowSubcommandHelp(c)
 }

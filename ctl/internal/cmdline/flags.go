@@ -52,7 +52,7 @@ func GlobalFlags() []cli.Flag {
 		&cli.IntFlag{Name: "max-request-bytes", DefaultText: "2 MiB", Usage: "Send requests of at most `N` bytes"},
 		&cli.IntFlag{Name: "max-recv-bytes", DefaultText: "no limit", Usage: "Accept responses of at most `N` bytes"},
 		&cli.StringFlag{Name: "write-out", Aliases: []string{"w"}, Value: "simple", Usage: "Output `FORMAT`: simple, fields, json, table or protobuf"},
-		&cli.BoolFlag{Name: "json", Usage: "Print JSON, also where --write-out json prints plain text"},
+		&cli.BoolFlag{Name: "json", Usage: "Print JSON; unlike -w json, also for the commands that etcdctl prints only as text"},
 		&cli.BoolFlag{Name: "hex", Usage: "Print keys and values in hexadecimal"},
 		&cli.StringFlag{Name: "discovery-srv", Aliases: []string{"d"}, Usage: "Find members in the DNS SRV records of `DOMAIN`"},
 		&cli.StringFlag{Name: "discovery-srv-name", Usage: "Look for the SRV services etcd-client-`NAME` and etcd-client-ssl-NAME"},

@@ -69,10 +69,12 @@ func CutQuoted(text string) (value, rest string, ok bool) {
 func ParseLine(c *cli.Context, command *cli.Command, tokens []string) (*cli.Context, error) {
 	names := flagNames{}
 	names.add(command.Flags)
-	line, err := parseTokens(names, nil, tokens)
+	line, err := parseTokens(names, command, tokens)
 	if err != nil {
 		return nil, err
 	}
+	at := []level{{}, {name: command.Name, flags: names, command: command}}
+	line.respellPrefix(at[1])
 	set := flag.NewFlagSet(command.Name, flag.ContinueOnError)
 	set.SetOutput(io.Discard)
 	for _, each := range command.Flags {
@@ -84,8 +86,7 @@ func ParseLine(c *cli.Context, command *cli.Command, tokens []string) (*cli.Cont
 	for _, each := range line.flags {
 		flags = append(flags, each.text(names[each.name]))
 	}
-	at := []level{{}, {name: command.Name, command: command}}
-	if err := set.Parse(append(flags, placeArguments(at, line.words, line)...)); err != nil {
+	if err := set.Parse(append(flags, placeArguments(at, line)...)); err != nil {
 		return nil, Errorf("%s: %v", command.Name, err)
 	}
 	parsed := cli.NewContext(c.App, set, nil)

@@ -21,7 +21,7 @@ import (
 // A flag that takes a value does so in every command, so that values and arguments can
 // be distinguished before the command is known. A test checks this. The exception is
 // --prefix, which takes a value only in some commands, such as make-mirror and exec: there
-// it stands after the command, or has the form --prefix=VALUE.
+// it stands after the command, or has the form --prefix=VALUE. See spellings.go.
 
 // Separator ends the flags of a command line.
 const Separator = "--"
@@ -117,7 +117,7 @@ func Reorder(app *cli.App, args []string) ([]string, error) {
 	names.add([]cli.Flag{cli.HelpFlag, cli.VersionFlag})
 	names.add(app.Flags)
 	names.addAll(app.Commands)
-	line, err := parseTokens(names, app.Commands, args[1:])
+	line, err := parseTokens(names, &cli.Command{Flags: app.Flags, Subcommands: app.Commands}, args[1:])
 	if err != nil {
 		return nil, err
 	}
@@ -129,43 +129,49 @@ func Reorder(app *cli.App, args []string) ([]string, error) {
 	if err := checkVersionFlag(levels, line.flags, len(words)+len(line.afterSeparator)); err != nil {
 		return nil, err
 	}
-	placed, err := placeFlags(levels, line.flags)
+	own := line.forCommand(levels[len(levels)-1], words)
+	placed, err := placeFlags(levels, own.flags)
 	if err != nil {
 		return nil, err
 	}
 	noteOverriddenCluster(app.ErrWriter, line.flags)
 	noteFlagsAfterJob(app.ErrWriter, levels, line)
-	return append(append(args[:1:1], placed...), placeArguments(levels, words, line)...), nil
+	return append(append(args[:1:1], placed...), placeArguments(levels, own)...), nil
 }
 
 // parseTokens splits tokens into flags and words. It replaces a flag's alias by its first
-// name. The first word may be one of the commands.
-func parseTokens(names flagNames, commands []*cli.Command, tokens []string) (parsedTokens, error) {
+// name. The first word may be one of the subcommands of current.
+func parseTokens(names flagNames, current *cli.Command, tokens []string) (parsedTokens, error) {
 	var line parsedTokens
+	commands, accepted := current.Subcommands, flagNames{}
+	accepted.add(append([]cli.Flag{cli.HelpFlag}, current.Flags...))
 	for i := 0; i < len(tokens); i++ {
 		token := tokens[i]
 		if token == Separator {
-			line.afterSeparator, line.hasSeparator = tokens[i+1:], true
+			line.afterSeparator, line.hasSeparator = slices.Clone(tokens[i+1:]), true
 			break
 		}
-		if len(token) < 2 || token[0] != '-' {
+		if !isFlagToken(token) {
 			if name := names.behindDash(token); name != "" {
 				return line, Errorf("%q begins with a dash of a word processor: use --%s, or put -- before the argument if it is none", token, name)
 			}
 			line.words = append(line.words, token)
 			command := findCommand(commands, token)
 			if commands = nil; command != nil {
-				names, commands = names.within(command), command.Subcommands
+				names, current, commands = names.within(command), command, command.Subcommands
+				accepted.add(command.Flags)
 			}
 			continue
 		}
 		flag, name, value, attached := readFlag(names, token)
 		if flag == nil {
-			return line, Errorf("unknown flag %s: see --help; put -- before an argument that begins with a hyphen", name)
+			return line, Errorf("unknown flag %s: %s --help; put -- before an argument that begins with a hyphen",
+				name, suggestFlags(name, accepted))
 		}
+		withoutValue := !attached && (!takesValue(flag) || prefixLacksValue(current, names, flag, tokens[i+1:]))
 		switch {
 		case attached:
-		case !takesValue(flag):
+		case withoutValue:
 			value = "true"
 		case i+1 == len(tokens):
 			return line, Errorf("flag %s needs a value", token)
@@ -173,10 +179,12 @@ func parseTokens(names flagNames, commands []*cli.Command, tokens []string) (par
 			i++
 			value = tokens[i]
 		}
-		line.flags = append(line.flags, givenFlag{flag.Names()[0], value, name, !attached && !takesValue(flag), len(line.words)})
+		line.flags = append(line.flags, givenFlag{flag.Names()[0], value, name, withoutValue, len(line.words)})
 	}
 	return line, nil
 }
+
+func isFlagToken(token string) bool { return len(token) > 1 && token[0] == '-' }
 
 // readFlag parses --name, --name=value, -n, -n=value and -nvalue. It returns a nil flag
 // for an unknown name.
@@ -200,6 +208,19 @@ type level struct {
 	name    string // empty for the program
 	flags   flagNames
 	command *cli.Command
+}
+
+// forCommand returns the line as the command of a level gets it, with only its arguments as words.
+func (line parsedTokens) forCommand(at level, arguments []string) parsedTokens {
+	line.flags = slices.Clone(line.flags)
+	line.words = slices.Clone(arguments)
+	isGroup := at.command == nil || len(at.command.Subcommands) > 0
+	if isGroup && len(arguments) > 0 {
+		// The unknown command is the mistake, not its flags.
+		line.flags = slices.DeleteFunc(line.flags, func(f givenFlag) bool { return f.name != "version" })
+	}
+	line.respellPrefix(at)
+	return line
 }
 
 // resolveCommand finds the command that words begin with, level by level, and
@@ -297,7 +318,13 @@ func checkVersionFlag(levels []level, flags []givenFlag, arguments int) error {
 }
 
 func errNoFlag(levels []level, typed string) error {
-	return Errorf("%q has no flag %s: see cleatctl %s--help", strings.TrimSpace(commandNames(levels)), typed, commandNames(levels))
+	accepted := flagNames{}
+	for _, level := range levels {
+		maps.Copy(accepted, level.flags)
+	}
+	command := commandNames(levels)
+	return Errorf("%q has no flag %s: %s cleatctl %s--help",
+		strings.TrimSpace(command), typed, suggestFlags(typed, accepted), command)
 }
 
 func commandNames(levels []level) string {
@@ -314,8 +341,8 @@ func ownsSeparator(command *cli.Command) bool {
 
 // placeArguments returns the separator and the arguments. A command whose usage contains
 // the separator gets it as an argument too.
-func placeArguments(levels []level, words []string, line parsedTokens) []string {
-	last := levels[len(levels)-1].command
+func placeArguments(levels []level, line parsedTokens) []string {
+	last, words := levels[len(levels)-1].command, line.words
 	if line.hasSeparator && last != nil && ownsSeparator(last) {
 		words = append(slices.Clip(words), Separator)
 	}
