@@ -238,6 +238,9 @@ func (d Dialer) config(c *cli.Context) (clientv3.Config, error) {
 	// MaxCallRecvMsgSize does not cover the admin services, whose lists can be long.
 	receive := grpc.MaxCallRecvMsgSize(cmp.Or(config.MaxCallRecvMsgSize, math.MaxInt32))
 	config.DialOptions = append(config.DialOptions, grpc.WithDefaultCallOptions(receive), grpc.WithChainStreamInterceptor(withoutRetry))
+	asUser := d
+	asUser.Identity = &user // explaining a denial must not prompt again
+	config.DialOptions = append(config.DialOptions, attemptOf(c).recordDenials(asUser)...)
 	if d.Pin != nil {
 		config.DialOptions = append(config.DialOptions, d.Pin.DialOptions()...)
 	}

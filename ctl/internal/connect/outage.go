@@ -48,6 +48,7 @@ var (
 type attempt struct {
 	dialer      atomic.Pointer[Dialer]
 	other       atomic.Pointer[otherCluster]
+	denied      atomic.Pointer[denial]
 	unconnected atomic.Bool // it could not connect, so it has sent nothing
 	read, wrote atomic.Bool // it has sent such a request; see observe
 }
@@ -79,7 +80,7 @@ func (d Dialer) RememberAs(c *cli.Context, role string) {
 func ForgetCluster(c *cli.Context) { attemptOf(c).dialer.Store(nil) }
 
 // ExplainingOutages makes an action ask its member for the reason when requests time out, or
-// are refused for lack of space.
+// are refused for lack of space or of a permission.
 func ExplainingOutages(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		path, a := cmdline.CommandPath(c), new(attempt)
@@ -94,7 +95,7 @@ func ExplainingOutages(action cli.ActionFunc) cli.ActionFunc {
 			}
 		}
 		if err == nil || !failure.IsUnserved(err) {
-			return err
+			return ExplainDenial(c, err)
 		}
 		outage, _ := FindOutage(c.Context, c)
 		reads := slices.Contains(readingVerbs, path[strings.LastIndex(path, " ")+1:])

@@ -45,8 +45,18 @@ func Print(stderr io.Writer, err error) int {
 	if errors.As(err, &unserved) {
 		all = unserved.Err
 	}
+	denied, isDenied := errors.AsType[Denied](err)
+	if isDenied {
+		all = denied.Err
+	}
 	for _, each := range unjoin(all) {
+		if isDenied && MayBeDenied(each) {
+			each = Explained(each)
+		}
 		fmt.Fprintf(stderr, "cleatctl: %s\n", unserved.Message(each))
+	}
+	if isDenied {
+		fmt.Fprintf(stderr, "cleatctl: %s\n", usertext.Line(denied.Advice))
 	}
 	if unserved.Outage != "" && !unserved.Reported {
 		fmt.Fprintf(stderr, "cleatctl: %s\n", usertext.Line(unserved.Outage))
@@ -112,7 +122,8 @@ var hints = []struct {
 	{rpctypes.ErrTooManyOps, "split the transaction, or raise max-txn-ops on all members"},
 	{rpctypes.ErrRequestTooLarge, "send smaller requests, or raise max-request-bytes on all members"},
 	{rpctypes.ErrDuplicateKey, "a transaction can put each key only once"},
-	{rpctypes.ErrPermissionDenied, "ask an administrator to grant this user the key or range"},
+	{rpctypes.ErrPermissionDenied, "an administrator shows the user's permissions with cleatctl user get NAME --detail, " +
+		"and adds one with cleatctl role grant-permission"},
 	{rpctypes.ErrUserEmpty, "authentication is enabled: add --user NAME"},
 	{rpctypes.ErrAuthFailed, "check --user and --password"},
 	{rpctypes.ErrRootUserNotExist, "add it first: cleatctl user add root"},

@@ -1,0 +1,166 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package connect
+
+import (
+	"context"
+	"errors"
+	"os"
+	"strings"
+	"sync/atomic"
+
+	"github.com/urfave/cli/v2"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/internal/grant"
+	"github.com/cleatd/cleat/internal/pemtext"
+)
+
+// etcd's "permission denied" names neither the user nor the key, and clients match its text.
+// So each connection remembers the last request that was denied. If the command fails for that
+// reason, ExplainDenial asks the member what any user may know about itself.
+
+// denial is a request that a member has refused for lack of a permission or of its user.
+type denial struct {
+	dialer  Dialer
+	request any
+}
+
+// recordDenials returns the options with which a connection of d records denied requests.
+func (a *attempt) recordDenials(d Dialer) []grpc.DialOption {
+	record := func(request any) { a.denied.Store(&denial{d, request}) }
+	unary := func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn,
+		invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+		err := invoke(ctx, method, request, reply, conn, options...)
+		if failure.MayBeDenied(err) {
+			record(request)
+		}
+		return err
+	}
+	stream := func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string,
+		open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+		opened, err := open(ctx, desc, conn, method, options...)
+		if err != nil {
+			return nil, err
+		}
+		return &denialStream{ClientStream: opened, record: record}, nil
+	}
+	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(unary), grpc.WithChainStreamInterceptor(stream)}
+}
+
+// denialStream blames a denial on the last request. For a watch that is exact, because etcd's
+// client creates one at a time.
+type denialStream struct {
+	grpc.ClientStream
+	record func(request any)
+	last   atomic.Pointer[any]
+}
+
+func (s *denialStream) SendMsg(request any) error {
+	watch, isWatch := request.(*pb.WatchRequest)
+	if !isWatch || watch.GetCreateRequest() != nil {
+		s.last.Store(&request)
+	}
+	return s.ClientStream.SendMsg(request)
+}
+
+func (s *denialStream) RecvMsg(reply any) error {
+	err := s.ClientStream.RecvMsg(reply)
+	watch, _ := reply.(*pb.WatchResponse)
+	watchDenied := watch.GetCreated() && strings.HasSuffix(watch.GetCancelReason(), rpctypes.ErrPermissionDenied.Error())
+	if last := s.last.Load(); last != nil && (watchDenied || failure.MayBeDenied(err)) {
+		s.record(*last)
+	}
+	return err
+}
+
+// ExplainDenial adds to a denial the user, what it lacks, and the command that grants it. It
+// returns other errors unchanged.
+func ExplainDenial(c *cli.Context, err error) error {
+	last := attemptOf(c).denied.Load()
+	if last == nil || !failure.MayBeDenied(err) {
+		return err
+	}
+	user := last.dialer.lookUpUser(c, !failure.IsDenied(err))
+	if !failure.IsDenied(err) && !user.Unknown {
+		return err // the request has named another user that does not exist
+	}
+	return failure.Denied{Err: err, Advice: grant.Advice(user, last.request)}
+}
+
+// lookUpUser opens another connection, and returns what it can find out about its user. With
+// existenceOnly, it sends an administrative request, which fails if the user does not exist.
+func (d Dialer) lookUpUser(c *cli.Context, existenceOnly bool) grant.User {
+	ctx, cancel := context.WithTimeout(c.Context, outageTimeout)
+	defer cancel()
+	d.MaxAttempts, d.Pin = 1, nil
+	config, err := d.config(c)
+	if err != nil {
+		return grant.User{}
+	}
+	user := grant.User{Name: config.Username}
+	hasToken := config.Username != "" || config.Token != ""
+	if !hasToken {
+		user.Name = d.certificateUser()
+	}
+	config.Context = ctx
+	client, err := clientv3.New(config)
+	if err != nil {
+		return user
+	}
+	defer client.Close()
+	auth := pb.NewAuthClient(client.ActiveConnection())
+	if d.Socket != "" {
+		var trailer metadata.MD
+		_, _ = auth.AuthStatus(ctx, new(pb.AuthStatusRequest), grpc.Trailer(&trailer)) // an error has the trailer too
+		user.Namespace = strings.Join(trailer.Get(admin.AgentNamespaceTrailer), "")
+		if !hasToken {
+			user.Name = strings.Join(trailer.Get(admin.AgentUserTrailer), "")
+		}
+	}
+	switch {
+	case user.Name == "":
+	case existenceOnly:
+		_, err = auth.UserList(ctx, new(pb.AuthUserListRequest))
+	default:
+		user.Roles, err = readRoles(ctx, auth, user.Name)
+		user.RolesKnown = err == nil
+	}
+	user.Unknown = errors.Is(failure.EtcdError(err), rpctypes.ErrUserNotFound)
+	return user
+}
+
+// certificateUser returns the user in the client certificate, or nothing.
+func (d Dialer) certificateUser() string {
+	if !d.UsesTLS() {
+		return ""
+	}
+	text, _ := os.ReadFile(d.Files.Cert) // without the file there are no certificates
+	certificates, _ := pemtext.Certificates(text)
+	if len(certificates) == 0 {
+		return ""
+	}
+	return certificates[0].Subject.CommonName
+}
+
+func readRoles(ctx context.Context, auth pb.AuthClient, user string) ([]grant.Role, error) {
+	reply, err := auth.UserGet(ctx, &pb.AuthUserGetRequest{Name: user})
+	if err != nil {
+		return nil, err
+	}
+	var roles []grant.Role
+	for _, name := range reply.GetRoles() {
+		role, err := auth.RoleGet(ctx, &pb.AuthRoleGetRequest{Role: name})
+		if err != nil {
+			return nil, err
+		}
+		roles = append(roles, grant.Role{Name: name, Permissions: role.GetPerm()})
+	}
+	return roles, nil
+}
