@@ -49,7 +49,11 @@ Examples:
 	}
 }
 
-func invite(ctx context.Context, s *connect.Session, request *admin.InviteRequest) error {
+func invite(ctx context.Context, s *connect.Session, request *admin.InviteRequest) (err error) {
+	request.Member, err = s.MemberFromFlag(ctx)
+	if err != nil {
+		return err
+	}
 	made, err := s.Admin().Invite(ctx, request)
 	if err != nil {
 		return fmt.Errorf("invite: %w", err)
@@ -78,10 +82,10 @@ func inviteRequest(c *cli.Context) (*admin.InviteRequest, error) {
 		return nil, err
 	}
 	r := &admin.InviteRequest{Learner: c.Bool("learner"), TtlSeconds: ttl, Uses: uses}
-	if r.Member, err = cmdline.MemberFromFlag(c); r.Member != 0 && r.Uses != 1 {
+	if c.String("member") != "" && r.Uses != 1 {
 		return nil, cmdline.Errorf("--member is for one machine and cannot be combined with --uses %d", r.Uses)
 	}
-	return r, err
+	return r, nil
 }
 
 func countMachines(n int32) string {

@@ -27,9 +27,12 @@ func memberCommand() *cli.Command {
 		Description: `To add a machine, use "cleatctl invite" and "cleatctl join". "cleatctl member add"
 is only needed to reserve a member ID and peer URL in advance.
 
+To replace a member, remove it first. Then run "cleatctl invite" on a member, and the
+command that it prints on the new machine. "cleatctl status" shows the progress.
+
 Example:
   cleatctl member list -w table
-  cleatctl member remove 8211f1d0f64f3269`,
+  cleatctl member remove three`,
 		Subcommands: []*cli.Command{
 			memberListCommand(), memberAddCommand(), memberRemoveCommand(), memberLeaveCommand(), memberUpdateCommand(), memberPromoteCommand(),
 		},
@@ -74,15 +77,24 @@ func memberList(c *cli.Context) error {
 	})
 }
 
-func memberID(c *cli.Context) (uint64, error) {
-	if c.NArg() != 1 {
-		return 0, cmdline.Errorf("%s needs one member ID from member list", cmdline.CommandPath(c))
+// memberArgument returns the name or ID of a member, which Session.MemberID resolves.
+func memberArgument(c *cli.Context) (string, error) {
+	if c.NArg() != 1 || c.Args().First() == "" {
+		return "", cmdline.Errorf("%s needs one member ID or name from member list", cmdline.CommandPath(c))
 	}
-	id, err := cmdline.ParseID(c.Args().First())
-	if err != nil {
-		return 0, cmdline.Errorf("invalid member ID %q: use a hexadecimal ID from member list", c.Args().First())
+	return c.Args().First(), nil
+}
+
+// memberAction is the action of a command whose only argument is a member.
+func memberAction(call func(context.Context, *connect.Session, uint64) error) cli.ActionFunc {
+	resolve := func(ctx context.Context, s *connect.Session, member string) error {
+		id, err := s.MemberID(ctx, member)
+		if err != nil {
+			return err
+		}
+		return call(ctx, s, id)
 	}
-	return id, nil
+	return connect.ActionWith(memberFormats, connect.Choose, memberArgument, resolve)
 }
 
 func peerURLsFlag(whose string) cli.Flag {
@@ -169,13 +181,14 @@ func memberRemoveCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "remove",
 		Usage:     "Remove a member from the cluster",
-		ArgsUsage: "ID",
+		ArgsUsage: "NAME|ID",
 		Description: `Its certificate is revoked and its ID is never reused. The request is refused if the
-remaining members would have no quorum.
+remaining members would have no quorum. To add a replacement, run "cleatctl invite" next.
 
-Example:
+Examples:
+  cleatctl member remove three
   cleatctl member remove 8211f1d0f64f3269`,
-		Action: connect.ActionWith(memberFormats, connect.Choose, memberID, memberRemove),
+		Action: memberAction(memberRemove),
 	}
 }
 
@@ -191,21 +204,21 @@ func memberUpdateCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "update",
 		Usage:     "Change the peer URLs of a member",
-		ArgsUsage: "ID",
+		ArgsUsage: "NAME|ID",
 		Description: `A member announces a changed address itself when it restarts with another "advertise"
 setting. Use this command only if the other members must know the address before, or
 if the member cannot find them. The URL of another member is accepted only if this
 member already runs there.
 
 Example:
-  cleatctl member update 8211f1d0f64f3269 --peer-urls=https://10.0.0.4:2380`,
+  cleatctl member update three --peer-urls=https://10.0.0.4:2380`,
 		Flags:  []cli.Flag{peerURLsFlag("the member")},
 		Action: memberUpdate,
 	}
 }
 
 func memberUpdate(c *cli.Context) error {
-	id, err := memberID(c)
+	member, err := memberArgument(c)
 	if err != nil {
 		return err
 	}
@@ -214,6 +227,10 @@ func memberUpdate(c *cli.Context) error {
 		return err
 	}
 	return connect.WithSession(c, memberFormats, func(ctx context.Context, s *connect.Session) error {
+		id, err := s.MemberID(ctx, member)
+		if err != nil {
+			return err
+		}
 		reply, err := s.MemberUpdate(ctx, id, urls)
 		if err != nil {
 			return fmt.Errorf("update member %x: %w", id, err)
@@ -226,13 +243,13 @@ func memberPromoteCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "promote",
 		Usage:     "Promote a learner to a voting member",
-		ArgsUsage: "ID",
+		ArgsUsage: "NAME|ID",
 		Description: `Members that join are promoted automatically once they have caught up, unless they
 were invited with --learner.
 
 Example:
-  cleatctl member promote 8211f1d0f64f3269`,
-		Action: connect.ActionWith(memberFormats, connect.Choose, memberID, memberPromote),
+  cleatctl member promote three`,
+		Action: memberAction(memberPromote),
 	}
 }
 
@@ -345,18 +362,18 @@ func moveLeaderCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "move-leader",
 		Usage:     "Transfer leadership to another member",
-		ArgsUsage: "ID",
-		Description: `The request goes to the leader if it is among --endpoints, otherwise to the first
-endpoint. A leader that is stopped transfers its leadership by itself.
+		ArgsUsage: "NAME|ID",
+		Description: `Only the leader accepts the request: run the command on it, or include it in
+--endpoints. A leader that is stopped transfers its leadership by itself.
 
 Example:
-  cleatctl move-leader 8211f1d0f64f3269`,
+  cleatctl move-leader two`,
 		Action: moveLeader,
 	}
 }
 
 func moveLeader(c *cli.Context) error {
-	target, err := memberID(c)
+	member, err := memberArgument(c)
 	if err != nil {
 		return err
 	}
@@ -371,6 +388,10 @@ func moveLeader(c *cli.Context) error {
 		return err
 	}
 	defer s.Close()
+	target, err := s.MemberID(ctx, member)
+	if err != nil {
+		return err
+	}
 	reply, err := s.MoveLeader(ctx, target)
 	if err != nil {
 		return fmt.Errorf("move leadership from %x to %x: %w", leader, target, err)
