@@ -122,8 +122,9 @@ func waitNewCluster(ctx context.Context, calls admin.AdminClient, before uint64)
 
 func keptCommand() *cli.Command {
 	return &cli.Command{
-		Name:  "kept",
-		Usage: "Manage the data that this machine keeps of former members",
+		Name:        "kept",
+		Usage:       "Manage the data that this machine keeps of former members",
+		Description: `"cleatctl status" lists the kept data with its names.`,
 		Subcommands: []*cli.Command{{
 			Name:      "delete",
 			Usage:     "Delete the data of a former member for good",
