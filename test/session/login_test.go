@@ -78,10 +78,13 @@ func TestLogin_UserHasItsRole(t *testing.T) {
 	if got := m.must(t, "get app/k --print-value-only"); got != "v\n" {
 		t.Errorf("get at the member's socket: %q", got)
 	}
-	if _, stderr, ok := alice.ctl(t, "put other v"); ok || !strings.Contains(stderr, "permission denied") {
+	if _, stderr, ok := alice.ctl(t, "put other v"); ok || !strings.Contains(stderr, "permission denied\ncleatctl: user alice may not write") {
 		t.Errorf("put without permission: %v, %q", ok, stderr)
 	}
 	before := alice.must(t, "context show")
+	if !strings.Contains(before, "renews at:") {
+		t.Errorf("context show printed %q", before)
+	}
 	if out := alice.must(t, "renew --all"); !strings.HasPrefix(out, "Context prod: not due before ") {
 		t.Errorf("renew --all printed %q", out)
 	}

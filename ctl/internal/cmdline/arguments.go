@@ -25,7 +25,7 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-// Error is an invalid command line. No request was sent.
+// Error is an invalid command line. Nothing was changed.
 type Error struct{ text string }
 
 func (e Error) Error() string { return e.text }
@@ -97,16 +97,6 @@ func ParseRange(c *cli.Context, args []string) (key, end string, err error) {
 // ParseID parses an ID in hexadecimal, as the commands print it and the log does.
 func ParseID(text string) (uint64, error) {
 	return strconv.ParseUint(strings.TrimPrefix(strings.ToLower(strings.TrimSpace(text)), "0x"), 16, 64)
-}
-
-// MemberFromFlag returns the ID in --member, or 0 without one.
-func MemberFromFlag(c *cli.Context) (uint64, error) {
-	text := c.String("member")
-	id, err := ParseID(text)
-	if text != "" && (err != nil || id == 0) {
-		return 0, Errorf("invalid --member %q: use a hexadecimal member ID from member list", text)
-	}
-	return id, nil
 }
 
 // CheckNewName refuses a new name of a user, role, certificate or file with a quote or a

@@ -178,7 +178,7 @@ func TestContext_ErrorsAreReportedBeforeAnyRequest(t *testing.T) {
 
 func TestContext_ListUseShowAndLogout(t *testing.T) {
 	ctltest.OwnContexts(t)
-	if code, stdout, stderr := ctltest.Run(t, "context", "list"); code != failure.ExitOK || stdout != "" || stderr != "" {
+	if code, stdout, stderr := ctltest.Run(t, "context", "list"); code != failure.ExitOK || stdout != "" || !strings.Contains(stderr, "no contexts") {
 		t.Errorf("none: %d %q %q", code, stdout, stderr)
 	}
 	dir := makeContext(t, "prod", "alice", time.Hour, "https://a:1", "https://b:2")

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/usertext"
 )
@@ -92,7 +93,9 @@ type Printer struct {
 	Format     string
 	Hex        bool
 	ValueOnly  bool
-	alwaysJSON bool // --json: everything is JSON
+	alwaysJSON bool   // --json: everything is JSON
+	forPerson  bool   // see ForPerson
+	heading    string // what PrintEach has yet to print first
 
 	mu  sync.Mutex
 	Out *bufio.Writer // under mu
@@ -108,7 +111,10 @@ func NewPrinter(c *cli.Context, forms []string) (*Printer, error) {
 	if forms != nil && !slices.Contains(forms, form) {
 		return nil, cmdline.Errorf("%[2]s does not support -w %[1]s: use one of %[3]s", form, cmdline.CommandPath(c), strings.Join(forms, ", "))
 	}
-	return &Printer{Format: form, Hex: c.Bool("hex"), alwaysJSON: c.Bool("json"), Out: bufio.NewWriter(c.App.Writer)}, nil
+	p := &Printer{Format: form, Hex: c.Bool("hex"), alwaysJSON: c.Bool("json"), Out: bufio.NewWriter(c.App.Writer)}
+	formatSelected := form != SimpleFormat || cmdline.SourceOf(c, "write-out") != cmdline.FromDefault
+	p.forPerson = !formatSelected && terminal.IsTerminal(c.App.Writer)
+	return p, nil
 }
 
 // Print writes one result and flushes it.
@@ -284,7 +290,8 @@ func Format(c *cli.Context) (string, error) {
 	return JSONFormat, nil
 }
 
-// PrintEach prints a line for each item, all at once: there may be millions.
+// PrintEach prints a line for each item, all at once: there may be millions. Only one
+// goroutine may call it.
 func PrintEach[T any](p *Printer, items []T, text func(T) string) error {
 	if len(items) == 0 {
 		return nil
@@ -300,6 +307,10 @@ func PrintEach[T any](p *Printer, items []T, text func(T) string) error {
 			return fmt.Errorf("write as JSON: %w", err)
 		}
 		lines[i] = string(raw)
+	}
+	if p.heading != "" {
+		lines = slices.Insert(lines, 0, p.heading)
+		p.heading = ""
 	}
 	return p.Printf("%s", strings.Join(lines, "\n"))
 }

@@ -17,6 +17,8 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/ctl/internal/timeline"
 	"github.com/cleatd/cleat/internal/duration"
 	"github.com/cleatd/cleat/internal/hexid"
 )
@@ -62,7 +64,16 @@ func audit(c *cli.Context) error {
 	}
 	read := func(ctx context.Context, s *connect.Session) error {
 		request := &admin.AuditRequest{Since: since, Follow: c.Bool("follow")}
-		err := connect.ReceiveAll(ctx, s.Admin().Audit, request, func(reply *admin.AuditResponse) error { return printEvents(s, reply.GetEvents(), act) })
+		s.Out.SetHeading(fmt.Sprintf(eventColumns, "TIME", "MEMBER", "TYPE", "EVENT"))
+		shown := 0
+		err := connect.ReceiveAll(ctx, s.Admin().Audit, request, func(reply *admin.AuditResponse) error {
+			events := eventsOf(reply, act)
+			shown += len(events)
+			return output.PrintEach(s.Out, events, func(e event) string { return e.line(s.Out.ForPerson()) })
+		})
+		if err == nil && shown == 0 {
+			noteNoEvents(c, since, act)
+		}
 		if err == nil || c.Context.Err() != nil && status.Code(err) == codes.Canceled { // an interrupt stops --follow
 			return nil
 		}
@@ -105,17 +116,26 @@ type event struct {
 	Count    int64     `json:"count,omitempty"`
 }
 
-func printEvents(s *connect.Session, events []*admin.AuditEvent, act string) error {
-	for _, e := range events {
-		if act != "" && e.GetAct() != act {
-			continue
-		}
-		shown := eventOf(e)
-		if err := s.Out.Print(output.Result{JSON: shown, Simple: output.OneLine("%s", shown.line())}); err != nil {
-			return err
+// eventsOf returns the events of a type, or all if act is empty.
+func eventsOf(reply *admin.AuditResponse, act string) []event {
+	var events []event
+	for _, e := range reply.GetEvents() {
+		if act == "" || e.GetAct() == act {
+			events = append(events, eventOf(e))
 		}
 	}
-	return nil
+	return events
+}
+
+func noteNoEvents(c *cli.Context, since *timestamppb.Timestamp, act string) {
+	text := "no events"
+	if act != "" {
+		text += " of type " + act
+	}
+	if since != nil {
+		text += " since " + timeline.FormatTime(since.AsTime())
+	}
+	terminal.Note(c, "%s; for changes of keys, see cleatctl history", text)
 }
 
 func eventOf(e *admin.AuditEvent) event {
@@ -133,10 +153,17 @@ func eventOf(e *admin.AuditEvent) event {
 	return out
 }
 
+// eventColumns are the time, the member, the type and the rest of an event.
+const eventColumns = "%-24s  %-16s  %-6s  %s"
+
 // line formats an event for people. It quotes texts with unusual characters,
 // because some of them are untrusted input.
-func (e event) line() string {
-	parts := []string{e.Time.UTC().Format("2006-01-02T15:04:05.000Z"), e.Member, e.Act + ":", e.What}
+func (e event) line(aligned bool) string {
+	when := e.Time.UTC().Format("2006-01-02T15:04:05.000Z")
+	parts := []string{when, e.Member, e.Act + ":", e.What}
+	if aligned {
+		parts = []string{fmt.Sprintf(eventColumns, when, e.Member, e.Act, e.What)}
+	}
 	for _, field := range [][2]string{
 		{"name", e.Name}, {"profile", e.Profile}, {"serial", e.Serial}, {"subject", e.Subject}, {"token", e.Token},
 		{"door", e.Door}, {"reason", e.Reason}, {"remote", e.Remote}, {"by", e.By}, {"detail", e.Detail},

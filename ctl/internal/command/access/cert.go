@@ -32,7 +32,7 @@ func certCommand() *cli.Command {
 		Usage: "Issue, list and revoke certificates",
 		Description: `Example:
   cleatctl cert issue alice --out alice-cert
-  cleatctl cert list -w table
+  cleatctl cert list
   cleatctl cert revoke alice --reason key-compromise`,
 		Subcommands: []*cli.Command{
 			certIssueCommand(), certSecretCommand(), certListCommand(), certShowCommand(), certRevokeCommand(), certCRLCommand(),

@@ -43,13 +43,13 @@ name, profile, member, expiry and state. Certificates that expire first are list
 first. Expired certificates are only listed with --all, for one week.
 
 Examples:
-  cleatctl cert list -w table
+  cleatctl cert list
   cleatctl cert list --profile client --ends-within 168h
   cleatctl cert list --name alice --all --json`,
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "name", Usage: "Only certificates for `NAME`"},
 			&cli.StringFlag{Name: "profile", Usage: "Only certificates with `PROFILE` peer, client or server"},
-			&cli.StringFlag{Name: "member", Usage: "Only certificates of the member `ID`"},
+			&cli.StringFlag{Name: "member", Usage: "Only certificates of the member `NAME|ID`"},
 			&cli.BoolFlag{Name: "revoked", Usage: "Only revoked certificates"},
 			&cli.DurationFlag{Name: "ends-within", DefaultText: "any time", Usage: "Only certificates that expire within `DURATION`, such as 168h"},
 			&cli.BoolFlag{Name: "all", Usage: "Include expired certificates"},
@@ -58,12 +58,36 @@ Examples:
 	}
 }
 
-func certList(ctx context.Context, s *connect.Session, request *admin.ListCertificatesRequest) error {
+func certList(ctx context.Context, s *connect.Session, request *admin.ListCertificatesRequest) (err error) {
+	request.Member, err = s.MemberFromFlag(ctx)
+	if err != nil {
+		return err
+	}
 	reply, err := s.Admin().ListCertificates(ctx, request)
 	if err != nil {
 		return fmt.Errorf("list the certificates: %w", err)
 	}
+	if len(reply.GetCertificates()) == 0 {
+		noteNoCertificates(s.CLI)
+	}
 	return printCertificates(s, reply.GetCertificates())
+}
+
+func noteNoCertificates(c *cli.Context) {
+	var filters []string
+	for _, name := range []string{"name", "profile", "member", "revoked", "ends-within"} {
+		if c.IsSet(name) {
+			filters = append(filters, "--"+name)
+		}
+	}
+	text := "no certificates"
+	if len(filters) > 0 {
+		text += " match " + strings.Join(filters, " and ")
+	}
+	if !c.Bool("all") {
+		text += ": --all includes the expired ones"
+	}
+	terminal.Note(c, "%s", text)
 }
 
 func certFilter(c *cli.Context) (*admin.ListCertificatesRequest, error) {
@@ -82,9 +106,7 @@ func certFilter(c *cli.Context) (*admin.ListCertificatesRequest, error) {
 	if c.IsSet("ends-within") && r.EndsWithinSeconds < 1 {
 		return nil, cmdline.Errorf("invalid --ends-within %s: use 1s or more", c.Duration("ends-within"))
 	}
-	var err error
-	r.Member, err = cmdline.MemberFromFlag(c)
-	return r, err
+	return r, nil
 }
 
 // certificateRow is the JSON form of a certificate.
@@ -129,7 +151,7 @@ func (i certificateRow) row() []string {
 
 func printCertificates(s *connect.Session, found []*admin.IssuedCertificate) error {
 	shown := output.Map(found, certificateOf)
-	return s.Out.Print(output.Result{
+	return s.Out.PrintList(output.Result{
 		JSON: struct {
 			Certificates []certificateRow `json:"certificates"`
 		}{shown},

@@ -146,7 +146,6 @@ func TestCertCommands_RejectInvalidArguments(t *testing.T) {
 	for line, want := range map[string]string{
 		"cert list alice":                  "--name alice",
 		"cert list --profile root":         "use peer, client or server",
-		"cert list --member zz":            "invalid --member",
 		"cert list --ends-within 1ms":      "invalid --ends-within",
 		"cert list --endpoints=h:1":        "only works through the Unix socket",
 		"cert show":                        "needs one SERIAL",

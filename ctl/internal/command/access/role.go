@@ -16,6 +16,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
 )
 
 func roleCommand() *cli.Command {
@@ -23,10 +24,12 @@ func roleCommand() *cli.Command {
 		Name:  "role",
 		Usage: "Manage roles and their permissions",
 		Description: `A role permits its users to read or write keys. The role "root" permits everything.
+Roles apply only after "cleatctl auth enable".
 
 Example:
   cleatctl role add reader
-  cleatctl role grant-permission reader read app/ --prefix`,
+  cleatctl role grant-permission reader read --prefix /app/
+  cleatctl user grant-role alice reader`,
 		Subcommands: []*cli.Command{
 			roleAddCommand(), roleDeleteCommand(), roleGetCommand(), roleListCommand(),
 			roleGrantPermissionCommand(), roleRevokePermissionCommand(),
@@ -151,6 +154,9 @@ func roleList(ctx context.Context, s *connect.Session) error {
 		return err
 	}
 	r := (*pb.AuthRoleListResponse)(reply)
+	if len(r.GetRoles()) == 0 && terminal.PersonListens(s.CLI) {
+		terminal.Note(s.CLI, "no roles: cleatctl role add creates one")
+	}
 	return s.Out.Print(output.Result{
 		Message: r,
 		Simple:  func(p *output.Printer) { p.Lines(r.GetRoles()) },
@@ -175,10 +181,11 @@ func permissionFlags() []cli.Flag {
 func roleGrantPermissionCommand() *cli.Command {
 	return &cli.Command{
 		Name: "grant-permission", Usage: "Permit a role to read or write keys", ArgsUsage: "ROLE read|write|readwrite KEY [RANGE_END]",
-		Description: `A permission for the same range is replaced.
+		Description: `A permission for the same range is replaced. Without --prefix it covers only the one key.
+Keys are compared as text: /app/ and app/ are different prefixes.
 
 Example:
-  cleatctl role grant-permission reader read app/ --prefix`,
+  cleatctl role grant-permission reader read --prefix /app/`,
 		Flags:  permissionFlags(),
 		Action: roleGrantPermission,
 	}
@@ -212,7 +219,7 @@ func roleRevokePermissionCommand() *cli.Command {
 		Description: `The range must be the same as the one that was granted.
 
 Example:
-  cleatctl role revoke-permission reader app/ --prefix`,
+  cleatctl role revoke-permission reader --prefix /app/`,
 		Flags:  permissionFlags(),
 		Action: roleRevokePermission,
 	}

@@ -44,7 +44,7 @@ joined. Expired and revoked tokens are listed for one day. The tokens themselves
 not stored and cannot be shown.
 
 Example:
-  cleatctl token list -w table`,
+  cleatctl token list`,
 		Action: connect.Action(output.ListFormats, connect.ChooseSocket, tokenList),
 	}
 }
@@ -54,7 +54,10 @@ func tokenList(ctx context.Context, s *connect.Session) error {
 	if err != nil {
 		return fmt.Errorf("list the tokens: %w", err)
 	}
-	return s.Out.Print(output.Result{
+	if len(reply.GetTokens()) == 0 {
+		terminal.Note(s.CLI, "no tokens: cleatctl invite creates one for a machine, and cleatctl token create for a user")
+	}
+	return s.Out.PrintList(output.Result{
 		JSON:  output.ProtoJSON(reply),
 		Table: output.TableOf(reply.GetTokens(), tokenRow, "ID", "state", "role", "uses left", "expires", "created by", "for", "joined"),
 	})

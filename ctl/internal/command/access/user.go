@@ -23,11 +23,17 @@ func userCommand() *cli.Command {
 		Name:  "user",
 		Usage: "Manage users",
 		Description: `A user authenticates with a certificate ("cleatctl cert issue NAME") or a password,
-and has the permissions of its roles.
+and has the permissions of its roles. They limit it only after "cleatctl auth enable",
+which needs the user root. Keys are compared as text: /app/ and app/ are different prefixes.
 
-Example:
+Example, a user that can use only /app/:
+  cleatctl role add app
+  cleatctl role grant-permission app readwrite --prefix /app/
   cleatctl user add alice --no-password
-  cleatctl user grant-role alice reader`,
+  cleatctl user grant-role alice app
+  cleatctl user add root --no-password
+  cleatctl auth enable
+  cleatctl cert issue alice    # prints how to connect as alice`,
 		Subcommands: []*cli.Command{
 			userAddCommand(), userDeleteCommand(), userGetCommand(), userListCommand(), userPasswdCommand(),
 			userRoleCommand("grant-role", "Grant a role to a user", userGrantRole),
@@ -47,6 +53,8 @@ func userAddCommand() *cli.Command {
 		ArgsUsage: "NAME[:PASSWORD]",
 		Description: `Prompts for the password unless it is given. Other users of this machine can see a
 password on the command line; standard input is safer.
+
+A new user has no permissions. "cleatctl user --help" shows all steps to a limited user.
 
 Example:
   cleatctl user add alice --no-password
@@ -194,6 +202,9 @@ func userList(ctx context.Context, s *connect.Session) error {
 		return err
 	}
 	r := (*pb.AuthUserListResponse)(reply)
+	if len(r.GetUsers()) == 0 && terminal.PersonListens(s.CLI) {
+		terminal.Note(s.CLI, "no users: cleatctl user add creates one")
+	}
 	return s.Out.Print(output.Result{Message: r, Simple: func(p *output.Printer) {
 		p.Lines(r.GetUsers())
 	}})

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -78,10 +79,11 @@ func lsCommand() *cli.Command {
 		Usage:     "List one level of keys and folders",
 		ArgsUsage: "[PREFIX]",
 		Description: `Prints the keys that begin with PREFIX, up to the next "/". To list the contents of a
-folder, end PREFIX with "/". Only keys that you may read appear.
+folder, end PREFIX with "/". Only keys that you may read appear. Keys need not begin
+with "/": without PREFIX, the command lists the top level of all.
 
 Examples:
-  cleatctl ls /
+  cleatctl ls
   cleatctl ls -l /app/`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "long", Aliases: []string{"l"}, Usage: "Print the size of the value, the revision and the lease before each key"},
@@ -99,6 +101,9 @@ func listChildren(s *connect.Session, prefix []byte) error {
 	}
 	r := &admin.ListRequest{Prefix: prefix, Limit: s.CLI.Int64("limit"), Serializable: serializable}
 	found, long, shown := 0, s.CLI.Bool("long"), terminal.StartProgress(s.CLI, "listing", terminal.FormatEntries)
+	if long {
+		s.Out.SetHeading(fmt.Sprintf(childColumns, "SIZE", "REVISION", "LEASE", "KEY"))
+	}
 	last, err := receiveScan(s, browseClient(s).List, r, func(reply *admin.ListResponse) error {
 		children := output.Map(reply.Children, func(c *admin.Child) listedChild {
 			return listedChild{c.Key, c.Folder, c.ValueBytes, c.ModRevision, c.Lease}
@@ -114,10 +119,22 @@ func listChildren(s *connect.Session, prefix []byte) error {
 	case len(last.Next) > 0:
 		terminal.Note(s.CLI, "more keys follow: raise --limit")
 	case found == 0:
-		terminal.Note(s.CLI, "no keys begin with %q", prefix)
+		noteNoReadableKeys(s, prefix)
 	}
 	return nil
 }
+
+// noteNoReadableKeys explains an empty scan, which skips the keys that the user may not read.
+func noteNoReadableKeys(s *connect.Session, prefix []byte) {
+	keys := prefixSelection(string(prefix))
+	if _, err := firstKey(s, keys); failure.IsDenied(err) {
+		terminal.Note(s.CLI, "%s, as far as this user may read", keys.absence())
+		return
+	}
+	keys.noteAbsence(s, hasKeys)
+}
+
+const childColumns = "%8s %10s %16s  %s"
 
 // listedChild is the JSON form of a key or folder.
 type listedChild struct {
@@ -139,7 +156,7 @@ func (c listedChild) text(p *output.Printer, long bool) string {
 	if c.Lease != 0 {
 		lease = hexid.Padded(uint64(c.Lease))
 	}
-	return fmt.Sprintf("%8s %10s %16s  %s", size, revision, lease, p.Escaped(c.Key))
+	return fmt.Sprintf(childColumns, size, revision, lease, p.Escaped(c.Key))
 }
 
 // maxUsageDepth is the limit of members.
@@ -153,6 +170,9 @@ func duCommand() *cli.Command {
 		Description: `Prints the largest folders and keys below PREFIX, and the total. LIVE is the size of the
 current keys and values. HISTORY is that of old versions and deleted keys, which a
 compaction removes. Sizes are uncompressed. Only keys that you may read count.
+
+Without PREFIX it measures all keys, also those that do not begin with "/". To see who has
+written a folder, use "cleatctl history --prefix"; "cleatctl top clients" shows who writes now.
 
 Examples:
   cleatctl du
@@ -182,29 +202,66 @@ func printSpaceUsage(s *connect.Session, prefix []byte) error {
 	if u.Omitted > 0 && s.Out.Format != output.JSONFormat {
 		terminal.Note(s.CLI, "the total includes %s more: raise --limit, or use a longer prefix", humanize.Comma(u.Omitted))
 	}
+	switch {
+	case string(prefix) == "/" && noteOutsideRoot(s, u.Total):
+	case u.Total.Live+u.Total.History == 0:
+		noteNoReadableKeys(s, prefix)
+	}
 	return nil
+}
+
+// maxUsageEntries is the limit of members.
+const maxUsageEntries = 10_000
+
+// noteOutsideRoot tells a user who takes "/" for the whole store what lies outside it. It
+// reports whether anything does.
+func noteOutsideRoot(s *connect.Session, inside spaceEntry) bool {
+	shown := terminal.StartProgress(s.CLI, "measuring outside /", formatScanned)
+	all, err := measure(s, shown, &admin.UsageRequest{Depth: 1, Limit: maxUsageEntries})
+	shown.Close()
+	if err != nil {
+		terminal.Note(s.CLI, "keys need not begin with /: cleatctl du without a prefix measures all")
+		return true
+	}
+	for _, e := range all.Entries {
+		if string(e.Key) == "/" {
+			inside = spaceEntryOf(e) // this one is of the same revision as the total
+		}
+	}
+	total := spaceEntryOf(all.Total)
+	outside := spaceEntry{Keys: total.Keys - inside.Keys, Live: total.Live - inside.Live, History: total.History - inside.History}
+	if outside.Live+outside.History <= 0 {
+		return false
+	}
+	terminal.Note(s.CLI, "not counted, because they do not begin with /: %s with %s, and %s of history; "+
+		"cleatctl du without a prefix shows them",
+		terminal.FormatKeys(outside.Keys), terminal.FormatBytes(outside.Live), terminal.FormatBytes(outside.History))
+	return true
+}
+
+func measure(s *connect.Session, shown *terminal.Progress, r *admin.UsageRequest) (*admin.UsageResponse, error) {
+	return receiveScan(s, browseClient(s).Usage, r, func(reply *admin.UsageResponse) error {
+		shown.Set(reply.ScannedKeys, 0)
+		return nil
+	})
 }
 
 func measureKeys(s *connect.Session, prefix []byte) (*admin.UsageResponse, error) {
 	shown := terminal.StartProgress(s.CLI, "measuring", formatScanned)
 	defer shown.Close()
-	measure := func(depth int, limit int64) (*admin.UsageResponse, error) {
-		r := &admin.UsageRequest{Prefix: prefix, Depth: int32(depth), Limit: limit}
-		return receiveScan(s, browseClient(s).Usage, r, func(reply *admin.UsageResponse) error {
-			shown.Set(reply.ScannedKeys, 0)
-			return nil
-		})
+	measureTo := func(depth int, limit int64) (*admin.UsageResponse, error) {
+		return measure(s, shown, &admin.UsageRequest{Prefix: prefix, Depth: int32(depth), Limit: limit})
 	}
 	limit := s.CLI.Int64("limit")
 	if s.CLI.IsSet("depth") {
-		return measure(s.CLI.Int("depth"), limit)
+		return measureTo(s.CLI.Int("depth"), limit)
 	}
 	// This result only selects the depth: its deep entries displace small folders above them.
-	largest, err := measure(maxUsageDepth, max(limit, maxUsageDepth))
+	largest, err := measureTo(maxUsageDepth, max(limit, maxUsageDepth))
 	if err != nil {
 		return nil, err
 	}
-	return measure(defaultUsageDepth(largest), limit)
+	return measureTo(defaultUsageDepth(largest), limit)
 }
 
 // defaultUsageDepth returns the first level at which no folder has more than three
@@ -298,6 +355,8 @@ func printMatches(s *connect.Session, prefix []byte) error {
 	switch {
 	case err != nil:
 		return fmt.Errorf("search the keys: %w", err)
+	case found == 0 && last.ScannedKeys == 0:
+		noteNoReadableKeys(s, prefix)
 	case found == 0:
 		terminal.Note(s.CLI, "no key matches")
 	case last.More:

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/backoff"
 )
 
@@ -30,7 +31,7 @@ func delCommand() *cli.Command {
 		ArgsUsage: "KEY [RANGE_END]",
 		Description: `Prints the number of deleted keys. RANGE_END is not part of the range. Before it
 deletes a range, the command waits two seconds in which it can be interrupted;
---range skips the delay.
+--range skips the delay. "cleatctl undo" brings deleted keys back.
 
 A delete needs disk space until it is compacted, so nearly full members refuse a large
 one. --compact deletes in parts that fit, and compacts after each. It is not atomic,
@@ -68,7 +69,7 @@ func del(c *cli.Context) error {
 			if err != nil {
 				return err
 			}
-			return s.Out.Print(delResult(reply))
+			return printDeleted(s, op, reply)
 		}
 		reply, err := s.Do(ctx, op)
 		if errors.Is(err, rpctypes.ErrNoSpace) {
@@ -77,8 +78,15 @@ func del(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		return s.Out.Print(delResult((*pb.DeleteRangeResponse)(reply.Del())))
+		return printDeleted(s, op, (*pb.DeleteRangeResponse)(reply.Del()))
 	})
+}
+
+func printDeleted(s *connect.Session, op clientv3.Op, reply *pb.DeleteRangeResponse) error {
+	if reply.GetDeleted() == 0 && terminal.PersonListens(s.CLI) {
+		selectionOf(op).noteAbsence(s, hasKeys)
+	}
+	return s.Out.Print(delResult(reply))
 }
 
 func delOp(c *cli.Context) (clientv3.Op, error) {

@@ -25,12 +25,12 @@ func historyCommand() *cli.Command {
 		Description: `Prints a line for each change, newest first: revision, time, user, what happened, the
 size of the value, and the key. If the user's certificate is from an outside CA, the line
 ends with its issuer. The history goes back as far as the cluster keeps revisions, by
-default one day.
+default one day. To take a change back, use "cleatctl undo" with the revision before it.
 
 Examples:
   cleatctl history foo --values
   cleatctl history --prefix /app/ --limit 20
-  cleatctl history --prefix /app/ --since '2 hours ago'`,
+  cleatctl history --prefix '' --since '2 hours ago'    # all keys`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "prefix", Usage: "Show all keys that begin with KEY"},
 			&cli.BoolFlag{Name: "values", Usage: "Print the values too"},
@@ -62,8 +62,8 @@ func history(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("read the history: %w", err)
 		}
-		if shown == 0 && end == "" && isPrefix(ctx, s, key) {
-			terminal.Note(c, "%s has no changes, but other keys begin with it: add --prefix", output.QuoteField(key))
+		if shown == 0 {
+			noteNoChanges(s, selection{key, end}, r.Since)
 		}
 		if r.Limit > 0 && shown == r.Limit || r.Since > oldest.Revision {
 			return nil
@@ -71,6 +71,18 @@ func history(c *cli.Context) error {
 		terminal.Note(c, "the history begins at %v%s", oldest, lastChangeBefore(ctx, s, key, end, shown))
 		return nil
 	})
+}
+
+// noteNoChanges explains an empty history. since is its first revision, or 0.
+func noteNoChanges(s *connect.Session, keys selection, since int64) {
+	switch {
+	case keys.needsPrefix(s, hasKeysOrHistory):
+		terminal.Note(s.CLI, "%s has no changes, but other keys begin with it: add --prefix", output.QuoteField(keys.key))
+	case !hasKeysOrHistory(s, keys):
+		keys.noteAbsence(s, hasKeysOrHistory)
+	case since > 0:
+		terminal.Note(s.CLI, "no changes from revision %d on: use an earlier --since, or none", since)
+	}
 }
 
 // firstSince returns the first revision after a time or a backup, or the given one. It
@@ -84,24 +96,6 @@ func firstSince(ctx context.Context, s *connect.Session, p *timeline.Point) (int
 	}
 	at, err := timeline.Locate(ctx, s, p)
 	return at.Revision + 1, err
-}
-
-// isPrefix reports whether longer keys that begin with key exist, or have a history.
-func isPrefix(ctx context.Context, s *connect.Session, key string) bool {
-	ctx, cancel := connect.WithTimeout(ctx, s.CLI)
-	defer cancel()
-	from, end := key+"\x00", clientv3.GetPrefixRangeEnd(key)
-	if reply, err := s.Get(ctx, from, clientv3.WithRange(end), clientv3.WithKeysOnly(), clientv3.WithLimit(1)); err != nil || len(reply.Kvs) > 0 {
-		return err == nil
-	}
-	stream, err := admin.NewHistoryClient(s.ActiveConnection()).Changes(ctx, &admin.ChangesRequest{Key: []byte(from), RangeEnd: []byte(end), Limit: 1})
-	for err == nil {
-		var reply *admin.ChangesResponse
-		if reply, err = stream.Recv(); len(reply.GetChanges()) > 0 {
-			return true
-		}
-	}
-	return false
 }
 
 // lastChangeBefore explains why an existing key has no history.
@@ -121,6 +115,7 @@ func lastChangeBefore(ctx context.Context, s *connect.Session, key, end string, 
 // printHistory prints the changes as they arrive. It returns their number and the
 // oldest revision that the cluster keeps.
 func printHistory(ctx context.Context, s *connect.Session, r *admin.ChangesRequest) (shown int64, oldest timeline.Moment, err error) {
+	s.Out.SetHeading(fmt.Sprintf(changeColumns, "REVISION", "TIME", "USER", "CHANGE", "SIZE", "KEY"))
 	err = connect.ReceiveAll(ctx, admin.NewHistoryClient(s.ActiveConnection()).Changes, r, func(reply *admin.ChangesResponse) error {
 		if reply.GetOldest() != nil {
 			oldest = timeline.MomentOf(reply.GetOldest())
@@ -158,6 +153,8 @@ func changeOf(c *admin.Change) keyChange {
 	}
 }
 
+const changeColumns = "%-8s %-19s %-12s %-6s %8s  %s"
+
 func (k keyChange) text(hex, values bool) string {
 	when, user, size := "-", "-", "-"
 	if !k.Time.IsZero() {
@@ -173,7 +170,7 @@ func (k keyChange) text(hex, values bool) string {
 	if hex {
 		format = func(b []byte) string { return fmt.Sprintf("%x", b) }
 	}
-	line := fmt.Sprintf("%-8d %-19s %-12s %-6s %8s  %s", k.Revision, when, user, k.Change, size, format(k.Key))
+	line := fmt.Sprintf(changeColumns, fmt.Sprint(k.Revision), when, user, k.Change, size, format(k.Key))
 	if values && k.Change == "put" {
 		line += " = " + format(k.Value)
 	}

@@ -90,7 +90,7 @@ func printListing(s *connect.Session, items string, list any, rows output.Table,
 	rows = output.WithDashes(rows)
 	err := s.Out.Print(output.Result{JSON: list, Table: rows, Simple: func(p *output.Printer) {
 		if len(rows) == 1 {
-			terminal.Note(s.CLI, "no %s", items)
+			noteNone(s.CLI, items)
 			return
 		}
 		p.Lines(layout.Table(rows, 0, false))
@@ -102,6 +102,14 @@ func printListing(s *connect.Session, items string, list any, rows output.Table,
 		terminal.Note(s.CLI, "%s", m)
 	}
 	return err
+}
+
+func noteNone(c *cli.Context, items string) {
+	if prefix := c.Args().First(); prefix != "" {
+		terminal.Note(c, "no %s begin with %q: omit the prefix to list all", items, prefix)
+		return
+	}
+	terminal.Note(c, "no %s", items)
 }
 
 func watchersCommand() *cli.Command {

@@ -34,7 +34,8 @@ func undoCommand() *cli.Command {
 		ArgsUsage: "KEY [RANGE_END]",
 		Description: `Shows what differs from the earlier state, asks, and then restores it: deleted keys come
 back, changed ones get their old value, added ones are deleted. --to takes a time or a
-revision that the cluster still keeps, by default up to one day back.
+revision that the cluster still keeps, by default up to one day back. "cleatctl history"
+shows the changes; go to the revision before the one to undo. A folder needs --prefix.
 
 The command writes one transaction if the keys fit, otherwise several: it puts keys back
 in the order of their creation, and then deletes the added ones. It stops if others have
@@ -155,6 +156,9 @@ func confirmAndUndo(ctx context.Context, s *connect.Session, u *undo.Undo, to un
 	show := func() error {
 		return s.Out.Print(output.Result{JSON: report, Simple: func(p *output.Printer) { report.print(p, difference.Changes) }})
 	}
+	if len(difference.Changes) == 0 {
+		noteNothingToUndo(s, u)
+	}
 	if len(difference.Changes) == 0 || s.CLI.Bool("dry-run") {
 		return show()
 	}
@@ -186,6 +190,21 @@ func confirmAndUndo(ctx context.Context, s *connect.Session, u *undo.Undo, to un
 	report = newUndoReport(to, difference)
 	report.Revisions = done.Revisions
 	return s.Out.Print(output.Result{JSON: report, Simple: func(p *output.Printer) { report.printDone(p, done) }})
+}
+
+// noteNothingToUndo says if the user may have selected other keys than those that have changed.
+func noteNothingToUndo(s *connect.Session, u *undo.Undo) {
+	keys := selection{u.Range.Key, u.Range.End}
+	// The keys of a folder may be only in the backup.
+	isFolder := keys.end == "" && strings.HasSuffix(keys.key, "/")
+	switch {
+	case isFolder || keys.needsPrefix(s, hasKeysOrHistory):
+		terminal.Note(s.CLI, "only the key %q was compared: add --prefix for the keys that begin with it", keys.key)
+	case u.Match != nil:
+		terminal.Note(s.CLI, "only the keys that match %q were compared", u.Match)
+	case !hasKeys(s, keys):
+		terminal.Note(s.CLI, "now and at revision %d, %s%s", u.To, keys.absence(), keys.alternative(s, hasKeysOrHistory))
+	}
 }
 
 func compareForUndo(ctx context.Context, s *connect.Session, u *undo.Undo) (*undo.Difference, error) {

@@ -68,11 +68,30 @@ func watch(c *cli.Context) error {
 		return err
 	}
 	return connect.WithConnection(c, output.KeyFormats, connect.Choose, func(_ context.Context, s *connect.Session) error {
+		if terminal.PersonListens(s.CLI) {
+			// The search must not delay the watch, which would miss changes.
+			keys := selectionOf(clientv3.OpGet(w.key, w.options...))
+			var searching sync.WaitGroup
+			searching.Go(func() { noteUnlikelyWatch(s, keys) })
+			defer searching.Wait()
+		}
 		if err := printChanges(s, w); err != nil {
 			return err
 		}
 		return errors.New("the member closed the watch: run the command again with --rev at the next revision to miss no changes")
 	})
+}
+
+// noteUnlikelyWatch warns of a watch that would stay silent, if its keys do not exist but similar
+// ones do.
+func noteUnlikelyWatch(s *connect.Session, keys selection) {
+	reply, err := firstKey(s, keys)
+	if err != nil || len(reply.Kvs) > 0 {
+		return
+	}
+	if other := keys.alternative(s, hasKeys); other != "" {
+		terminal.Note(s.CLI, "%s%s", keys.absence(), other)
+	}
 }
 
 // readWatch parses the arguments: the keys, which stand before the separator or
@@ -256,7 +275,7 @@ func startWatch(s *connect.Session, line string, running *sync.WaitGroup) error 
 	}
 	running.Go(func() {
 		if err := printChanges(s, w); err != nil {
-			failure.Print(s.CLI.App.ErrWriter, err)
+			failure.Print(s.CLI.App.ErrWriter, connect.ExplainDenial(s.CLI, err))
 		}
 	})
 	return nil

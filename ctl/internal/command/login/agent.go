@@ -101,7 +101,7 @@ func agentListCommand() *cli.Command {
 the prefix of the keys that it reaches. An application's user counts first, then its groups in the order of the list.
 
 Example:
-  cleatctl agent list -w table`,
+  cleatctl agent list`,
 		Action: connect.Action(output.ListFormats, connect.ChooseSocket, agentList),
 	}
 }
@@ -118,7 +118,7 @@ func agentList(ctx context.Context, s *connect.Session) error {
 	for _, a := range now.GetAgent().GetAccess() {
 		rows = append(rows, []string{a.GetWho(), a.GetUser(), cmp.Or(a.GetNamespace(), "all keys")})
 	}
-	return s.Out.Print(output.Result{JSON: output.ProtoJSON(now.GetAgent()), Table: rows})
+	return s.Out.PrintList(output.Result{JSON: output.ProtoJSON(now.GetAgent()), Table: rows})
 }
 
 func agentRemoveCommand() *cli.Command {

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
 )
 
 func contextCommand() *cli.Command {
@@ -79,7 +80,7 @@ func contextListCommand() *cli.Command {
 the expiry of the certificate.
 
 Example:
-  cleatctl context list -w table`,
+  cleatctl context list`,
 		Action: cmdline.WithoutArguments(output.Action(output.ListFormats, contextList)),
 	}
 }
@@ -90,7 +91,14 @@ func contextList(c *cli.Context, out *output.Printer) error {
 		return fmt.Errorf("list the contexts: %w", err)
 	}
 	rows := output.Map(names, readContext)
-	return out.Print(output.Result{JSON: rows, Table: output.TableOf(rows, contextInfo.cells, "name", "", "user", "endpoints", "valid until")})
+	if len(rows) == 0 {
+		terminal.Note(c, "no contexts: cleatctl login creates one")
+	}
+	table := output.TableOf(rows, contextInfo.cells, "name", "", "user", "endpoints", "valid until")
+	if out.ForPerson() {
+		table[0][1] = "current"
+	}
+	return out.PrintList(output.Result{JSON: rows, Table: table})
 }
 
 func (r contextInfo) cells() []string {
@@ -161,7 +169,7 @@ func contextShow(c *cli.Context) error {
 		p.Linef("user:       %s", row.User)
 		p.Linef("endpoints:  %s", strings.Join(row.Endpoints, " "))
 		p.Linef("valid until: %s", row.expiry())
-		p.Linef("renewed at: %s", row.RenewAt.Format(time.RFC3339))
+		p.Linef("renews at:  %s", row.RenewAt.Format(time.RFC3339))
 		p.Linef("serial:     %s", row.Serial)
 		p.Linef("directory:  %s", row.Dir)
 	}})

@@ -23,9 +23,11 @@ func renewCommand() *cli.Command {
 		Usage: "Renew the certificates of contexts",
 		Description: `Renews the certificate of the current context, or of --context, if it is due: at a
 random point between 50 and 80 % of its lifetime. The new certificate has a new private
-key and the same name and lifetime, but expires with the CA at the latest. Applications
-that use the context load it without a restart. An expired certificate cannot be
-renewed; log in again.
+key and the same name and lifetime, but expires with the CA at the latest. An expired
+certificate cannot be renewed; log in again.
+
+Applications on cleat's Go client load the new files without a restart. Most other
+clients read them only once: restart those before the old certificate expires.
 
 The systemd user timer cleatctl-renew.timer runs "cleatctl renew --all" every hour.
 

@@ -41,7 +41,7 @@ a restore or a recovery, and those of a foreign writer, which has written there 
 cluster was in use. In JSON they are "other_histories".
 
 Example:
-  cleatctl backup list -w table`,
+  cleatctl backup list`,
 				Action: connect.Action(output.ListFormats, connect.ChooseSocket, backupList),
 			},
 			{
@@ -175,7 +175,7 @@ func backupList(ctx context.Context, s *connect.Session) error {
 	folder := backupFolder{reply.GetFolder(), reply.GetEvery().AsDuration().String(), reply.GetKeep(),
 		output.Map(reply.GetBackups(), newSavedBackup), output.Map(reply.GetRanges(), newBackupRange), output.Map(reply.GetOtherHistories(), newOtherHistory)}
 	table := append(output.TableOf(folder.Backups, savedBackup.cells, "file", "time", "revision", "size"), output.Map(folder.Ranges, backupRange.cells)...)
-	err = s.Out.Print(output.Result{
+	err = s.Out.PrintList(output.Result{
 		JSON: folder,
 		Simple: func(p *output.Printer) {
 			for _, cells := range table[1:] {

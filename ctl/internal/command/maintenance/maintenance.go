@@ -21,6 +21,8 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/ctl/internal/timeline"
 )
 
 // Commands returns the commands in the order of the help.
@@ -38,23 +40,40 @@ func compactionCommand() *cli.Command {
 		Description: `Current values are kept. Values that were overwritten or deleted before REVISION can
 no longer be read or watched, and their space is reused.
 
-Example:
-  cleatctl compaction 1200 --physical`,
-		Flags:  []cli.Flag{&cli.BoolFlag{Name: "physical", Usage: "Wait until the old revisions are removed from disk"}},
+Examples:
+  cleatctl compaction 1200 --physical
+  cleatctl compaction --at '1 hour ago'`,
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "physical", Usage: "Wait until the old revisions are removed from disk"},
+			&cli.StringFlag{Name: "at", Usage: "Compact up to `TIME` or a revision, instead of REVISION"},
+		},
 		Action: compact,
 	}
 }
 
 func compact(c *cli.Context) error {
+	point, err := timeline.PointFromFlag(c, "at")
+	if err != nil {
+		return err
+	}
 	revision, err := strconv.ParseInt(c.Args().First(), 10, 64)
-	if err != nil || c.NArg() != 1 {
-		return cmdline.Errorf("compaction needs a REVISION number")
+	byArgument := point == nil && err == nil && c.NArg() == 1
+	byFlag := point != nil && c.NArg() == 0
+	if !byArgument && !byFlag {
+		return cmdline.Errorf("compaction needs a REVISION number, or --at TIME instead")
 	}
 	var options []clientv3.CompactOption
 	if c.Bool("physical") {
 		options = append(options, clientv3.WithCompactPhysical())
 	}
 	return connect.WithSession(c, output.AnyFormat, func(ctx context.Context, s *connect.Session) error {
+		if byFlag {
+			at, err := timeline.Locate(ctx, s, point)
+			if err != nil {
+				return err
+			}
+			revision = at.Revision
+		}
 		reply, err := s.Compact(ctx, revision, options...)
 		if err != nil {
 			return err
@@ -99,6 +118,9 @@ func alarmList(ctx context.Context, s *connect.Session) error {
 	if err != nil {
 		return fmt.Errorf("list the alarms: %w", err)
 	}
+	if len(reply.Alarms) == 0 && terminal.PersonListens(s.CLI) {
+		terminal.Note(s.CLI, "no alarms")
+	}
 	return s.Out.Print(alarmResult((*pb.AlarmResponse)(reply)))
 }
 
@@ -106,6 +128,9 @@ func alarmDisarm(ctx context.Context, s *connect.Session) error {
 	reply, err := s.AlarmDisarm(ctx, &clientv3.AlarmMember{}) // all alarms of all members
 	if err != nil {
 		return fmt.Errorf("disarm the alarms: %w", err)
+	}
+	if len(reply.Alarms) == 0 && terminal.PersonListens(s.CLI) {
+		terminal.Note(s.CLI, "no alarm was disarmed")
 	}
 	return s.Out.Print(alarmResult((*pb.AlarmResponse)(reply)))
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/rpcerror"
 )
@@ -85,6 +86,7 @@ type mirrorJob struct {
 	destPrefix     string        // replaces prefix at the destination
 	maxOps         int           // operations of a transaction
 	timeout        time.Duration // of a request
+	noteNoKeys     func()        // called if the copy has found no keys
 
 	total atomic.Int64 // keys put and deleted so far
 	done  int64        // the last revision of the source that is complete at the destination
@@ -160,6 +162,9 @@ func (m *mirrorJob) explainChange(err error) error {
 
 func newMirror(c *cli.Context) (*mirrorJob, error) {
 	m := &mirrorJob{prefix: c.String("prefix"), destPrefix: c.String("dest-prefix"), maxOps: int(c.Uint("max-txn-ops"))}
+	m.noteNoKeys = func() {
+		terminal.Note(c, "no keys of the source begin with %q: waiting for changes", m.prefix)
+	}
 	m.timeout = connect.TimeoutAtLeast(c, time.Minute)
 	switch {
 	case c.NArg() != 1 || c.Args().First() == "":
@@ -188,6 +193,9 @@ func (m *mirrorJob) run(ctx context.Context) error {
 	if !m.copied {
 		if err := m.copy(ctx); err != nil {
 			return err
+		}
+		if m.total.Load() == 0 {
+			m.noteNoKeys()
 		}
 	}
 	for r := range m.from.Watch(ctx, m.prefix, clientv3.WithPrefix(), clientv3.WithRev(m.next)) {

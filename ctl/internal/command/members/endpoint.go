@@ -17,9 +17,11 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/timeline"
 	"github.com/cleatd/cleat/internal/hexid"
 )
 
@@ -276,6 +278,7 @@ Example:
 		Flags: []cli.Flag{
 			connect.ClusterFlag(),
 			&cli.Int64Flag{Name: "rev", DefaultText: "the latest", Usage: "Hash the history up to revision `REV`"},
+			&cli.StringFlag{Name: "at", Usage: "Hash the history up to `TIME` or a revision"},
 		},
 		Action: output.Action(output.EndpointFormats, endpointHashKV),
 	}
@@ -287,14 +290,35 @@ type memberHash struct {
 	HashKV   *pb.HashKVResponse
 }
 
+// hashedRevision returns the revision of --rev or --at. One member resolves a time for all.
+func hashedRevision(c *cli.Context) (revision int64, err error) {
+	if c.IsSet("at") && c.IsSet("rev") {
+		return 0, cmdline.Errorf("--at and --rev cannot be combined")
+	}
+	point, err := timeline.PointFromFlag(c, "at")
+	if err != nil || point == nil {
+		return c.Int64("rev"), err
+	}
+	err = connect.WithSession(c, output.EndpointFormats, func(ctx context.Context, s *connect.Session) error {
+		at, err := timeline.Locate(ctx, s, point)
+		revision = at.Revision
+		return err
+	})
+	return revision, err
+}
+
 func endpointHashKV(c *cli.Context, out *output.Printer) error {
+	revision, err := hashedRevision(c)
+	if err != nil {
+		return err
+	}
 	all, failed := askMembers(c, "hash", func(ctx context.Context, p connect.Endpoint) (memberHash, error) {
 		s, err := p.Connect(c)
 		if err != nil {
 			return memberHash{}, err
 		}
 		defer s.Close()
-		reply, err := s.HashKV(ctx, p.Dialer.Endpoints[0], c.Int64("rev"))
+		reply, err := s.HashKV(ctx, p.Dialer.Endpoints[0], revision)
 		return memberHash{p.URL, (*pb.HashKVResponse)(reply)}, err
 	})
 	return errors.Join(out.Print(hashResult(all)), failed)
