@@ -184,7 +184,7 @@ func TestLock_LeavesTheTerminalToTheCommand(t *testing.T) {
 	t.Parallel()
 	ours, w := cleatctlAtCleatd(t), newWorker(t)
 	keys := openTerminal(t)
-	script := w.command() + ` & trap 'echo caught' INT; echo ready; until read line </dev/tty; do :; done; echo "read $line"`
+	script := w.command() + ` & trap 'echo caught' INT; echo ready; until read line </dev/tty; do :; done; echo "read $line"; exit 1`
 	command := exec.Command(ours.path, "--endpoints="+ours.endpoint, "lock", "name", "--", "sh", "-c", script)
 	command.Stdin, command.SysProcAttr = keys.input, &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	holder := testprocess.Start(t, command)
@@ -304,4 +304,20 @@ func TestElect_HasATTLAndNoticesALoss(t *testing.T) {
 	if code := leader.Wait(); code != 1 || !strings.Contains(leader.stderr.String(), "was lost") {
 		t.Errorf("exit code %d, stderr %s", code, leader.stderr)
 	}
+}
+
+func TestLock_SparesTheCleanupOfANestedJob(t *testing.T) {
+	t.Parallel()
+	ours, cleanup := cleatctlAtCleatd(t), newWorker(t)
+	script := "trap '" + cleanup.command() + "; exit' TERM; echo ready; while :; do sleep 0.05; done"
+	outer := ours.start(t, "lock", "outer", "--", ours.path, "--endpoints="+ours.endpoint, "lock", "name", "--", "sh", "-c", script)
+	outer.awaitOutput(t, "ready")
+	outer.Signal(t, syscall.SIGTERM)
+	pid := cleanup.awaitStart(t)
+	if got := ours.output(t, "lock", "outer", "--timeout", "300ms", "--", "true"); got != "(1)" {
+		t.Errorf("a second holder beside the cleanup: %s", got)
+	}
+	cleanup.requireUntouched(t, pid)
+	cleanup.letExit(t)
+	outer.Wait()
 }

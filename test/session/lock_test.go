@@ -130,7 +130,7 @@ func emptyPipe(t *testing.T) string {
 	return path
 }
 
-// If the lock is lost, cleatctl fails, also if the command may run on.
+// If the lock is lost, cleatctl fails, also if the command may keep running.
 func TestLock_ReportsALoss(t *testing.T) {
 	t.Parallel()
 	ours := cleatctlAtCleatd(t)

@@ -14,6 +14,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/urfave/cli/v2"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -40,9 +41,10 @@ type Dialer struct {
 	Endpoints   []string
 	Files       client.Config
 	Verify      Verification
-	Identity    *Identity // nil: from the global flags
-	Context     string    // which files and endpoints come from; empty: from the command line
-	MaxAttempts uint      // of a call; 0: the default of etcd's client
+	Identity    *Identity     // nil: from the global flags
+	Context     string        // which files and endpoints come from; empty: from the command line
+	MaxAttempts uint          // of a call; 0: the default of etcd's client
+	MaxBackoff  time.Duration // between two attempts to connect; 0: gRPC's default of two minutes
 
 	Pin *clusterpin.Pin // keeps the connection with its cluster; may be nil
 }
@@ -241,13 +243,16 @@ func (d Dialer) config(c *cli.Context) (clientv3.Config, error) {
 	asUser := d
 	asUser.Identity = &user // explaining a denial must not prompt again
 	config.DialOptions = append(config.DialOptions, attemptOf(c).recordDenials(asUser)...)
+	if d.Socket != "" && cmdline.SourceOf(c, "dial-timeout") == cmdline.FromDefault {
+		config.DialTimeout = socketTimeout
+	}
+	if d.MaxBackoff > 0 {
+		config.DialOptions = append(config.DialOptions, limitBackoff(d.MaxBackoff, config.DialTimeout))
+	}
 	if d.Pin != nil {
 		config.DialOptions = append(config.DialOptions, d.Pin.DialOptions()...)
 	}
 	if d.Socket != "" {
-		if cmdline.SourceOf(c, "dial-timeout") == cmdline.FromDefault {
-			config.DialTimeout = socketTimeout
-		}
 		dialer, err := dialSocket(d.Socket, c)
 		config.DialOptions = append(config.DialOptions, grpc.WithContextDialer(dialer))
 		return config, err

@@ -32,15 +32,11 @@ func OpenLater(c *cli.Context) (*Lasting, error) {
 	if err != nil {
 		return nil, err
 	}
-	d.Pin = clusterpin.New()
+	d.Pin, d.MaxBackoff = clusterpin.New(), 10*time.Second
 	config, err := d.config(c)
 	if err != nil {
 		return nil, err
 	}
-	const longest = 10 * time.Second // between two attempts; gRPC's default is two minutes
-	delays := backoff.DefaultConfig
-	delays.MaxDelay = longest
-	config.DialOptions = append(config.DialOptions, grpc.WithConnectParams(grpc.ConnectParams{Backoff: delays, MinConnectTimeout: config.DialTimeout}))
 	opened, err := clientv3.New(config)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil, d.explainUnreachable(c, err)
@@ -86,4 +82,10 @@ func ReportConnection(ctx context.Context, c *cli.Context, conn *grpc.ClientConn
 		}
 		conn.WaitForStateChange(ctx, connectivity.Ready)
 	}
+}
+
+func limitBackoff(longest, connectTimeout time.Duration) grpc.DialOption {
+	delays := backoff.DefaultConfig
+	delays.MaxDelay = longest
+	return grpc.WithConnectParams(grpc.ConnectParams{Backoff: delays, MinConnectTimeout: connectTimeout})
 }

@@ -27,7 +27,7 @@ const (
 	// sweepInterval is how often a job that is being stopped is searched for orphans.
 	sweepInterval = 100 * time.Millisecond
 
-	// patience is how long a job may take to stop before its processes are reported.
+	// patience is how long a job usually takes at most to exit after a signal.
 	patience = 5 * time.Second
 )
 
@@ -42,9 +42,9 @@ type Job struct {
 
 // processes are those of one job.
 type processes interface {
-	// terminate sends SIGTERM to the command and its descendants. A later call sends it
-	// only to processes that have since lost their parent. The others are spared, because
-	// the job may have started them to clean up.
+	// terminate sends SIGTERM to the command and its descendants. It spares those
+	// that the job may have started to clean up. A later call sends SIGTERM to the ones that
+	// have since lost their parent.
 	terminate(command *os.Process)
 
 	// sweep reaps the orphans that have exited, and describes the processes that remain.
@@ -108,7 +108,7 @@ func (j Job) Run(ctx context.Context) error {
 // supervise waits until the command has exited or is to be stopped. It reports whether the
 // job's processes must be stopped.
 func (j Job) supervise(all processes, signals chan os.Signal, exited <-chan struct{}) bool {
-	interrupted := false
+	var interrupted time.Time
 	for {
 		select {
 		case <-j.Stop:
@@ -119,15 +119,14 @@ func (j Job) supervise(all processes, signals chan os.Signal, exited <-chan stru
 				return true
 			}
 			// The terminal has signaled the command too. It may clean up, or carry on.
-			interrupted = true
+			interrupted = time.Now()
 		case <-all.childExited():
 			all.sweep(j.Command.Process)
 		case <-exited:
 			// A signal to the whole group can make the command exit before the channel has
 			// received it. Stop waits for the signals that are in flight.
 			signal.Stop(signals)
-			killed := j.Command.ProcessState.ExitCode() == -1
-			return interrupted || killed || len(signals) > 0
+			return len(signals) > 0 || wasAborted(j.Command.ProcessState, interrupted)
 		}
 	}
 }
@@ -153,6 +152,18 @@ func (j Job) stop(all processes, exited <-chan struct{}) {
 		case <-tick.C:
 		}
 	}
+}
+
+// wasAborted distinguishes a command that a signal has killed or made exit from one that
+// has carried on after Ctrl-C, and finished its work.
+func wasAborted(state *os.ProcessState, interrupted time.Time) bool {
+	if killed := state.ExitCode() == -1; killed {
+		return true
+	}
+	if interrupted.IsZero() {
+		return false
+	}
+	return !state.Success() || time.Since(interrupted) < patience
 }
 
 // mayBeTyped reports whether a signal can come from a key, such as Ctrl-C.

@@ -8,9 +8,19 @@ import (
 	"os/exec"
 	"os/signal"
 	"syscall"
+	"time"
 
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
+)
+
+const (
+	// signalDelay bounds how much later than the job cleatctl acts on a signal that both
+	// get, as from timeout(1) or systemd. A younger process may be the job's cleanup.
+	signalDelay = 50 * time.Millisecond
+
+	// clockTick is the unit of times in /proc.
+	clockTick = 10 * time.Millisecond
 )
 
 // tree finds a job's processes in /proc.
@@ -25,6 +35,7 @@ type tree struct {
 	// They are never reaped, so their IDs are not reused.
 	inherited map[int]bool
 
+	program    string            // the name of this process
 	terminated map[identity]bool // have been sent SIGTERM
 	exits      chan os.Signal
 }
@@ -34,6 +45,8 @@ type identity struct {
 	pid     int
 	started uint64
 }
+
+func identityOf(p procfs.ProcStat) identity { return identity{p.PID, p.Starttime} }
 
 // track prepares a command that has not been started.
 func track(command *exec.Cmd) processes {
@@ -50,6 +63,7 @@ func track(command *exec.Cmd) processes {
 		return &commandOnly{}
 	}
 	t := &tree{inherited: map[int]bool{}, terminated: map[identity]bool{}, exits: make(chan os.Signal, 1)}
+	t.program, _ = self.Comm() // without it, no nested lock is recognized
 	for _, child := range listByParent()[os.Getpid()] {
 		t.inherited[child.PID] = true
 	}
@@ -60,25 +74,35 @@ func track(command *exec.Cmd) processes {
 // terminate signals a parent before its children, so that a shell does not start its next
 // command when the current one exits.
 func (t *tree) terminate(*os.Process) {
+	cutoff := ticksSinceBoot() - uint64(signalDelay/clockTick)
 	children := listByParent()
+	var visit func(procfs.ProcStat)
+	visit = func(p procfs.ProcStat) {
+		t.signalOnce(p)
+		if p.Comm == t.program { // a nested lock stops its own job, which would be signaled twice
+			return
+		}
+		for _, child := range children[p.PID] {
+			if child.Starttime < cutoff {
+				visit(child)
+			}
+		}
+	}
 	for _, child := range children[os.Getpid()] {
-		if !t.inherited[child.PID] && !t.terminated[identity{child.PID, child.Starttime}] {
-			t.terminateBranch(child, children)
+		if !t.inherited[child.PID] && !t.terminated[identityOf(child)] {
+			visit(child)
 		}
 	}
 }
 
-func (t *tree) terminateBranch(p procfs.ProcStat, children map[int][]procfs.ProcStat) {
-	id := identity{p.PID, p.Starttime}
-	if !t.terminated[id] {
-		t.terminated[id] = true
-		// The process may have exited, or belong to another user. It is awaited anyway.
-		_ = syscall.Kill(p.PID, syscall.SIGTERM)
-		_ = syscall.Kill(p.PID, syscall.SIGCONT) // a stopped process does not handle signals
+func (t *tree) signalOnce(p procfs.ProcStat) {
+	if t.terminated[identityOf(p)] {
+		return
 	}
-	for _, child := range children[p.PID] {
-		t.terminateBranch(child, children)
-	}
+	t.terminated[identityOf(p)] = true
+	// The process may have exited, or belong to another user. It is awaited anyway.
+	_ = syscall.Kill(p.PID, syscall.SIGTERM)
+	_ = syscall.Kill(p.PID, syscall.SIGCONT) // a stopped process does not handle signals
 }
 
 // sweep still lists an orphan that it reaps, because the listing may lack the children
@@ -116,6 +140,12 @@ func listByParent() map[int][]procfs.ProcStat {
 		children[stat.PPID] = append(children[stat.PPID], stat)
 	}
 	return children
+}
+
+func ticksSinceBoot() uint64 {
+	var now unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // every kernel that Go supports has it
+	return uint64(time.Duration(now.Nano()) / clockTick)
 }
 
 // inForeground reports whether the keys of a terminal signal cleatctl's process group.

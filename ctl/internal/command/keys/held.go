@@ -22,7 +22,10 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 )
 
-var errWaitedTooLong = errors.New("--timeout has passed")
+var (
+	errWaitedTooLong = errors.New("--timeout has passed")
+	errUnconfirmed   = errors.New("the cluster has confirmed no renewal")
+)
 
 // heldLease is a lease that is kept alive while lock or elect runs.
 type heldLease struct {
@@ -30,6 +33,7 @@ type heldLease struct {
 	lease    *concurrency.Session
 	ttl      time.Duration // as it was granted
 	deadline time.Time     // for the acquisition; zero: none
+	renewed  time.Time     // when the last confirmed renewal was sent
 }
 
 // withLease grants a lease of --ttl and keeps it alive while act runs. A signal cancels
@@ -39,7 +43,12 @@ func withLease(c *cli.Context, act func(context.Context, *heldLease) error) erro
 	if ttl < 1 {
 		return cmdline.Errorf("--ttl is at least 1 second, not %d", ttl)
 	}
-	return connect.WithConnection(c, output.KeyFormats, connect.Choose, func(ctx context.Context, s *connect.Session) error {
+	choose := func(c *cli.Context) (connect.Dialer, error) {
+		d, err := connect.Choose(c)
+		d.MaxBackoff = time.Second // a holder must be back in time to renew
+		return d, err
+	}
+	return connect.WithConnection(c, output.KeyFormats, choose, func(ctx context.Context, s *connect.Session) error {
 		ctx, stop := signal.NotifyContext(ctx, job.Signals()...)
 		defer stop()
 		h := &heldLease{Session: s, deadline: acquisitionDeadline(c)}
@@ -107,15 +116,24 @@ func (h *heldLease) queue(ctx context.Context, take func(context.Context) error)
 	return connect.Interrupted(ctx, err)
 }
 
-// confirm renews the lease, so that awaitLoss can count a whole TTL from now.
+// confirm renews the lease before its key is relied on.
 func (h *heldLease) confirm(ctx context.Context) error {
-	renewing, cancel := context.WithTimeout(ctx, h.ttl)
-	defer cancel()
-	_, err := h.KeepAliveOnce(renewing, h.lease.Lease())
+	err := h.renew(ctx, time.Now().Add(h.ttl))
 	if err != nil {
 		err = fmt.Errorf("renew the lease: %w", err)
 	}
 	return connect.Interrupted(ctx, err)
+}
+
+func (h *heldLease) renew(ctx context.Context, deadline time.Time) error {
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	sent := time.Now()
+	if _, err := h.KeepAliveOnce(ctx, h.lease.Lease()); err != nil {
+		return err
+	}
+	h.renewed = sent
+	return nil
 }
 
 // hold prints a key of the lease, and waits for a signal or the loss of the key.
@@ -145,62 +163,75 @@ func (h *heldLease) printKey(ctx context.Context, key string) error {
 }
 
 // awaitLoss says why the next client may now get the lock or election that key holds. It
-// returns nil if ctx is done first.
-//
-// A holder that is cut off hears of no deletion. The cluster lets the lease expire a TTL
-// after the last renewal at the earliest, so the holder gives up a tenth earlier. That
-// leaves time for the renewal's response to arrive, and for the job to stop.
+// returns nil if ctx is done first. The lease must have been confirmed.
 func (h *heldLease) awaitLoss(ctx context.Context, key string) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	deleted := make(chan struct{})
-	stopWatch := connect.InBackground(ctx, func(ctx context.Context) {
-		if h.awaitDeletion(ctx, key) {
-			close(deleted)
-		}
+	held, lose := context.WithCancel(ctx)
+	defer lose()
+	stopWatch := connect.InBackground(held, func(ctx context.Context) {
+		h.awaitDeletion(ctx, key)
+		lose()
 	})
 	defer stopWatch()
 
-	// The client sends one renewal for all who keep a lease alive.
-	renewals, err := h.KeepAlive(ctx, h.lease.Lease())
-	if err != nil {
-		return fmt.Errorf("%s was lost: renew its lease: %w", key, err)
+	err := h.keepRenewing(held)
+	switch {
+	case ctx.Err() != nil:
+		return nil
+	case errors.Is(err, errUnconfirmed):
+		return fmt.Errorf("%s was lost: %w", key, err)
 	}
-	limit := h.ttl - h.ttl/10
+	return fmt.Errorf("%s was lost: its lease expired or was revoked, or the key was deleted", key)
+}
+
+// keepRenewing returns when ctx is done, or the lease is gone or about to expire.
+//
+// A holder that is cut off receives no delete event. The cluster lets a lease expire a TTL
+// after its last renewal at the earliest, and that renewal was sent before it was counted.
+// So the holder gives up nine tenths of the TTL after sending it, which leaves a tenth for
+// the job to stop.
+//
+// The session renews the lease too, but only three times per TTL, and does not say when.
+// An outage of half the TTL would then be enough to give up.
+func (h *heldLease) keepRenewing(ctx context.Context) error {
+	tenth := h.ttl / 10
+	limit := h.ttl - tenth
 	for {
+		giveUp := h.renewed.Add(limit)
 		select {
 		case <-ctx.Done():
-			return nil
-		case <-deleted:
-			return fmt.Errorf("%s was lost: its lease expired or was revoked, or the key was deleted", key)
-		case <-time.After(limit):
-			return fmt.Errorf("%s was lost: the cluster has confirmed no renewal for %s", key, limit)
-		case _, alive := <-renewals:
-			if !alive && ctx.Err() == nil {
-				return fmt.Errorf("%s was lost: its lease expired or was revoked", key)
-			}
+			return ctx.Err()
+		case <-time.After(min(tenth, time.Until(giveUp))):
+		}
+		left := time.Until(giveUp)
+		if left <= 0 {
+			return fmt.Errorf("%w for %s", errUnconfirmed, limit)
+		}
+		// A member that hangs must leave time to try another one.
+		err := h.renew(ctx, time.Now().Add(min(left, h.ttl/3)))
+		if errors.Is(err, rpctypes.ErrLeaseNotFound) {
+			return err
 		}
 	}
 }
 
-// awaitDeletion reports whether key was deleted before ctx was done. A watch that fails,
-// as after a compaction, is begun again.
-func (h *heldLease) awaitDeletion(ctx context.Context, key string) bool {
+// awaitDeletion returns when key is deleted or ctx is done. It restarts a watch that fails,
+// as after a compaction.
+func (h *heldLease) awaitDeletion(ctx context.Context, key string) {
 	for {
 		current, err := h.Get(ctx, key, clientv3.WithCountOnly())
 		if err == nil && current.Count == 0 {
-			return true
+			return
 		}
 		if err == nil {
 			for response := range h.Watch(ctx, key, clientv3.WithRev(current.Header.Revision+1), clientv3.WithFilterPut()) {
 				if len(response.Events) > 0 {
-					return true
+					return
 				}
 			}
 		}
 		select {
 		case <-ctx.Done():
-			return false
+			return
 		case <-time.After(time.Second):
 		}
 	}

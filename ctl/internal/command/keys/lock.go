@@ -32,8 +32,9 @@ cleatctl's. Without COMMAND, prints the lock's key and holds the lock until it i
 interrupted. "cleatctl locks" shows who holds a lock and who waits.
 
 If cleatctl is signaled or loses the lock, it sends SIGTERM to COMMAND and, on Linux, to
-its descendants, and waits for them before it releases the lock. The lock is lost when its
-key is deleted, or when the cluster confirms no renewal for nine tenths of --ttl.
+its descendants, and waits for them before it releases the lock. In a terminal, SIGINT
+and SIGQUIT are left to COMMAND. The lock is lost when its key is deleted, or when the
+cluster confirms no renewal for nine tenths of --ttl.
 
 The exit code is 1 if the lock was not acquired, or if its loss has stopped COMMAND.
 
@@ -42,8 +43,8 @@ Examples:
   cleatctl lock deploy --ttl 30 --timeout 5m -- ./deploy.sh --verbose`,
 		Flags: []cli.Flag{
 			&cmdline.SecondsFlag{IntFlag: cli.IntFlag{Name: "ttl", Value: 10, Usage: "Release the lock `SECONDS` after its holder has crashed"}},
-			&cli.DurationFlag{Name: "timeout", DefaultText: "no limit", Usage: "Fail if the lock is not acquired within `DURATION`; with 0, if it is held"},
-			&cli.BoolFlag{Name: "keep-running", Usage: "Let COMMAND run on if the lock is lost, even beside the next holder's"},
+			&cli.DurationFlag{Name: "timeout", DefaultText: "no limit", Usage: "Fail if the lock is not acquired within `DURATION`; 0: fail at once if it is held"},
+			&cli.BoolFlag{Name: "keep-running", Usage: "Let COMMAND keep running if the lock is lost, even beside the next holder's"},
 		},
 		Action: lock,
 	}
@@ -125,8 +126,10 @@ func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, co
 	switch {
 	case err != nil:
 		return fmt.Errorf("%s was not run: %w", program, err)
+	case errors.Is(loss, errUnconfirmed) && !keepRunning:
+		return fmt.Errorf("%s was stopped because %s was lost: to outlast such an outage, use a longer --ttl", program, key)
 	case loss != nil && !keepRunning:
-		return fmt.Errorf("%s was stopped because %s was lost: use a longer --ttl to outlast outages, or --keep-running", program, key)
+		return fmt.Errorf("%s was stopped because %s was lost: --keep-running lets it finish without the lock", program, key)
 	case !run.ProcessState.Success():
 		return failure.ChildFailed{Command: program, State: run.ProcessState}
 	case loss != nil:
