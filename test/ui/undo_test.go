@@ -6,6 +6,7 @@ package ui
 
 import (
 	"fmt"
+	"os"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -105,4 +106,23 @@ func TestUndo_IsOfferedOnlyWhereItIsSafe(t *testing.T) {
 	b.visit("compare?prefix=/app/&at=1")
 	b.sees("main", "start cleatctl ui with --write")
 	b.lacks("button", "Undo")
+}
+
+// The socket leads to another cluster after a restore or a join, and its revisions mean other values.
+func TestUndo_NeverWritesToAnotherCluster(t *testing.T) {
+	first, second := startMember(t, "first"), startMember(t, "second")
+	at := first.put("k", "good")
+	first.put("k", "bad")
+	second.put("k", "unseen")
+	second.put("k", "precious")
+	b := first.open("--write")
+	b.visit(fmt.Sprint("compare?prefix=&at=", at))
+	b.click("Undo these changes")
+	b.sees("dialog")
+	first.member.Stop()
+	must(t, os.Rename(second.dir+"/cleat.sock", first.dir+"/cleat.sock"))
+	b.choose("Put back 1 key")
+	b.sees("main .notice")
+	second.holds("", "k=precious")
+	b.sees("[role=alert]", "the comparison was made in cluster")
 }

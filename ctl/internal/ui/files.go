@@ -168,10 +168,12 @@ func (s store) compare(ctx context.Context, r compareRequest) (_ any, err error)
 		Undo *undoRequest `json:"undo"` // set if a prefix is compared with its own past
 	}
 	if !r.Other && r.OtherPrefix == r.Prefix && from.Revision > 0 {
-		if to.Revision, err = s.revision(ctx, r.Prefix); err != nil {
+		now, err := s.header(ctx, r.Prefix)
+		if err != nil {
 			return nil, err
 		}
-		result.Undo = &undoRequest{Prefix: r.Prefix, To: from.Revision, From: to.Revision}
+		to.Revision = now.GetRevision()
+		result.Undo = &undoRequest{Cluster: now.GetClusterId(), Prefix: r.Prefix, To: from.Revision, From: to.Revision}
 	}
 	err = plan.Diff(ctx, from, to, func(c plan.Change) error {
 		c.Key = string(r.Prefix) + c.Key[len(from.Prefix):]

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"strings"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/ctl/internal/guarded"
@@ -18,23 +19,25 @@ import (
 
 var undoActions = map[undo.Kind]string{undo.Restore: "restore", undo.Revert: "revert", undo.Delete: "delete"}
 
-// undoRequest names the two revisions that a comparison has shown. The history between them
-// cannot change, so the comparison, the review and the undo all find the same values.
+// undoRequest names the cluster and the two revisions that a comparison has shown. A cluster's
+// history cannot change, so the comparison, the review and the undo all find the same values.
 type undoRequest struct {
-	Prefix escaped `json:"prefix"`
-	To     int64   `json:"to"`
-	From   int64   `json:"from"`
+	Cluster uint64  `json:"cluster,string"` // JavaScript would round a number
+	Prefix  escaped `json:"prefix"`
+	To      int64   `json:"to"`
+	From    int64   `json:"from"`
 }
 
-// revision returns the current revision. It reads within the prefix, which the user may read.
-func (s store) revision(ctx context.Context, prefix escaped) (int64, error) {
+// header returns the cluster ID and the current revision. It reads within the prefix, because
+// the user may have no other permission.
+func (s store) header(ctx context.Context, prefix escaped) (*etcdserverpb.ResponseHeader, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	response, err := s.cluster.Get(ctx, cmp.Or(string(prefix), "\x00"), clientv3.WithCountOnly())
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
-	return response.Header.GetRevision(), nil
+	return response.Header, nil
 }
 
 // reviewUndo lists the writes of an undo. Unlike a comparison, it includes the keys of which
@@ -73,11 +76,19 @@ func (s store) undo(ctx context.Context, r undoRequest) (any, error) {
 	return object{"keys": done.Keys, "withoutLease": withoutLease}, nil
 }
 
-// prepareUndo makes the checks of cleatctl undo: the prefix must be unambiguous, and none of its
-// keys may have changed since the comparison.
+// prepareUndo returns the difference to write. It fails if the cluster is not that of the
+// comparison, if the prefix is ambiguous, or if any of its keys has changed since.
 func (s store) prepareUndo(ctx context.Context, r undoRequest) (*undo.Undo, *undo.Difference, error) {
 	if r.To < 1 || r.From < r.To {
 		return nil, nil, errors.New("the request names no comparison: compare again")
+	}
+	now, err := s.header(ctx, r.Prefix)
+	if err != nil {
+		return nil, nil, err
+	}
+	if now.GetClusterId() != r.Cluster {
+		return nil, nil, fmt.Errorf("the comparison was made in cluster %x, but the connection now leads to cluster %x: compare again",
+			r.Cluster, now.GetClusterId())
 	}
 	prefix := string(r.Prefix)
 	u := &undo.Undo{
