@@ -24,8 +24,8 @@ type method func(ctx context.Context, request io.Reader) (any, error)
 // object is a response that only the page reads.
 type object = map[string]any
 
-// methods is all that the page can do. Scans have no timeout: the browser cancels them
-// when the user leaves.
+// methods is all that the page can do. Scans, which include the undo, have no overall
+// timeout: the browser cancels them when the user leaves.
 func methods(c Config) map[string]method {
 	s := store{c.Cluster, c.Other, c.Timeout}
 	health, users := &health{cluster: c.Cluster, examine: c.Examine}, &users{cluster: c.Cluster}
@@ -58,8 +58,8 @@ func methods(c Config) map[string]method {
 		"delete":  typed(s.delete).within(c.Timeout).writing(c.Write),
 		"apply":   typed(s.apply).within(c.Timeout).writing(c.Write),
 
-		"reviewUndo": typed(s.reviewUndo).within(c.Timeout).writing(c.Write),
-		"undo":       typed(s.undo).within(c.Timeout).writing(c.Write),
+		"reviewUndo": typed(s.reviewUndo).writing(c.Write),
+		"undo":       typed(s.undo).writing(c.Write),
 	}
 }
 

@@ -63,7 +63,8 @@ func (s store) undo(ctx context.Context, r undoRequest) (any, error) {
 	if err != nil {
 		return nil, fmt.Errorf("nothing was written: %w", err)
 	}
-	done, err := u.Apply(ctx, d, undo.DefaultMaxOps, false)
+	// A closed tab must not stop the undo between two transactions. Each has its own timeout.
+	done, err := u.Apply(context.WithoutCancel(ctx), d, undo.DefaultMaxOps, false)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", describeProgress(done, len(d.Changes)), err)
 	}

@@ -54,12 +54,13 @@ export async function callInTime(method, request, ...signals) {
   return call(method, request, AbortSignal.any([deadline.signal, ...signals]), restart).finally(() => clearTimeout(timer));
 }
 
-// write is call for a change. The page takes no input until it knows the outcome.
-export async function write(method, request) {
+// write is call for a change. The page takes no input until it knows the outcome. A change that
+// begins with a scan passes call as send, because it can take longer than the timeout.
+export async function write(method, request, send = callInTime) {
   const focused = document.activeElement;
   document.body.inert = true;
   try {
-    return await callInTime(method, request);
+    return await send(method, request);
   } catch (error) {
     throw error.lost ? new Error(`The change may or may not have been made: ${error.message}`) : error;
   } finally {

@@ -2,7 +2,7 @@
 
 // The undo of the differences between a prefix and its past.
 
-import { callInTime, show, write } from "./api.js";
+import { call, show, write } from "./api.js";
 import { ask, clusterName } from "./dialog.js";
 import { address, badge, button, h, muted, notice } from "./dom.js";
 import { plural } from "./format.js";
@@ -18,8 +18,10 @@ export function undoOffer({ undo, changes, count }, signal, about, done) {
   const problem = h(".stack");
   const run = () => show(problem, "Checking…", async () => {
     try {
-      const review = await callInTime("reviewUndo", undo, signal);
-      if (await ask(about, question(undo, review, changes, about))) done(report(undo, await write("undo", undo)));
+      const review = await call("reviewUndo", undo, signal);
+      if (!(await ask(about, question(undo, review, changes, about)))) return;
+      const result = await write("undo", undo, call);
+      done(report(undo, result));
     } catch (error) {
       throw error.conflict ? new Error(`${error.message}. Compare again to see the new differences.`) : error;
     }
