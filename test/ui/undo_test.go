@@ -126,3 +126,30 @@ func TestUndo_NeverWritesToAnotherCluster(t *testing.T) {
 	second.holds("", "k=precious")
 	b.sees("[role=alert]", "the comparison was made in cluster")
 }
+
+// The dialog cannot know that the member's limit is lower.
+func TestUndo_ReportsSeveralTransactions(t *testing.T) {
+	m := startMember(t, "one", "--max-txn-ops=1")
+	m.run("put a 1", "put b 1")
+	b := m.open("--write")
+	b.visit("compare?prefix=&at=1")
+	b.click("Undo these changes")
+	b.choose("Put back 2 keys")
+	b.sees("[role=status]", "Put back 2 keys in 2 transactions")
+}
+
+func TestUndo_LinksToAComparisonWithinItsCluster(t *testing.T) {
+	production, staging := startMember(t, "production"), startMember(t, "staging")
+	production.run(staging.printed("token create --client alice")+" --context staging", "put k 1")
+	b := production.open("--write --compare staging")
+	b.visit("compare?prefix=&at=1&cluster=other")
+	b.sees("main", "1 key differs")
+	b.lacks("button", "Undo")
+
+	b.visit("compare?prefix=&at=1&cluster=same")
+	b.click("Undo these changes")
+	b.choose("Put back 1 key")
+	b.click("compare with revision 2")
+	b.sees("button", "Undo these changes")
+	b.until(`document.querySelector("select").value === "same"`)
+}

@@ -66,7 +66,7 @@ func (s store) undo(ctx context.Context, r undoRequest) (any, error) {
 	// A closed tab must not stop the undo between two transactions. Each has its own timeout.
 	done, err := u.Apply(context.WithoutCancel(ctx), d, undo.DefaultMaxOps, false)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", describeProgress(done, len(d.Changes)), err)
+		return nil, fmt.Errorf("%s: %w", r.describeProgress(done, len(d.Changes)), err)
 	}
 	var withoutLease []escaped
 	for _, c := range d.Changes {
@@ -74,7 +74,7 @@ func (s store) undo(ctx context.Context, r undoRequest) (any, error) {
 			withoutLease = append(withoutLease, escaped(c.Key))
 		}
 	}
-	return object{"keys": done.Keys, "withoutLease": withoutLease}, nil
+	return object{"keys": done.Keys, "transactions": len(done.Revisions), "withoutLease": withoutLease}, nil
 }
 
 // prepareUndo returns the difference to write. It fails if the cluster is not that of the
@@ -119,13 +119,15 @@ func (s store) prepareUndo(ctx context.Context, r undoRequest) (*undo.Undo, *und
 	return u, d, nil
 }
 
-// describeProgress says what a failed undo has written.
-func describeProgress(done undo.Result, keys int) string {
+// describeProgress says what a failed undo has written. It names the revisions, because a time
+// such as 10m means a later one in the next comparison.
+func (r undoRequest) describeProgress(done undo.Result, keys int) string {
+	next := fmt.Sprintf("compare with revision %d to continue, or with revision %d to take it back", r.To, r.From)
 	switch {
 	case done.Unknown > 0:
-		return fmt.Sprintf("%d of %d keys are back, and %d more may or may not be, so compare again", done.Keys, keys, done.Unknown)
+		return fmt.Sprintf("%d of %d keys are back, and %d more may or may not be (%s)", done.Keys, keys, done.Unknown, next)
 	case done.Keys > 0:
-		return fmt.Sprintf("only %d of %d keys are back, so compare again", done.Keys, keys)
+		return fmt.Sprintf("only %d of %d keys are back (%s)", done.Keys, keys, next)
 	}
 	return "nothing was written"
 }

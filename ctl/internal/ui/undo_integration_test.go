@@ -95,3 +95,23 @@ func TestUndo_GivesEachRequestItsOwnTimeout(t *testing.T) {
 		}
 	}
 }
+
+// A time such as 10m means a later revision in the next comparison.
+func TestUndo_NamesBothRevisionsAfterAPartialFailure(t *testing.T) {
+	kv, page, request := compareAdded(t)
+	transactions := 0
+	kv.txn = func(ctx context.Context) {
+		transactions++
+		if transactions == 2 {
+			if _, err := kv.Put(ctx, "/0", "theirs"); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+	_, err := page["undo"](t.Context(), bytes.NewReader(request))
+	for _, want := range []string{"128 of 130 keys", "revision 1 to continue", "revision 131 to take it back", `"/0"`} {
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%v: lacks %q", err, want)
+		}
+	}
+}

@@ -25,7 +25,8 @@ func TestUndo_SaysWhatAFailureHasWritten(t *testing.T) {
 		"only 2 of 5 keys are back":                    {Keys: 2},
 		"0 of 5 keys are back, and 5 more may or may ": {Unknown: 5},
 	} {
-		if got := describeProgress(done, 5); !strings.HasPrefix(got, want) {
+		got := undoRequest{}.describeProgress(done, 5)
+		if !strings.HasPrefix(got, want) {
 			t.Errorf("%+v: got %q, want %q", done, got, want)
 		}
 	}

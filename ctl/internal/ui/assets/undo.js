@@ -52,10 +52,10 @@ function question({ to }, { steps, atomic, kubernetes }, changes, about) {
   };
 }
 
-function report({ prefix, from }, { keys, withoutLease }) {
-  const back = h("a", { href: address("compare", { prefix, at: from }) }, `compare with revision ${from}`);
+function report({ prefix, from }, { keys, transactions, withoutLease }) {
+  const back = h("a", { href: address("compare", { prefix, at: from, cluster: "same" }) }, `compare with revision ${from}`);
   return [
-    notice([`Put back ${plural(keys, "key")}. To take that back, `, back, "."], "ok"),
+    notice([`Put back ${plural(keys, "key")} in ${plural(transactions, "transaction")}. To take that back, `, back, "."], "ok"),
     withoutLease && notice(`These keys are back without their lease, which is gone: ${withoutLease.join(", ")}`, "warning"),
   ];
 }
