@@ -65,3 +65,30 @@ func TestDialog_IsRefusedWhenTheAddressChanges(t *testing.T) {
 	b.sees("main", "No leases")
 	b.until(`location.hash === "#leases"`)
 }
+
+// The dialog opens between the two clicks, and its button may then be under the pointer.
+func TestDialog_IgnoresTheSecondHalfOfADoubleClick(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("k", "first")
+	b := m.open("--write")
+	b.visit("keys?key=k")
+	b.click("Delete")
+	b.sees("dialog:modal")
+	box := b.call("Runtime.evaluate", object{
+		"returnByValue": true, "expression": `document.querySelector("dialog .danger").getBoundingClientRect().toJSON()`,
+	})["result"].(object)["value"].(object)
+	click := func(count int) {
+		for _, kind := range []string{"mousePressed", "mouseReleased"} {
+			b.call("Input.dispatchMouseEvent", object{
+				"type": kind, "x": box["x"].(float64) + 5, "y": box["y"].(float64) + 5, "button": "left", "clickCount": count,
+			})
+		}
+	}
+	click(2)
+	if b.call("Runtime.evaluate", object{"expression": `!document.querySelector("dialog:modal")`})["result"].(object)["value"] == true {
+		t.Fatal("the double click has confirmed the dialog")
+	}
+	m.holds("k", "k=first")
+	click(1)
+	b.sees("[role=status]", "Done")
+}

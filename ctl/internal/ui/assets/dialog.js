@@ -19,10 +19,12 @@ function clusterFacts({ context, cluster, members, address }) {
 export function ask(about, { question, details, verb, refusal = "Cancel" }) {
   const opener = document.activeElement;
   const refuse = Object.assign(button(refusal, () => dialog.close()), { autofocus: true });
+  // The dialog can open under the pointer between the two clicks of a double click.
+  const accept = button(verb, (click) => click.detail < 2 && dialog.close("yes"), "danger");
   const dialog = h("dialog.card", { role: "alertdialog", "aria-labelledby": "question", "aria-describedby": "consequences" },
     h("h2", { id: "question" }, question),
     h(".stack", { id: "consequences" }, details, clusterFacts(about)),
-    h(".row", refuse, button(verb, () => dialog.close("yes"), "danger")));
+    h(".row", refuse, accept));
   document.body.append(dialog);
   dialog.showModal();
   return new Promise((resolve) => dialog.addEventListener("close", () => {
