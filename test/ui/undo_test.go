@@ -7,8 +7,10 @@ package ui
 import (
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -125,6 +127,24 @@ func TestUndo_NeverWritesToAnotherCluster(t *testing.T) {
 	b.sees("main .notice")
 	second.holds("", "k=precious")
 	b.sees("[role=alert]", "the comparison was made in cluster")
+}
+
+func TestUndo_RestoresAValueAboveTheClientsDefaultLimit(t *testing.T) {
+	m := startMember(t, "one", "--max-request-bytes=4194304")
+	large := strings.Repeat("a", 3<<20)
+	m.put("a", "1")
+	_, err := etcdserverpb.NewKVClient(m.client.ActiveConnection()).Put(t.Context(),
+		&etcdserverpb.PutRequest{Key: []byte("b"), Value: []byte(large)})
+	must(t, err)
+	at := m.put("c", "1")
+	m.run("del a", "del b")
+	b := m.open("--write")
+	b.visit(fmt.Sprint("compare?prefix=&at=", at))
+	b.click("Undo these changes")
+	b.sees("dialog", "several transactions")
+	b.choose("Put back 2 keys")
+	b.sees("main .notice")
+	m.holds("", "a=1 b="+large+" c=1")
 }
 
 // The dialog cannot know that the member's limit is lower.

@@ -55,6 +55,7 @@ func runUI(c *cli.Context) error {
 	if c.IsSet("compare") && c.String("compare") == "" {
 		return cmdline.EmptyFlagError("compare")
 	}
+	connect.LiftRequestLimit(c)
 	d, err := connect.Choose(c)
 	if err != nil {
 		return err
