@@ -173,3 +173,29 @@ func TestUndo_LinksToAComparisonWithinItsCluster(t *testing.T) {
 	b.sees("button", "Undo these changes")
 	b.until(`document.querySelector("select").value === "same"`)
 }
+
+func TestUndo_ObeysPermissionsAndCompaction(t *testing.T) {
+	m, laptop := startMember(t, "one"), newMachine(t)
+	m.run("role add app", "role grant-permission app readwrite /app/ --prefix", "role grant-permission app read /db/ --prefix",
+		"user add alice --no-password", "user grant-role alice app",
+		"user add root --no-password", "user grant-role root root", "auth enable")
+	laptop.run(m.printed("token create --client alice") + " --context alice")
+	m.run("put /app/<img/src=x> 1", "put /db/a 1")
+	b := laptop.open("--write --context alice")
+	b.visit("compare?prefix=/db/&at=1")
+	b.click("Undo these changes")
+	b.choose("Put back 1 key")
+	b.sees("[role=alert]", "nothing was written", "permission denied")
+
+	b.visit("compare?prefix=/app/&at=1")
+	b.click("Undo these changes")
+	b.sees("dialog", "in cluster alice", "/app/<img/src=x>")
+	b.choose("Put back 1 key")
+	b.click("compare with revision 3")
+	b.click("Undo these changes")
+	b.sees("dialog")
+	m.run("compaction 4")
+	b.choose("Put back 1 key")
+	b.sees("[role=alert]", "nothing was written", "compacted")
+	m.holds("/", "/db/a=1")
+}
