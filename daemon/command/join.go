@@ -44,7 +44,8 @@ Example:
   sudo cleatd join --token cleat1.SaZ….4Kc… 10.0.0.1:2380`,
 		Flags: append(flags(),
 			&cli.StringFlag{Name: "token", Usage: "join with this `TOKEN`; other users of this machine can see it while the command runs"},
-			&cli.BoolFlag{Name: discardFlag, Aliases: []string{yesFlag}, DisableDefaultText: true, Usage: "move the old member's data to kept/ without asking"},
+			&cli.BoolFlag{Name: discardFlag, DisableDefaultText: true, Usage: "move the old member's data to kept/ without asking"},
+			&cli.BoolFlag{Name: yesFlag, DisableDefaultText: true, Usage: "the same as --" + discardFlag},
 			&cli.BoolFlag{Name: noWaitFlag, Hidden: true}, // as in cleatctl; this command never waits
 		),
 		OnUsageError: usageError,

@@ -28,8 +28,11 @@ import (
 
 const (
 	discardFlag = "discard"
-	yesFlag     = "yes" // the alias of discardFlag
+	yesFlag     = "yes" // not an alias, because the library refuses two names of one flag
 )
+
+// discards reports whether the user has agreed to move the old member's data aside.
+func discards(c *cli.Context) bool { return c.Bool(discardFlag) || c.Bool(yesFlag) }
 
 // offlineHelp describes what loadOffline and offline.change do.
 const offlineHelp = `Without --config and --data-dir, the command reads /etc/cleat/cleatd.toml if it
@@ -125,7 +128,7 @@ func (m offline) invite(w io.Writer, cluster uint64, machines int) error {
 // confirmation returns what asks before old data is moved aside, or nil if nobody can be
 // asked. It reads the terminal, because standard input may be a snapshot or a token.
 func confirmation(c *cli.Context) func(question string) bool {
-	if c.Bool(discardFlag) {
+	if discards(c) {
 		return func(string) bool { return true }
 	}
 	if !term.IsTerminal(int(os.Stderr.Fd())) {

@@ -94,7 +94,8 @@ Examples:
 			&cli.StringFlag{Name: clusterKeyFlag, Usage: "keep the CA of the snapshot, which the cluster key in `FILE` decrypts", Action: refuseEmpty(clusterKeyFlag)},
 			&cli.StringFlag{Name: passphraseFlag, Usage: "read the passphrase of the cluster key from the first line of `FILE`", Action: refuseEmpty(passphraseFlag)},
 			&cli.BoolFlag{Name: compactFlag, DisableDefaultText: true, Usage: "mark earlier revisions as compacted (requires --" + bumpFlag + ")"},
-			&cli.BoolFlag{Name: discardFlag, Aliases: []string{yesFlag}, DisableDefaultText: true, Usage: "move the old member's data to kept/ without asking"},
+			&cli.BoolFlag{Name: discardFlag, DisableDefaultText: true, Usage: "move the old member's data to kept/ without asking"},
+			&cli.BoolFlag{Name: yesFlag, DisableDefaultText: true, Usage: "the same as --" + discardFlag},
 			&cli.BoolFlag{Name: jsonFlag, DisableDefaultText: true, Usage: "print the result as JSON"},
 			&cli.IntFlag{Name: progressFlag, Hidden: true}, // for cleatctl, which shows the progress
 			&cli.BoolFlag{Name: skipHashFlag, DisableDefaultText: true, Usage: "accept a file without a checksum, such as a copy of member/snap/db of a stopped etcd"},
@@ -186,7 +187,7 @@ func readIdentity(c *cli.Context) ([]byte, error) {
 
 func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
 	path := c.String(outputFlag)
-	if o.BumpRevision > 0 || c.IsSet(clusterKeyFlag) || c.Bool(discardFlag) || path == "-" {
+	if o.BumpRevision > 0 || c.IsSet(clusterKeyFlag) || discards(c) || path == "-" {
 		return fmt.Errorf("%w: --%s needs the name of a file, and creates no member: use --%s, --%s and --%s when you restore that file",
 			daemon.ErrConfig, outputFlag, bumpFlag, clusterKeyFlag, discardFlag)
 	}

@@ -3,15 +3,23 @@
 package command
 
 import (
-	"slices"
+	"strings"
 	"testing"
+
+	"github.com/urfave/cli/v2"
 )
 
 func TestCommands_AcceptYesForDiscard(t *testing.T) {
-	for _, command := range (Build{}).App().Commands {
-		for _, flag := range command.Flags {
-			if flag.Names()[0] == discardFlag && !slices.Contains(flag.Names(), "yes") {
-				t.Errorf("%s has no --yes", command.Name)
+	for _, name := range []string{"join", "restore"} {
+		for line, want := range map[string]bool{"": false, "--yes": true, "--discard": true, "--discard --yes": true} {
+			app, got := (Build{}).App(), false
+			app.Before = nil
+			app.Command(name).Action = func(c *cli.Context) error {
+				got = discards(c)
+				return nil
+			}
+			if err := app.Run(strings.Fields("cleatd " + name + " " + line)); err != nil || got != want {
+				t.Errorf("%s %s: discards is %t, error %v", name, line, got, err)
 			}
 		}
 	}
