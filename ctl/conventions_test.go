@@ -98,6 +98,9 @@ func (c conventionCheck) consent() {
 		if consents && c.meaning("--yes") != c.meaning("--"+name) {
 			c.Errorf("--yes is not --%s", name)
 		}
+		if name == "discard" && !strings.Contains(f.(cli.DocGenerationFlag).GetUsage(), "--yes") {
+			c.Error("the help does not say that --yes discards")
+		}
 	}
 }
 
@@ -192,16 +195,21 @@ func TestPrefix_DoubtfulLineIsRefused(t *testing.T) {
 
 func TestSuggestions(t *testing.T) {
 	for line, want := range map[string]string{
-		"gte a --prefix":  "did you mean cleatctl get? ",
-		"statsu --help":   "did you mean cleatctl status? ",
-		"member rm a":     "did you mean cleatctl member remove? ",
-		"restore":         "did you mean cleatctl snapshot restore? ",
-		"ex":              "did you mean cleatctl export or cleatctl exec? ",
-		"frobnicate":      `"frobnicate": see cleatctl --help`,
-		"get a --endpont": "did you mean --endpoints? ",
-		"undo a --dry":    "did you mean --dry-run? ",
-		"get a --keys":    `has no flag --keys: did you mean --key or --keys-only? `,
-		"put a -4":        "unknown flag -4: see --help; put --",
+		"gte a --prefix":   "did you mean cleatctl get? ",
+		"statsu --help":    "did you mean cleatctl status? ",
+		"member rm a":      "did you mean cleatctl member remove? ",
+		"restore":          "did you mean cleatctl snapshot restore? ",
+		"ex":               "did you mean cleatctl export or cleatctl exec? ",
+		"revoke":           "did you mean cleatctl lease revoke",
+		"token rm a":       "did you mean cleatctl token revoke? ",
+		"ls --prefix":      "flag --prefix needs a value\n",
+		"undo a --at blah": "invalid --at",
+		"recover --yes":    "has no flag --yes",
+		"frobnicate":       `"frobnicate": see cleatctl --help`,
+		"get a --endpont":  "did you mean --endpoints? ",
+		"undo a --dry":     "did you mean --dry-run? ",
+		"get a --keys":     `has no flag --keys: did you mean --key or --keys-only? `,
+		"put a -4":         "unknown flag -4: see --help; put --",
 	} {
 		if code, _, stderr := ctltest.Run(t, strings.Fields(line)...); code != failure.ExitUsage || !strings.Contains(stderr, want) {
 			t.Errorf("%s: exit code %d, %q, want %q", line, code, stderr, want)

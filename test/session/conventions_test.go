@@ -8,7 +8,9 @@ import (
 	"bufio"
 	"context"
 	"io"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -116,6 +118,9 @@ func TestConventions_EmptyResultSaysWhy(t *testing.T) {
 			t.Errorf("%s for a script: %q", line, got)
 		}
 	}
+	if got := m.onTerminal(t, "get /etc/ --rev 4"); strings.Contains(got, "--prefix") {
+		t.Errorf("a hint at keys that were created later: %q", got)
+	}
 }
 
 func TestConventions_CommandThatWaitsSaysThatItHasNoKeys(t *testing.T) {
@@ -170,13 +175,32 @@ func TestConventions_DenialNamesTheCommandThatGrants(t *testing.T) {
 	if got := m.messages(t, "watch --prefix /w/ --user bob:pw"); !strings.Contains(got, `user bob may not read the prefix "/w/"`) {
 		t.Errorf("a watch: %q", got)
 	}
+	file := filepath.Join(t.TempDir(), "keys.json")
+	if err := os.WriteFile(file, []byte(`{"a": "1", "b": "2"}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, line := range []string{
+		"user add carol:pw", "role add r", "role grant-permission r read /n/ --prefix", "user grant-role carol r", "put /n/c 3",
+	} {
+		m.must(t, line)
+	}
+	for line, want := range map[string]string{
+		"elect /e me":                    `may not read or write the prefix "/e/";`,
+		"elect /e -l":                    `may not read the prefix "/e/";`,
+		"apply --prefix /n/ " + file:     `may not write the prefix "/n/";`,
+		"undo --prefix /n/ --to 1 --yes": `may not write the prefix "/n/";`,
+	} {
+		if got := m.messages(t, line+" --user carol:pw"); !strings.Contains(got, want) {
+			t.Errorf("%s: %q, want %q", line, got, want)
+		}
+	}
 	for _, line := range []string{"get --prefix /secret/", "del --prefix /secret/", "put k v", "lock l -- true", "history h", "ls /ls/", "user list"} {
 		denial := agent.messages(t, line)
 		_, commands, found := strings.Cut(denial, "grants it with: cleatctl ")
 		if !found || !strings.Contains(denial, "user alice ") {
 			t.Fatalf("%s: %q", line, denial)
 		}
-		for command := range strings.SplitSeq(commands, "; cleatctl ") {
+		for command := range strings.SplitSeq(commands, " && cleatctl ") {
 			m.must(t, command)
 		}
 		agent.must(t, line)

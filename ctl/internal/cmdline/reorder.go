@@ -257,6 +257,10 @@ func placeFlags(levels []level, flags []givenFlag) ([]string, error) {
 			}
 		}
 		if depth >= 0 && flag.withoutValue && takesValue(levels[depth].flags[flag.name]) {
+			followsCommand := flag.wordsBefore >= len(levels)-1
+			if followsCommand {
+				return nil, Errorf("flag %s needs a value", flag.typed)
+			}
 			return nil, Errorf("flag %[1]s needs a value: put it after %[2]s, or use %[1]s=VALUE", flag.typed, strings.TrimSpace(commandNames(levels)))
 		}
 		if depth < 0 {

@@ -25,7 +25,7 @@ const prefixName = "prefix"
 // The command never sees the flag.
 type prefixArgumentFlag struct{ cli.StringFlag }
 
-// AddSpellings lets a command accept --prefix, --at and --yes, if it has another way to say
+// AddSpellings lets a command accept --prefix and --yes, if it has another way to say
 // the same.
 func AddSpellings(command *cli.Command) {
 	declared := flagNames{}
@@ -34,11 +34,9 @@ func AddSpellings(command *cli.Command) {
 		flag := cli.StringFlag{Name: prefixName, Usage: "The same as the argument `PREFIX`"}
 		command.Flags = append(command.Flags, &prefixArgumentFlag{flag})
 	}
-	if to, ok := declared["to"].(*cli.StringFlag); ok && declared["at"] == nil {
-		to.Aliases = append(to.Aliases, "at")
-	}
 	if discard, ok := declared["discard"].(*cli.BoolFlag); ok && declared["yes"] == nil {
 		discard.Aliases = append(discard.Aliases, "yes")
+		discard.Usage += "; --yes does the same"
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 
 // synonyms are words that other tools use for the same command or flag.
 var synonyms = [][]string{
-	{"del", "delete", "remove", "rm", "revoke"},
+	{"del", "delete", "remove", "rm"},
 	{"ls", "list"},
 	{"add", "create", "new", "issue"},
 	{"get", "show", "cat", "describe"},
@@ -52,7 +52,7 @@ func suggestFlags(typed string, accepted flagNames) string {
 	return suggest("--", similarNames(strings.TrimLeft(typed, "-"), names))
 }
 
-// suggest returns the beginning of an advice that ends with where to look.
+// suggest returns the beginning of a hint that ends with where to look.
 func suggest(before string, names []string) string {
 	if len(names) == 0 {
 		return "see"
@@ -67,7 +67,8 @@ func similarNames(word string, names []string) []string {
 	var synonymous, closest, longer []string
 	allowed := min(2, len(word)/3) // edits; with more, short words resemble anything
 	for _, name := range names {
-		if areSynonyms(word, name) {
+		// Tokens and leases are deleted by revoking them, but nobody means to delete a key by "revoke".
+		if areSynonyms(word, name) || name == "revoke" && areSynonyms(word, "delete") {
 			synonymous = append(synonymous, name)
 		}
 		if len(word) > 1 && (strings.HasPrefix(name, word) || strings.HasSuffix(name, "-"+word)) {

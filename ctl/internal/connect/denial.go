@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/urfave/cli/v2"
+	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -91,7 +92,14 @@ func ExplainDenial(c *cli.Context, err error) error {
 	if !failure.IsDenied(err) && !user.Unknown {
 		return err // the request has named another user that does not exist
 	}
-	return failure.Denied{Err: err, Advice: grant.Advice(user, last.request)}
+	folder, _ := attemptOf(c).folder.Load().(string)
+	return failure.Denied{Err: err, Advice: grant.Advice(user, last.request, folder)}
+}
+
+// AdviseFolder makes [ExplainDenial] advise a permission for a whole folder, for a command whose
+// keys in it differ from run to run. The folder /app is /app/, and does not include /app-admin.
+func AdviseFolder(c *cli.Context, folder string) {
+	attemptOf(c).folder.Store(strings.TrimSuffix(folder, "/") + "/")
 }
 
 // lookUpUser opens another connection, and returns what it can find out about its user. With
@@ -129,8 +137,7 @@ func (d Dialer) lookUpUser(c *cli.Context, existenceOnly bool) grant.User {
 	case existenceOnly:
 		_, err = auth.UserList(ctx, new(pb.AuthUserListRequest))
 	default:
-		user.Roles, err = readRoles(ctx, auth, user.Name)
-		user.RolesKnown = err == nil
+		user.Permissions, err = readPermissions(ctx, auth, user.Name)
 	}
 	user.Unknown = errors.Is(failure.EtcdError(err), rpctypes.ErrUserNotFound)
 	return user
@@ -149,18 +156,18 @@ func (d Dialer) certificateUser() string {
 	return certificates[0].Subject.CommonName
 }
 
-func readRoles(ctx context.Context, auth pb.AuthClient, user string) ([]grant.Role, error) {
+func readPermissions(ctx context.Context, auth pb.AuthClient, user string) ([]*authpb.Permission, error) {
 	reply, err := auth.UserGet(ctx, &pb.AuthUserGetRequest{Name: user})
 	if err != nil {
 		return nil, err
 	}
-	var roles []grant.Role
+	var all []*authpb.Permission
 	for _, name := range reply.GetRoles() {
 		role, err := auth.RoleGet(ctx, &pb.AuthRoleGetRequest{Role: name})
 		if err != nil {
 			return nil, err
 		}
-		roles = append(roles, grant.Role{Name: name, Permissions: role.GetPerm()})
+		all = append(all, role.GetPerm()...)
 	}
-	return roles, nil
+	return all, nil
 }

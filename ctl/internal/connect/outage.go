@@ -49,8 +49,9 @@ type attempt struct {
 	dialer      atomic.Pointer[Dialer]
 	other       atomic.Pointer[otherCluster]
 	denied      atomic.Pointer[denial]
-	unconnected atomic.Bool // it could not connect, so it has sent nothing
-	read, wrote atomic.Bool // it has sent such a request; see observe
+	folder      atomic.Value // a string; see AdviseFolder
+	unconnected atomic.Bool  // it could not connect, so it has sent nothing
+	read, wrote atomic.Bool  // it has sent such a request; see observe
 }
 
 // otherCluster is the second cluster of a command that copies keys.

@@ -5,9 +5,14 @@
 //
 // It uses only the denied request and the user's own roles, which package connect collects, so
 // the advice reveals nothing about keys or other users.
+//
+// Administrators paste these commands, so they must grant nothing to another user and take
+// nothing away. An existing role may be shared, and a grant replaces its permission for the same
+// range. The commands therefore add a new role, and stop if its name is taken.
 package grant
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"slices"
 	"strconv"
@@ -15,6 +20,7 @@ import (
 	"unicode/utf8"
 
 	"go.etcd.io/etcd/api/v3/authpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/ctl/internal/output"
@@ -23,69 +29,78 @@ import (
 
 // User is what is known about the sender of a denied request.
 type User struct {
-	Name       string // empty if it could not be determined
-	Unknown    bool   // the cluster has no user of this name
-	Namespace  string // the prefix that an agent adds to the user's keys
-	Roles      []Role
-	RolesKnown bool // the tenants of an agent may not read their roles
+	Name        string               // empty if it could not be determined
+	Unknown     bool                 // the cluster has no user of this name
+	Namespace   string               // the prefix that an agent adds to the user's keys
+	Permissions []*authpb.Permission // of all its roles; the tenants of an agent may not read them
 }
 
-// Role is one of a user's roles.
-type Role struct {
-	Name        string
-	Permissions []*authpb.Permission
-}
-
-// Advice says why request was denied, and ends with the commands that permit it.
-func Advice(u User, request any) string {
-	who, name := "this user (at an agent, cleatctl agent list names it)", "USER"
-	if u.Name != "" {
-		who, name = "user "+output.QuoteField(u.Name), shellWord(u.Name)
-	}
-	var commands []string
-	if u.Unknown {
-		who += " does not exist, and so"
-		commands = append(commands, "user add "+name+" --no-password")
-	}
-	var problem string
-	needs, lease := needsOf(request)
-	lacking, found := u.firstLacking(needs)
+// Advice says why request was denied, and ends with the commands that permit it, if they are
+// known. Unless folder is empty, a permission for keys with that prefix is advised for all of them.
+func Advice(u User, request any, folder string) string {
+	who := "user " + output.QuoteField(u.Name)
 	switch {
-	case found:
-		problem = "may not " + lacking.String()
-		commands = append(commands, u.commandsFor(lacking, name)...)
-	case lease != 0:
-		return fmt.Sprintf("%s lacks a permission for a key of lease %016x; an administrator lists the keys with "+
-			"cleatctl lease timetolive %016[2]x --keys, and grants it with cleatctl role grant-permission", who, uint64(lease))
-	case len(needs) > 0:
-		return who + " lacked a permission that its roles have now: try again"
-	default:
-		problem = "lacks the role root, which this request needs"
-		commands = append(commands, "user grant-role "+name+" root")
+	case u.Name == "":
+		who = "this user (at an agent, cleatctl agent list names it)"
+	case u.Unknown:
+		who += " does not exist, and so"
 	}
-	return fmt.Sprintf("%s %s; an administrator grants it with: cleatctl %s", who, problem, strings.Join(commands, "; cleatctl "))
+	problem, commands := u.diagnose(request, folder)
+	if u.Name == "" || len(commands) == 0 {
+		return who + " " + problem
+	}
+	if u.Unknown {
+		commands = slices.Insert(commands, 0, command("user add --no-password", u.Name))
+	}
+	return fmt.Sprintf("%s %s; an administrator grants it with: %s", who, problem, strings.Join(commands, " && "))
 }
 
-// firstLacking returns the first need that the user's roles do not cover. It prefers a write,
-// which is the likelier to be missing if the roles are not known.
-func (u User) firstLacking(needs []need) (lacking need, found bool) {
-	var all []*authpb.Permission
-	for _, role := range u.Roles {
-		all = append(all, role.Permissions...)
+// diagnose returns what the user lacks, and the commands that grant it, if there are any.
+func (u User) diagnose(request any, folder string) (problem string, commands []string) {
+	needs, lease := needsOf(request)
+	lacking := u.lacking(needs, folder)
+	_, listsLeases := request.(*pb.LeaseLeasesRequest)
+	switch {
+	case len(lacking) > 0:
+		return "may not " + strings.Join(output.Map(lacking, need.String), ", or "), u.newRole(lacking)
+	case lease != 0:
+		return fmt.Sprintf("lacks a permission for a key of lease %016x; an administrator lists the keys with "+
+			"cleatctl lease timetolive %016[1]x --keys, and grants it with cleatctl role grant-permission", uint64(lease)), nil
+	case len(needs) > 0:
+		return "lacked a permission that its roles have now: try again", nil
+	case listsLeases:
+		return "may not read all keys that have a lease, which listing the leases needs", nil
+	case needsRoot(request):
+		return "lacks the role root, which this request needs", []string{command("user grant-role", u.Name, "root")}
 	}
-	readable, writable := keysOf(all, authpb.Permission_READ), keysOf(all, authpb.Permission_WRITE)
+	return "lacks a permission for this request; cleatctl user get NAME --detail shows what it has", nil
+}
+
+// lacking returns the needs that the user's permissions do not cover, one for each range.
+func (u User) lacking(needs []need, folder string) []need {
+	readable := keysOf(u.Permissions, authpb.Permission_READ)
+	writable := keysOf(u.Permissions, authpb.Permission_WRITE)
+	whole := need{key: folder, end: clientv3.GetPrefixRangeEnd(folder)}.below(u.Namespace)
+	var lacking []need
 	for _, n := range needs {
 		n = n.below(u.Namespace)
 		n.read = n.read && !readable.Covers(n.keys())
 		n.write = n.write && !writable.Covers(n.keys())
-		if n.write {
-			return n, true
+		if !n.read && !n.write {
+			continue
 		}
-		if n.read && !found {
-			lacking, found = n, true
+		if folder != "" && whole.contains(n) {
+			n.key, n.end = whole.key, whole.end
 		}
+		i := slices.IndexFunc(lacking, func(other need) bool { return other.key == n.key && other.end == n.end })
+		if i < 0 {
+			lacking = append(lacking, n)
+			continue
+		}
+		lacking[i].read = lacking[i].read || n.read
+		lacking[i].write = lacking[i].write || n.write
 	}
-	return lacking, found
+	return lacking
 }
 
 func keysOf(all []*authpb.Permission, kind authpb.Permission_Type) keyrange.Set {
@@ -98,49 +113,47 @@ func keysOf(all []*authpb.Permission, kind authpb.Permission_Type) keyrange.Set 
 	return keyrange.Merge(keys)
 }
 
-// commandsFor returns the commands that meet a need. name is the user as a word of the shell.
-func (u User) commandsFor(n need, name string) []string {
-	switch {
-	case len(u.Roles) > 0:
-		role := u.Roles[0]
-		// A grant replaces the role's permission for the same range, which must not be lost.
-		replaces := slices.ContainsFunc(role.Permissions, func(p *authpb.Permission) bool {
-			return string(p.GetKey()) == n.key && string(p.GetRangeEnd()) == n.end
-		})
-		if replaces {
-			n.read, n.write = true, true
-		}
-		return []string{n.command(shellWord(role.Name))}
-	case u.RolesKnown || u.Unknown:
-		return []string{"role add " + name, n.command(name), "user grant-role " + name + " " + name}
+// newRole returns the commands that give the user a role with just these permissions. Its name
+// depends on them, so that the next advice names another role.
+func (u User) newRole(needs []need) []string {
+	if slices.ContainsFunc(needs, need.hasNUL) {
+		return nil // a shell would cut the key short, and so name other keys
 	}
-	n.read = true // a write alone could replace a permission to read
-	return []string{n.command("ROLE")}
+	digest := sha256.Sum256([]byte(strings.Join(output.Map(needs, need.String), "\n")))
+	role := fmt.Sprintf("%s-%x", u.Name, digest[:3])
+	commands := []string{command("role add", role)}
+	for _, n := range needs {
+		commands = append(commands, n.grantTo(role))
+	}
+	return append(commands, command("user grant-role", u.Name, role))
 }
 
-func (n need) command(role string) string {
+func (n need) grantTo(role string) string {
 	kind := "readwrite"
 	if !n.write {
 		kind = "read"
 	} else if !n.read {
 		kind = "write"
 	}
-	arguments, flag := []string{role, kind, shellWord(n.key)}, ""
 	switch {
 	case n.end == "":
+		return command("role grant-permission", role, kind, n.key)
 	case n.isAll():
-		arguments[2], flag = "''", " --prefix"
+		return command("role grant-permission --prefix", role, kind, "")
 	case n.isPrefix():
-		flag = " --prefix"
+		return command("role grant-permission --prefix", role, kind, n.key)
 	case n.end == noEnd:
-		flag = " --from-key"
-	default:
-		arguments = append(arguments, shellWord(n.end))
+		return command("role grant-permission --from-key", role, kind, n.key)
 	}
-	if strings.HasPrefix(n.key, "-") || !n.isPrefix() && strings.HasPrefix(n.end, "-") {
-		return "role grant-permission" + flag + " -- " + strings.Join(arguments, " ")
+	return command("role grant-permission", role, kind, n.key, n.end)
+}
+
+// command returns a command line for the shell. words are the command's name and flags.
+func command(words string, arguments ...string) string {
+	if slices.ContainsFunc(arguments, func(a string) bool { return strings.HasPrefix(a, "-") }) {
+		words += " --"
 	}
-	return "role grant-permission " + strings.Join(arguments, " ") + flag
+	return "cleatctl " + words + " " + strings.Join(output.Map(arguments, shellWord), " ")
 }
 
 func (n need) String() string {
@@ -167,8 +180,17 @@ func (n need) isAll() bool { return n.end == noEnd && (n.key == "" || n.key == n
 
 func (n need) isPrefix() bool { return n.end == clientv3.GetPrefixRangeEnd(n.key) }
 
+// hasNUL reports whether the arguments that name the keys would contain a zero byte.
+func (n need) hasNUL() bool {
+	inEnd := n.end != noEnd && strings.Contains(n.end, "\x00")
+	return !n.isAll() && (strings.Contains(n.key, "\x00") || inEnd)
+}
+
 // shellWord quotes text for the shell, with escapes for what a terminal would not show.
 func shellWord(text string) string {
+	if text == "" {
+		return "''"
+	}
 	printable := utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !strconv.IsPrint(r) })
 	if printable {
 		return output.ShellWord(text)

@@ -3,6 +3,7 @@
 package grant
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 
@@ -12,44 +13,81 @@ import (
 	"github.com/cleatd/cleat/admin"
 )
 
-func TestAdvice_NamesWhatIsLacking(t *testing.T) {
-	alice := User{Name: "alice", RolesKnown: true, Roles: []Role{{"app", []*authpb.Permission{
-		{PermType: authpb.Permission_READ, Key: []byte("/app/"), RangeEnd: []byte("/app0")},
-		{PermType: authpb.Permission_READWRITE, Key: []byte("/own")},
-	}}}}
+var alice = User{Name: "alice", Permissions: []*authpb.Permission{
+	{PermType: authpb.Permission_READ, Key: []byte("/app/"), RangeEnd: []byte("/app0")},
+	{PermType: authpb.Permission_READWRITE, Key: []byte("/own")},
+}}
+
+func get(key, end string) *pb.RangeRequest {
+	return &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte(end)}
+}
+
+func put(key string) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key)}}}
+}
+
+func read(key, end string) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: get(key, end)}}
+}
+
+func txn(ops ...*pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Success: ops} }
+
+var roleName = regexp.MustCompile(`\w+-[0-9a-f]{6}`)
+
+func TestAdvice_GrantsOnlyWhatIsLacking(t *testing.T) {
 	tenant := User{Name: "web", Namespace: "t/"}
-	get := func(key, end string) *pb.RangeRequest {
-		return &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte(end)}
-	}
-	put := func(key string) *pb.RequestOp {
-		return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key)}}}
-	}
-	readFolder := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: get("/app/", "/app0")}}
 	for _, c := range []struct {
 		user    User
 		request any
-		want    string
+		folder  string
+		want    []string
 	}{
-		{alice, get("a b", ""), `user alice may not read the key "a b"; an administrator grants it with: cleatctl role grant-permission app read 'a b'`},
-		{alice, get("a", "c"), "app read a c"},
-		{alice, get("a", "\x00"), "app read a --from-key"},
-		{alice, get("\x00", "\x00"), "app read '' --prefix"},
-		{alice, get("-a", "-b"), "grant-permission --prefix -- app read -a"},
-		{alice, get("\x1b'", ""), `app read $'\x1b\x27'`},
-		{alice, get("/app/a", ""), "try again"},
-		{alice, &admin.ListRequest{Prefix: []byte("app/")}, "app read app/ --prefix"},
-		{alice, &pb.DeleteRangeRequest{Key: []byte("/app/"), RangeEnd: []byte("/app0")}, "app readwrite /app/ --prefix"},
-		{alice, &pb.TxnRequest{Success: []*pb.RequestOp{put("/own"), put("/z")}}, "app write /z"},
-		{alice, &pb.TxnRequest{Success: []*pb.RequestOp{put("/app/1f"), readFolder}}, "app readwrite /app/ --prefix"},
-		{alice, &pb.PutRequest{Key: []byte("/own"), Lease: 0x1f}, "lease timetolive 000000000000001f --keys, and grants it with cleatctl role grant-permission"},
-		{alice, &pb.CompactionRequest{}, "cleatctl user grant-role alice root"},
-		{tenant, get("\x00", "\x00"), "ROLE read t/ --prefix"},
-		{tenant, &pb.PutRequest{Key: []byte("k")}, "ROLE readwrite t/k"},
-		{User{Name: "bob", Unknown: true}, get("k", ""),
-			"user add bob --no-password; cleatctl role add bob; cleatctl role grant-permission bob read k; cleatctl user grant-role bob bob"},
+		{alice, get("a b", ""), "", []string{"R read 'a b'"}},
+		{alice, get("a", "c"), "", []string{"R read a c"}},
+		{alice, get("a", "\x00"), "", []string{"--from-key R read a"}},
+		{alice, get("\x00", "\x00"), "", []string{"--prefix R read ''"}},
+		{alice, get("-a", "-b"), "", []string{"--prefix -- R read -a"}},
+		{alice, get("\x1b'", ""), "", []string{`R read $'\x1b\x27'`}},
+		{alice, &admin.ListRequest{Prefix: []byte("app/")}, "", []string{"--prefix R read app/"}},
+		{alice, &pb.DeleteRangeRequest{Key: []byte("/app/"), RangeEnd: []byte("/app0")}, "", []string{"--prefix R write /app/"}},
+		{alice, txn(put("/own"), put("/z"), read("/z", "")), "", []string{"R readwrite /z"}},
+		{alice, txn(put("/app/x"), read("/app/", "/app0")), "", []string{"R write /app/x"}},
+		{alice, txn(put("/own"), read("/", "0")), "", []string{"--prefix R read /"}},
+		{alice, txn(put("/app/1"), put("/app/2"), put("/z")), "/app/", []string{"--prefix R write /app/", "R write /z"}},
+		{alice, txn(put("/own"), read("/z", "")), "/", []string{"--prefix R read /"}},
+		{tenant, get("\x00", "\x00"), "", []string{"--prefix R read t/"}},
+		{tenant, txn(put("k")), "", []string{"R write t/k"}},
+		{tenant, txn(read("e/1f", ""), put("e/1f")), "e/", []string{"--prefix R readwrite t/e/"}},
 	} {
-		if got := Advice(c.user, c.request); !strings.HasSuffix(got, c.want) {
-			t.Errorf("%v:\n got %s\nwant %s", c.request, got, c.want)
+		want := "cleatctl role add R && "
+		for _, grant := range c.want {
+			want += "cleatctl role grant-permission " + grant + " && "
+		}
+		want += "cleatctl user grant-role " + c.user.Name + " R"
+		_, got, _ := strings.Cut(Advice(c.user, c.request, c.folder), "grants it with: ")
+		if got = roleName.ReplaceAllString(got, "R"); got != want {
+			t.Errorf("%v:\n got %s\nwant %s", c.request, got, want)
+		}
+	}
+}
+
+func TestAdvice_NamesTheCause(t *testing.T) {
+	for _, c := range []struct {
+		user    User
+		request any
+		suffix  string
+	}{
+		{alice, get("/app/a", ""), "try again"},
+		{alice, get("a\x00b", ""), `user alice may not read the key "a\x00b"`},
+		{alice, &pb.PutRequest{Key: []byte("/own"), Lease: 0x1f}, "000000000000001f --keys, and grants it with cleatctl role grant-permission"},
+		{alice, &pb.LeaseLeasesRequest{}, "which listing the leases needs"},
+		{alice, &pb.StatusRequest{}, "shows what it has"},
+		{alice, &pb.CompactionRequest{}, "with: cleatctl user grant-role alice root"},
+		{User{}, txn(read("a", ""), put("b")), `may not read the key "a", or write the key "b"`},
+		{User{Name: "-b", Unknown: true}, &pb.CompactionRequest{}, "user add --no-password -- -b && cleatctl user grant-role -- -b root"},
+	} {
+		if got := Advice(c.user, c.request, ""); !strings.HasSuffix(got, c.suffix) {
+			t.Errorf("%v:\n got %s\nwant %s", c.request, got, c.suffix)
 		}
 	}
 }

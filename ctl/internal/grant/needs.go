@@ -24,6 +24,8 @@ type need struct {
 
 func (n need) keys() keyrange.Interval { return keyrange.Of([]byte(n.key), []byte(n.end)) }
 
+func (n need) contains(inner need) bool { return keyrange.Set{n.keys()}.Covers(inner.keys()) }
+
 // below returns the need as the member sees it behind an agent's namespace.
 func (n need) below(namespace string) need {
 	if namespace == "" {
@@ -42,7 +44,7 @@ func (n need) below(namespace string) need {
 }
 
 // needsOf returns the permissions that a request needs, and the lease for whose keys it needs
-// them too. A request with neither is for administrators.
+// them too.
 func needsOf(request any) (needs []need, lease int64) {
 	switch r := request.(type) {
 	case *pb.RangeRequest:
@@ -98,31 +100,24 @@ func needsOfTxn(r *pb.TxnRequest) (needs []need, lease int64) {
 		more, its := needsOf(request)
 		needs, lease = append(needs, more...), cmp.Or(lease, its)
 	}
-	return merge(needs), lease
+	return needs, lease
 }
 
-// merge joins each need with one whose range contains it. A lock, for one, writes another key
-// below its name each time, so a permission for that key would not help.
-func merge(needs []need) []need {
-	slices.SortStableFunc(needs, func(a, b need) int { return cmp.Compare(a.key, b.key) })
-	var merged []need
-	for _, n := range needs {
-		if len(merged) == 0 {
-			merged = append(merged, n)
-			continue
-		}
-		last := &merged[len(merged)-1]
-		switch {
-		case contains(*last, n):
-		case contains(n, *last):
-			last.end = n.end
-		default:
-			merged = append(merged, n)
-			continue
-		}
-		last.read, last.write = last.read || n.read, last.write || n.write
+// needsRoot reports whether a request is known to be for administrators only.
+func needsRoot(request any) bool {
+	switch r := request.(type) {
+	case *pb.AlarmRequest:
+		return r.GetAction() != pb.AlarmRequest_GET
+	case *pb.CompactionRequest, *pb.DefragmentRequest, *pb.HashRequest, *pb.HashKVRequest, *pb.SnapshotRequest,
+		*pb.MoveLeaderRequest, *pb.DowngradeRequest,
+		*pb.MemberAddRequest, *pb.MemberRemoveRequest, *pb.MemberUpdateRequest, *pb.MemberPromoteRequest,
+		*pb.AuthEnableRequest, *pb.AuthDisableRequest,
+		*pb.AuthUserAddRequest, *pb.AuthUserGetRequest, *pb.AuthUserListRequest, *pb.AuthUserDeleteRequest,
+		*pb.AuthUserChangePasswordRequest, *pb.AuthUserGrantRoleRequest, *pb.AuthUserRevokeRoleRequest,
+		*pb.AuthRoleAddRequest, *pb.AuthRoleGetRequest, *pb.AuthRoleListRequest, *pb.AuthRoleDeleteRequest,
+		*pb.AuthRoleGrantPermissionRequest, *pb.AuthRoleRevokePermissionRequest,
+		*admin.ReportRequest, *admin.LeasesRequest, *admin.LocksRequest:
+		return true
 	}
-	return merged
+	return false
 }
-
-func contains(outer, inner need) bool { return keyrange.Set{outer.keys()}.Covers(inner.keys()) }

@@ -31,9 +31,9 @@ func Note(c *cli.Context, format string, args ...any) {
 	fmt.Fprintf(c.App.ErrWriter, "cleatctl: %s\n", usertext.Line(fmt.Sprintf(format, args...)))
 }
 
-// PersonListens reports whether standard error is a terminal. Only then may a command of
+// StderrIsTerminal reports whether standard error is a terminal. Only then may a command of
 // etcdctl explain an empty result: scripts can take any message for a failure.
-func PersonListens(c *cli.Context) bool { return IsTerminal(c.App.ErrWriter) }
+func StderrIsTerminal(c *cli.Context) bool { return IsTerminal(c.App.ErrWriter) }
 
 // TextInput reads text as editors and shells save it: it removes a byte order
 // mark, and decodes UTF-16 that begins with one, as PowerShell writes it.

@@ -154,7 +154,7 @@ func roleList(ctx context.Context, s *connect.Session) error {
 		return err
 	}
 	r := (*pb.AuthRoleListResponse)(reply)
-	if len(r.GetRoles()) == 0 && terminal.PersonListens(s.CLI) {
+	if len(r.GetRoles()) == 0 && terminal.StderrIsTerminal(s.CLI) {
 		terminal.Note(s.CLI, "no roles: cleatctl role add creates one")
 	}
 	return s.Out.Print(output.Result{

@@ -202,7 +202,7 @@ func userList(ctx context.Context, s *connect.Session) error {
 		return err
 	}
 	r := (*pb.AuthUserListResponse)(reply)
-	if len(r.GetUsers()) == 0 && terminal.PersonListens(s.CLI) {
+	if len(r.GetUsers()) == 0 && terminal.StderrIsTerminal(s.CLI) {
 		terminal.Note(s.CLI, "no users: cleatctl user add creates one")
 	}
 	return s.Out.Print(output.Result{Message: r, Simple: func(p *output.Printer) {

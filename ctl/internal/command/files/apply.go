@@ -152,6 +152,7 @@ func applyFile(s *connect.Session, f *keyfile.File, since int64) error {
 	if err != nil {
 		return err
 	}
+	connect.AdviseFolder(s.CLI, now.Prefix)
 	record := openRecord(s.CLI, now, exported)
 	refusal := merge(s, f, since, now, p, &record.Applied)
 	if err := showPlan(s, p); err != nil {

@@ -127,7 +127,7 @@ func listChildren(s *connect.Session, prefix []byte) error {
 // noteNoReadableKeys explains an empty scan, which skips the keys that the user may not read.
 func noteNoReadableKeys(s *connect.Session, prefix []byte) {
 	keys := prefixSelection(string(prefix))
-	if _, err := firstKey(s, keys); failure.IsDenied(err) {
+	if _, err := firstKey(s, keys, 0); failure.IsDenied(err) {
 		terminal.Note(s.CLI, "%s, as far as this user may read", keys.absence())
 		return
 	}

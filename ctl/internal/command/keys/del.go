@@ -83,7 +83,7 @@ func del(c *cli.Context) error {
 }
 
 func printDeleted(s *connect.Session, op clientv3.Op, reply *pb.DeleteRangeResponse) error {
-	if reply.GetDeleted() == 0 && terminal.PersonListens(s.CLI) {
+	if reply.GetDeleted() == 0 && terminal.StderrIsTerminal(s.CLI) {
 		selectionOf(op).noteAbsence(s, hasKeys)
 	}
 	return s.Out.Print(delResult(reply))

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
 )
 
 func electCommand() *cli.Command {
@@ -48,16 +49,17 @@ func elect(c *cli.Context) error {
 	case c.NArg() == 2 && listen:
 		return cmdline.Errorf("elect -l takes no PROPOSAL")
 	}
+	connect.AdviseFolder(c, name+"/")
 	return withLease(c, func(ctx context.Context, h *heldLease) error {
 		election := concurrency.NewElection(h.lease, name)
 		if listen {
-			return errors.Join(h.observe(ctx, election), h.release("the lease"))
+			return errors.Join(h.observe(ctx, election, name), h.release("the lease"))
 		}
 		return errors.Join(h.campaign(ctx, election, c.Args().Get(1)), h.release("election "+name))
 	})
 }
 
-func (h *heldLease) observe(ctx context.Context, election *concurrency.Election) error {
+func (h *heldLease) observe(ctx context.Context, election *concurrency.Election, name string) error {
 	watching, stop := context.WithCancel(ctx)
 	defer stop()
 	for leader := range election.Observe(watching) {
@@ -67,6 +69,11 @@ func (h *heldLease) observe(ctx context.Context, election *concurrency.Election)
 	}
 	if ctx.Err() != nil {
 		return nil
+	}
+	// Observe drops its error, so another read must find the cause.
+	_, err := firstKey(h.Session, prefixSelection(name+"/"), 0)
+	if err != nil {
+		return fmt.Errorf("observe election %s: %w", name, err)
 	}
 	return errors.New("the connection was lost: run the command again")
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 )
 
-// A result is mostly empty because the user has left out --prefix, or a slash. The functions
+// A result is usually empty because the user has left out --prefix, or a slash. The functions
 // here look for the keys that were meant. They send the user's own requests, so they find
 // nothing that the user may not read.
 
@@ -54,15 +54,20 @@ func (k selection) absence() string {
 // finder reports whether a selection has keys. A failure counts as none.
 type finder func(*connect.Session, selection) bool
 
-func hasKeys(s *connect.Session, k selection) bool {
-	reply, err := firstKey(s, k)
-	return err == nil && len(reply.Kvs) > 0
+func hasKeys(s *connect.Session, k selection) bool { return hadKeysAt(0)(s, k) }
+
+// hadKeysAt finds the keys of a revision. Zero is the current one.
+func hadKeysAt(revision int64) finder {
+	return func(s *connect.Session, k selection) bool {
+		reply, err := firstKey(s, k, revision)
+		return err == nil && len(reply.Kvs) > 0
+	}
 }
 
-func firstKey(s *connect.Session, k selection) (*clientv3.GetResponse, error) {
+func firstKey(s *connect.Session, k selection, revision int64) (*clientv3.GetResponse, error) {
 	ctx, cancel := connect.WithTimeout(s.CLI.Context, s.CLI)
 	defer cancel()
-	return s.Get(ctx, k.key, clientv3.WithRange(k.end),
+	return s.Get(ctx, k.key, clientv3.WithRange(k.end), clientv3.WithRev(revision),
 		clientv3.WithKeysOnly(), clientv3.WithLimit(1), clientv3.WithSerializable())
 }
 

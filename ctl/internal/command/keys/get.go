@@ -112,7 +112,7 @@ func getAt(ctx context.Context, s *connect.Session, op clientv3.Op, point *timel
 	if point != nil && s.Out.Format != output.JSONFormat {
 		terminal.Note(s.CLI, "at %v", at)
 	}
-	if len(reply.GetKvs()) == 0 && !s.CLI.Bool("count-only") && terminal.PersonListens(s.CLI) {
+	if len(reply.GetKvs()) == 0 && !s.CLI.Bool("count-only") && terminal.StderrIsTerminal(s.CLI) {
 		noteEmptyRange(s, op, reply)
 	}
 	s.Out.ValueOnly = s.CLI.Bool("print-value-only")
@@ -124,7 +124,7 @@ func noteEmptyRange(s *connect.Session, op clientv3.Op, reply *pb.RangeResponse)
 	case reply.GetCount() > 0:
 		terminal.Note(s.CLI, "the limits on revisions exclude %s", terminal.FormatKeys(reply.GetCount()))
 	case op.Rev() > 0:
-		terminal.Note(s.CLI, "at revision %d, %s%s", op.Rev(), keys.absence(), keys.alternative(s, hasKeysOrHistory))
+		terminal.Note(s.CLI, "at revision %d, %s%s", op.Rev(), keys.absence(), keys.alternative(s, hadKeysAt(op.Rev())))
 	default:
 		keys.noteAbsence(s, hasKeys)
 	}

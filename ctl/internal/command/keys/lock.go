@@ -58,6 +58,7 @@ func lock(c *cli.Context) error {
 	if c.Duration("timeout") < 0 {
 		return cmdline.Errorf("--timeout is 0 or more, not %s", c.Duration("timeout"))
 	}
+	connect.AdviseFolder(c, name+"/")
 	return withLease(c, func(ctx context.Context, h *heldLease) error {
 		mutex := concurrency.NewMutex(h.lease, name)
 		if err := h.acquire(ctx, mutex, name); err != nil {

@@ -61,6 +61,7 @@ Examples:
 			&cli.BoolFlag{Name: "prefix", Usage: "Put back all keys that begin with KEY"},
 			cmdline.RawPrefixFlag(),
 			&cli.StringFlag{Name: "to", Usage: "Go back to `TIME` or a revision, such as '10 minutes ago', 14:00 or 245"},
+			&cli.StringFlag{Name: "at", Usage: "The same as --to `TIME`"},
 			&cli.StringFlag{Name: "from", Usage: "Take the keys from `BACKUP`: a file, a directory or s3://BUCKET/PREFIX"},
 			&cli.StringFlag{Name: "identity", Usage: "Decrypt the backup with the age identity in `FILE`"},
 			&cli.StringFlag{Name: "match", Usage: "Put back only the keys that match `REGEXP`"},
@@ -83,7 +84,10 @@ func runUndo(c *cli.Context) error {
 			return cmdline.EmptyFlagError(name)
 		}
 	}
-	if !c.IsSet("to") && !c.IsSet("from") {
+	if c.IsSet("to") && c.IsSet("at") {
+		return cmdline.Errorf("--at is the same as --to: use only one of them")
+	}
+	if !c.IsSet(momentFlag(c)) && !c.IsSet("from") {
 		return cmdline.Errorf("undo needs --to TIME or --to REVISION, which cleatctl history shows, or --from BACKUP")
 	}
 	if c.IsSet("identity") && !c.IsSet("from") {
@@ -98,11 +102,14 @@ func runUndo(c *cli.Context) error {
 			return cmdline.Errorf("invalid --match: %v", err)
 		}
 	}
+	if c.Bool("prefix") && u.Match == nil {
+		connect.AdviseFolder(c, c.Args().First())
+	}
 	connect.LiftRequestLimit(c)
 	if c.IsSet("from") {
 		return undoFromBackup(c, u)
 	}
-	err = timeline.WithMoment(c, "to", func(s *connect.Session, at timeline.Moment) error {
+	err = timeline.WithMoment(c, momentFlag(c), func(s *connect.Session, at timeline.Moment) error {
 		u.Client, u.To = s.Client, at.Revision
 		noteDelete(s.CLI, u.To, countDeleted(c.Context, s, u))
 		return confirmAndUndo(c.Context, s, u, undoTarget{To: at})
@@ -111,6 +118,14 @@ func runUndo(c *cli.Context) error {
 		return failure.Explained(fmt.Errorf("%w: add --from BACKUP to take the keys from a backup", err))
 	}
 	return err
+}
+
+// momentFlag returns the name under which the user has given --to, so that messages repeat it.
+func momentFlag(c *cli.Context) string {
+	if c.IsSet("at") {
+		return "at"
+	}
+	return "to"
 }
 
 // noteDelete helps a user who has copied the revision or time of a delete from the history: at
@@ -181,8 +196,9 @@ func confirmAndUndo(ctx context.Context, s *connect.Session, u *undo.Undo, to un
 		return err
 	}
 	done, err := applyUndo(ctx, s, u, difference)
-	if err != nil && len(done.Revisions) > 0 {
-		return fmt.Errorf("%w; %d of %d keys are back: run the command with --to %d%s to go on", err, done.Keys, len(difference.Changes), u.To, to.ifBackup(" and the same --from"))
+	if err != nil && done.Keys+done.Unknown > 0 {
+		return fmt.Errorf("%w; %s: run the command with --to %d%s to go on",
+			err, describeUndone(done, len(difference.Changes)), u.To, to.ifBackup(" and the same --from"))
 	}
 	if err != nil {
 		return err
@@ -190,6 +206,14 @@ func confirmAndUndo(ctx context.Context, s *connect.Session, u *undo.Undo, to un
 	report = newUndoReport(to, difference)
 	report.Revisions = done.Revisions
 	return s.Out.Print(output.Result{JSON: report, Simple: func(p *output.Printer) { report.printDone(p, done) }})
+}
+
+func describeUndone(done undo.Result, keys int) string {
+	text := fmt.Sprintf("%d of %d keys are back", done.Keys, keys)
+	if done.Unknown > 0 {
+		text += fmt.Sprintf(", and %d more may or may not be", done.Unknown)
+	}
+	return text
 }
 
 // noteNothingToUndo says if the user may have selected other keys than those that have changed.

@@ -73,7 +73,7 @@ func readLineage(ctx context.Context, s *connect.Session, cluster uint64) lineag
 }
 
 func undoFromBackup(c *cli.Context, u *undo.Undo) error {
-	point, err := timeline.PointFromFlag(c, "to")
+	point, err := timeline.PointFromFlag(c, momentFlag(c))
 	if err != nil {
 		return err
 	}

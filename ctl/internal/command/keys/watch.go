@@ -68,7 +68,7 @@ func watch(c *cli.Context) error {
 		return err
 	}
 	return connect.WithConnection(c, output.KeyFormats, connect.Choose, func(_ context.Context, s *connect.Session) error {
-		if terminal.PersonListens(s.CLI) {
+		if terminal.StderrIsTerminal(s.CLI) {
 			// The search must not delay the watch, which would miss changes.
 			keys := selectionOf(clientv3.OpGet(w.key, w.options...))
 			var searching sync.WaitGroup
@@ -85,7 +85,7 @@ func watch(c *cli.Context) error {
 // noteUnlikelyWatch warns of a watch that would stay silent, if its keys do not exist but similar
 // ones do.
 func noteUnlikelyWatch(s *connect.Session, keys selection) {
-	reply, err := firstKey(s, keys)
+	reply, err := firstKey(s, keys, 0)
 	if err != nil || len(reply.Kvs) > 0 {
 		return
 	}

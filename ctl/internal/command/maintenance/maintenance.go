@@ -118,7 +118,7 @@ func alarmList(ctx context.Context, s *connect.Session) error {
 	if err != nil {
 		return fmt.Errorf("list the alarms: %w", err)
 	}
-	if len(reply.Alarms) == 0 && terminal.PersonListens(s.CLI) {
+	if len(reply.Alarms) == 0 && terminal.StderrIsTerminal(s.CLI) {
 		terminal.Note(s.CLI, "no alarms")
 	}
 	return s.Out.Print(alarmResult((*pb.AlarmResponse)(reply)))
@@ -129,7 +129,7 @@ func alarmDisarm(ctx context.Context, s *connect.Session) error {
 	if err != nil {
 		return fmt.Errorf("disarm the alarms: %w", err)
 	}
-	if len(reply.Alarms) == 0 && terminal.PersonListens(s.CLI) {
+	if len(reply.Alarms) == 0 && terminal.StderrIsTerminal(s.CLI) {
 		terminal.Note(s.CLI, "no alarm was disarmed")
 	}
 	return s.Out.Print(alarmResult((*pb.AlarmResponse)(reply)))

@@ -210,9 +210,11 @@ func snapshotRestoreCommand() *cli.Command {
 one member. Snapshots of etcd and continuous backups can be restored, too.
 
 Stop cleatd.service and its socket units first; without --discard, the data directory
-must be empty. The command does not switch users: run it as cleatd's user, who must be
-able to read the files. It reads cleatd's settings only if CLEATD_CONFIG names their file.
-On a machine with the package, "sudo cleatd restore" needs neither.
+must be empty. --yes is the same as --discard: it replaces the member that is there.
+
+The command does not switch users: run it as cleatd's user, who must be able to read the
+files. It reads cleatd's settings only if CLEATD_CONFIG names their file. On a machine
+with the package, "sudo cleatd restore" needs neither.
 
 To keep the cluster's CA, give the file that "cleatctl ca key export" wrote as
 --cluster-key.

@@ -43,7 +43,7 @@ Examples:
 			&cli.BoolFlag{Name: "learner", Usage: "Let the machine join as a learner, which never votes"},
 			&cli.DurationFlag{Name: "ttl", Value: time.Hour, Usage: "Let the token expire after `DURATION`, such as 10m"},
 			&cli.IntFlag{Name: "uses", Value: 1, Usage: "Let `N` machines join with the token"},
-			&cli.StringFlag{Name: "member", Usage: "Let the machine join as the member `ID` that \"member add\" reserved"},
+			&cli.StringFlag{Name: "member", Usage: "Let the machine join as the member `ID` that \"member add\" printed; it has no name until it joins"},
 		},
 		Action: connect.ActionWith(output.AdminFormats, connect.ChooseSocket, inviteRequest, invite),
 	}

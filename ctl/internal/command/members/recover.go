@@ -43,7 +43,7 @@ does not run, use "cleatd recover" instead.
 Example:
   cleatctl recover --force-new-cluster`,
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "force-new-cluster", Usage: "Confirm that writes which this member has not received are lost"},
+			&cli.BoolFlag{Name: "force-new-cluster", Usage: "Start the new cluster, and lose the writes that this member has not received; --yes cannot replace it"},
 		},
 		Action: recoverMember,
 	}
