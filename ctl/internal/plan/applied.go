@@ -78,8 +78,11 @@ func (a *Applied) Finish(writes []guarded.Write, done guarded.Result) {
 func (a *Applied) Covers(c Change, after int64) bool {
 	v := a.written[c.Key]
 	untouched := c.Seen <= v.revision && v.hash == hashOf(c.Key, c.Old, c.Kind != Added)
-	return v.revision > after && untouched
+	return a.wrote(c.Key, after) && untouched
 }
+
+// wrote reports whether an apply has written a key after a revision.
+func (a *Applied) wrote(key string, after int64) bool { return a.written[key].revision > after }
 
 // Empty reports whether the record has no keys.
 func (a *Applied) Empty() bool { return len(a.written)+len(a.pending) == 0 }
