@@ -230,7 +230,7 @@ func TestLock_GivesUpWhenItIsCutOff(t *testing.T) {
 	waiter.Signal(t, syscall.SIGTERM)
 	w.awaitFile(t, ".signals")
 	w.letExit(t)
-	if code := holder.Wait(); code != 1 || !strings.Contains(holder.stderr.String(), "confirmed no renewal") {
+	if code := holder.Wait(); code != 1 || !strings.Contains(holder.stderr.String(), "not confirmed a renewal") {
 		t.Errorf("the holder: exit code %d, stderr %s", code, holder.stderr)
 	}
 	if code := waiter.Wait(); code != 1 {

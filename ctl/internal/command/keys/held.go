@@ -22,18 +22,14 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 )
 
-var (
-	errWaitedTooLong = errors.New("--timeout has passed")
-	errUnconfirmed   = errors.New("the cluster has confirmed no renewal")
-)
+var errWaitedTooLong = errors.New("--timeout has passed")
 
 // heldLease is a lease that is kept alive while lock or elect runs.
 type heldLease struct {
 	*connect.Session
 	lease    *concurrency.Session
-	ttl      time.Duration // as it was granted
-	deadline time.Time     // for the acquisition; zero: none
-	renewed  time.Time     // when the last confirmed renewal was sent
+	renewer  *renewer
+	deadline time.Time // for the acquisition; zero: none
 }
 
 // withLease grants a lease of --ttl and keeps it alive while act runs. A signal cancels
@@ -58,11 +54,14 @@ func withLease(c *cli.Context, act func(context.Context, *heldLease) error) erro
 		if err != nil {
 			return fmt.Errorf("grant a lease: %w", connect.Interrupted(ctx, err))
 		}
-		h.ttl = time.Duration(granted.TTL) * time.Second
 		h.lease, err = concurrency.NewSession(s.Client, concurrency.WithTTL(ttl), concurrency.WithLease(granted.ID))
 		if err != nil {
 			return fmt.Errorf("keep lease %016x alive: %w", uint64(granted.ID), err)
 		}
+		h.lease.Orphan() // the renewer replaces its keep-alive
+		h.renewer = newRenewer(s.Client, granted)
+		stopRenewing := connect.InBackground(c.Context, h.renewer.run)
+		defer stopRenewing()
 		return act(ctx, h)
 	})
 }
@@ -118,22 +117,11 @@ func (h *heldLease) queue(ctx context.Context, take func(context.Context) error)
 
 // confirm renews the lease before its key is relied on.
 func (h *heldLease) confirm(ctx context.Context) error {
-	err := h.renew(ctx, time.Now().Add(h.ttl))
+	err := h.renewer.renew(ctx)
 	if err != nil {
 		err = fmt.Errorf("renew the lease: %w", err)
 	}
 	return connect.Interrupted(ctx, err)
-}
-
-func (h *heldLease) renew(ctx context.Context, deadline time.Time) error {
-	ctx, cancel := context.WithDeadline(ctx, deadline)
-	defer cancel()
-	sent := time.Now()
-	if _, err := h.KeepAliveOnce(ctx, h.lease.Lease()); err != nil {
-		return err
-	}
-	h.renewed = sent
-	return nil
 }
 
 // hold prints a key of the lease, and waits for a signal or the loss of the key.
@@ -173,45 +161,14 @@ func (h *heldLease) awaitLoss(ctx context.Context, key string) error {
 	})
 	defer stopWatch()
 
-	err := h.keepRenewing(held)
+	err := h.renewer.awaitExpiry(held)
 	switch {
 	case ctx.Err() != nil:
 		return nil
-	case errors.Is(err, errUnconfirmed):
+	case err != nil:
 		return fmt.Errorf("%s was lost: %w", key, err)
 	}
 	return fmt.Errorf("%s was lost: its lease expired or was revoked, or the key was deleted", key)
-}
-
-// keepRenewing returns when ctx is done, or the lease is gone or about to expire.
-//
-// A holder that is cut off receives no delete event. The cluster lets a lease expire a TTL
-// after its last renewal at the earliest, and that renewal was sent before it was counted.
-// So the holder gives up nine tenths of the TTL after sending it, which leaves a tenth for
-// the job to stop.
-//
-// The session renews the lease too, but only three times per TTL, and does not say when.
-// An outage of half the TTL would then be enough to give up.
-func (h *heldLease) keepRenewing(ctx context.Context) error {
-	tenth := h.ttl / 10
-	limit := h.ttl - tenth
-	for {
-		giveUp := h.renewed.Add(limit)
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(min(tenth, time.Until(giveUp))):
-		}
-		left := time.Until(giveUp)
-		if left <= 0 {
-			return fmt.Errorf("%w for %s", errUnconfirmed, limit)
-		}
-		// A member that hangs must leave time to try another one.
-		err := h.renew(ctx, time.Now().Add(min(left, h.ttl/3)))
-		if errors.Is(err, rpctypes.ErrLeaseNotFound) {
-			return err
-		}
-	}
 }
 
 // awaitDeletion returns when key is deleted or ctx is done. It restarts a watch that fails,
@@ -223,7 +180,8 @@ func (h *heldLease) awaitDeletion(ctx context.Context, key string) {
 			return
 		}
 		if err == nil {
-			for response := range h.Watch(ctx, key, clientv3.WithRev(current.Header.Revision+1), clientv3.WithFilterPut()) {
+			next := clientv3.WithRev(current.Header.Revision + 1)
+			for response := range h.Watch(clientv3.WithRequireLeader(ctx), key, next, clientv3.WithFilterPut()) {
 				if len(response.Events) > 0 {
 					return
 				}
@@ -239,8 +197,7 @@ func (h *heldLease) awaitDeletion(ctx context.Context, key string) {
 
 // release revokes the lease and thereby deletes its key.
 func (h *heldLease) release(name string) error {
-	h.lease.Orphan()
-	ctx, cancel := context.WithTimeout(h.CLI.Context, min(h.ttl, connect.TimeoutAtLeast(h.CLI, 10*time.Second)))
+	ctx, cancel := context.WithTimeout(h.CLI.Context, min(h.renewer.ttl, connect.TimeoutAtLeast(h.CLI, 10*time.Second)))
 	defer cancel()
 	_, err := h.Revoke(ctx, h.lease.Lease())
 	if err != nil && !errors.Is(err, rpctypes.ErrLeaseNotFound) {

@@ -130,7 +130,7 @@ func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, co
 	case errors.Is(loss, errUnconfirmed) && !keepRunning:
 		return fmt.Errorf("%s was stopped because %s was lost: to outlast such an outage, use a longer --ttl", program, key)
 	case loss != nil && !keepRunning:
-		return fmt.Errorf("%s was stopped because %s was lost: --keep-running lets it finish without the lock", program, key)
+		return fmt.Errorf("%s was stopped because %s was lost", program, key)
 	case !run.ProcessState.Success():
 		return failure.ChildFailed{Command: program, State: run.ProcessState}
 	case loss != nil:
