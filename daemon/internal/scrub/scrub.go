@@ -49,6 +49,8 @@ const (
 	outage = time.Minute
 	// passTTL is how long a requested pass counts after it has finished.
 	passTTL = time.Hour
+	// maxPass is how long a pass may take before it counts as a failure: twice its period.
+	maxPass = 48 * time.Hour
 )
 
 // Scrubber verifies the files of one member. It is safe for concurrent use.
@@ -65,7 +67,8 @@ type Scrubber struct {
 
 	mu       sync.Mutex
 	findings map[string]error // by path; guarded by mu
-	failure  error            // see Failure; guarded by mu
+	failure  error            // of the last two passes; guarded by mu
+	began    time.Time        // of Run's pass, or zero between passes; guarded by mu
 }
 
 // New returns a scrubber for the store and the raft directory of v.
@@ -92,7 +95,15 @@ func newScrubber(list func() ([]ondisk.File, error), config *live.Settings, r pr
 			Name: "cleat_scrub_corrupt_files", Help: "Live files that the scrub has found corrupt or unreadable.",
 		}),
 	}
-	r.MustRegister(s.bytes, s.lastPass, s.corrupt)
+	failing := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "cleat_scrub_failing", Help: "1 if the scrub's last two passes could not verify all files, or its pass has run for two days.",
+	}, func() float64 {
+		if s.Failure() != nil {
+			return 1
+		}
+		return 0
+	})
+	r.MustRegister(s.bytes, s.lastPass, s.corrupt, failing)
 	return s
 }
 
@@ -118,7 +129,9 @@ func (s *Scrubber) Run(ctx context.Context) error {
 			if whole {
 				due, failedReads = start.Add(period), s.failedReads()
 			}
+			s.setBegan(start)
 			err := s.pass(ctx, whole, time.Second/(bytesPerSecond>>10), map[string]bool{})
+			s.setBegan(time.Time{})
 			if !whole || ctx.Err() != nil {
 				continue
 			}
@@ -139,12 +152,23 @@ func (s *Scrubber) Run(ctx context.Context) error {
 	})
 }
 
-// Failure returns why the last two passes of Run could not verify all files, or nil. A single
-// failure says little: a listing can miss a file that is being replaced.
+// Failure returns why Run does not verify all files, or nil: its pass does not finish, or the
+// last two have failed. A single failure says little: a listing can miss a file that is being
+// replaced.
 func (s *Scrubber) Failure() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if !s.began.IsZero() && time.Since(s.began) > maxPass {
+		return fmt.Errorf("the pass that began at %s has not finished: a read hangs, the disk is too slow, or the store is too large",
+			s.began.UTC().Format(time.RFC3339))
+	}
 	return s.failure
+}
+
+func (s *Scrubber) setBegan(t time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.began = t
 }
 
 func (s *Scrubber) setFailure(err error) {

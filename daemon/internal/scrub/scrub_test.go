@@ -254,3 +254,27 @@ func TestRun_ReportsThatItCannotRead(t *testing.T) {
 		}
 	})
 }
+
+func TestRun_ReportsAPassThatDoesNotFinish(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		released := make(chan struct{})
+		s, _ := oneFile(time.Minute, func(ondisk.Throttle) error {
+			<-released
+			return nil
+		})
+		go func() { _ = s.Run(t.Context()) }()
+		time.Sleep(maxPass)
+		if err := s.Failure(); err != nil {
+			t.Errorf("a slow pass is a failure: %v", err)
+		}
+		time.Sleep(time.Hour)
+		if s.Failure() == nil {
+			t.Error("a pass that hangs is no failure")
+		}
+		close(released)
+		time.Sleep(2 * maxPass)
+		if err := s.Failure(); err != nil {
+			t.Errorf("the failure outlasts the pass: %v", err)
+		}
+	})
+}
