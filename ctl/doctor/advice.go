@@ -21,10 +21,14 @@ const (
 	// slightly different times.
 	maxLag       = 5000
 	maxClockSkew = time.Second // besides half of the round trip, which may look like skew
+
+	// backdate is how long before its issuance a member's certificate is valid.
+	backdate = 6 * time.Minute
 )
 
 // Advise returns the problems that the members of a cluster report, the worst
-// first, or those of an agent.
+// first, or those of an agent. Each fault needs an alert; the tests of package daemon
+// list them in faultAlerts.
 func Advise(s *admin.StatusResponse, now time.Time) Findings {
 	var f Findings
 	if s.GetAgent() != nil {
@@ -261,7 +265,7 @@ func (f *Findings) certificate(name string, c *admin.Certificate, now time.Time)
 			"the certificate of %s is valid only from %s", name, c.GetNotBefore().AsTime().Format(time.RFC3339))
 	case left <= 0:
 		f.add(Fault, "certificate", advice, "the certificate of %s expired on %s", name, end.Format(time.RFC3339))
-	case left < lifetime(c)/5:
+	case left < (lifetime(c)-backdate)/5:
 		f.add(Fault, "certificate", advice, "the certificate of %s was not renewed in time and expires on %s", name, end.Format(time.RFC3339))
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/pki"
 )
 
 // healthyCluster is a cluster of three without problems.
@@ -229,6 +230,21 @@ func TestDisks_NamesTheMembersThatStopAllWrites(t *testing.T) {
 		}})
 		if (len(f) > 0) != (c.want != "") || len(f) > 0 && !strings.Contains(f[0].String(), c.want) {
 			t.Errorf("%s: %v, want %q", name, f, c.want)
+		}
+	}
+}
+
+// A member renews such a certificate with at least a minute left.
+func TestAdvise_AcceptsACertificateOfFiveMinutes(t *testing.T) {
+	now := time.Now()
+	for left, faults := range map[time.Duration]int{70 * time.Second: 0, 50 * time.Second: 1} {
+		end := now.Add(left)
+		s := healthyCluster(now)
+		s.Members[0].Status.Certificates = []*admin.Certificate{
+			{Kind: "member", NotBefore: timestamppb.New(end.Add(-5*time.Minute - pki.Backdate)), NotAfter: timestamppb.New(end)},
+		}
+		if found := Advise(s, now); found.Count(Fault) != faults {
+			t.Errorf("with %s left: %v", left, found)
 		}
 	}
 }
