@@ -243,6 +243,7 @@ func (a *Authority) Certificates() []Certificate {
 }
 
 type metrics struct {
+	start    *prometheus.GaugeVec
 	expiry   *prometheus.GaugeVec
 	renewals *prometheus.CounterVec
 	issued   *prometheus.CounterVec
@@ -253,6 +254,10 @@ type metrics struct {
 func newMetrics(r prometheus.Registerer) metrics {
 	f := promauto.With(r)
 	m := metrics{
+		start: f.NewGaugeVec(prometheus.GaugeOpts{
+			Name: "cleat_pki_certificate_start_timestamp_seconds",
+			Help: "Start of the certificate's validity as a Unix time, by kind: root, intermediate, member.",
+		}, []string{"kind"}),
 		expiry: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "cleat_pki_certificate_expiry_timestamp_seconds",
 			Help: "Expiry of the certificate as a Unix time, by kind: root, intermediate, member.",
@@ -280,5 +285,6 @@ func newMetrics(r prometheus.Registerer) metrics {
 }
 
 func (m metrics) expires(kind string, cert *x509.Certificate) {
+	m.start.WithLabelValues(kind).Set(float64(cert.NotBefore.Unix()))
 	m.expiry.WithLabelValues(kind).Set(float64(cert.NotAfter.Unix()))
 }
