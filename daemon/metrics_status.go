@@ -1,0 +1,152 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/quorum"
+)
+
+// statusMetrics exports what only cleatctl status would show otherwise, from the response
+// that cleatctl would get. That response may take seconds if a member is down or a disk
+// hangs. So a scrape only requests a new one, and reports the one before:
+//
+//	scrape ── requested ──► run ──► Status of all members ──► last ──► the next scrape
+//
+// A member that nobody scrapes makes no calls.
+type statusMetrics struct {
+	member    *member
+	requested chan struct{}
+	last      atomic.Pointer[admin.StatusResponse] // nil before the first response
+}
+
+// minStatusInterval limits the calls that scrapes can cause.
+const minStatusInterval = time.Second
+
+var (
+	descReachable = describe("cleat_member_reachable",
+		"1 for this member and for each one that responded to it after the previous scrape, otherwise 0; by role: voter, learner.",
+		"server_id", "role")
+	descFaults = describe("cleat_faults",
+		"Faults that this member found in itself after the previous scrape, by check; cleatctl status describes them.",
+		"check")
+)
+
+// exportStatus registers the metrics, and returns the gatherer for scrapes.
+func (m *member) exportStatus(run context.Context) (prometheus.Gatherer, error) {
+	s := &statusMetrics{member: m, requested: make(chan struct{}, 1)}
+	if err := m.registry.Register(s); err != nil {
+		return nil, err
+	}
+	m.supervise(run, "status for metrics", s.run)
+	return s, nil
+}
+
+// Gather implements prometheus.Gatherer.
+func (s *statusMetrics) Gather() ([]*dto.MetricFamily, error) {
+	select {
+	case s.requested <- struct{}{}:
+	default: // one is pending
+	}
+	return s.member.registry.Gather()
+}
+
+func (s *statusMetrics) run(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.requested:
+		}
+		// Status logs its own errors. A canceled call says nothing about the other members.
+		response, err := s.member.adminServer.Status(ctx, &admin.StatusRequest{Members: true})
+		if err == nil && ctx.Err() == nil {
+			s.last.Store(response)
+		}
+		_ = backoff.Sleep(ctx, minStatusInterval) // the loop checks ctx
+	}
+}
+
+// Describe implements prometheus.Collector.
+func (s *statusMetrics) Describe(out chan<- *prometheus.Desc) {
+	out <- descReachable
+	out <- descFaults
+}
+
+// Collect implements prometheus.Collector.
+func (s *statusMetrics) Collect(out chan<- prometheus.Metric) {
+	last, view := s.last.Load(), s.member.view
+	for check, count := range ownFaults(last) {
+		out <- prometheus.MustNewConstMetric(descFaults, prometheus.GaugeValue, float64(count), check)
+	}
+	if !view.State.Replicates() { // its list of members is that of a cluster which it has left
+		return
+	}
+	for _, m := range view.Node.Members() {
+		role, reachable := "voter", 1.0
+		if m.Learner {
+			role = "learner"
+		}
+		if isUnreachable(last, m.ID) {
+			reachable = 0
+		}
+		out <- prometheus.MustNewConstMetric(descReachable, prometheus.GaugeValue, reachable, hexid.Short(m.ID), role)
+	}
+}
+
+// isUnreachable is false for a member that was not asked, such as one that has joined since.
+func isUnreachable(s *admin.StatusResponse, id uint64) bool {
+	return slices.ContainsFunc(s.GetMembers(), func(m *admin.MemberStatus) bool {
+		return m.Id == id && m.Status == nil && !m.Announced
+	})
+}
+
+// ownFaults counts a member's faults by check: every notice that is one, and those that
+// cleatctl status derives from fields which have no metric. s may be nil.
+func ownFaults(s *admin.StatusResponse) map[string]int {
+	faults := map[string]int{"disk": 0, "lag": 0}
+	switch {
+	case s.GetSpace().GetStalled():
+		faults["disk"]++
+	case quorum.Lag(s.GetMemberId(), quorum.Report(s)).GetLosing():
+		faults["lag"]++
+	}
+	for _, n := range s.GetNotices() {
+		if n.Fault {
+			faults[n.Check]++
+		}
+	}
+	return faults
+}
+
+// exportFaults registers the agent's counterpart of cleat_faults. Its status needs no call.
+func (a *agentRole) exportFaults() error {
+	running := a.agent // shutdown clears the field
+	return a.registry.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "cleat_agent_faults",
+		Help: "Users of the cluster whose requests the agent cannot forward, or 1 if it is logged out; cleatctl status says why.",
+	}, func() float64 { return float64(agentFaults(running.Status(), time.Now())) }))
+}
+
+func agentFaults(s agent.Status, now time.Time) (count int) {
+	if len(s.Users) == 0 {
+		return 1
+	}
+	for _, u := range s.Users {
+		if !u.Connected || u.Problem != "" || now.After(u.NotAfter) {
+			count++
+		}
+	}
+	return count
+}
