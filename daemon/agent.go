@@ -69,6 +69,9 @@ func (a *agentRole) serveAgent(run context.Context) error {
 	if user := a.loopbackUser(); user != "" && !a.agent.Knows(user) && !a.loggedOut() {
 		return fmt.Errorf("%w; both commands need a running agent, so remove the setting until then", a.unknownAgentUser(user))
 	}
+	if err := a.exportFaults(); err != nil {
+		return err
+	}
 	a.openSocketToAll()
 	for _, l := range a.listeners.Sockets() {
 		a.supervise(run, "listener "+listen.Socket, func(context.Context) error { return a.agent.ServeSocket(l.BorrowForProxy()) })

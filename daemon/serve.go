@@ -29,6 +29,10 @@ func (m *member) serve(run context.Context) error {
 	if err != nil {
 		return err
 	}
+	gatherer, err := m.exportStatus(run)
+	if err != nil {
+		return err
+	}
 	m.passwords = auth.NewPasswords(int(m.config().BcryptCost))
 	m.server, err = api.New(api.Config{
 		Node: m.nodeForClients(), Machine: m.machine, Hub: m.hub, LeaseKeeper: m.keeper,
@@ -43,7 +47,7 @@ func (m *member) serve(run context.Context) error {
 		PartialStatus:       m.adminServer.PartialStatus,
 		RegisterAdmin:       api.LogAdministration(m.log, m.registerAdmin),
 		Tracer:              m.tracing.Tracer(),
-		Logger:              m.log, Registerer: m.registry, Gatherer: m.registry,
+		Logger:              m.log, Registerer: m.registry, Gatherer: gatherer,
 		Snapshot:           m.backups.Snapshot,
 		LoadRevocations:    m.pki.LoadRevocations,
 		CertificateRevoked: m.pki.Revoked, AdmitOutside: m.port.Admit, OnRefusedConnection: m.onRefusedClient,
