@@ -23,6 +23,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/outside"
 	"github.com/cleatd/cleat/daemon/internal/repair"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -44,6 +45,7 @@ type repairRole struct {
 	logEnd  raft.LogEnd                     // or the last applied entry, if the log is corrupt; zero if unknown
 	waiting atomic.Pointer[repair.Response] // never nil after start
 	peers   *peer.Transport                 // nil if the member was removed before this run
+	port    *outside.Port                   // nil if peers is
 	removed context.Context                 // is canceled once the member is removed
 	remove  context.CancelFunc
 	expires time.Time    // of the certificate; zero if a restart would not renew it

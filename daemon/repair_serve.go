@@ -6,19 +6,17 @@ import (
 	"context"
 	"errors"
 	"io"
-	"log/slog"
 	"net"
-	"net/http"
 	"os"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/outside"
 	"github.com/cleatd/cleat/daemon/internal/repair"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/internal/accept"
@@ -53,6 +51,7 @@ func (r *repairRole) openPeers(ctx context.Context) error {
 	if err != nil {
 		return r.advisor().Unrepaired(r.request.Cause, "its certificates cannot be loaded: "+err.Error(), "")
 	}
+	r.port = outside.Open(outsideConfig(r.config()), authority, r.log)
 	r.request.Locked = authority.Locked() != nil
 	for _, own := range authority.Certificates() {
 		if own.Kind == "member" && time.Now().Before(own.NotAfter) {
@@ -96,27 +95,7 @@ func (r *repairRole) serve(run context.Context) {
 		borrowed := administrators{l.Borrow(), r.listeners.SocketPath()}
 		r.running.Go(func() { _ = r.socket.Serve(borrowed) }) // returns when the role stops
 	}
-	mux := http.NewServeMux()
-	mux.Handle("/metrics", promhttp.HandlerFor(r.registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
-	mux.HandleFunc("/livez", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok\n") })
-	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
-		http.Error(w, "this member is corrupt; run cleatctl status on its machine", http.StatusServiceUnavailable)
-	})
-	web := &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute, ErrorLog: slog.NewLogLogger(r.log.Handler(), slog.LevelDebug)}
-	for _, l := range r.listeners.Borrow(listen.Metrics) {
-		r.running.Go(func() { _ = web.Serve(l) }) // returns when the role stops
-	}
-	closers := []io.Closer{web}
-	for _, l := range append(r.listeners.Borrow(listen.Client), r.listeners.Borrow(listen.CA)...) {
-		closers = append(closers, l)
-		r.running.Go(func() { closeAll(l.Accept) })
-	}
-	r.running.Go(func() {
-		<-run.Done()
-		for _, c := range closers {
-			_ = c.Close() // a listener has nothing to lose
-		}
-	})
+	r.serveNetwork(run)
 	r.supervise(run, "status", func(ctx context.Context) error { return r.systemd.ReportStatus(ctx, r.statusText) })
 }
 

@@ -1,0 +1,112 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/outside"
+)
+
+// serveNetwork serves the metrics of a corrupt member wherever Prometheus may scrape them.
+// All other clients must go on to another member, so their connections are closed.
+func (r *repairRole) serveNetwork(run context.Context) {
+	metrics := promhttp.HandlerFor(r.registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
+	probes := http.NewServeMux()
+	probes.Handle("/metrics", metrics)
+	probes.HandleFunc("/livez", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok\n") })
+	probes.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, "this member is corrupt; run cleatctl status on its machine", http.StatusServiceUnavailable)
+	})
+	for _, l := range r.listeners.Borrow(listen.Metrics) {
+		r.serveHTTP(run, l, probes)
+	}
+	for _, l := range r.listeners.Borrow(listen.CA) {
+		r.refuseAll(run, l)
+	}
+	if r.port == nil { // the certificate of a removed member is revoked
+		for _, l := range r.listeners.Borrow(listen.Client) {
+			r.refuseAll(run, l)
+		}
+		return
+	}
+	r.supervise(run, "outside certificates", r.port.Run)
+	for _, l := range r.listeners.Borrow(listen.Client) {
+		r.serveHTTP(run, tls.NewListener(l, scrapeTLS(r.port)), onlyMetrics(metrics))
+	}
+}
+
+func (r *repairRole) serveHTTP(run context.Context, l net.Listener, handler http.Handler) {
+	web := &http.Server{
+		Handler: handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
+		ErrorLog: slog.NewLogLogger(r.log.Handler(), slog.LevelDebug),
+	}
+	r.running.Go(func() { _ = web.Serve(l) }) // returns when the role stops
+	r.closeWith(run, web)
+}
+
+func (r *repairRole) refuseAll(run context.Context, l net.Listener) {
+	r.running.Go(func() { closeAll(l.Accept) })
+	r.closeWith(run, l)
+}
+
+func (r *repairRole) closeWith(run context.Context, c io.Closer) {
+	r.running.Go(func() {
+		<-run.Done()
+		_ = c.Close() // a listener has nothing to lose
+	})
+}
+
+var errNoScrape = errors.New("a corrupt member serves only metrics")
+
+// scrapeTLS admits the same certificates as the client port of a running member. It knows the
+// revocations that the member had saved when it stopped, and those in client-crl-file.
+func scrapeTLS(port *outside.Port) *tls.Config {
+	const http1 = "http/1.1"
+	configure := port.TLS().GetConfigForClient
+	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		// gRPC clients offer only HTTP/2. They get no TLS alert, which they might take for
+		// the refusal of their certificate.
+		if len(hello.SupportedProtos) > 0 && !slices.Contains(hello.SupportedProtos, http1) {
+			return nil, errors.Join(errNoScrape, hello.Conn.Close())
+		}
+		config, err := configure(hello)
+		if err != nil {
+			return nil, err
+		}
+		config.NextProtos = []string{http1}
+		verifyOwn := config.VerifyConnection
+		config.VerifyConnection = func(s tls.ConnectionState) error {
+			err := verifyOwn(s)
+			if err != nil {
+				_, err = port.Admit(s.PeerCertificates, err)
+			}
+			return err
+		}
+		return config, nil
+	}}
+}
+
+// onlyMetrics closes the connection of any other request without a response, because clients
+// of the JSON gateway may stay with a member that responds. A scrape's connection is closed
+// after its response, so that the certificate is checked each time.
+func onlyMetrics(metrics http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/metrics" {
+			panic(http.ErrAbortHandler)
+		}
+		w.Header().Set("Connection", "close")
+		metrics.ServeHTTP(w, r)
+	})
+}
