@@ -9,6 +9,7 @@
 #       static_configs: [{targets: ["db1:2379", "db2:2379", "db3:2379"]}]
 #
 # `cleatctl cert issue prom --out prom` makes the certificate.
+# Every fault that `cleatctl status` reports raises one of these alerts.
 # The runbooks are also installed as /usr/share/doc/cleat/docs/operate/alerts.md.
 # Test the rules with `promtool test rules cleat.rules_test.yml`.
 groups:
@@ -22,9 +23,52 @@ groups:
           summary: "cleat member {{ $labels.instance }} is down."
           description: "The cluster works as long as a majority of its members is up. See the log of the member: journalctl -u cleatd."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberdown"
+      - alert: CleatMemberNotScraped
+        # A member without a leader may have an outdated list. Agents are targets, but no members.
+        expr: |
+          max by (job) (
+            count by (job, instance) (etcd_network_known_peers{job="cleat"})
+              and on (job, instance) etcd_server_has_leader{job="cleat"} == 1) + 1
+          - count by (job) (up{job="cleat"} unless on (job, instance) cleat_agent_refused_total{job="cleat"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus has no target for {{ $value }} of the cleat members."
+          description: "cleatctl status lists the members. Start those that are down, and add the others to the job."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmembernotscraped"
+      - alert: CleatNotScraped
+        expr: absent(up{job="cleat"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus has no target for any cleat member: the cluster may be down, and no other alert can fire."
+          description: "Check that the members run, and that the name of their job is the one in these rules."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatnotscraped"
+      - alert: CleatMemberUnreachable
+        # ALERTS also has the pending alerts. Those named here explain why a member is unreachable.
+        expr: |
+          count by (job, server_id) (cleat_member_reachable{job="cleat"} == 0)
+          unless on (job) ALERTS{alertname=~"CleatMemberDown|CleatMemberNotScraped|CleatNoLeader|CleatMemberCorrupt|CleatSecondCluster"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "cleat member {{ $labels.server_id }} is unreachable from {{ $value }} of the other members."
+          description: "The next election may fail. cleatctl status on those members shows the error."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberunreachable"
       - alert: CleatQuorumAtRisk
-        # Not a count: with all members down there is nothing to count.
-        expr: sum by (job) (up{job="cleat"}) <= floor(count by (job) (up{job="cleat"}) / 2) + 1 and sum by (job) (up{job="cleat"}) < count by (job) (up{job="cleat"})
+        # The member that reaches the most voters decides. If no member reports that, because all
+        # are down or of an older version, the targets other than agents stand for the voters.
+        expr: |
+          (
+            max by (job) (sum by (job, instance) (cleat_member_reachable{job="cleat", role="voter"}))
+              <= floor(max by (job) (count by (job, instance) (cleat_member_reachable{job="cleat", role="voter"})) / 2) + 1
+            and max by (job) (avg by (job, instance) (cleat_member_reachable{job="cleat", role="voter"})) < 1
+          ) or (
+            sum by (job) (up{job="cleat"} unless on (job, instance) cleat_agent_refused_total{job="cleat"})
+              <= floor(count by (job) (up{job="cleat"} unless on (job, instance) cleat_agent_refused_total{job="cleat"}) / 2) + 1
+            and min by (job) (up{job="cleat"}) == 0
+            unless on (job) cleat_member_reachable{job="cleat", role="voter"}
+          )
         for: 3m
         labels: {severity: critical}
         annotations:
@@ -74,6 +118,14 @@ groups:
           summary: "The data of the cleat members has not been compared for {{ $value | humanizeDuration }}: corruption would go unnoticed."
           description: "A comparison needs all members and one leader from start to end. See cleatctl status and the log of the leader."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorruptioncheckstale"
+      - alert: CleatScrubFailing
+        expr: cleat_scrub_failing{job="cleat"} == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "cleat member {{ $labels.instance }} cannot verify all its files: corruption would go unnoticed."
+          description: "Its scrub fails or does not finish. cleatctl status has the cause."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatscrubfailing"
       - alert: CleatMemberRepaired
         expr: max by (job) (cleat_repairs_recent{job="cleat"}) > 0
         labels: {severity: warning}
@@ -171,15 +223,32 @@ groups:
           description: "Compare with the raft log writes (CleatSlowLog) and the CPU load of the member."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatslowrequests"
       - alert: CleatCertificateExpires
-        expr: >-
-          cleat_pki_certificate_expiry_timestamp_seconds{job="cleat"} - time() < 3 * 86400
+        # A member renews its certificate before the last fifth of cert-ttl, unless it expires with the CA.
+        # Certificates are backdated by 6 minutes. Older versions do not export the start.
+        expr: |
+          (
+            cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind="member"} - time() < (
+              (cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind="member"}
+                - cleat_pki_certificate_start_timestamp_seconds{job="cleat"} - 360) / 5
+              or 0 * cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind="member"} + 3 * 86400)
+            unless on (job, instance) cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind="member"}
+              == ignoring (kind) cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind="intermediate"}
+          )
           or cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind=~"root|intermediate"} - time() < 60 * 86400
-        for: 1h
+        for: 5m
         labels: {severity: critical}
         annotations:
           summary: "The {{ $labels.kind }} certificate of cleat member {{ $labels.instance }} expires in {{ $value | humanizeDuration }} and was not renewed."
           description: "A member renews its own certificate, which needs a quorum; its log has the reason. An administrator must replace the CA; cleatctl status says how."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"
+      - alert: CleatCertificateNotYetValid
+        expr: max by (job, instance) (cleat_pki_certificate_start_timestamp_seconds{job="cleat"}) - time() > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A certificate of cleat member {{ $labels.instance }} is valid only in {{ $value | humanizeDuration }}: TLS connections fail."
+          description: "The clock of that machine is or was ahead, or that of Prometheus is behind. cleatctl status names the certificate."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificatenotyetvalid"
       - alert: CleatOutsideCertificates
         expr: cleat_outside_problems{job="cleat"} > 0
         for: 5m
@@ -242,10 +311,35 @@ groups:
           description: "The chain has a gap, was lost, or has changes that the cluster lacks. cleatctl status says which."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupgap"
       - alert: CleatFollowLag
-        expr: cleat_follow_lag_seconds{job="cleat"} > 60
+        expr: cleat_follow_lag_seconds{job="cleat"} > 30
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "cleat member {{ $labels.instance }} lags behind the cluster that it follows by {{ $value | humanizeDuration }}."
           description: "cleatctl follow has stopped, cannot reach its source, or is too slow: systemctl status cleatctl-follow."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfollowlag"
+      - alert: CleatAgentFault
+        # Agents may have a job of any name.
+        expr: cleat_agent_faults > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cleat agent on {{ $labels.instance }} cannot forward the requests of its applications."
+          description: "It is logged out, its certificate is refused, or it reaches no member. cleatctl status on that machine says which."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatagentfault"
+      - alert: CleatMemberFault
+        # A fault is left out only while an alert of its own is pending or firing.
+        expr: |
+          cleat_faults{job="cleat"} > 0
+          unless (cleat_faults{check="repair"} and on (job) ALERTS{alertname=~"CleatMemberCorrupt|CleatRepairUnfinished"})
+          unless (cleat_faults{check="disk"} and on (job) ALERTS{alertname="CleatNoSpace"})
+          unless (cleat_faults{check="cluster"} and on (job, instance) ALERTS{alertname="CleatSecondCluster"})
+          unless (cleat_faults{check=~"lag|salvage"} and on (job, instance) ALERTS{alertname="CleatNoLeader"})
+          unless (cleat_faults{check=~"trusted-ca-file|cert-file|client-crl-file"}
+            and on (job, instance) ALERTS{alertname="CleatOutsideCertificates"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "cleat member {{ $labels.instance }} reports a fault in the check {{ $labels.check }}."
+          description: "cleatctl status on that member describes the fault and the next step."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberfault"

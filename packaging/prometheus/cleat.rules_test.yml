@@ -399,3 +399,232 @@ tests:
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, kind: member, severity: critical}
             exp_annotations: {summary: "The member certificate of cleat member a expires in 22h 30m 0s and was not renewed.", description: "A member renews its own certificate, which needs a quorum; its log has the reason. An administrator must replace the CA; cleatctl status says how.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"}
+  - name: a member loses its target, and an agent does not make up for it
+    interval: 1m
+    input_series:
+      - {series: 'up{job="cleat", instance="a"}', values: '1x40'}
+      - {series: 'up{job="cleat", instance="b"}', values: '1x40'}
+      - {series: 'up{job="cleat", instance="c"}', values: '1x9 stale'}
+      - {series: 'up{job="cleat", instance="agent"}', values: '1x40'}
+      - {series: 'cleat_agent_refused_total{job="cleat", instance="agent"}', values: '0x40'}
+      - {series: 'etcd_server_has_leader{job="cleat", instance="a"}', values: '1x40'}
+      - {series: 'etcd_network_known_peers{job="cleat", instance="a", Remote="b"}', values: '1x40'}
+      - {series: 'etcd_network_known_peers{job="cleat", instance="a", Remote="c"}', values: '1x40'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: CleatMemberNotScraped, exp_alerts: []}
+      - {eval_time: 20m, alertname: CleatNotScraped, exp_alerts: []}
+      - eval_time: 30m
+        alertname: CleatMemberNotScraped
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: warning}
+            exp_annotations:
+              summary: "Prometheus has no target for 1 of the cleat members."
+              description: "cleatctl status lists the members. Start those that are down, and add the others to the job."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmembernotscraped"
+  - name: a member without a leader lists one that was removed
+    interval: 1m
+    input_series:
+      - {series: 'up{job="cleat", instance="a"}', values: '1x40'}
+      - {series: 'up{job="cleat", instance="b"}', values: '1x40'}
+      - {series: 'etcd_server_has_leader{job="cleat", instance="a"}', values: '1x40'}
+      - {series: 'etcd_server_has_leader{job="cleat", instance="b"}', values: '0x40'}
+      - {series: 'etcd_network_known_peers{job="cleat", instance="a", Remote="b"}', values: '1x40'}
+      - {series: 'etcd_network_known_peers{job="cleat", instance="b", Remote="a"}', values: '1x40'}
+      - {series: 'etcd_network_known_peers{job="cleat", instance="b", Remote="c"}', values: '1x40'}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: CleatMemberNotScraped, exp_alerts: []}
+  - name: all targets vanish
+    interval: 1m
+    input_series:
+      - {series: 'up{job="cleat", instance="a"}', values: '1x9 stale'}
+    alert_rule_test:
+      - {eval_time: 12m, alertname: CleatNotScraped, exp_alerts: []}
+      - eval_time: 20m
+        alertname: CleatNotScraped
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: critical}
+            exp_annotations:
+              summary: "Prometheus has no target for any cleat member: the cluster may be down, and no other alert can fire."
+              description: "Check that the members run, and that the name of their job is the one in these rules."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatnotscraped"
+  - name: a learner is down, and then a voter; only one member exports what it reaches
+    interval: 1m
+    input_series:
+      - {series: 'up{job="cleat", instance="a"}', values: '1x40'}
+      - {series: 'up{job="cleat", instance="b"}', values: '1x40'}
+      - {series: 'up{job="cleat", instance="c"}', values: '1x19 0x20'}
+      - {series: 'up{job="cleat", instance="d"}', values: '0x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="a", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="b", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="c", role="voter"}', values: '1x19 0x20'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="d", role="learner"}', values: '0x40'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: CleatQuorumAtRisk, exp_alerts: []}
+      - eval_time: 30m
+        alertname: CleatQuorumAtRisk
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: critical}
+            exp_annotations:
+              summary: "The cleat cluster has lost its quorum, or loses it when one more member fails."
+              description: "Start the members that are down, or replace them: cleatctl member remove, then cleatctl invite."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatquorumatrisk"
+  - name: the target of a removed member remains
+    interval: 1m
+    input_series:
+      - {series: 'up{job="cleat", instance="a"}', values: '1x40'}
+      - {series: 'up{job="cleat", instance="b"}', values: '1x40'}
+      - {series: 'up{job="cleat", instance="c"}', values: '0x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="a", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="b", role="voter"}', values: '1x40'}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: CleatQuorumAtRisk, exp_alerts: []}
+  - name: all members are down, and their agents run
+    interval: 1m
+    input_series:
+      - {series: 'up{job="cleat", instance="a"}', values: '0x40'}
+      - {series: 'up{job="cleat", instance="x"}', values: '1x40'}
+      - {series: 'cleat_agent_refused_total{job="cleat", instance="x"}', values: '0x40'}
+      - {series: 'up{job="cleat", instance="y"}', values: '1x40'}
+      - {series: 'cleat_agent_refused_total{job="cleat", instance="y"}', values: '0x40'}
+      - {series: 'up{job="cleat", instance="z"}', values: '1x40'}
+      - {series: 'cleat_agent_refused_total{job="cleat", instance="z"}', values: '0x40'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: CleatQuorumAtRisk
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: critical}
+            exp_annotations:
+              summary: "The cleat cluster has lost its quorum, or loses it when one more member fails."
+              description: "Start the members that are down, or replace them: cleatctl member remove, then cleatctl invite."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatquorumatrisk"
+  - name: two followers cannot reach each other, until one of them loses the leader too
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_has_leader{job="cleat", instance="a"}', values: '1x40'}
+      - {series: 'etcd_server_has_leader{job="cleat", instance="b"}', values: '1x40'}
+      - {series: 'etcd_server_has_leader{job="cleat", instance="c"}', values: '1x19 0x20'}
+      - {series: 'etcd_server_id{job="cleat", instance="a", server_id="a"}', values: '1x40'}
+      - {series: 'etcd_server_id{job="cleat", instance="b", server_id="b"}', values: '1x40'}
+      - {series: 'etcd_server_id{job="cleat", instance="c", server_id="c"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="a", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="b", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="c", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="b", server_id="a", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="b", server_id="b", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="b", server_id="c", role="voter"}', values: '0x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="c", server_id="a", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="c", server_id="b", role="voter"}', values: '0x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="c", server_id="c", role="voter"}', values: '1x40'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: CleatMemberUnreachable
+        exp_alerts:
+          - exp_labels: {job: cleat, server_id: b, severity: warning}
+            exp_annotations:
+              summary: "cleat member b is unreachable from 1 of the other members."
+              description: "The next election may fail. cleatctl status on those members shows the error."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberunreachable"
+          - exp_labels: {job: cleat, server_id: c, severity: warning}
+            exp_annotations:
+              summary: "cleat member c is unreachable from 1 of the other members."
+              description: "The next election may fail. cleatctl status on those members shows the error."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberunreachable"
+      - {eval_time: 10m, alertname: CleatQuorumAtRisk, exp_alerts: []}
+      - {eval_time: 30m, alertname: CleatMemberUnreachable, exp_alerts: []}
+  - name: certificates of two days that are new, overdue, and of an older version; one of a year that expires with the CA
+    interval: 1m
+    input_series:
+      - {series: 'cleat_pki_certificate_start_timestamp_seconds{job="cleat", instance="new", kind="member"}', values: '0x40'}
+      - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="new", kind="member"}', values: '172800x40'}
+      - {series: 'cleat_pki_certificate_start_timestamp_seconds{job="cleat", instance="overdue", kind="member"}', values: '-151200x40'}
+      - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="overdue", kind="member"}', values: '22200x40'}
+      - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="older", kind="member"}', values: '87000x40'}
+      - {series: 'cleat_pki_certificate_start_timestamp_seconds{job="cleat", instance="capped", kind="member"}', values: '-25488000x40'}
+      - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="capped", kind="member"}', values: '6048000x40'}
+      - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="capped", kind="intermediate"}', values: '6048000x40'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: CleatCertificateExpires
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: overdue, kind: member, severity: critical}
+            exp_annotations:
+              summary: "The member certificate of cleat member overdue expires in 6h 0m 0s and was not renewed."
+              description: "A member renews its own certificate, which needs a quorum; its log has the reason. An administrator must replace the CA; cleatctl status says how."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"
+          - exp_labels: {job: cleat, instance: older, kind: member, severity: critical}
+            exp_annotations:
+              summary: "The member certificate of cleat member older expires in 1d 0h 0m 0s and was not renewed."
+              description: "A member renews its own certificate, which needs a quorum; its log has the reason. An administrator must replace the CA; cleatctl status says how."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"
+      - {eval_time: 10m, alertname: CleatCertificateNotYetValid, exp_alerts: []}
+  - name: a member's clock is a day ahead
+    interval: 1m
+    input_series:
+      - {series: 'cleat_pki_certificate_start_timestamp_seconds{job="cleat", instance="a", kind="member"}', values: '87000x40'}
+      - {series: 'cleat_pki_certificate_start_timestamp_seconds{job="cleat", instance="a", kind="root"}', values: '-1000x40'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: CleatCertificateNotYetValid
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: a, severity: critical}
+            exp_annotations:
+              summary: "A certificate of cleat member a is valid only in 1d 0h 0m 0s: TLS connections fail."
+              description: "The clock of that machine is or was ahead, or that of Prometheus is behind. cleatctl status names the certificate."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificatenotyetvalid"
+  - name: one scrub recovers, and another does not
+    interval: 1m
+    input_series:
+      - {series: 'cleat_scrub_failing{job="cleat", instance="a"}', values: '1x40'}
+      - {series: 'cleat_scrub_failing{job="cleat", instance="b"}', values: '1x19 0x20'}
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: CleatScrubFailing
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: a, severity: warning}
+            exp_annotations:
+              summary: "cleat member a cannot verify all its files: corruption would go unnoticed."
+              description: "Its scrub fails or does not finish. cleatctl status has the cause."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatscrubfailing"
+  - name: an agent in another job has a fault, and one reconnects
+    interval: 1m
+    input_series:
+      - {series: 'cleat_agent_faults{job="agents", instance="a"}', values: '1x40'}
+      - {series: 'cleat_agent_faults{job="agents", instance="b"}', values: '0x8 1x2'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: CleatAgentFault
+        exp_alerts:
+          - exp_labels: {job: agents, instance: a, severity: critical}
+            exp_annotations:
+              summary: "The cleat agent on a cannot forward the requests of its applications."
+              description: "It is logged out, its certificate is refused, or it reaches no member. cleatctl status on that machine says which."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatagentfault"
+  - name: a fault raises the general alert only while no other one reports it
+    interval: 1m
+    input_series:
+      - {series: 'cleat_faults{job="cleat", instance="a", check="lag"}', values: '1x40'}
+      - {series: 'cleat_faults{job="cleat", instance="a", check="disk"}', values: '0x40'}
+      - {series: 'cleat_faults{job="cleat", instance="b", check="repair"}', values: '1x40'}
+      - {series: 'cleat_member_corrupt{job="cleat", instance="b"}', values: '1x19 0x20'}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: CleatMemberFault
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: a, check: lag, severity: critical}
+            exp_annotations:
+              summary: "cleat member a reports a fault in the check lag."
+              description: "cleatctl status on that member describes the fault and the next step."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberfault"
+      - eval_time: 30m
+        alertname: CleatMemberFault
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: a, check: lag, severity: critical}
+            exp_annotations:
+              summary: "cleat member a reports a fault in the check lag."
+              description: "cleatctl status on that member describes the fault and the next step."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberfault"
+          - exp_labels: {job: cleat, instance: b, check: repair, severity: critical}
+            exp_annotations:
+              summary: "cleat member b reports a fault in the check repair."
+              description: "cleatctl status on that member describes the fault and the next step."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberfault"
