@@ -34,9 +34,9 @@ func (m *member) openExistingCertificates() error {
 // openExistingPeers opens the peer listener of a member that is not alone.
 func (m *member) openExistingPeers() error {
 	if m.pki == nil && m.view.HasOtherVoters() { // the ledger has the CA, but a read of it needs the others
-		return fmt.Errorf("%w: %s is missing, and this member cannot connect to the others without it: "+
+		return settings.Refusef("%s is missing, and this member cannot connect to the others without it: "+
 			"run cleatctl member remove and cleatctl invite on another member, and cleatd join with the printed arguments here",
-			ErrConfig, filepath.Join(m.pkiDir(), "ca.json"))
+			filepath.Join(m.pkiDir(), "ca.json"))
 	}
 	if m.pki != nil && m.hasPeers(m.node) {
 		m.openPeers()

@@ -18,6 +18,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/settings"
 )
 
 // replacement is a locked data directory whose member a restore or a join replaces.
@@ -38,7 +39,7 @@ func (p *process) openReplacement(confirm func(string) bool) (*replacement, erro
 	}
 	r := &replacement{dir, occupied, confirm}
 	if occupied && confirm == nil {
-		return nil, errors.Join(fmt.Errorf("%w: data-dir: %s is not empty; add --discard, which %s", ErrConfig, dir.Path(), r.effect()), dir.Close())
+		return nil, errors.Join(settings.Refusef("data-dir: %s is not empty; add --discard, which %s", dir.Path(), r.effect()), dir.Close())
 	}
 	return r, nil
 }
@@ -53,7 +54,7 @@ func (r *replacement) effect() string {
 // toRepeat adds advice to the error of an offline command.
 func (p *process) toRepeat(err error) error {
 	if errors.Is(err, fs.ErrPermission) && !errors.Is(err, ErrConfig) {
-		return fmt.Errorf("%w: %w; make the user of cleatd the owner of all files in %s (chown -R), and run the same command again", ErrConfig, err, p.config().DataDir)
+		return settings.Refusef("%w; make the user of cleatd the owner of all files in %s (chown -R), and run the same command again", err, p.config().DataDir)
 	}
 	return p.advisor().ToRepeat(err)
 }
@@ -61,7 +62,7 @@ func (p *process) toRepeat(err error) error {
 // ask returns nil if the old member may be replaced. The warning follows the question.
 func (r *replacement) ask(warning string) error {
 	if r.occupied && !r.confirm(fmt.Sprintf("%s is not empty. This %s.%s", r.Path(), r.effect(), warning)) {
-		return fmt.Errorf("%w: not confirmed; nothing has changed", ErrConfig)
+		return settings.Refusef("not confirmed; nothing has changed")
 	}
 	return nil
 }
@@ -104,12 +105,12 @@ func Join(o Options, r *admin.JoinRequest, confirm func(question string) bool) (
 	case !isStatus:
 		return nil, p.toRepeat(err)
 	case taken != nil:
-		return nil, fmt.Errorf("%w: %s; if this machine replaces it, run cleatctl member remove %s on a running member, and then this command again",
-			ErrConfig, taken[0], taken[1])
+		return nil, settings.Refusef("%s; if this machine replaces it, run cleatctl member remove %s on a running member, and then this command again",
+			taken[0], taken[1])
 	case refusal.Code() == codes.Unavailable, refusal.Code() == codes.DeadlineExceeded:
 		return nil, fmt.Errorf("join %s: %s; repeat the command when cleatctl status shows a leader there", r.Address, refusal.Message())
 	case strings.Contains(refusal.Message(), "token"): // gRPC does not preserve sentinel errors
-		return nil, fmt.Errorf("%w: join %s: %s; cleatctl invite on a member creates a new token", ErrConfig, r.Address, refusal.Message())
+		return nil, settings.Refusef("join %s: %s; cleatctl invite on a member creates a new token", r.Address, refusal.Message())
 	}
-	return nil, fmt.Errorf("%w: join %s: %s", ErrConfig, r.Address, refusal.Message())
+	return nil, settings.Refusef("join %s: %s", r.Address, refusal.Message())
 }

@@ -222,6 +222,9 @@ func (d *Dir) syncNames() error {
 	return nil
 }
 
+// ErrInUse means that another process has locked the data directory.
+var ErrInUse = errors.New("in use by another process")
+
 func lockFile(path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -230,8 +233,8 @@ func lockFile(path string) (*os.File, error) {
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		pid, _ := os.ReadFile(path) // only for the message
 		_ = f.Close()
-		return nil, fmt.Errorf("data directory %s is in use by another process (pid %s): stop it, or choose another data-dir",
-			filepath.Dir(path), strings.TrimSpace(string(pid)))
+		return nil, fmt.Errorf("data directory %s is %w (pid %s): stop it, or choose another data-dir",
+			filepath.Dir(path), ErrInUse, strings.TrimSpace(string(pid)))
 	}
 	if err := f.Truncate(0); err == nil {
 		_, _ = f.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0) // only for the message above

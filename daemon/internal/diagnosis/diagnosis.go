@@ -68,8 +68,8 @@ func (a Advisor) OnDisk(err error) error {
 		return err
 	}
 	if errors.Is(err, fs.ErrNotExist) && a.Dir != nil && !a.Dir.IsAgent() && !raft.HasFiles(filepath.Join(a.Path, "raft")) {
-		return fmt.Errorf("%w: data directory %s was deleted, moved or unmounted (%w): a start without it may found an empty cluster, "+
-			"so stop cleatd.socket too, and put it back; if it is lost, %s", settings.ErrConfig, a.Path, err, a.replacementSteps())
+		return settings.Refusef("data directory %s was deleted, moved or unmounted (%w): a start without it may found an empty cluster, "+
+			"so stop cleatd.socket too, and put it back; if it is lost, %s", a.Path, err, a.replacementSteps())
 	}
 	return a.OnFullDisk(a.OnBrokenDisk(err))
 }
@@ -90,7 +90,7 @@ func (a Advisor) OnDataDir(err error) error {
 	case errors.Is(err, settings.ErrConfig):
 		return err
 	case errors.Is(err, raft.ErrWrongMember):
-		return fmt.Errorf("%w: data directory %s: member.json names another member than the raft log: %w", settings.ErrConfig, a.Path, err)
+		return settings.Refusef("data directory %s: member.json names another member than the raft log: %w", a.Path, err)
 	case IsAny(err, kv.ErrDamaged, raft.ErrDamaged):
 		return a.toReplace(lifecycle.Corrupt, err)
 	}

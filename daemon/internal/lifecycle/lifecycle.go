@@ -107,9 +107,8 @@ func (s State) Status() string { return Table[s].status }
 // Errorf returns the error with which cleatd exits in this state. If the next start would
 // refuse too, it wraps settings.ErrConfig, after which systemd does not restart cleatd.
 func (s State) Errorf(format string, args ...any) error {
-	err := fmt.Errorf(format, args...)
-	if !s.Refuses() {
-		return err
+	if s.Refuses() {
+		return settings.Refusef(format, args...)
 	}
-	return fmt.Errorf("%w: %w", settings.ErrConfig, err)
+	return fmt.Errorf(format, args...)
 }

@@ -99,3 +99,10 @@ func TestErrorf_StopsRestartsOnlyIfTheNextStartRefuses(t *testing.T) {
 		}
 	}
 }
+
+func TestErrorf_IsFinalWithoutBlamingTheConfiguration(t *testing.T) {
+	err := Removed.Errorf("member 1 was removed: %w", os.ErrClosed)
+	if !errors.Is(err, settings.ErrConfig) || !errors.Is(err, os.ErrClosed) || !strings.HasPrefix(err.Error(), "member 1 ") {
+		t.Error(err)
+	}
+}

@@ -158,6 +158,9 @@ func HasSystemd() bool {
 	return err == nil
 }
 
+// ErrRunning means that a command needs the service to be stopped.
+var ErrRunning = errors.New("stop it first")
+
 // WhileStopped runs act and then starts the service. It refuses while the service runs. It
 // stops the socket units, by which a client would start it, and restarts them if act fails.
 func WhileStopped(act func() error) error {
@@ -168,7 +171,7 @@ func WhileStopped(act func() error) error {
 		case state == "":
 			return err
 		case unit == service:
-			return fmt.Errorf("%w: %s is %s; stop it first: %s", settings.ErrConfig, service, state, StopCommand)
+			return settings.Refusef("%s is %s; %w: %s", service, state, ErrRunning, StopCommand)
 		default:
 			listening = append(listening, unit)
 		}

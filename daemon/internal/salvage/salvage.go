@@ -50,12 +50,12 @@ func Run(ctx context.Context, dir, file string) (_ *Report, err error) {
 		return nil, cannotWrite(file, err)
 	}
 	if err := checkPaths(dir, folder, file); err != nil {
-		return nil, fmt.Errorf("%w: %w", settings.ErrConfig, err)
+		return nil, settings.Refusef("%w", err)
 	}
 	if lock, err := os.Open(filepath.Join(dir, "LOCK")); err == nil { // a kept directory has none
 		defer lock.Close()
 		if syscall.Flock(int(lock.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) == syscall.EWOULDBLOCK {
-			return nil, fmt.Errorf("%w: %q is in use: stop cleatd first, or save a running member's data with cleatctl snapshot save", settings.ErrConfig, dir)
+			return nil, settings.Refusef("%q is in use: stop cleatd first, or save a running member's data with cleatctl snapshot save", dir)
 		}
 	}
 	scratch, err := os.MkdirTemp(folder, ".cleatd-salvage-")
@@ -89,7 +89,7 @@ func Run(ctx context.Context, dir, file string) (_ *Report, err error) {
 }
 
 func cannotWrite(file string, err error) error {
-	return fmt.Errorf("%w: cannot write beside %q: %w; choose another place for the file", settings.ErrConfig, file, err)
+	return settings.Refusef("cannot write beside %q: %w; choose another place for the file", file, err)
 }
 
 func checkPaths(dir, fileFolder, file string) error {
@@ -186,8 +186,8 @@ func save(ctx context.Context, dir, file string, fatal func(error)) (*Report, er
 		}
 	}
 	if best.ClusterKey = best.clusterKey(dir); best.Index == 0 && !best.Unplaced || best.keyless && best.ClusterKey == "" {
-		return nil, fmt.Errorf("%w: nothing in %q can be salvaged: the member had not received its data yet, or the manifest or a table that spans all keys "+
-			"is unreadable and the log cannot replace it; use another member's directory, or restore a backup", settings.ErrConfig, dir)
+		return nil, settings.Refusef("nothing in %q can be salvaged: the member had not received its data yet, or the manifest or a table that spans all keys "+
+			"is unreadable and the log cannot replace it; use another member's directory, or restore a backup", dir)
 	}
 	best.Doubts = datadir.Doubts(dir, best.knowsMember)
 	best.Alone = best.Alone && len(best.Doubts) == 0 // a joiner's log begins when the founder was alone
@@ -198,7 +198,7 @@ func save(ctx context.Context, dir, file string, fatal func(error)) (*Report, er
 
 func adviseOnFormat(err error) error {
 	if errors.Is(err, kv.ErrFormat) || errors.Is(err, state.ErrFormat) {
-		return fmt.Errorf("%w: %w; install a newer cleatd", settings.ErrConfig, err)
+		return settings.Refusef("%w; install a newer cleatd", err)
 	}
 	return err
 }

@@ -206,20 +206,20 @@ func (p *place) adviseOnBroken(err *chain.BrokenError) error {
 			advice = fmt.Sprintf("restore the later snapshot %q with --at %d, or an earlier moment", p.path(c), c.end.Revision)
 		}
 	}
-	return fmt.Errorf("%w: %w; %s", settings.ErrConfig, err, advice)
+	return settings.Refusef("%w; %s", err, advice)
 }
 
 // Write saves the snapshot of a request as a new file, which exists only after a success. The
 // scratch files are beside it.
 func Write(ctx context.Context, r Request, path string) (_ *Result, err error) {
 	if _, err := os.Lstat(path); err == nil {
-		return nil, fmt.Errorf("%w: %q exists: choose another name for --output", settings.ErrConfig, path)
+		return nil, settings.Refusef("%q exists: choose another name for --output", path)
 	}
 	dir, _ := filepath.Split(path)
 	r.Scratch = func() (string, error) { return fmt.Sprintf("%s.cleatd-restore-%016x", dir, rand.Uint64()), nil }
 	probe, err := r.createUnlinked()
 	if err != nil {
-		return nil, fmt.Errorf("%w: cannot write beside %q: %w; choose another place for --output", settings.ErrConfig, path, err)
+		return nil, settings.Refusef("cannot write beside %q: %w; choose another place for --output", path, err)
 	}
 	_ = probe.Close() // it is empty
 	result, err := Open(ctx, r)
@@ -292,7 +292,7 @@ func Advise(err error) error {
 		{os.ErrPermission, ""},
 	} {
 		if errors.Is(err, known.err) {
-			return fmt.Errorf("%w: %w%s", settings.ErrConfig, err, known.advice)
+			return settings.Refusef("%w%s", err, known.advice)
 		}
 	}
 	return err

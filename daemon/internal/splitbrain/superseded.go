@@ -49,7 +49,7 @@ func (d *Detector) yieldToRecovery(cluster, member uint64, address string) {
 		d.MemberName(member), address, hexid.Padded(cluster))
 	d.config.Logger.Error(why)
 	if err := d.config.Dir.WriteNote(datadir.SupersededNote, why); err != nil {
-		d.config.Fail(fmt.Errorf("%w: %s: %w", settings.ErrConfig, why, err))
+		d.config.Fail(settings.Refusef("%s: %w", why, err))
 		return
 	}
 	d.config.Yield()
