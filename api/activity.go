@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"iter"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/internal/activity"
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/watch"
 )
 
@@ -33,7 +35,8 @@ type activityServer struct {
 	*replica
 	tracker *activity.Tracker
 	watches *watchServer
-	slots   chan struct{} // has a token for each running request
+	slots   chan struct{}             // has a token for each running request
+	peers   iter.Seq[*admission.Peer] // of the open TLS connections
 
 	leaseOrder atomic.Pointer[leaseOrder] // the last one that needed several pages
 
@@ -102,7 +105,7 @@ func (s *activityServer) own(r *admin.OwnReportRequest) *admin.MemberActivity {
 		for client, group := range s.watches.groups {
 			watchers[client] += int64(group.Len())
 		}
-		s.tracker.Report(own, now, watchers)
+		s.tracker.Report(own, now, watchers, s.connections())
 	}
 	if limit := r.Report.GetWatcherLimit(); limit > 0 {
 		own.Watchers, own.WatcherCount = s.watchers(r.Report.WatcherPrefix, int(limit))
@@ -113,6 +116,15 @@ func (s *activityServer) own(r *admin.OwnReportRequest) *admin.MemberActivity {
 		}
 	}
 	return own
+}
+
+// connections counts the open connections of each client.
+func (s *activityServer) connections() map[activity.Client]int64 {
+	counts := map[activity.Client]int64{}
+	for p := range s.peers {
+		counts[activity.Client{User: p.Identity.Name, Issuer: p.Identity.Issuer, Address: p.Host}]++
+	}
+	return counts
 }
 
 func (s *activityServer) ownLease(id int64, now time.Time) *admin.LeaseActivity {

@@ -166,8 +166,8 @@ func (s *maintenanceServer) moveLeader(ctx context.Context, c call, r *pb.MoveLe
 	return &pb.MoveLeaderResponse{}, nil
 }
 
-// downgrade returns the errors that etcd returns when it refuses. cleat has no
-// version to downgrade to.
+// downgrade returns the errors that etcd returns when it refuses. The versions
+// are etcd's, and a downgrade of cleat needs no request.
 func (s *maintenanceServer) downgrade(_ context.Context, _ call, r *pb.DowngradeRequest) (any, error) {
 	switch r.Action {
 	case pb.DowngradeRequest_VALIDATE, pb.DowngradeRequest_ENABLE:

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/fair"
 )
 
@@ -42,6 +43,7 @@ func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 		watch: watches,
 		activity: &activityServer{
 			replica: r, tracker: s.dispatcher.tracker, watches: watches,
+			peers: func(yield func(*admission.Peer) bool) { s.listeners.Peers(yield) }, // they are created later
 			slots: make(chan struct{}, maxActivityRequests), memberID: c.MemberID, others: c.OtherActivity, remaining: c.EstimateRemaining,
 		},
 		lease:       leases,

@@ -89,8 +89,8 @@ func (t *Tracker) RecordSlow(c Client, start time.Time, took time.Duration, call
 	})
 }
 
-// Report adds the counters to a report, with the given numbers of watchers.
-func (t *Tracker) Report(to *admin.MemberActivity, now time.Time, watchers map[Client]int64) {
+// Report adds the counters to a report, with the given numbers of watchers and connections.
+func (t *Tracker) Report(to *admin.MemberActivity, now time.Time, watchers, connections map[Client]int64) {
 	rows := map[Client]*admin.ClientActivity{}
 	row := func(c Client) *admin.ClientActivity {
 		if c.User = validName(c.User); rows[c] == nil {
@@ -109,6 +109,9 @@ func (t *Tracker) Report(to *admin.MemberActivity, now time.Time, watchers map[C
 	}
 	for c, n := range watchers {
 		row(c).Watchers += n
+	}
+	for c, n := range connections {
+		row(c).Connections += n
 	}
 	granted, renewed := t.Owners.count(now)
 	for c, n := range granted {

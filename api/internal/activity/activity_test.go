@@ -30,7 +30,7 @@ func (m leaseMap) Lookup(id int64) (lease.Lease, bool) { l, ok := m[id]; return 
 
 func report(t *Tracker) *admin.MemberActivity {
 	r := new(admin.MemberActivity)
-	t.Report(r, noon, nil)
+	t.Report(r, noon, nil, nil)
 	return r
 }
 

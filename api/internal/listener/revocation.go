@@ -127,6 +127,15 @@ func (g *Group) Connections(yield func(certificate.Connection) bool) {
 	}
 }
 
+// Peers yields who is at the other end of each connection that Connections yields.
+func (g *Group) Peers(yield func(*admission.Peer) bool) {
+	for conn := range g.tlsConns.Range {
+		if !yield(conn.(*admission.Conn).Peer) {
+			return
+		}
+	}
+}
+
 // TLSConns returns the number of open connections that CloseRevoked checks.
 func (g *Group) TLSConns() (n int) {
 	for range g.tlsConns.Range {
