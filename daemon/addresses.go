@@ -4,26 +4,46 @@ package daemon
 
 import (
 	"context"
-	"net"
+	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/settings"
 )
 
-// checkAdvertised checks the advertised hosts at the start and when a reload changes them
-// or the listeners. It is a task, so that nothing waits for DNS.
-func (m *member) checkAdvertised(run context.Context) error {
-	names := []string{"advertise", "advertise-client", "listen-client", "listen-peer"}
-	return m.settings.Run(run, names, func(ctx context.Context, c *settings.Config) error {
-		found := listen.Notices(ctx, c, m.advertisedWith(c), net.DefaultResolver.LookupHost)
+// addressCheckInterval is how soon the status shows that a name or a proxy has changed.
+const addressCheckInterval = time.Minute
+
+// checkAdvertised checks the advertised addresses at the start, after each reload, and
+// periodically. It is a task, so that nothing waits for DNS.
+func (m *member) checkAdvertised(ctx context.Context) error {
+	for {
+		config := m.settings.Current()
+		found := m.listeners.Layout().Notices(ctx, listen.SystemNetwork())
 		for _, n := range found {
-			m.log.Warn("an advertised address may be unreachable", "cause", n.What, "advice", n.Advice)
+			if !slices.ContainsFunc(m.addressNotices.list(), func(old *admin.Notice) bool { return old.What == n.What }) {
+				m.log.Warn("an advertised address may be unreachable", "cause", n.What, "advice", n.Advice)
+			}
 		}
 		m.addressNotices.Store(&found)
-		return nil
-	})
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-config.Replaced():
+		case <-time.After(addressCheckInterval):
+		}
+	}
+}
+
+// resolvedChanges reports the listeners that have followed their host name.
+func resolvedChanges(moves []listen.Move) (changes []settingChange) {
+	for _, m := range moves {
+		if m.Resolved {
+			changes = append(changes, settingChange{"listen-" + m.Name, m.Closing[0].Addr().String(), m.Opened[0].Addr().String()})
+		}
+	}
+	return changes
 }
 
 // addressNotices holds the last result of checkAdvertised.

@@ -55,7 +55,7 @@ func (a *agentRole) openAgent() (err error) {
 		return datadir.SettingError("data-dir", err)
 	}
 	// Without the folder itself, the next start would serve an empty store.
-	return fmt.Errorf("%w: %v; delete the contents of %s, start cleatd and log in again", ErrConfig, err, a.dir.AgentPath())
+	return settings.Refusef("%v; delete the contents of %s, start cleatd and log in again", err, a.dir.AgentPath())
 }
 
 func (a *agentRole) loggedOut() bool { return len(a.agent.Status().Rules) == 0 }
@@ -169,6 +169,7 @@ func (a *agentRole) reload(next settings.Config) reloadResult {
 		return reloadResult{err: err}
 	}
 	a.listeners.CommitMoves(moves)
+	r.changed = append(r.changed, resolvedChanges(moves)...)
 	announce := a.settings.Replace(next)
 	a.level.Set(next.LogLevel)
 	if old.MemoryBytes != next.MemoryBytes {

@@ -115,6 +115,7 @@ func (m *member) reload(next settings.Config) reloadResult {
 	install()
 	m.replaceAccessLog(accesses)
 	m.applyConfig(next, moves)
+	r.changed = append(r.changed, resolvedChanges(moves)...)
 	if have, want := cachesText(m.caches), cachesText(memory.CachesFor(m.memoryBytes)); have != want {
 		r.pending = append(r.pending, settingChange{"memory-bytes", have, want}) // Pebble cannot resize its memtables
 	}

@@ -4,14 +4,15 @@ package command
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -30,7 +31,8 @@ line for each problem, with its source and what to write instead. The exit code
 is 2 if there is any. The command starts nothing and writes nothing. Like
 cleatd, it reads a file only if --config or CLEATD_CONFIG names one. Run it as the
 member's user to check the permissions of the files that the settings name.
-It does not try to listen; cleatctl doctor checks the ports.
+It warns of advertised addresses at which nothing would listen. It does not try to
+listen; cleatctl doctor checks the ports.
 
 Example:
   cleatd check --config /etc/cleat/cleatd.toml`,
@@ -44,14 +46,14 @@ Example:
 
 func check(c *cli.Context) error {
 	if c.Args().Present() {
-		return fmt.Errorf("%w: unexpected argument %q", daemon.ErrConfig, c.Args().First())
+		return settings.Refusef("unexpected argument %q", c.Args().First())
 	}
 	config, err := daemon.Check(c.String("config"), os.Environ(), givenFlags(c))
 	host, _ := os.Hostname() // without it, config has a name for none
 	for _, warning := range warnings(config, os.Environ(), host) {
 		fmt.Fprintln(os.Stderr, warningPrefix+warning)
 	}
-	for _, n := range listen.Notices(c.Context, &config, config.Advertise, net.DefaultResolver.LookupHost) {
+	for _, n := range addressNotices(c.Context, &config) {
 		fmt.Fprintln(os.Stderr, warningPrefix+n.What+"; "+n.Advice)
 	}
 	var problems settings.Problems
@@ -65,6 +67,17 @@ func check(c *cli.Context) error {
 		fmt.Fprintf(os.Stderr, "cleatd: %v\n", p)
 	}
 	return fmt.Errorf("%w: %v", daemon.ErrConfig, problems[len(problems)-1])
+}
+
+// addressNotices adds a doubt that a running member does not report, because it would never pass
+// behind NAT.
+func addressNotices(ctx context.Context, config *settings.Config) []*admin.Notice {
+	layout, network := listen.PlannedLayout(config), listen.SystemNetwork()
+	notices := layout.Notices(ctx, network)
+	if foreign := layout.ForeignHost(ctx, network); foreign != nil {
+		notices = append(notices, foreign)
+	}
+	return notices
 }
 
 // warningPrefix begins a line about valid settings. cleatctl doctor looks for it.

@@ -35,7 +35,7 @@ func reloadCommand() *cli.Command {
 started, and its certificate. The command waits for the result and prints the
 settings that have changed and those that need a restart. If there is any problem,
 nothing changes, and the exit code is 1. SIGHUP does the same, but reports the
-result only to the log.
+result only to the log. A listener moves if its host name resolves to a new address.
 
 Example:
   cleatd reload --config /etc/cleat/cleatd.toml`,
@@ -50,7 +50,7 @@ Example:
 
 func reload(c *cli.Context) error {
 	if c.Args().Present() {
-		return fmt.Errorf("%w: unexpected argument %q", daemon.ErrConfig, c.Args().First())
+		return settings.Refusef("unexpected argument %q", c.Args().First())
 	}
 	ctx, cancel := context.WithTimeout(c.Context, reloadTimeout)
 	defer cancel()

@@ -3,10 +3,10 @@
 package listen
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"net"
+	"net/netip"
 	"os"
 	"slices"
 	"strconv"
@@ -57,30 +57,24 @@ func (ls *Set) firstAddress(name string) string {
 	return ""
 }
 
-// advertisedAddress returns where others reach a listener. A CA listener shares the host
-// for clients if it accepts connections wherever the client listener does.
+// advertisedAddress returns where others reach a listener.
 func (ls *Set) advertisedAddress(name string, l net.Listener) string {
-	host, port, err := net.SplitHostPort(l.Addr().String())
-	if err != nil {
-		return "" // not a TCP address
-	}
-	ls.mu.Lock()
-	opened := Addresses{Client: ls.addresses[Client], Peer: ls.addresses[Peer]}
-	ls.mu.Unlock()
-	to, wildcard := ls.advertised(), isWildcard(l.Addr().String())
-	forClients := cmp.Or(to.ClientHost, opened.clientNetworkHost(to.Host))
-	sameHost := func(client *Listener) bool { return hostOf(client.Addr().String()) == host }
-	switch {
-	case forClients != "" && name == Client:
-		host, port = forClients, cmp.Or(to.ClientPort, port)
-	case forClients != "" && name == CA && (wildcard || slices.ContainsFunc(ls.Named(Client), sameHost)):
-		host = forClients
-	case to.Host != "":
-		host = to.Host
-	case wildcard:
-		host = HostAddress()
-	}
-	return net.JoinHostPort(settings.TrimBrackets(host), port)
+	return ls.Layout().advertisedAddress(name, l.Addr().String())
+}
+
+// AcceptsRemoteClients reports whether a client listener is not on loopback, or is advertised
+// with a host of its own, at which a proxy may forward to it.
+func (ls *Set) AcceptsRemoteClients() bool {
+	layout := ls.Layout()
+	isRemote := func(host string) bool { return isSharedName(host) || isNetworkAddress(host) }
+	listensRemotely := func(address string) bool { return isRemote(hostOf(address)) }
+	return isRemote(layout.to.ClientHost) || slices.ContainsFunc(layout.bound[Client], listensRemotely)
+}
+
+// isNetworkAddress reports whether a host is an IP address other than loopback.
+func isNetworkAddress(host string) bool {
+	ip, err := netip.ParseAddr(host)
+	return err == nil && !ip.IsLoopback()
 }
 
 // clientNetworkHost returns the default of advertise-client: the address of the client

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -50,6 +51,7 @@ type Set struct {
 	socket     []*Listener
 	advertised func() Advertised // see Open
 	plaintext  bool              // see OpenPlaintext
+	system     Network
 	log        *slog.Logger
 	usage      usage
 	refused    atomic.Uint64
@@ -128,7 +130,10 @@ func OpenPrivate(socket string, advertised func() Advertised, log *slog.Logger) 
 }
 
 func newSet(advertised func() Advertised, log *slog.Logger) *Set {
-	return &Set{advertised: advertised, log: log, warnings: rate.Sometimes{Interval: time.Minute}, network: map[string][]*Listener{}, addresses: map[string]string{}}
+	return &Set{
+		advertised: advertised, system: SystemNetwork(), log: log, warnings: rate.Sometimes{Interval: time.Minute},
+		network: map[string][]*Listener{}, addresses: map[string]string{},
+	}
 }
 
 func nameNetworkSockets(inherited map[string][]net.Listener) error {
@@ -158,6 +163,11 @@ func (ls *Set) Close() {
 // Addresses are the addresses to listen on; empty ones are closed.
 type Addresses struct{ Client, Peer, CA, Metrics, Agent string }
 
+// of returns the address of the listener with a name.
+func (at Addresses) of(name string) string {
+	return map[string]string{Client: at.Client, Peer: at.Peer, CA: at.CA, Metrics: at.Metrics, Agent: at.Agent}[name]
+}
+
 // MemberAddresses returns the addresses of a member.
 func MemberAddresses(c *settings.Config, advertise string) Addresses {
 	return Addresses{Client: c.ClientAddress(advertise), Peer: c.PeerAddress(advertise), CA: c.CAAddress(advertise), Metrics: c.ListenMetrics}
@@ -168,42 +178,67 @@ func MemberAddresses(c *settings.Config, advertise string) Addresses {
 type Move struct {
 	Name            string
 	Opened, Closing []*Listener
+	Resolved        bool // the setting is the same, but its host name resolves to another address
 	address         string
 }
 
-// OpenMoved opens the network listeners whose address has changed. Listeners
-// inherited from systemd keep theirs. After an error no listener was opened.
+// OpenMoved opens the network listeners whose address has changed, in the settings or because a
+// name resolves to another one. Listeners inherited from systemd keep theirs. After an error no
+// listener was opened.
 func (ls *Set) OpenMoved(at Addresses) (moves []Move, err error) {
-	ls.mu.Lock()
-	defer ls.mu.Unlock()
-	defer func() {
-		if err != nil {
-			AbortMoves(moves)
-		}
-	}()
-	for _, m := range []Move{
-		{Name: Client, address: at.Client}, {Name: Peer, address: at.Peer},
-		{Name: CA, address: at.CA}, {Name: Metrics, address: at.Metrics},
-		{Name: Agent, address: at.Agent},
-	} {
-		m.Closing = ls.network[m.Name]
-		was, here := ls.addresses[m.Name]
-		if here && was == m.address || !here && m.Closing != nil || !here && m.address == "" {
+	for _, name := range []string{Client, Peer, CA, Metrics, Agent} {
+		ls.mu.Lock()
+		m := Move{Name: name, Closing: ls.network[name], address: at.of(name)}
+		was, here := ls.addresses[name]
+		ls.mu.Unlock()
+		switch {
+		case !here && (m.Closing != nil || m.address == ""):
 			continue
-		}
-		if m.address != "" {
-			l, err := listenOverlapping(m.address, m.Closing)
-			if isMissing(m.address, err) {
-				return moves, fmt.Errorf("listen-%s (%w): %v", m.Name, errNoAddress, err)
+		case was == m.address && !ls.followName(&m):
+			continue
+		case was != m.address && m.address != "":
+			if err := ls.open(&m, m.address); err != nil {
+				AbortMoves(moves)
+				return nil, err
 			}
-			if err != nil {
-				return moves, datadir.SettingError("listen-"+m.Name, err)
-			}
-			m.Opened = []*Listener{ls.limited(m.Name, l)}
 		}
 		moves = append(moves, m)
 	}
 	return moves, nil
+}
+
+func (ls *Set) open(m *Move, address string) error {
+	l, err := listenOverlapping(address, m.Closing)
+	if isMissing(address, err) {
+		return fmt.Errorf("listen-%s (%w): %v", m.Name, errNoAddress, err)
+	}
+	if err != nil {
+		return datadir.SettingError("listen-"+m.Name, err)
+	}
+	m.Opened = []*Listener{ls.limited(m.Name, l)}
+	return nil
+}
+
+// followName opens a new listener if the host name of the old one no longer resolves to its
+// address, and reports whether it has. A failure keeps the old one, so that DNS cannot block
+// the reload of other settings.
+func (ls *Set) followName(m *Move) bool {
+	host := hostOf(m.address)
+	if !isName(host) {
+		return false
+	}
+	old, port, _ := net.SplitHostPort(m.Closing[0].Addr().String()) // it was opened for TCP
+	ips := ls.system.resolve(context.Background(), host, lookupTimeout)
+	if len(ips) == 0 || acceptsAny(ls.system.resolve(context.Background(), old, lookupTimeout), ips) {
+		return false
+	}
+	first := ips[max(0, slices.IndexFunc(ips, netip.Addr.Is4))] // as net.Listen chooses at a start
+	if err := ls.open(m, net.JoinHostPort(first.String(), port)); err != nil {
+		ls.log.Warn("a listener cannot move to the new address of its host name", "listener", m.Name, "host", host, "cause", err)
+		return false
+	}
+	m.Resolved = true
+	return true
 }
 
 // CommitMoves replaces the old listeners by the new ones. The caller closes the

@@ -4,43 +4,65 @@ package listen
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
-// noticeTimeout is short, because names of loopback addresses come from /etc/hosts.
+// Network is what the checks of addresses ask the machine.
+type Network struct {
+	Lookup  func(ctx context.Context, host string) ([]string, error)
+	IsOwn   func(netip.Addr) bool                          // this machine has the address
+	Refuses func(ctx context.Context, address string) bool // nothing listens there; only asked of own addresses
+}
+
+// SystemNetwork returns the network of this machine.
+func SystemNetwork() Network {
+	return Network{Lookup: net.DefaultResolver.LookupHost, IsOwn: isOwn, Refuses: refuses}
+}
+
+// noticeTimeout is short, because cleatd check waits for it. A name that takes longer gets no warning.
 const noticeTimeout = 250 * time.Millisecond
 
-// Notices warns of advertised hosts at which others may not reach this member. A name that
-// cannot be resolved in time gets no warning.
-func Notices(ctx context.Context, c *settings.Config, advertised string, lookup func(context.Context, string) ([]string, error)) (found []*admin.Notice) {
-	resolve := func(host string) (ips []net.IP) {
-		ctx, cancel := context.WithTimeout(ctx, noticeTimeout)
-		defer cancel()
-		texts, _ := lookup(ctx, settings.TrimBrackets(host)) // it may be known only to other machines
-		for _, text := range texts {
-			ips = append(ips, net.ParseIP(text))
-		}
-		return ips
+// Notices warns of advertised addresses at which others do not reach this member. It cannot judge
+// an address of another machine, which NAT or a load balancer may forward.
+func (l Layout) Notices(ctx context.Context, n Network) (found []*admin.Notice) {
+	if found = l.loopbackNames(ctx, n); len(found) > 0 {
+		return found // the others follow from it
 	}
-	forClients, _ := c.AdvertisedClient()
-	at := MemberAddresses(c, advertised)
-	if isWildcard(at.Client) && isWildcard(at.Peer) && isWildcard(at.CA) {
+	for _, name := range []string{Client, Peer, CA} {
+		for _, bound := range l.bound[name] {
+			notice := l.checkListener(ctx, n, name, bound)
+			repeats := func(other *admin.Notice) bool { return other.What == notice.What }
+			if notice != nil && !slices.ContainsFunc(found, repeats) {
+				found = append(found, notice)
+			}
+		}
+	}
+	return found
+}
+
+// loopbackNames warns of names that are meant for other machines, as Debian's host name is, but
+// make this one listen on loopback. A loopback address and localhost are deliberate.
+func (l Layout) loopbackNames(ctx context.Context, n Network) (found []*admin.Notice) {
+	specific := func(address string) bool { return !isWildcard(address) }
+	if !slices.ContainsFunc(slices.Concat(l.bound[Client], l.bound[Peer], l.bound[CA]), specific) {
 		return nil // it does not matter how this machine resolves a name
 	}
-	for _, s := range []struct{ setting, host string }{{"advertise", advertised}, {"advertise-client", forClients}} {
-		if !isSharedName(s.host) { // a loopback address and localhost are deliberate, unlike Debian's host name
+	for _, s := range []struct{ setting, host string }{{"advertise", l.to.Host}, {"advertise-client", l.to.ClientHost}} {
+		if !isSharedName(s.host) {
 			continue
 		}
-		ips := resolve(s.host)
-		if i := slices.IndexFunc(ips, net.IP.IsLoopback); i >= 0 {
+		ips := n.resolve(ctx, s.host, noticeTimeout)
+		if i := slices.IndexFunc(ips, netip.Addr.IsLoopback); i >= 0 {
 			found = append(found, &admin.Notice{
 				Check:  s.setting,
 				What:   fmt.Sprintf("the name %s (setting %s) resolves to the loopback address %s, which other machines cannot reach", s.host, s.setting, ips[i]),
@@ -48,40 +70,135 @@ func Notices(ctx context.Context, c *settings.Config, advertised string, lookup 
 			})
 		}
 	}
-	if len(found) == 0 && forClients == "" && at.missesClients(advertised, resolve) {
-		found = append(found, &admin.Notice{
-			Check:  "advertise-client",
-			What:   fmt.Sprintf("the member list sends clients to %s, but the member listens for them at %s", advertised, at.Client),
-			Advice: fmt.Sprintf("set advertise-client to the host that clients use, which is %s if a proxy forwards their connections", advertised),
-		})
-	}
 	return found
 }
 
-// missesClients reports whether clients are sent to one address of this machine, although
-// their listener is at another. NAT and a listener on loopback are deliberate.
-func (at Addresses) missesClients(advertised string, resolve func(string) []net.IP) bool {
-	host, advertised := hostOf(at.Client), settings.TrimBrackets(advertised)
-	if advertised == "" || isWildcard(at.Client) || at.clientNetworkHost(advertised) != "" ||
-		host == hostOf(at.Peer) || host == advertised || host == "localhost" || net.ParseIP(host).IsLoopback() {
-		return false
+// checkListener returns nil unless nothing listens where others are sent for a listener. If that
+// is another address of this machine, it connects to it, because a proxy may forward from there.
+func (l Layout) checkListener(ctx context.Context, n Network, name, bound string) *admin.Notice {
+	advertised := l.advertisedAddress(name, bound)
+	host, port, err := net.SplitHostPort(advertised)
+	if err != nil || advertised == bound {
+		return nil
 	}
-	sent, listening := resolve(advertised), resolve(host)
-	if sent == nil || listening == nil || slices.ContainsFunc(sent, func(ip net.IP) bool { return slices.ContainsFunc(listening, ip.Equal) }) {
-		return false
+	boundHost, boundPort, _ := net.SplitHostPort(bound) // it has an advertised address
+	if port == boundPort && boundHost == "::" {
+		return nil
 	}
-	return hostOf(at.Peer) == advertised || slices.ContainsFunc(sent, isOwn)
+	sent, listening := n.resolve(ctx, host, noticeTimeout), n.resolve(ctx, boundHost, noticeTimeout)
+	switch {
+	case len(sent) == 0 || len(listening) == 0:
+		return nil
+	case port == boundPort && acceptsAny(listening, sent):
+		return nil
+	case port != boundPort && slices.ContainsFunc(sent, netip.Addr.IsLoopback):
+		return nil // a container's port, as its host publishes it
+	case port == boundPort && hostOf(l.opened.of(name)) == host:
+		return &admin.Notice{
+			Check:  "advertise",
+			What:   fmt.Sprintf("the name %s now resolves to %s, but the member still listens at %s", host, sent[0], boundHost),
+			Advice: "make sure that this machine has the new address, and run systemctl reload cleatd",
+		}
+	}
+	own := slices.DeleteFunc(sent, func(ip netip.Addr) bool { return !n.IsOwn(ip) })
+	mayAccept := func(ip netip.Addr) bool { return !n.Refuses(ctx, net.JoinHostPort(ip.String(), port)) }
+	if len(own) == 0 || slices.ContainsFunc(own, mayAccept) {
+		return nil
+	}
+	return l.misdirected(name, advertised, bound)
+}
+
+// misdirected returns the notice of a listener that is not at its advertised address.
+func (l Layout) misdirected(name, advertised, bound string) *admin.Notice {
+	check, sends := "advertise", "invitations and the member list send other members"
+	switch name {
+	case Client:
+		check, sends = "advertise-client", "the member list sends clients"
+	case CA:
+		check, sends = "listen-ca", "login commands send users"
+	}
+	advice := fmt.Sprintf("set listen-%s to %s", name, advertised)
+	if l.opened.of(name) == "" {
+		advice = fmt.Sprintf("set ListenStream= of its socket unit to %s", advertised)
+	}
+	if name != CA {
+		advice += fmt.Sprintf(", or %s to a host at which the member listens", check)
+	}
+	return &admin.Notice{
+		Check:  check,
+		What:   fmt.Sprintf("%s to %s, where nothing listens: the %s listener is at %s", sends, advertised, name, bound),
+		Advice: advice,
+	}
+}
+
+// ForeignHost warns if advertise is not an address of this machine, which may be a mistake or NAT.
+// It returns nil if advertise-client confirms that others use a forwarded address.
+func (l Layout) ForeignHost(ctx context.Context, n Network) *admin.Notice {
+	if l.to.Host == "" || l.to.ClientHost != "" {
+		return nil
+	}
+	ips := n.resolve(ctx, l.to.Host, noticeTimeout)
+	if len(ips) == 0 || slices.ContainsFunc(ips, n.IsOwn) {
+		return nil
+	}
+	return &admin.Notice{
+		Check:  "advertise",
+		What:   fmt.Sprintf("this machine does not have the address %s (setting advertise), so nothing may listen there", ips[0]),
+		Advice: "correct advertise, or if NAT forwards that address, confirm it by setting advertise-client too",
+	}
+}
+
+// resolve returns nil for a name that is not known in time: only other machines may know it.
+func (n Network) resolve(ctx context.Context, host string, timeout time.Duration) (ips []netip.Addr) {
+	host = settings.TrimBrackets(host)
+	texts := []string{host}
+	if isName(host) {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		texts, _ = n.Lookup(ctx, host)
+	}
+	for _, text := range texts {
+		if ip, err := netip.ParseAddr(text); err == nil {
+			ips = append(ips, ip.Unmap())
+		}
+	}
+	return ips
+}
+
+// acceptsAny reports whether a listener at one of some addresses accepts connections to one of
+// the others. Only systemd opens a listener on 0.0.0.0, which is for IPv4 alone.
+func acceptsAny(listening, sent []netip.Addr) bool {
+	for _, at := range listening {
+		accepts := func(ip netip.Addr) bool {
+			return ip.WithZone("") == at.WithZone("") || at == netip.IPv4Unspecified() && ip.Is4()
+		}
+		if slices.ContainsFunc(sent, accepts) {
+			return true
+		}
+	}
+	return false
 }
 
 // isOwn reports whether this machine has an address. The service's sandbox allows no netlink.
-func isOwn(ip net.IP) bool {
-	c, err := net.ListenUDP("udp", &net.UDPAddr{IP: ip})
+func isOwn(ip netip.Addr) bool {
+	c, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(ip, 0)))
 	return err == nil && c.Close() == nil
+}
+
+func refuses(ctx context.Context, address string) bool {
+	c, err := (&net.Dialer{Timeout: noticeTimeout}).DialContext(ctx, "tcp", address)
+	if err == nil {
+		_ = c.Close() // nothing was sent
+	}
+	return errors.Is(err, syscall.ECONNREFUSED)
+}
+
+func isName(host string) bool {
+	_, err := netip.ParseAddr(settings.TrimBrackets(host))
+	return host != "" && err != nil
 }
 
 // isSharedName reports whether a host is a name that is meant for other machines.
 func isSharedName(host string) bool {
-	_, err := netip.ParseAddr(settings.TrimBrackets(host))
-	labels := strings.Split(strings.ToLower(host), ".")
-	return host != "" && err != nil && !slices.Contains(labels, "localhost")
+	return isName(host) && !slices.Contains(strings.Split(strings.ToLower(host), "."), "localhost")
 }

@@ -4,6 +4,11 @@ package listen
 
 import (
 	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -11,22 +16,30 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
-func TestNotices_OfLoopbackAreAboutNamesOnly(t *testing.T) {
-	lookup := func(ctx context.Context, host string) ([]string, error) {
-		switch host {
-		case "real":
-			return []string{"10.0.0.1"}, nil
-		case "silent":
-			<-ctx.Done()
-			return nil, ctx.Err()
-		}
-		return []string{"fd00::1", "127.0.1.1"}, nil
+// fakeNetwork is a machine with private and loopback addresses, and a proxy at 10.0.0.9.
+func fakeNetwork(names map[string][]string) Network {
+	return Network{
+		Lookup: func(ctx context.Context, host string) ([]string, error) {
+			if host == "silent" {
+				<-ctx.Done()
+			}
+			return names[host], ctx.Err()
+		},
+		IsOwn:   func(ip netip.Addr) bool { return ip.IsPrivate() || ip.IsLoopback() },
+		Refuses: func(_ context.Context, address string) bool { return hostOf(address) != "10.0.0.9" },
 	}
+}
+
+func TestNotices_OfLoopbackAreAboutNamesOnly(t *testing.T) {
+	loopback := []string{"fd00::1", "127.0.1.1"}
+	n := fakeNetwork(map[string][]string{
+		"real": {"10.0.0.1"}, "store1": loopback, "LocalHost.": loopback, "db.localhost": loopback, "localhost.localdomain": loopback,
+	})
 	for host, want := range map[string]int{
 		"store1": 2, "real": 0, "silent": 0, "": 0, "127.0.1.1": 0, "[::1]": 0, "LocalHost.": 0, "db.localhost": 0, "localhost.localdomain": 0,
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			got := Notices(t.Context(), &settings.Config{AdvertiseClient: host}, host, lookup)
+			got := PlannedLayout(&settings.Config{Advertise: host, AdvertiseClient: host}).Notices(t.Context(), n)
 			if len(got) != want || want > 0 && !strings.Contains(got[1].What, "store1 (setting advertise-client) resolves to the loopback address 127.0.1.1") {
 				t.Errorf("%q: %v, want %d", host, got, want)
 			}
@@ -36,44 +49,119 @@ func TestNotices_OfLoopbackAreAboutNamesOnly(t *testing.T) {
 
 // Other machines resolve the name by themselves, and reach a listener on all addresses.
 func TestNotices_OfLoopbackSpareWildcardListeners(t *testing.T) {
-	lookup := func(context.Context, string) ([]string, error) { return []string{"127.0.1.1"}, nil }
+	n := fakeNetwork(map[string][]string{"store1": {"127.0.1.1"}})
 	for ca, want := range map[string]int{":2381": 0, "": 1} {
-		c := &settings.Config{ListenClient: "0.0.0.0:2379", ListenPeer: "[::]:2380", ListenCA: ca}
-		if got := Notices(t.Context(), c, "store1", lookup); len(got) != want {
+		c := &settings.Config{Advertise: "store1", ListenClient: "0.0.0.0:2379", ListenPeer: "[::]:2380", ListenCA: ca}
+		if got := PlannedLayout(c).Notices(t.Context(), n); len(got) != want {
 			t.Errorf("listen-ca %q: %v, want %d", ca, got, want)
 		}
 	}
 }
 
-func TestNotices_SayWhenClientsAreSentElsewhere(t *testing.T) {
-	lookup := func(_ context.Context, host string) ([]string, error) {
-		if ips, isName := map[string][]string{"db": {"fd00::1", "10.0.0.1"}, "localhost": {"127.0.0.1"}, "unknown": nil}[host]; isName {
-			return ips, nil
-		}
-		return []string{host}, nil
-	}
-	for _, tc := range []struct {
-		advertise, forClients, client, peer string
-		want                                int
-	}{
-		{"127.0.0.1", "", "192.168.0.1:2379", ":2380", 1}, // the one address that every machine has
-		{"db", "", "192.168.0.1:2379", "", 1},
-		{"db", "db", "192.168.0.1:2379", "", 0},            // the advice
-		{"203.0.113.1", "", "10.0.0.1:2379", ":2380", 0},   // NAT
-		{"203.0.113.1", "", "db:2379", "10.0.0.1:2380", 0}, // NAT
-		{"10.0.0.1", "", "127.0.0.1:2379", "", 0},          // a proxy, or only local clients
-		{"10.0.0.1", "", "localhost:2379", "", 0},
-		{"10.0.0.1", "", "192.168.0.1:2379", "", 0},
-		{"10.0.0.1", "", "192.168.0.1:2379", "192.168.0.1:2380", 0},
-		{"10.0.0.1", "", ":2379", "", 0},
-		{"10.0.0.1", "", "", ":2380", 0},
-		{"db", "", "10.0.0.1:2379", "", 0},
-		{"unknown", "", "10.0.0.1:2379", "", 0},
-		{"", "", "10.0.0.1:2379", "", 0},
+func TestNotices_SayWhenOthersAreSentWhereNothingListens(t *testing.T) {
+	n := fakeNetwork(map[string][]string{"db": {"fd00::1", "10.0.0.1"}, "localhost": {"127.0.0.1"}})
+	const a, b, public = "10.0.0.1", "192.168.0.1", "203.0.113.1"
+	for name, tc := range map[string]struct{ advertise, forClients, client, peer, ca, want string }{
+		"one network":                  {a, "", "", "", "", ""},
+		"no advertised host":           {"", "", a + ":2379", b + ":2380", "", ""},
+		"two networks":                 {a, "", b + ":2379", "", b + ":2381", ""},
+		"all addresses":                {a, "", ":2379", "0.0.0.0:2380", "[::]:2381", ""},
+		"a name and its address":       {"db", "", a + ":2379", "", "", ""},
+		"an unknown name":              {"unknown", "", a + ":2379", "", "", ""},
+		"NAT":                          {public, "", "db:2379", a + ":2380", ":2381", ""},
+		"a load balancer":              {a, public + ":443", "", "", "", ""},
+		"a local proxy":                {"10.0.0.9", "", "127.0.0.1:2379", "", "", ""},
+		"a published port":             {a, "localhost:12379", ":2379", "", ":2381", ""},
+		"clients on loopback":          {a, "", "localhost:2379", "", "", "advertise-client"},
+		"clients elsewhere":            {"db", "", b + ":2379", "", "", "advertise-client"},
+		"clients at another port":      {a, a + ":443", "", "", "", "advertise-client"},
+		"only advertise-client is set": {a, b, "", "", "", "advertise-client listen-ca"},
+		"members elsewhere":            {a, "", "", b + ":2380", "", "advertise"},
+		"logins elsewhere":             {a, "", "", "", b + ":2381", "listen-ca"},
+		"all listeners are elsewhere":  {a, "", b + ":2379", b + ":2380", b + ":2381", "advertise-client advertise listen-ca"},
 	} {
-		c := &settings.Config{AdvertiseClient: tc.forClients, ListenClient: tc.client, ListenPeer: tc.peer}
-		if got := Notices(t.Context(), c, tc.advertise, lookup); len(got) != tc.want {
+		c := &settings.Config{Advertise: tc.advertise, AdvertiseClient: tc.forClients, ListenClient: tc.client, ListenPeer: tc.peer, ListenCA: tc.ca}
+		var checks []string
+		notices := PlannedLayout(c).Notices(t.Context(), n)
+		for _, notice := range notices {
+			checks = append(checks, notice.Check)
+		}
+		if strings.Join(checks, " ") != tc.want {
+			t.Errorf("%s: %v, want %q", name, notices, tc.want)
+		}
+	}
+}
+
+func TestNotices_JudgeTheSocketsOfSystemd(t *testing.T) {
+	for _, tc := range []struct {
+		advertise, bound string
+		want             int
+	}{
+		{"10.0.0.1", "[::]:2379", 0}, {"10.0.0.1", "0.0.0.0:2379", 0}, {"10.0.0.1", "10.0.0.1:2379", 0}, {"10.0.0.1", "/run/s", 0},
+		{"10.0.0.1", "192.168.0.1:2379", 1}, {"fd00::1", "0.0.0.0:2379", 1},
+	} {
+		layout := Layout{to: Advertised{Host: tc.advertise}, bound: map[string][]string{Client: {tc.bound}}}
+		got := layout.Notices(t.Context(), fakeNetwork(nil))
+		if len(got) != tc.want || tc.want > 0 && !strings.Contains(got[0].Advice, "ListenStream=") {
 			t.Errorf("%+v: %v", tc, got)
+		}
+	}
+}
+
+func TestForeignHost_IsConfirmedByAdvertiseClient(t *testing.T) {
+	for hosts, want := range map[[2]string]bool{
+		{"203.0.113.1", ""}: true, {"203.0.113.1", "203.0.113.1"}: false, {"10.0.0.1", ""}: false, {"unknown", ""}: false, {"", ""}: false,
+	} {
+		layout := PlannedLayout(&settings.Config{Advertise: hosts[0], AdvertiseClient: hosts[1]})
+		if got := layout.ForeignHost(t.Context(), fakeNetwork(nil)); (got != nil) != want {
+			t.Errorf("%q: %v", hosts, got)
+		}
+	}
+}
+
+func TestOpenMoved_FollowsAHostName(t *testing.T) {
+	ls := newSet(func() Advertised { return Advertised{Host: "localhost"} }, slog.New(slog.DiscardHandler))
+	defer ls.Close()
+	at := Addresses{Client: "localhost:0", Peer: "localhost:0"}
+	if err := ls.Apply(t.Context(), at, nil); err != nil {
+		t.Fatal(err)
+	}
+	_, port, _ := net.SplitHostPort(ls.Named(Client)[0].Addr().String())
+	for _, step := range []struct {
+		resolves []string
+		notices  int // before the reload
+		want     string
+	}{
+		{nil, 0, "127.0.0.1"},
+		{[]string{"127.0.0.2", "127.0.0.1"}, 0, "127.0.0.1"},
+		{[]string{"192.0.2.1"}, 1, "127.0.0.1"}, // this machine lacks it
+		{[]string{"127.0.0.2"}, 1, "127.0.0.2"},
+		{[]string{"127.0.0.2"}, 0, "127.0.0.2"},
+	} {
+		ls.system = fakeNetwork(map[string][]string{"localhost": step.resolves})
+		notices := ls.Layout().Notices(t.Context(), ls.system)
+		if len(notices) != step.notices || step.notices > 0 && !strings.Contains(fmt.Sprint(notices), "reload") {
+			t.Errorf("%+v: %v", step, notices)
+		}
+		if err := ls.Apply(t.Context(), at, nil); err != nil {
+			t.Fatal(err)
+		}
+		if got := ls.Named(Client)[0].Addr().String(); got != net.JoinHostPort(step.want, port) {
+			t.Errorf("%+v: the listener is at %s", step, got)
+		}
+	}
+}
+
+func TestAcceptsRemoteClients_UnlessAllIsOnLoopback(t *testing.T) {
+	remote := [][2]string{{":0", ""}, {"127.0.0.1:0", "db.example"}, {"127.0.0.1:0", "10.0.0.1"}}
+	for _, tc := range append([][2]string{{"127.0.0.1:0", ""}, {"127.0.0.1:0", "localhost"}}, remote...) {
+		ls := newSet(func() Advertised { return Advertised{ClientHost: tc[1]} }, slog.New(slog.DiscardHandler))
+		defer ls.Close()
+		if err := ls.Apply(t.Context(), Addresses{Client: tc[0]}, nil); err != nil {
+			t.Fatal(err)
+		}
+		if got := ls.AcceptsRemoteClients(); got != slices.Contains(remote, tc) {
+			t.Errorf("%q: %v", tc, got)
 		}
 	}
 }
