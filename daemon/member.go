@@ -32,6 +32,7 @@ import (
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/ca"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/watch"
 )
 
@@ -157,6 +158,8 @@ func (m *member) assemble() {
 		Dir: m.dir, Settings: m.settings, Listeners: m.listeners, NewestFormat: m.newestFormat, Departure: m.departure, Logger: m.log,
 		Revoke: func(ctx context.Context, id uint64) error { return m.pki.RevokeMember(ctx, id) }, // a new cluster creates its CA later
 		Retire: func(ctx context.Context, id uint64) (bool, error) { return m.repairs.Retire(ctx, id) },
+
+		InRepair: func() []state.Member { return repair.Absent(m.machine) },
 	})
 	m.exchange = incarnation.NewExchange(v, m.incarnations, m.dir, m.fail, m.log)
 	m.detector = splitbrain.New(v, splitbrain.Config{

@@ -19,6 +19,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/survivor"
@@ -30,6 +31,7 @@ import (
 type RecoverResult struct {
 	Cluster, Member uint64 // IDs of the new cluster and of its only member
 	Revision        int64
+	Format          uint32         // of its data; the first start upgrades it to the newest that its version supports
 	Log             raft.LogEnd    // of the old cluster; zero if an interrupted recovery had applied it
 	Unconfirmed     uint64         // applied entries that were not known to be committed
 	Removed         []state.Member // the members of the old cluster except this one
@@ -43,7 +45,7 @@ type RecoverResult struct {
 func Recover(o Options) (r RecoverResult, err error) {
 	file := filepath.Join(o.Config.DataDir, "member.json")
 	if _, err := os.Stat(file); err != nil {
-		return r, fmt.Errorf("%w: there is no member to recover: %v", ErrConfig, err)
+		return r, settings.Refusef("there is no member to recover: %v", err)
 	}
 	m := &offline{process: newProcess(o)}
 	if err := m.openDataDir(); err != nil {
@@ -51,10 +53,10 @@ func Recover(o Options) (r RecoverResult, err error) {
 	}
 	defer func() { err = errors.Join(err, m.dir.Close()) }()
 	if m.dir.IsAgent() {
-		return r, fmt.Errorf("%w: %s belongs to an agent, which has no data to recover", ErrConfig, m.dir.Path())
+		return r, settings.Refusef("%s belongs to an agent, which has no data to recover", m.dir.Path())
 	}
 	if !raft.HasFiles(filepath.Join(m.dir.Path(), "raft")) {
-		return r, fmt.Errorf("%w: there is no member to recover: %s has no raft log", ErrConfig, m.dir.Path())
+		return r, settings.Refusef("there is no member to recover: %s has no raft log", m.dir.Path())
 	}
 	recovered := new(RecoverResult) // not r, because recoverDir may outlast this call after a fatal error
 	if err := m.unlessFatal(func() error { return m.recoverDir(recovered) }); err != nil {
@@ -89,7 +91,7 @@ func (m *offline) recoverDir(r *RecoverResult) error {
 		if err != nil {
 			return err
 		}
-		r.Revision = m.store.Revision()
+		r.Revision, r.Format = m.store.Revision(), m.machine.Format()
 		if err := m.dir.SetCluster(r.Cluster); err != nil {
 			return err
 		}
@@ -114,7 +116,7 @@ func (m *offline) checkComplete() error {
 	if added || err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: data directory %s: %s", ErrConfig, m.dir.Path(), incompleteMember)
+	return settings.Refusef("data directory %s: %s", m.dir.Path(), incompleteMember)
 }
 
 func (m *offline) forceNewCluster(r *RecoverResult) error {

@@ -44,6 +44,7 @@ type Config struct {
 	Departure    *Departure
 	Revoke       func(ctx context.Context, member uint64) error         // revokes a member's certificates
 	Retire       func(ctx context.Context, member uint64) (bool, error) // cancels a member's repair, if it has one
+	InRepair     func() []state.Member                                  // the members that are removed for a repair, and are to join again
 	Logger       *slog.Logger
 }
 

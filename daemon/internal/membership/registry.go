@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"slices"
 	"time"
@@ -50,6 +49,7 @@ func (s *Service) registered() bool { return s.registeredWith(s.Listeners.PeerUR
 // once the leader has found this one there.
 func (s *Service) Register(ctx context.Context) error {
 	self := s.OwnRecord()
+	s.warnIfLastToUpgrade()
 	_, taken := cluster.Committed(s.Node.Propose(ctx, state.MemberSetCommand(cluster.Root, self)))
 	if !errors.Is(taken, state.ErrPeerURL) {
 		return taken
@@ -253,7 +253,7 @@ func (s *Service) RequestMembership(ctx context.Context) error {
 		switch status.Code(err) {
 		case codes.OK:
 		case codes.PermissionDenied, codes.InvalidArgument, codes.AlreadyExists, codes.OutOfRange, codes.ResourceExhausted:
-			return fmt.Errorf("%w: the cluster refuses this member: %s", settings.ErrConfig, status.Convert(err).Message())
+			return settings.Refusef("the cluster refuses this member: %s", status.Convert(err).Message())
 		default:
 			if failures++; ctx.Err() == nil {
 				s.Logger.Warn("the cluster has not added this member yet; retrying", "by", address, "cause", err)
@@ -262,51 +262,6 @@ func (s *Service) RequestMembership(ctx context.Context) error {
 		if pause.Wait(ctx) != nil {
 			return nil
 		}
-	}
-	return nil
-}
-
-// RaiseFormat switches the cluster to the newest data format as soon as all
-// members can read it.
-func (s *Service) RaiseFormat(ctx context.Context) error {
-	for {
-		changed := s.Machine.MembersChanged()
-		var retry <-chan time.Time
-		if next, current := s.commonFormat(), s.Machine.Format(); next > current {
-			_, err := cluster.Committed(s.Node.Propose(ctx, state.FormatCommand(next)))
-			switch {
-			case err == nil && s.Dir.Created() && current == 1: // a new cluster, in which no older version has run
-			case err == nil:
-				s.Logger.Info("data format upgraded: older versions of cleatd can no longer run in this cluster", "format", next)
-			case ctx.Err() == nil:
-				s.Logger.Warn("cannot upgrade the data format; retrying", "format", next, "cause", err)
-				retry = time.After(time.Second)
-			}
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-changed:
-		case <-retry:
-		}
-	}
-}
-
-// commonFormat returns the newest format that all members can read, zero while
-// that is unknown for one of them.
-func (s *Service) commonFormat() uint32 {
-	for _, m := range s.Node.Members() {
-		if record, known := s.Machine.Member(m.ID); !known || record.Unstarted {
-			return 0
-		}
-	}
-	return s.Machine.CommonFormat()
-}
-
-func (s *Service) checkFormat(newest uint32) error {
-	if format := s.Machine.Format(); format > newest {
-		return status.Errorf(codes.OutOfRange,
-			"the cluster uses data format %d, but that machine's cleatd supports only %d: install a newer cleatd there", format, newest)
 	}
 	return nil
 }

@@ -216,10 +216,11 @@ func (s *Service) probe(ctx context.Context, m raft.Member, p Probe) (Health, er
 func (s *Service) grant(ctx context.Context, r Request, m raft.Member, proven bool) (Response, error) {
 	e := s.recordOf(r.Member)
 	former := e.Token
+	registered, _ := s.Machine.Member(m.ID)
 	var invitation Response
 	if e.Token == "" || e.Token != r.Token || e.Closed || time.Since(e.Time) > maxTokenAge {
 		request := pki.TokenRequest{Role: pki.RoleMember, TTL: tokenTTL, Member: cluster.NewID(), By: "repair"}
-		if registered, _ := s.Machine.Member(m.ID); registered.Learner {
+		if registered.Learner {
 			request.Role = pki.RoleLearner
 		}
 		token, _, err := s.Authority.CreateToken(ctx, request)
@@ -230,7 +231,7 @@ func (s *Service) grant(ctx context.Context, r Request, m raft.Member, proven bo
 		invitation = Response{Verdict: Invited, Token: token.Text()}
 	}
 	e.Member, e.Name, e.Cause, e.Proven = m.ID, s.MemberName(m.ID), r.Cause, proven
-	e.Uptime = s.Machine.Uptime()
+	e.Uptime, e.Format = s.Machine.Uptime(), registered.Format
 	if err := s.store(ctx, e); err != nil {
 		return Response{}, err
 	}

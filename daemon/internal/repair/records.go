@@ -16,6 +16,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/state"
 )
 
 const (
@@ -39,13 +40,16 @@ type record struct {
 	Uptime    time.Duration `json:"uptime"`           // of the cluster, by which the record ages
 	Proven    bool          `json:"proven,omitempty"` // the leader had the member's whole history
 	Closed    bool          `json:"closed,omitempty"` // an administrator has retired the machine
+	Format    uint32        `json:"format,omitempty"` // the newest that the member supports; 0 from an older leader
 
 	raw []byte // as it was read
 }
 
 // records reads this member's copy of the ledger.
-func (s *Service) records() (all []record) {
-	items, _ := s.Machine.LedgerList(time.Time{}, bucket, nil) // a failed read stops the member
+func (s *Service) records() []record { return readRecords(s.Machine) }
+
+func readRecords(machine *state.Machine) (all []record) {
+	items, _ := machine.LedgerList(time.Time{}, bucket, nil) // a failed read stops the member
 	for _, item := range items {
 		if e := (record{raw: item.Value}); json.Unmarshal(item.Value, &e) == nil {
 			all = append(all, e)
@@ -86,6 +90,20 @@ func (s *Service) isUnfinished(e record) bool {
 		return (id == e.Successor || s.MemberName(id) == e.Name) && s.Members.HasRole(id)
 	}
 	return s.Machine.Removed(e.Member) && !e.Closed && !s.Machine.Removed(e.Successor) && !slices.ContainsFunc(s.MemberIDs(), replaces)
+}
+
+// Absent returns the ID, name and format of the members that were removed for a repair, and
+// whose successors have no record yet.
+func Absent(machine *state.Machine) (absent []state.Member) {
+	members := machine.Members()
+	for _, e := range readRecords(machine) {
+		replaces := func(m state.Member) bool { return !m.Unstarted && (m.ID == e.Successor || m.Name == e.Name) }
+		expected := machine.Removed(e.Member) && !e.Closed && !machine.Removed(e.Successor)
+		if expected && !slices.ContainsFunc(members, replaces) {
+			absent = append(absent, state.Member{ID: e.Member, Name: e.Name, Format: e.Format})
+		}
+	}
+	return absent
 }
 
 // hasHistory reports whether the cluster has all data of a repaired member. The token is
