@@ -18,7 +18,6 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
-	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -26,8 +25,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/cleatd/cleat/daemon"
-	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/etcdflags"
+	"github.com/cleatd/cleat/internal/buildinfo"
 )
 
 // Build identifies the program.
@@ -72,7 +70,7 @@ func exitCode(stderr io.Writer, err error) int {
 func (b Build) App() *cli.App {
 	return &cli.App{
 		Name: "cleatd", Usage: "run a member of a cleat cluster",
-		Version:         fmt.Sprintf("%s (commit %s, %s)", b.Version, b.Commit, runtime.Version()),
+		Version:         buildinfo.Describe(b.Version, b.Commit),
 		HideHelpCommand: true, ArgsUsage: " ", Flags: flags(), Before: disableCoreDumps, Action: b.run,
 		Commands:     []*cli.Command{checkCommand(), reloadCommand(), b.recoverCommand(), b.restoreCommand(), b.joinCommand(), salvageCommand()},
 		OnUsageError: usageError,
@@ -140,15 +138,4 @@ func disableCoreDumps(*cli.Context) error {
 		daemon.NewLogger(os.Stderr, new(slog.LevelVar)).Warn("cannot disable core dumps, which may contain private keys", "cause", err)
 	}
 	return nil
-}
-
-// usageError names the replacement of a flag of etcd. Package flag reports an unknown
-// flag only as text.
-func usageError(_ *cli.Context, err error, _ bool) error {
-	name, unknown := strings.CutPrefix(err.Error(), "flag provided but not defined: -")
-	isSetting := slices.ContainsFunc(settings.All(), func(s settings.Setting) bool { return s.Name == name })
-	if advice := etcdflags.Advice(name); unknown && advice != "" && !isSetting {
-		return fmt.Errorf("%w: --%s is a flag of etcd; %s (docs/reference/etcd-settings.md lists all)", daemon.ErrConfig, name, advice)
-	}
-	return fmt.Errorf("%w: %v", daemon.ErrConfig, err)
 }

@@ -36,7 +36,7 @@ listen; cleatctl doctor checks the ports.
 
 Example:
   cleatd check --config /etc/cleat/cleatd.toml`,
-		Flags: append(flags(),
+		Flags: withSettings(nil,
 			&cli.BoolFlag{Name: jsonFlag, DisableDefaultText: true, Usage: "print the resulting settings as a JSON object"},
 		),
 		OnUsageError: usageError,

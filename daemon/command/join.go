@@ -31,7 +31,7 @@ func (b Build) joinCommand() *cli.Command {
 		Description: `Does what cleatctl join does, with the same arguments, while cleatd is stopped. It
 also works if the member cannot start, because it is corrupt, outdated, diverged or
 removed. cleatctl invite on a running member creates the token; --token-file reads
-it from a file, or with - from standard input.
+it from a file, or with - from standard input. While cleatd runs, use cleatctl join.
 
 The command asks before it replaces a member. The old data moves to kept/ once the
 cluster has admitted the machine. If the cluster still lists the old member, the
@@ -42,7 +42,7 @@ command changes nothing and prints how to remove it.
 Example:
   sudo systemctl stop cleatd.service 'cleatd*.socket'
   sudo cleatd join --token cleat1.SaZ….4Kc… 10.0.0.1:2380`,
-		Flags: append(flags(),
+		Flags: withSettings([]string{"token-file", "advertise"},
 			&cli.StringFlag{Name: "token", Usage: "join with this `TOKEN`; other users of this machine can see it while the command runs"},
 			&cli.BoolFlag{Name: discardFlag, DisableDefaultText: true, Usage: "move the old member's data to kept/ without asking"},
 			&cli.BoolFlag{Name: yesFlag, DisableDefaultText: true, Usage: "the same as --" + discardFlag},
@@ -57,20 +57,21 @@ func (b Build) join(c *cli.Context) error {
 	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted join can be repeated
 	request, err := joinRequest(c)
 	if err != nil {
-		return fmt.Errorf("%w: %v", daemon.ErrConfig, err)
+		return settings.Refusef("%v", err)
 	}
 	m, err := loadOffline(c)
 	if err != nil {
 		return err
 	}
 	confirm := confirmation(c)
-	return m.change(func() error {
+	err = m.change(func() error {
 		r, err := daemon.Join(b.options(m.config, max(m.config.LogLevel, slog.LevelError)), request, confirm)
 		if err == nil {
 			fmt.Fprintf(c.App.Writer, "Member %016x has joined cluster %016x. %s\ncleatctl status shows when it has caught up.\n", r.MemberId, r.ClusterId, m.nextStep())
 		}
 		return err
 	})
+	return orOnline(c, err)
 }
 
 func joinRequest(c *cli.Context) (*admin.JoinRequest, error) {

@@ -21,7 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/packaged"
 	"github.com/cleatd/cleat/daemon/settings"
 )
@@ -63,7 +63,7 @@ func loadOffline(c *cli.Context) (m offline, err error) {
 	m.starts = m.sudo && packaged.HasSystemd()
 	m.config, err = settings.Load(path, os.Environ(), givenFlags(c))
 	if err == nil && !c.IsSet(outputFlag) && errors.Is(unix.Access(m.config.DataDir, unix.W_OK), unix.EACCES) {
-		err = fmt.Errorf("%w: this user may not write to %s; run the command with sudo", daemon.ErrConfig, m.config.DataDir)
+		err = settings.Refusef("this user may not write to %s; run the command with sudo", m.config.DataDir)
 	}
 	return m, err
 }
@@ -84,6 +84,14 @@ func (m offline) change(act func() error) error {
 		return err
 	}
 	return packaged.WhileStopped(func() error { return m.asOwner(act) })
+}
+
+// orOnline names the command of cleatctl that does the same, if err says that the member runs.
+func orOnline(c *cli.Context, err error) error {
+	if errors.Is(err, datadir.ErrInUse) || errors.Is(err, packaged.ErrRunning) {
+		return fmt.Errorf("%w; while the member runs, use %s instead", err, "cleatctl "+c.Command.Name)
+	}
+	return err
 }
 
 // nextStep ends the sentence about the new member.

@@ -3,6 +3,7 @@
 package command
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -13,6 +14,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -31,14 +34,17 @@ cleatd join, which moves their data aside.
 
 Choose the member with the newest log: the highest term, and within that term the
 highest index. Without --force-new-cluster the command shows both and changes
-nothing; cleatctl status shows them for running members.
+nothing; cleatctl status shows them for running members. If the lost members had an
+older version, install it here first to keep a downgrade possible.
+
+While cleatd runs, use cleatctl recover instead.
 
 ` + offlineHelp + `
 
 Example:
   sudo systemctl stop cleatd.service 'cleatd*.socket'
   sudo cleatd recover --force-new-cluster`,
-		Flags:        append(flags(), &cli.BoolFlag{Name: forceFlag, Usage: "confirm that writes may be lost"}),
+		Flags:        withSettings(nil, &cli.BoolFlag{Name: forceFlag, Usage: "confirm that writes may be lost"}),
 		OnUsageError: usageError,
 		Action:       b.recoverMember,
 	}
@@ -46,7 +52,7 @@ Example:
 
 func (b Build) recoverMember(c *cli.Context) error {
 	if c.Args().Present() {
-		return fmt.Errorf("%w: unexpected argument %q", daemon.ErrConfig, c.Args().First())
+		return settings.Refusef("unexpected argument %q", c.Args().First())
 	}
 	m, err := loadOffline(c)
 	if err != nil {
@@ -55,8 +61,8 @@ func (b Build) recoverMember(c *cli.Context) error {
 	o := b.options(m.config, max(m.config.LogLevel, slog.LevelError))
 	if !c.Bool(forceFlag) {
 		return m.asOwner(func() error {
-			return fmt.Errorf("%w: recover turns the member in %s into a new cluster, and writes that it has not received are lost; "+
-				"%s; if the majority is permanently lost, confirm with --%s", daemon.ErrConfig, m.config.DataDir, describeLog(o), forceFlag)
+			return settings.Refusef("recover turns the member in %s into a new cluster, and writes that it has not received are lost; "+
+				"%s; if the majority is permanently lost, confirm with --%s", m.config.DataDir, describeLog(o), forceFlag)
 		})
 	}
 	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted recovery can be repeated
@@ -68,7 +74,7 @@ func (b Build) recoverMember(c *cli.Context) error {
 		return err
 	})
 	if err != nil {
-		return err
+		return orOnline(c, err)
 	}
 	voters := slices.DeleteFunc(r.Removed, func(other state.Member) bool { return other.Learner })
 	return m.invite(c.App.Writer, r.Cluster, len(voters))
@@ -77,6 +83,9 @@ func (b Build) recoverMember(c *cli.Context) error {
 // describeLog returns what an operator compares between stopped members.
 func describeLog(o daemon.Options) string {
 	end, err := daemon.ReadLogEnd(o)
+	if errors.Is(err, datadir.ErrInUse) {
+		return "the member is running, so use cleatctl recover instead, or stop it"
+	}
 	if err != nil {
 		return fmt.Sprintf("its log cannot be read (%v)", err)
 	}
@@ -90,6 +99,10 @@ func printRecovered(w io.Writer, m offline, r daemon.RecoverResult) {
 	}
 	if r.Unconfirmed > 0 {
 		fmt.Fprintf(w, "It applied the last %d entries of its log, which may not have been committed.\n", r.Unconfirmed)
+	}
+	if r.Format < state.Format {
+		fmt.Fprintf(w, "When this version starts it, the data format rises from %d to %d, and a downgrade is no longer possible.\n",
+			r.Format, state.Format)
 	}
 	if len(r.Removed) == 0 {
 		return

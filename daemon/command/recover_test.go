@@ -22,15 +22,23 @@ invite them again (cleatctl invite), and add --discard to the printed command:
 `
 	output := new(strings.Builder)
 	printRecovered(output, offline{}, daemon.RecoverResult{
-		Cluster: 0xdef, Member: 0xabc, Revision: 7, Unconfirmed: 2, Log: raft.LogEnd{Term: 3, Index: 9},
+		Cluster: 0xdef, Member: 0xabc, Revision: 7, Format: state.Format, Unconfirmed: 2, Log: raft.LogEnd{Term: 3, Index: 9},
 		Removed: []state.Member{{ID: 1, Name: "one"}, {ID: 2, Name: "two"}},
 	})
 	if output.String() != want {
 		t.Errorf("%s\nwant\n%s", output, want)
 	}
 	output.Reset()
-	printRecovered(output, offline{}, daemon.RecoverResult{Cluster: 0xdef, Member: 0xabc, Revision: 7})
+	printRecovered(output, offline{}, daemon.RecoverResult{Cluster: 0xdef, Member: 0xabc, Revision: 7, Format: state.Format})
 	if strings.Count(output.String(), "\n") != 1 {
 		t.Errorf("for a single member: %s", output)
+	}
+}
+
+func TestPrintRecovered_SaysThatTheFormatRises(t *testing.T) {
+	output := new(strings.Builder)
+	printRecovered(output, offline{}, daemon.RecoverResult{Format: state.Format - 1})
+	if !strings.Contains(output.String(), "a downgrade is no longer possible") {
+		t.Error(output)
 	}
 }

@@ -86,7 +86,7 @@ Examples:
   sudo cleatd restore backup.db --bump-revision 1000000000 --mark-compacted
   sudo cleatd restore s3://backups/cleat --identity identity.txt --cluster-key cluster-key.age
   cleatd restore /mnt/backups --at 'yesterday 14:00' --output yesterday.db`,
-		Flags: append(flags(),
+		Flags: withSettings(nil,
 			&cli.StringFlag{Name: atFlag, Usage: "restore the keys as they were at `TIME|REVISION`, such as '10 minutes ago' or 14:00", Action: refuseEmpty(atFlag)},
 			&cli.StringFlag{Name: identityFlag, Usage: "decrypt the backup with the age identity in `FILE` (- for standard input)", Action: refuseEmpty(identityFlag)},
 			&cli.StringFlag{Name: outputFlag, Usage: "write an etcd snapshot to the new `FILE` instead of creating a member", Action: refuseEmpty(outputFlag)},
@@ -107,7 +107,7 @@ Examples:
 
 func (b Build) restore(c *cli.Context) error {
 	if c.NArg() != 1 {
-		return fmt.Errorf("%w: restore needs one argument, the snapshot file, but has %d", daemon.ErrConfig, c.NArg())
+		return settings.Refusef("restore needs one argument, the snapshot file, but has %d", c.NArg())
 	}
 	bump := c.Int64(bumpFlag)
 	if bump < 0 || (bump > 0) != c.Bool(compactFlag) {
@@ -115,7 +115,7 @@ func (b Build) restore(c *cli.Context) error {
 			daemon.ErrConfig, bumpFlag, compactFlag)
 	}
 	if c.Args().First() == "-" && term.IsTerminal(int(os.Stdin.Fd())) {
-		return fmt.Errorf("%w: standard input is a terminal; pipe a snapshot into the command, or name a file", daemon.ErrConfig)
+		return settings.Refusef("standard input is a terminal; pipe a snapshot into the command, or name a file")
 	}
 	m, err := loadOffline(c)
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -27,6 +28,20 @@ func flags() []cli.Flag {
 		list = append(list, &cli.StringFlag{Name: s.Name, Usage: s.Usage + " [" + s.TakesEffect.String() + "]"})
 	}
 	return list
+}
+
+// withSettings returns the flags of a command in the order of its help: its own, the settings
+// in leading, and the others.
+func withSettings(leading []string, own ...cli.Flag) []cli.Flag {
+	var others []cli.Flag
+	for _, f := range flags() {
+		if slices.Contains(leading, f.Names()[0]) {
+			own = append(own, f)
+		} else {
+			others = append(others, f)
+		}
+	}
+	return append(own, others...)
 }
 
 func configFlag() cli.Flag {
@@ -102,7 +117,7 @@ func redirectLibraries(log *slog.Logger) {
 
 func (b Build) run(c *cli.Context) error {
 	if c.Args().Present() {
-		return fmt.Errorf("%w: unexpected argument %q; cleatd --help lists the commands and flags", daemon.ErrConfig, c.Args().First())
+		return unknownCommand(c)
 	}
 	config, err := load(c)
 	if err != nil {

@@ -7,8 +7,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/daemon/internal/salvage"
+	"github.com/cleatd/cleat/daemon/settings"
 )
 
 func salvageCommand() *cli.Command {
@@ -32,7 +32,7 @@ Example:
 		OnUsageError: usageError,
 		Action: func(c *cli.Context) error {
 			if c.NArg() != 2 || c.Args().Get(0) == "" || c.Args().Get(1) == "" {
-				return fmt.Errorf("%w: salvage needs two arguments, the data directory and the snapshot file to write", daemon.ErrConfig)
+				return settings.Refusef("salvage needs two arguments, the data directory and the snapshot file to write")
 			}
 			report, err := salvage.Run(c.Context, c.Args().Get(0), c.Args().Get(1))
 			if err == nil {

@@ -6,7 +6,9 @@
 package buildinfo
 
 import (
+	"fmt"
 	"regexp"
+	"runtime"
 	"runtime/debug"
 	"strings"
 )
@@ -16,6 +18,15 @@ const (
 	DefaultVersion = "0.0.0-dev"
 	DefaultCommit  = "unknown"
 )
+
+// DataFormat repeats state.Format for cleatctl, which must not link the store.
+const DataFormat = 9
+
+// Describe returns what --version prints after the program's name. Scripts take the version from
+// the first word, and expect one line.
+func Describe(version, commit string) string {
+	return fmt.Sprintf("%s (commit %s, %s, data format %d)", version, commit, runtime.Version(), DataFormat)
+}
 
 // Complete returns version and commit as the linker set them. It takes what the linker
 // did not set from Go's build information, where that has it.
