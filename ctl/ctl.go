@@ -27,9 +27,7 @@
 package ctl
 
 import (
-	"fmt"
 	"io"
-	"runtime"
 
 	"github.com/urfave/cli/v2"
 
@@ -65,7 +63,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 	app := &cli.App{
 		Name:                 "cleatctl",
 		Usage:                "Manage a cleat cluster and its data",
-		Version:              fmt.Sprintf("%s (commit %s, %s)", Version, Commit, runtime.Version()),
+		Version:              buildinfo.Describe(Version, Commit),
 		Reader:               stdin,
 		Writer:               stdout,
 		ErrWriter:            stderr,

@@ -147,7 +147,8 @@ var hints = []struct {
 	{rpctypes.ErrNotLeader, "send the request to the leader; cleatctl endpoint status --cluster shows which member leads"},
 	{rpctypes.ErrBadLeaderTransferee, "only a running voter can become the leader; cleatctl member list shows the members"},
 	{rpctypes.ErrWrongDowngradeVersionFormat, "use the form 3.6"},
-	{rpctypes.ErrInvalidDowngradeTargetVersion, "etcd can be downgraded by one minor version; cleat cannot be downgraded"},
+	{rpctypes.ErrInvalidDowngradeTargetVersion, "etcd can be downgraded by one minor version; " +
+		"cleat needs no such command: install an older version that supports the data format which cleatctl status shows"},
 	{rpctypes.ErrNoInflightDowngrade, "no downgrade is in progress"},
 	{rpctypes.ErrTimeout, "cleatctl status shows the state of the members"},
 	{context.DeadlineExceeded, "the request timed out; check that the member runs (cleatctl status, systemctl status cleatd), or raise --command-timeout"},

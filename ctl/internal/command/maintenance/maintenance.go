@@ -218,7 +218,9 @@ func downgradeCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "downgrade",
 		Usage: "Manage the downgrade of an etcd cluster",
-		Description: `For scripts written for etcd. A cleat member rejects every target version.
+		Description: `For scripts written for etcd. A cleat member rejects every target version, because it
+needs no preparation: install the older cleat on one machine after the other. That
+version must support the cluster's data format, which "cleatctl status" shows.
 
 Example:
   cleatctl downgrade validate 3.6`,
