@@ -317,7 +317,8 @@ func differences(s *admin.StatusResponse, value func(*admin.StatusResponse) stri
 func (f *Findings) voters(s *admin.StatusResponse) {
 	if n := len(votersOf(s)); n > 0 && n%2 == 0 && s.GetRaft().GetLeader() != 0 {
 		f.add(Warning, "voters", "add another member (cleatctl invite), or remove one",
-			"%d voters tolerate the loss of %d, no more than %d would", n, (n-1)/2, n-1)
+			"the cluster has an even number of voters: with %d of the %d down it has no quorum, whereas %d voters would still have one",
+			n/2, n, n+1)
 	}
 }
 

@@ -127,7 +127,7 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 		"a rotation":                         {func(s *admin.StatusResponse) { s.Rotation = "issuing" }, "warning a CA rotation is in progress (issuing): cleatctl ca status"},
 		"a CA that expires soon":             {func(s *admin.StatusResponse) { expire(s, "root", now.Add(300*24*time.Hour)) }, "warning the CA's root certificate expires on "},
 		"another version":                    {func(s *admin.StatusResponse) { third(s).Status.Version = "1.3.0" }, "warning the members run different versions: "},
-		"two voters":                         {func(s *admin.StatusResponse) { third(s).Learner = true }, "warning 2 voters tolerate the loss of 0, no more than 1 would: add another"},
+		"two voters":                         {func(s *admin.StatusResponse) { third(s).Learner = true }, "warning the cluster has an even number of voters: with 1 of the 2 down it has no quorum, whereas 3 voters would still have one: add another"},
 		"an old credential":                  {func(s *admin.StatusResponse) { third(s).Status.ClusterKey = &admin.ClusterKey{Stale: true} }, "warning the systemd credential of three (3) contains an old cluster key: on its machine, run cleatctl ca key seal"},
 		"a sealed key on disk":               {func(s *admin.StatusResponse) { third(s).Status.ClusterKey = &admin.ClusterKey{Plain: true} }, "warning three (3) has the cluster key as a systemd credential, and also unencrypted on disk: on its machine, run cleatctl ca key seal"},
 		"a wrong clock":                      {func(s *admin.StatusResponse) { third(s).Ahead = durationpb.New(-90 * time.Second) }, "warning the clock of three (3) differs by 1m30s from this machine's: synchronize both clocks"},

@@ -65,7 +65,7 @@ func TestStatusAndDoctor_FindFaults(t *testing.T) {
 	two.must(t, join+" "+address)
 	testprocess.Eventually(t, "both members are healthy", func() error {
 		status, stderr, ok := one.ctl(t, "status")
-		if !ok || strings.Count(status, "  voter ")+strings.Count(status, "  leader ") != 2 || !strings.Contains(status, "2 voters tolerate the loss of 0") {
+		if !ok || strings.Count(status, "  voter ")+strings.Count(status, "  leader ") != 2 || !strings.Contains(status, "with 1 of the 2 down it has no quorum") {
 			return fmt.Errorf("%s%s", status, stderr)
 		}
 		return nil
