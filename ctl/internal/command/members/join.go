@@ -112,8 +112,8 @@ The member joins as a learner and becomes a voter once it has caught up, unless 
 was invited as a learner. The command waits for that; interrupting it does not stop
 the join. A member that already has data refuses to join unless --discard is given.
 
-A member that was removed from its cluster does not start any more. To join again,
-run "cleatd join" with the same arguments.
+The member must be running. If it is stopped, or cannot start because it was removed or
+is corrupt, run "cleatd join" with the same arguments.
 
 Examples:
   cleatctl join --token cleat1.SaZ….4Kc… 10.0.0.1:2380
@@ -134,7 +134,7 @@ func join(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	return connect.WithMember(c, connect.TimeoutOr(c, joinTimeout), func(ctx context.Context, s *connect.Session) error {
+	return withRunningMember(c, connect.TimeoutOr(c, joinTimeout), func(ctx context.Context, s *connect.Session) error {
 		reply, err := requestJoin(ctx, s, request)
 		if err != nil {
 			return explainJoinError(request.GetAddress(), err)

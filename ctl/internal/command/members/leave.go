@@ -33,6 +33,8 @@ func memberLeaveCommand() *cli.Command {
 		Description: `As "cleatctl member remove" with the ID of the member whose Unix socket is used. It is
 repeated for --command-timeout while the cluster has no leader.
 
+` + lastOlderMemberHelp + `
+
 With --scaled-down, a pod runs it before it stops. The member leaves only if the pod's
 StatefulSet has been scaled down and does not want the pod any more, and stays if it has
 been scaled to zero. The pod's service account must be allowed to get the StatefulSet.
@@ -45,6 +47,7 @@ Examples:
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "scaled-down", Usage: "Leave only if this pod's StatefulSet has been scaled down"},
 			kubeapi.ServiceAccountFlag(),
+			lastOlderMemberFlag(),
 		},
 		Action: memberLeave,
 	}
@@ -104,8 +107,14 @@ func leave(ctx context.Context, s *connect.Session) error {
 	if err != nil {
 		return fmt.Errorf("find the ID of this member: %w", err)
 	}
+	id := local.Header.GetMemberId()
+	if err := confirmRemoval(ctx, s, id); err != nil {
+		return err
+	}
+	ctx, cancel := connect.WithTimeout(s.CLI.Context, s.CLI) // the question may have outlasted the first one
+	defer cancel()
 	for {
-		err := memberRemove(ctx, s, local.Header.GetMemberId())
+		err := requestRemoval(ctx, s, id)
 		if failure.ErrorCode(err) != codes.Unavailable || backoff.Sleep(ctx, leaveRetryInterval) != nil {
 			return err
 		}

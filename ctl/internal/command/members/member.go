@@ -185,14 +185,26 @@ func memberRemoveCommand() *cli.Command {
 		Description: `Its certificate is revoked and its ID is never reused. The request is refused if the
 remaining members would have no quorum. To add a replacement, run "cleatctl invite" next.
 
+` + lastOlderMemberHelp + `
+
 Examples:
   cleatctl member remove three
   cleatctl member remove 8211f1d0f64f3269`,
+		Flags:  []cli.Flag{lastOlderMemberFlag()},
 		Action: memberAction(memberRemove),
 	}
 }
 
 func memberRemove(ctx context.Context, s *connect.Session, id uint64) error {
+	if err := confirmRemoval(ctx, s, id); err != nil {
+		return err
+	}
+	ctx, cancel := connect.WithTimeout(s.CLI.Context, s.CLI) // the question may have outlasted the first one
+	defer cancel()
+	return requestRemoval(ctx, s, id)
+}
+
+func requestRemoval(ctx context.Context, s *connect.Session, id uint64) error {
 	reply, err := s.MemberRemove(ctx, id)
 	if err != nil {
 		return fmt.Errorf("remove member %x: %w", id, err)

@@ -35,7 +35,8 @@ member with a newer log, even a corrupt one, unless that is the other of two vot
 refuses a corrupt member if an intact one has the same log, and a member that has joined
 and has not got the cluster's data yet. It also refuses if it knows that another member
 was recovered already, or finds the CA locked. Writes that only the other members have
-stored are lost.
+stored are lost. If the lost members had an older version, install it here first to keep
+a downgrade possible.
 
 Members of the old cluster must join again with "cleatctl join --discard". If cleatd
 does not run, use "cleatd recover" instead.
@@ -56,18 +57,19 @@ func recoverMember(c *cli.Context) error {
 	if !c.Bool("force-new-cluster") {
 		return cmdline.Errorf("recover starts a new cluster from this member, and writes that it has not received are lost: if most members are lost for good, add --force-new-cluster")
 	}
-	return connect.WithMember(c, connect.TimeoutAtLeast(c, 30*time.Second), forceNewCluster)
+	return withRunningMember(c, connect.TimeoutAtLeast(c, 30*time.Second), forceNewCluster)
 }
 
 func forceNewCluster(ctx context.Context, s *connect.Session) error {
 	calls := s.Admin()
 	before, err := calls.Status(ctx, &admin.StatusRequest{Members: true})
 	if err != nil {
-		return fmt.Errorf("recover: %s", failure.MemberMessage(err))
+		return fmt.Errorf("recover: %s; %s", failure.MemberMessage(err), offlineAdvice(s.CLI))
 	}
 	if why, down := doctor.Outage(before); down && (before.GetSuperseded() != "" || doctor.Recovered(before) != nil) {
 		return fmt.Errorf("a second recovery would split the cluster: %s. If the recovered cluster is lost too, stop cleatd and use cleatd recover", why)
 	}
+	warnIfRecoveryRaisesFormat(s.CLI, before)
 	reply, err := calls.Recover(ctx, &admin.RecoverRequest{ForceNewCluster: true})
 	if err != nil {
 		return fmt.Errorf("recover: %s", failure.MemberMessage(err))

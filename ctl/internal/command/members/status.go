@@ -8,6 +8,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -130,6 +131,9 @@ func printMemberTable(p *output.Printer, s *admin.StatusResponse, width int) {
 func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time) {
 	p.Linef("member        %s, ID %x, cluster %x", s.GetName(), s.GetMemberId(), s.GetClusterId())
 	p.Linef("version       %s, up %s", s.GetVersion(), now.Sub(s.GetStarted().AsTime()).Round(time.Second))
+	if f := dataFormat(s); f != nil {
+		p.Linef("data format   %s", describeFormat(f))
+	}
 	p.Linef("raft          %s, term %d, applied %d of %d", raftRole(s), s.GetRaft().GetTerm(), s.GetRaft().GetApplied(), s.GetRaft().GetCommit())
 	if s.GetRaft().GetLastIndex() > 0 {
 		p.Linef("log           ends at %s", logEnd(s.GetRaft()))
@@ -168,6 +172,10 @@ func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time)
 	if !s.GetPartial() {
 		p.Linef("listeners     %s", listeners(s.GetDoors()))
 	}
+	if isNetworkUnrestricted(s) {
+		p.Linef("auth          off, so every client certificate may read and write all keys over the network; " +
+			"to restrict them, add users and roles, then run cleatctl auth enable")
+	}
 	p.Linef("alarms        %s", alarmNames(s))
 	for _, certificate := range s.GetCertificates() {
 		p.Linef("certificate   %s, %s", certificate.GetKind(), validity(certificate.GetNotAfter().AsTime(), now))
@@ -185,6 +193,13 @@ func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time)
 	if s.GetPartial() {
 		p.Linef("not checked   cluster key, CA rotation, kept data: use the Unix socket")
 	}
+}
+
+// isNetworkUnrestricted reports whether any member accepts clients from other machines while
+// authentication is off.
+func isNetworkUnrestricted(s *admin.StatusResponse) bool {
+	reports := func(m *admin.MemberStatus) bool { return m.GetStatus().GetUnrestrictedNetwork() }
+	return s.GetUnrestrictedNetwork() || slices.ContainsFunc(s.GetMembers(), reports)
 }
 
 // backupState describes the backups of the connected member, or names those that make some.
