@@ -198,7 +198,15 @@ func sayNext(s *connect.Session, files certFiles, endpoints []string, r *admin.I
 		address = strings.TrimPrefix(endpoints[0], "https://")
 	}
 	until := r.GetNotAfter().AsTime()
-	return s.Out.PrintOutcome(issuedFiles{files.cert, files.key, files.ca, address, until, r.GetSerial()},
+	issued := issuedFiles{files.cert, files.key, files.ca, address, until, r.GetSerial()}
+	if strings.Contains(address, "://") { // a trial's
+		return s.Out.PrintOutcome(issued,
+			`wrote %s, %s and %s, valid until %s; this member serves plaintext, so connect without them:
+  cleatctl --endpoints=%s get foo
+  etcdctl --endpoints=%[5]s get foo`,
+			files.cert, files.key, files.ca, until.Format(time.RFC3339), output.ShellWord(address))
+	}
+	return s.Out.PrintOutcome(issued,
 		`wrote %s, %s and %s, valid until %s; use them with
   cleatctl --endpoints=%s --cacert=%s --cert=%s --key=%s get foo
   etcdctl --endpoints=https://%s --cacert=%s --cert=%s --key=%s get foo`,

@@ -116,6 +116,14 @@ func TestCertIssue_PrintsTheAdvertisedAddress(t *testing.T) {
 	}
 }
 
+func TestCertIssue_PrintsThePlaintextURLOfATrial(t *testing.T) {
+	socket := new(fakeIssuer).openWithMembers(t, &pb.Member{ID: 2, ClientURLs: []string{"http://127.0.0.1:2379"}})
+	_, stdout, _ := ctltest.Run(t, "cert", "issue", "alice", "--out", t.TempDir(), "--socket", socket)
+	if strings.Count(stdout, "ctl --endpoints=http://127.0.0.1:2379 get foo") != 2 {
+		t.Error(stdout)
+	}
+}
+
 func TestCertIssue_WritesWorkingFiles(t *testing.T) {
 	o := &fakeIssuer{}
 	socket, dir := o.openWithMembers(t, &pb.Member{ID: 2, ClientURLs: []string{"https://127.0.0.1:2379"}}), filepath.Join(t.TempDir(), "alice")
