@@ -51,11 +51,17 @@ type Client struct {
 
 func clientOf(r *admin.Requester, member string) Client {
 	c := Client{User: text(r.GetUser()), Issuer: text(r.GetIssuer()), Address: text(r.GetAddress())}
-	if strings.HasPrefix(c.Address, "uid ") || net.ParseIP(c.Address).IsLoopback() {
+	if c.UsesSocket() || net.ParseIP(c.Address).IsLoopback() {
 		c.Machine = member
 	}
 	return c
 }
+
+// ClientOf converts a client in the report of a member.
+func ClientOf(r *admin.Requester, member string) Client { return clientOf(r, text(member)) }
+
+// UsesSocket reports whether the client calls through a member's Unix socket.
+func (c Client) UsesSocket() bool { return strings.HasPrefix(c.Address, "uid ") }
 
 // Location returns the address, with the machine if the address does not identify one.
 func (c Client) Location() string {

@@ -40,7 +40,11 @@ Example:
   cleatctl user add root --no-password
   cleatctl auth enable`,
 		Subcommands: []*cli.Command{
-			{Name: "enable", Usage: "Enable authentication", Description: authEnableHelp, Action: connect.Action(output.AnyFormat, connect.Choose, authEnable)},
+			{
+				Name: "enable", Usage: "Enable authentication", Description: authEnableHelp,
+				Flags:  []cli.Flag{&cli.BoolFlag{Name: "yes", Usage: "Do not ask before connected clients are shut out"}},
+				Action: connect.Action(output.AnyFormat, connect.Choose, authEnable),
+			},
 			{Name: "disable", Usage: "Disable authentication: every client has full access", Description: authDisableHelp, Action: connect.Action(output.AnyFormat, connect.Choose, authDisable)},
 			{Name: "status", Usage: "Show whether authentication is enabled", Description: authStatusHelp, Action: connect.Action(output.HeaderFormats, connect.Choose, authStatus)},
 		},
@@ -49,6 +53,9 @@ Example:
 
 const (
 	authEnableHelp = `The user root must exist. It is granted the role root if it does not have it.
+
+The command first names the connected clients of all members whose user has no
+permission, and would be shut out. If there are any, it asks on a terminal.
 
 Example:
   cleatctl auth enable`
@@ -61,6 +68,11 @@ Example:
 )
 
 func authEnable(ctx context.Context, s *connect.Session) error {
+	if err := confirmShutOut(ctx, s); err != nil {
+		return err
+	}
+	ctx, cancel := connect.WithTimeout(s.CLI.Context, s.CLI) // the question may have outlasted the first one
+	defer cancel()
 	reply, err := s.AuthEnable(ctx)
 	if errors.Is(err, rpctypes.ErrRootRoleNotExist) {
 		reply, err = enableWithRole(ctx, s)
