@@ -181,8 +181,8 @@ func acceptsAny(listening, sent []netip.Addr) bool {
 
 // isOwn reports whether this machine has an address. The service's sandbox allows no netlink.
 func isOwn(ip netip.Addr) bool {
-	c, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(ip, 0)))
-	return err == nil && c.Close() == nil
+	l, err := net.Listen("tcp", netip.AddrPortFrom(ip, 0).String())
+	return err == nil && l.Close() == nil
 }
 
 func refuses(ctx context.Context, address string) bool {
