@@ -110,7 +110,7 @@ func TestHistoryAndUndo_SuggestWhatWasMeant(t *testing.T) {
 	for line, want := range map[string]string{
 		"history /app/": "add --prefix", "history /kept": "add --prefix", "history /none/": "", "history /kept/a": "",
 		"undo --prefix /app/ --to 5": "revision 5 deleted 2 keys: to undo that too, use --to 4", "undo /app/a --to 5": "use --to 4",
-		"undo --prefix /app/ --to 4 --dry-run": "", "undo --prefix /kept/ --to 5": "",
+		"undo --prefix /app/ --to 4 --dry-run": "nothing was written", "undo --prefix /kept/ --to 5": "",
 	} {
 		out, err := exec.Command(program(t, cleatctl), append([]string{"--socket=" + m.socket}, strings.Fields(line)...)...).CombinedOutput()
 		if err != nil || !strings.Contains(string(out), want) || want == "" && strings.Contains(string(out), " --") {

@@ -29,9 +29,9 @@ func delCommand() *cli.Command {
 		Name:      "del",
 		Usage:     "Delete a key or a range of keys",
 		ArgsUsage: "KEY [RANGE_END]",
-		Description: `Prints the number of deleted keys. RANGE_END is not part of the range. Before it
-deletes a range, the command waits two seconds in which it can be interrupted;
---range skips the delay. "cleatctl undo" brings deleted keys back.
+		Description: `Prints the number of deleted keys. RANGE_END is not part of the range. With RANGE_END,
+the command first waits two seconds in which it can be interrupted, unless --range is
+set. --prefix deletes at once. "cleatctl undo" brings deleted keys back.
 
 A delete needs disk space until it is compacted, so nearly full members refuse a large
 one. --compact deletes in parts that fit, and compacts after each. It is not atomic,

@@ -173,9 +173,12 @@ func confirmAndUndo(ctx context.Context, s *connect.Session, u *undo.Undo, to un
 	}
 	if len(difference.Changes) == 0 {
 		noteNothingToUndo(s, u)
-	}
-	if len(difference.Changes) == 0 || s.CLI.Bool("dry-run") {
 		return show()
+	}
+	if s.CLI.Bool("dry-run") {
+		err := show()
+		terminal.Note(s.CLI, "this is a dry run: nothing was written")
+		return err
 	}
 	if !s.CLI.Bool("yes") || s.Out.Format != output.JSONFormat { // otherwise the only object is the result
 		if err := show(); err != nil {
