@@ -192,11 +192,14 @@ func (ls *Set) OpenMoved(at Addresses) (moves []Move, err error) {
 		was, here := ls.addresses[name]
 		ls.mu.Unlock()
 		switch {
-		case !here && (m.Closing != nil || m.address == ""):
+		case !here && (m.Closing != nil || m.address == ""): // it is inherited, or stays closed
 			continue
-		case was == m.address && !ls.followName(&m):
-			continue
-		case was != m.address && m.address != "":
+		case was == m.address:
+			ls.followName(&m)
+			if !m.Resolved {
+				continue
+			}
+		case m.address != "":
 			if err := ls.open(&m, m.address); err != nil {
 				AbortMoves(moves)
 				return nil, err
@@ -220,25 +223,28 @@ func (ls *Set) open(m *Move, address string) error {
 }
 
 // followName opens a new listener if the host name of the old one no longer resolves to its
-// address, and reports whether it has. A failure keeps the old one, so that DNS cannot block
+// address, and then sets m.Resolved. A failure keeps the old one, so that DNS cannot block
 // the reload of other settings.
-func (ls *Set) followName(m *Move) bool {
+func (ls *Set) followName(m *Move) {
 	host := hostOf(m.address)
 	if !isName(host) {
-		return false
+		return
 	}
 	old, port, _ := net.SplitHostPort(m.Closing[0].Addr().String()) // it was opened for TCP
+	current, _ := netip.ParseAddr(old)
 	ips := ls.system.resolve(context.Background(), host, lookupTimeout)
-	if len(ips) == 0 || acceptsAny(ls.system.resolve(context.Background(), old, lookupTimeout), ips) {
-		return false
+	// Debian's entry for the host name would cut the member off, and a DNS filter's 0.0.0.0 would expose it.
+	unusable := func(ip netip.Addr) bool { return ip.IsUnspecified() || ip.IsLoopback() && !current.IsLoopback() }
+	ips = slices.DeleteFunc(ips, unusable)
+	if len(ips) == 0 || acceptsAny([]netip.Addr{current}, ips) {
+		return
 	}
 	first := ips[max(0, slices.IndexFunc(ips, netip.Addr.Is4))] // as net.Listen chooses at a start
 	if err := ls.open(m, net.JoinHostPort(first.String(), port)); err != nil {
 		ls.log.Warn("a listener cannot move to the new address of its host name", "listener", m.Name, "host", host, "cause", err)
-		return false
+		return
 	}
 	m.Resolved = true
-	return true
 }
 
 // CommitMoves replaces the old listeners by the new ones. The caller closes the

@@ -152,6 +152,35 @@ func TestOpenMoved_FollowsAHostName(t *testing.T) {
 	}
 }
 
+// A hosts file may get Debian's entry for the host name, and a DNS filter responds with 0.0.0.0.
+func TestOpenMoved_DoesNotFollowANameToLoopbackOrAllAddresses(t *testing.T) {
+	ls := newSet(func() Advertised { return Advertised{} }, slog.New(slog.DiscardHandler))
+	defer ls.Close()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	at := Addresses{Client: "db:2379"}
+	address := &net.TCPAddr{IP: net.ParseIP("10.0.0.1"), Port: l.Addr().(*net.TCPAddr).Port}
+	ls.CommitMoves([]Move{{Name: Client, address: at.Client, Opened: []*Listener{ls.limited(Client, listenerAt{l.(*net.TCPListener), address})}}})
+	for _, ip := range []string{"127.0.1.1", "0.0.0.0", "::"} {
+		ls.system = fakeNetwork(map[string][]string{"db": {ip}})
+		moves, err := ls.OpenMoved(at)
+		AbortMoves(moves)
+		if len(moves) > 0 || err != nil {
+			t.Errorf("%s: %d listeners move, %v", ip, len(moves), err)
+		}
+	}
+}
+
+// listenerAt claims an address that this machine need not have.
+type listenerAt struct {
+	*net.TCPListener
+	address net.Addr
+}
+
+func (l listenerAt) Addr() net.Addr { return l.address }
+
 func TestAcceptsRemoteClients_UnlessAllIsOnLoopback(t *testing.T) {
 	remote := [][2]string{{":0", ""}, {"127.0.0.1:0", "db.example"}, {"127.0.0.1:0", "10.0.0.1"}}
 	for _, tc := range append([][2]string{{"127.0.0.1:0", ""}, {"127.0.0.1:0", "localhost"}}, remote...) {
