@@ -12,17 +12,19 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/listen"
 )
 
-// addressCheckInterval is how soon the status shows that a name or a proxy has changed.
+// addressCheckInterval is how soon the status shows that a name has moved, or that a proxy has started.
 const addressCheckInterval = time.Minute
 
 // checkAdvertised checks the advertised addresses at the start, after each reload, and
 // periodically. It is a task, so that nothing waits for DNS.
 func (m *member) checkAdvertised(ctx context.Context) error {
+	network := listen.SystemNetwork()
 	for {
 		config := m.settings.Current()
-		found := m.listeners.Layout().Notices(ctx, listen.SystemNetwork())
+		found := m.listeners.Layout().Notices(ctx, network)
 		for _, n := range found {
-			if !slices.ContainsFunc(m.addressNotices.list(), func(old *admin.Notice) bool { return old.What == n.What }) {
+			isSame := func(old *admin.Notice) bool { return old.What == n.What }
+			if !slices.ContainsFunc(m.addressNotices.list(), isSame) {
 				m.log.Warn("an advertised address may be unreachable", "cause", n.What, "advice", n.Advice)
 			}
 		}
@@ -31,6 +33,7 @@ func (m *member) checkAdvertised(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-config.Replaced():
+			network = listen.SystemNetwork() // a reload tests the proxies again
 		case <-time.After(addressCheckInterval):
 		}
 	}

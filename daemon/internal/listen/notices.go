@@ -17,16 +17,26 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
-// Network is what the checks of addresses ask the machine.
+// Network has the system calls that the address checks need, so that tests can replace them.
 type Network struct {
 	Lookup  func(ctx context.Context, host string) ([]string, error)
 	IsOwn   func(netip.Addr) bool                          // this machine has the address
 	Refuses func(ctx context.Context, address string) bool // nothing listens there; only asked of own addresses
 }
 
-// SystemNetwork returns the network of this machine.
+// SystemNetwork returns the network of this machine. Its Refuses is not for concurrent use. It
+// does not connect again to an address that has accepted, because a proxy forwards each
+// connection to the member, which logs and counts it as a failed handshake.
 func SystemNetwork() Network {
-	return Network{Lookup: net.DefaultResolver.LookupHost, IsOwn: isOwn, Refuses: refuses}
+	accepted := map[string]bool{}
+	return Network{
+		Lookup: net.DefaultResolver.LookupHost,
+		IsOwn:  isOwn,
+		Refuses: func(ctx context.Context, address string) bool {
+			accepted[address] = accepted[address] || !refuses(ctx, address)
+			return !accepted[address]
+		},
+	}
 }
 
 // noticeTimeout is short, because cleatd check waits for it. A name that takes longer gets no warning.
@@ -165,8 +175,8 @@ func (n Network) resolve(ctx context.Context, host string, timeout time.Duration
 	return ips
 }
 
-// acceptsAny reports whether a listener at one of some addresses accepts connections to one of
-// the others. Only systemd opens a listener on 0.0.0.0, which is for IPv4 alone.
+// acceptsAny reports whether a listener at any of listening accepts connections to any of
+// sent. Only systemd opens a listener on 0.0.0.0, which is for IPv4 alone.
 func acceptsAny(listening, sent []netip.Addr) bool {
 	for _, at := range listening {
 		accepts := func(ip netip.Addr) bool {

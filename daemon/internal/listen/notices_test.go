@@ -181,6 +181,28 @@ type listenerAt struct {
 
 func (l listenerAt) Addr() net.Addr { return l.address }
 
+// A proxy forwards each test connection to the member, which logs it as a failed handshake.
+func TestSystemNetwork_ConnectsOnlyUntilAnAddressAccepts(t *testing.T) {
+	proxy, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n, address := SystemNetwork(), proxy.Addr().String()
+	if n.Refuses(t.Context(), address) {
+		t.Error("the proxy was not found")
+	}
+	_ = proxy.Close()
+	if n.Refuses(t.Context(), address) {
+		t.Error("the address was tested again")
+	}
+	n = SystemNetwork()
+	for range 2 {
+		if !n.Refuses(t.Context(), address) {
+			t.Error("the closed address does not refuse")
+		}
+	}
+}
+
 func TestAcceptsRemoteClients_UnlessAllIsOnLoopback(t *testing.T) {
 	remote := [][2]string{{":0", ""}, {"127.0.0.1:0", "db.example"}, {"127.0.0.1:0", "10.0.0.1"}}
 	for _, tc := range append([][2]string{{"127.0.0.1:0", ""}, {"127.0.0.1:0", "localhost"}}, remote...) {
