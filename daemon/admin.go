@@ -45,7 +45,10 @@ func (m *member) newAdminServer() *adminserver.Server {
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Status()
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
 			s.Trust, s.Notices = m.port.Digest(), m.notices()
-			s.DataFormat, s.UnrestrictedNetwork = m.members.DataFormat(), m.isNetworkUnrestricted(s.Raft)
+			s.UnrestrictedNetwork = m.isNetworkUnrestricted(s.Raft)
+			if !s.Raft.CatchingUp { // an empty state has format 1
+				s.DataFormat = m.members.DataFormat()
+			}
 			m.repairs.CompleteStatus(s)
 			m.port.CompleteStatus(s, m.listeners.ClientURLs(), m.hasOwnClients)
 			if lag, known := m.machine.FollowLag(time.Now()); known {
@@ -61,7 +64,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 // isNetworkUnrestricted reports whether other machines can connect while authentication is off.
 // A member that lacks its cluster's state does not know that.
 func (m *member) isNetworkUnrestricted(r *admin.Raft) bool {
-	return !r.CatchingUp && !r.Replaying && !m.machine.Rules().Enabled && m.listeners.AcceptsRemoteClients()
+	return !r.Replaying && !m.machine.Rules().Enabled && m.listeners.AcceptsRemoteClients()
 }
 
 // notices returns the problems that only this member can see.

@@ -18,10 +18,10 @@ func (m *testMember) awaitFormat(current, next uint32, older ...string) {
 	m.t.Helper()
 	m.awaitStatus(func(s *admin.StatusResponse) error {
 		var names []string
-		for _, each := range s.DataFormat.OlderMembers {
+		for _, each := range s.DataFormat.GetOlderMembers() {
 			names = append(names, each.Name)
 		}
-		return want(fmt.Sprint(s.DataFormat.Current, s.DataFormat.Next, names), fmt.Sprint(current, next, older))
+		return want(fmt.Sprint(s.DataFormat.GetCurrent(), s.DataFormat.GetNext(), names), fmt.Sprint(current, next, older))
 	})
 }
 
@@ -42,6 +42,17 @@ func TestFormat_StaysWhileTheLastOlderMemberIsRepaired(t *testing.T) {
 
 	c.members[0].removeID(c.interrupt()) // its machine is given up
 	c.members[0].awaitFormat(newerFormat, 0)
+}
+
+func TestFormat_IsUnknownToAMemberThatHasNotCaughtUp(t *testing.T) {
+	one, o := startMember(t, advertisedOptions(t, "one")), advertisedOptions(t, "two")
+	by := one.invite(&admin.InviteRequest{})
+	must(t, second(Join(o, &admin.JoinRequest{Token: by.Token, Address: by.Address}, agree)), one.shutdown())
+
+	s, err := startMember(t, o).adminClient().Status(testContext(t), &admin.StatusRequest{})
+	if err != nil || s.DataFormat != nil {
+		t.Errorf("it reports %v, %v", s.GetDataFormat(), err)
+	}
 }
 
 func TestFormat_LastMemberToUpgradeWarns(t *testing.T) {
