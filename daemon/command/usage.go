@@ -12,6 +12,7 @@ import (
 	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/etcdflags"
+	"github.com/cleatd/cleat/internal/spelling"
 )
 
 // usageError names the replacement of a flag of etcd, or the flag that a mistyped one resembles.
@@ -29,8 +30,8 @@ func usageError(c *cli.Context, err error, _ bool) error {
 	for _, f := range c.Command.VisibleFlags() {
 		names = append(names, f.Names()[0])
 	}
-	if similar := closest(name, names); similar != "" {
-		return settings.Refusef("%v; did you mean --%s?", err, similar)
+	if similar := spelling.Similar(name, names); len(similar) > 0 {
+		return settings.Refusef("%v; did you mean --%s?", err, similar[0])
 	}
 	return settings.Refusef("%v; %s --help lists the flags", err, c.Command.HelpName)
 }
@@ -41,39 +42,9 @@ func unknownCommand(c *cli.Context) error {
 	for _, command := range c.App.VisibleCommands() {
 		names = append(names, command.Name)
 	}
-	if similar := closest(word, names); similar != "" && similar != word {
-		return settings.Refusef("unexpected argument %q; did you mean cleatd %s?", word, similar)
+	if similar := spelling.Similar(word, names); len(similar) > 0 && similar[0] != word {
+		return settings.Refusef("unexpected argument %q; did you mean cleatd %s?", word, similar[0])
 	}
 	return settings.Refusef("unexpected argument %q; cleatd --help lists the commands and flags, "+
 		"and cleatctl --help the commands for a running member", word)
-}
-
-// closest returns the name that a mistyped word most likely stands for, or "". The library
-// chooses one however unlike they all are, so it gets only those that resemble the word.
-func closest(word string, names []string) string {
-	word = strings.ToLower(strings.ReplaceAll(word, "_", "-"))
-	var candidates []cli.Flag
-	for _, name := range names {
-		if resembles(word, name) {
-			candidates = append(candidates, &cli.BoolFlag{Name: name})
-		}
-	}
-	return strings.TrimLeft(cli.SuggestFlag(candidates, word, true), "-")
-}
-
-// resembles reports whether word is a part of name, or has nearly the same letters.
-func resembles(word, name string) bool {
-	surplus := map[rune]int{}
-	for _, letter := range word {
-		surplus[letter]++
-	}
-	for _, letter := range name {
-		surplus[letter]--
-	}
-	unmatched := 0
-	for _, n := range surplus {
-		unmatched += max(n, -n)
-	}
-	const shortestWord, mostUnmatched = 3, 2 // a wrong letter counts twice
-	return len(word) >= shortestWord && (strings.Contains(name, word) || unmatched <= mostUnmatched)
 }

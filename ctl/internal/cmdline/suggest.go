@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/cleatd/cleat/internal/spelling"
 )
 
 // synonyms are words that other tools use for the same command or flag.
@@ -60,34 +62,19 @@ func suggest(before string, names []string) string {
 	return "did you mean " + before + strings.Join(names, " or "+before) + "? See"
 }
 
-// similarNames returns the names that the user most likely meant: synonyms, or else the closest
-// by their spelling and those that word abbreviates.
+// similarNames returns the names that the user most likely meant: synonyms, or else those with a
+// similar spelling.
 func similarNames(word string, names []string) []string {
 	word = strings.ToLower(word)
-	var synonymous, closest, longer []string
-	allowed := min(2, len(word)/3) // edits; with more, short words resemble anything
+	var found []string
 	for _, name := range names {
 		// Tokens and leases are deleted by revoking them, but nobody means to delete a key by "revoke".
 		if areSynonyms(word, name) || name == "revoke" && areSynonyms(word, "delete") {
-			synonymous = append(synonymous, name)
-		}
-		if len(word) > 1 && (strings.HasPrefix(name, word) || strings.HasSuffix(name, "-"+word)) {
-			longer = append(longer, name)
-		}
-		if len(word) > len(name)+allowed {
-			continue
-		}
-		switch edits := editDistance(word, name); {
-		case edits < allowed:
-			closest, allowed = []string{name}, edits
-		case edits == allowed:
-			closest = append(closest, name)
+			found = append(found, name)
 		}
 	}
-	found := synonymous
 	if len(found) == 0 {
-		longer = slices.DeleteFunc(longer, func(name string) bool { return slices.Contains(closest, name) })
-		found = append(closest, longer...)
+		found = spelling.Similar(word, names)
 	}
 	return found[:min(len(found), maxSuggestions)]
 }
@@ -96,28 +83,4 @@ func areSynonyms(a, b string) bool {
 	return slices.ContainsFunc(synonyms, func(words []string) bool {
 		return slices.Contains(words, a) && slices.Contains(words, b)
 	})
-}
-
-// editDistance counts the insertions, deletions, replacements and swaps of adjacent bytes that
-// turn a into b.
-func editDistance(a, b string) int {
-	edits := make([][]int, len(a)+1) // edits[i][j] is the distance between a[:i] and b[:j]
-	for i := range edits {
-		edits[i] = make([]int, len(b)+1)
-		for j := range edits[i] {
-			switch {
-			case i == 0 || j == 0:
-				edits[i][j] = i + j
-			case a[i-1] == b[j-1]:
-				edits[i][j] = edits[i-1][j-1]
-			default:
-				edits[i][j] = 1 + min(edits[i-1][j], edits[i][j-1], edits[i-1][j-1])
-			}
-			swapped := i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1]
-			if swapped {
-				edits[i][j] = min(edits[i][j], 1+edits[i-2][j-2])
-			}
-		}
-	}
-	return edits[len(a)][len(b)]
 }
