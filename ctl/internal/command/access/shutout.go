@@ -42,7 +42,7 @@ func confirmShutOut(ctx context.Context, s *connect.Session) error {
 		return nil
 	}
 	terminal.Note(s.CLI, "a client keeps its access if it logs in with a password, or if its user has a role with permissions: "+
-		"see cleatctl user add, cleatctl role grant-permission and cleatctl user grant-role")
+		"see cleatctl user add, cleatctl role grant-permission and cleatctl user grant-role; /metrics and /health stay open")
 	return terminal.ConfirmIfInteractive(s.CLI, "Enable authentication")
 }
 
