@@ -17,6 +17,7 @@ import (
 
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/outside"
+	"github.com/cleatd/cleat/internal/certificate"
 )
 
 // serveNetwork serves the metrics of a corrupt member wherever Prometheus may scrape them.
@@ -68,17 +69,17 @@ func (r *repairRole) closeWith(run context.Context, c io.Closer) {
 	})
 }
 
+const http1 = "http/1.1"
+
 var errNoScrape = errors.New("a corrupt member serves only metrics")
 
 // scrapeTLS admits the same certificates as the client port of a running member. It knows the
 // revocations that the member had saved when it stopped, and those in client-crl-file.
 func scrapeTLS(port *outside.Port) *tls.Config {
-	const http1 = "http/1.1"
 	configure := port.TLS().GetConfigForClient
 	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		// gRPC clients offer only HTTP/2. They get no TLS alert, which they might take for
-		// the refusal of their certificate.
-		if len(hello.SupportedProtos) > 0 && !slices.Contains(hello.SupportedProtos, http1) {
+		if !mayScrape(hello.SupportedProtos) {
+			// The client gets no TLS alert, which it might take for the refusal of its certificate.
 			return nil, errors.Join(errNoScrape, hello.Conn.Close())
 		}
 		config, err := configure(hello)
@@ -96,6 +97,14 @@ func scrapeTLS(port *outside.Port) *tls.Config {
 		}
 		return config, nil
 	}}
+}
+
+// mayScrape reports whether a client that offers these protocols may be Prometheus. gRPC clients
+// offer only HTTP/2. An agent offers MemberProtocol, and forwards HTTP requests to the first
+// member that completes the handshake.
+func mayScrape(offered []string) bool {
+	speaksHTTP1 := len(offered) == 0 || slices.Contains(offered, http1)
+	return speaksHTTP1 && !slices.Contains(offered, certificate.MemberProtocol)
 }
 
 // onlyMetrics closes the connection of any other request without a response, because clients

@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/certificate"
 )
 
 func TestRepair_ServesOnlyMetricsAtTheClientPort(t *testing.T) {
@@ -54,10 +55,15 @@ func TestRepair_ServesOnlyMetricsAtTheClientPort(t *testing.T) {
 			t.Errorf("%s got a response: %v", path, err)
 		}
 	}
-	onlyHTTP2 := valid.Clone()
-	onlyHTTP2.NextProtos = []string{"h2"}
-	if _, err := tls.Dial("tcp", address, onlyHTTP2); !errors.Is(err, io.EOF) {
-		t.Errorf("the handshake of a gRPC client: %v, want a closed connection", err)
+	for client, protocols := range map[string][]string{
+		"a gRPC client":           {"h2"},
+		"an agent's JSON gateway": {"http/1.1", certificate.MemberProtocol},
+	} {
+		config := valid.Clone()
+		config.NextProtos = protocols
+		if _, err := tls.Dial("tcp", address, config); !errors.Is(err, io.EOF) {
+			t.Errorf("the handshake of %s: %v, want a closed connection", client, err)
+		}
 	}
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{address, c.options[0].Config.ListenClient}, TLS: valid, Logger: zap.NewNop(),
