@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"golang.org/x/net/netutil"
 
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/outside"
@@ -31,7 +32,7 @@ func (r *repairRole) serveNetwork(run context.Context) {
 		http.Error(w, "this member is corrupt; run cleatctl status on its machine", http.StatusServiceUnavailable)
 	})
 	for _, l := range r.listeners.Borrow(listen.Metrics) {
-		r.serveHTTP(run, l, probes)
+		r.serveHTTP(run, l, nil, probes)
 	}
 	for _, l := range r.listeners.Borrow(listen.CA) {
 		r.refuseAll(run, l)
@@ -44,11 +45,19 @@ func (r *repairRole) serveNetwork(run context.Context) {
 	}
 	r.supervise(run, "outside certificates", r.port.Run)
 	for _, l := range r.listeners.Borrow(listen.Client) {
-		r.serveHTTP(run, tls.NewListener(l, scrapeTLS(r.port)), onlyMetrics(metrics))
+		r.serveHTTP(run, l, scrapeTLS(r.port), onlyMetrics(metrics))
 	}
 }
 
-func (r *repairRole) serveHTTP(run context.Context, l net.Listener, handler http.Handler) {
+// maxScrapeConns keeps file descriptors for the repair. Further connections to a listener wait.
+const maxScrapeConns = 128
+
+// serveHTTP serves plain HTTP if config is nil.
+func (r *repairRole) serveHTTP(run context.Context, l net.Listener, config *tls.Config, handler http.Handler) {
+	l = netutil.LimitListener(l, maxScrapeConns)
+	if config != nil {
+		l = tls.NewListener(l, config)
+	}
 	web := &http.Server{
 		Handler: handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
 		ErrorLog: slog.NewLogLogger(r.log.Handler(), slog.LevelDebug),
