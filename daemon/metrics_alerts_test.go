@@ -268,3 +268,11 @@ func alertOnAgent(t *testing.T, p *monitoring) {
 	agent.logOutAgent()
 	p.expect("is logged out", "CleatAgentFault")
 }
+
+func TestAlerts_ReportNoMemberAsReachableBeforeAskingIt(t *testing.T) {
+	members := startThree(t)
+	must(t, members[2].shutdown())
+	if reachable := members[0].metric("cleat_member_reachable"); reachable != 0 {
+		t.Errorf("%v members are reachable before the first scrape", reachable)
+	}
+}

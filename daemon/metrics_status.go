@@ -93,7 +93,11 @@ func (s *statusMetrics) Collect(out chan<- prometheus.Metric) {
 	if !view.State.Replicates() { // its list of members is that of a cluster which it has left
 		return
 	}
-	for _, m := range view.Node.Members() {
+	members := view.Node.Members()
+	if last == nil && len(members) > 1 { // a guess would resolve an alert at each restart
+		return
+	}
+	for _, m := range members {
 		role, reachable := "voter", 1.0
 		if m.Learner {
 			role = "learner"
