@@ -56,18 +56,23 @@ groups:
           description: "The next election may fail. cleatctl status on those members shows the error."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberunreachable"
       - alert: CleatQuorumAtRisk
-        # The member that reaches the most voters decides. If no member reports that, because all
-        # are down or of an older version, the targets other than agents stand for the voters.
+        # The leader's count of the voters decides, or without one that of any member. If no member
+        # reports a count, because all are down or of an older version, the targets other than agents
+        # stand for the voters. A member without peers overrules neither: it may be a new machine.
         expr: |
-          (
-            max by (job) (sum by (job, instance) (cleat_member_reachable{job="cleat", role="voter"}))
-              <= floor(max by (job) (count by (job, instance) (cleat_member_reachable{job="cleat", role="voter"})) / 2) + 1
-            and max by (job) (avg by (job, instance) (cleat_member_reachable{job="cleat", role="voter"})) < 1
+          max by (job) (
+            sum by (job, instance) (cleat_member_reachable{job="cleat", role="voter"})
+              <= floor(count by (job, instance) (cleat_member_reachable{job="cleat", role="voter"}) / 2) + 1
+            and on (job, instance) cleat_member_reachable{job="cleat", role="voter"} == 0
+            unless on (job, instance) (
+              etcd_server_is_leader{job="cleat"} == 0 and on (job) (
+                etcd_server_is_leader{job="cleat"} == 1
+                and on (job, instance) count by (job, instance) (cleat_member_reachable{job="cleat"}) > 1))
           ) or (
             sum by (job) (up{job="cleat"} unless on (job, instance) cleat_agent_refused_total{job="cleat"})
               <= floor(count by (job) (up{job="cleat"} unless on (job, instance) cleat_agent_refused_total{job="cleat"}) / 2) + 1
             and min by (job) (up{job="cleat"}) == 0
-            unless on (job) cleat_member_reachable{job="cleat", role="voter"}
+            unless on (job) count by (job, instance) (cleat_member_reachable{job="cleat"}) > 1
           )
         for: 3m
         labels: {severity: critical}

@@ -478,6 +478,61 @@ tests:
       - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="b", role="voter"}', values: '1x40'}
     alert_rule_test:
       - {eval_time: 30m, alertname: CleatQuorumAtRisk, exp_alerts: []}
+  - name: a voter is down, and a new machine has not joined yet
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_is_leader{job="cleat", instance="a"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="a", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="b", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="c", role="voter"}', values: '0x40'}
+      - {series: 'etcd_server_is_leader{job="cleat", instance="new"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="new", server_id="new", role="voter"}', values: '1x40'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: CleatQuorumAtRisk
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: critical}
+            exp_annotations:
+              summary: "The cleat cluster has lost its quorum, or loses it when one more member fails."
+              description: "Start the members that are down, or replace them: cleatctl member remove, then cleatctl invite."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatquorumatrisk"
+  - name: all members are down, and a new machine has not joined yet
+    interval: 1m
+    input_series:
+      - {series: 'up{job="cleat", instance="a"}', values: '0x40'}
+      - {series: 'up{job="cleat", instance="b"}', values: '0x40'}
+      - {series: 'up{job="cleat", instance="new"}', values: '1x40'}
+      - {series: 'etcd_server_is_leader{job="cleat", instance="new"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="new", server_id="new", role="voter"}', values: '1x40'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: CleatQuorumAtRisk
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: critical}
+            exp_annotations:
+              summary: "The cleat cluster has lost its quorum, or loses it when one more member fails."
+              description: "Start the members that are down, or replace them: cleatctl member remove, then cleatctl invite."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatquorumatrisk"
+  - name: the leader cannot reach a voter that the other follower reaches
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_is_leader{job="cleat", instance="a"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="a", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="b", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="c", role="voter"}', values: '0x40'}
+      - {series: 'etcd_server_is_leader{job="cleat", instance="b"}', values: '0x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="b", server_id="a", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="b", server_id="b", role="voter"}', values: '1x40'}
+      - {series: 'cleat_member_reachable{job="cleat", instance="b", server_id="c", role="voter"}', values: '1x40'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: CleatQuorumAtRisk
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: critical}
+            exp_annotations:
+              summary: "The cleat cluster has lost its quorum, or loses it when one more member fails."
+              description: "Start the members that are down, or replace them: cleatctl member remove, then cleatctl invite."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatquorumatrisk"
   - name: all members are down, and their agents run
     interval: 1m
     input_series:
@@ -503,9 +558,9 @@ tests:
       - {series: 'etcd_server_has_leader{job="cleat", instance="a"}', values: '1x40'}
       - {series: 'etcd_server_has_leader{job="cleat", instance="b"}', values: '1x40'}
       - {series: 'etcd_server_has_leader{job="cleat", instance="c"}', values: '1x19 0x20'}
-      - {series: 'etcd_server_id{job="cleat", instance="a", server_id="a"}', values: '1x40'}
-      - {series: 'etcd_server_id{job="cleat", instance="b", server_id="b"}', values: '1x40'}
-      - {series: 'etcd_server_id{job="cleat", instance="c", server_id="c"}', values: '1x40'}
+      - {series: 'etcd_server_is_leader{job="cleat", instance="a"}', values: '1x40'}
+      - {series: 'etcd_server_is_leader{job="cleat", instance="b"}', values: '0x40'}
+      - {series: 'etcd_server_is_leader{job="cleat", instance="c"}', values: '0x40'}
       - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="a", role="voter"}', values: '1x40'}
       - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="b", role="voter"}', values: '1x40'}
       - {series: 'cleat_member_reachable{job="cleat", instance="a", server_id="c", role="voter"}', values: '1x40'}
