@@ -3,6 +3,7 @@
 package plan
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
@@ -13,12 +14,19 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/cleatd/cleat/ctl/internal/guarded"
+	"github.com/cleatd/cleat/ctl/internal/keyfile"
 )
 
-// Applied records what the applies of one file have written. As long as nobody has touched such a
-// key since, the file may change it again: a second edit is no conflict, and a reverted edit is a
-// change. The record says nothing about any other key, so it never permits overwriting a change of
-// others.
+// Applied records two things about the applies of one file, which the export that the file comes
+// from cannot tell a merge:
+//
+//   - What they have written. As long as nobody has touched such a key since, the file may change
+//     it again: a second edit is no conflict, and a reverted edit is a change.
+//   - What the file said. A value that it has had at the last apply is no edit, and is not written
+//     again. Otherwise somebody's rollback to the exported value would look like no change, and the
+//     next apply would overwrite it.
+//
+// Only the first permits a write, and never over a change of others.
 //
 // Each key has its own revision. One revision for the whole file would also cover what others
 // had changed before it, and the next merge would revert that. Values are kept as hashes, because
@@ -27,6 +35,7 @@ import (
 // The zero value is an empty record.
 type Applied struct {
 	written map[string]version
+	said    map[string]version
 	pending map[string]version // writes whose outcome is unknown; they have no revision
 }
 
@@ -47,7 +56,9 @@ func hashOf(key string, value []byte, exists bool) string {
 // Reconcile updates the record from the store. It forgets the revisions that a restore has
 // removed, and decides the pending writes by their values.
 func (a *Applied) Reconcile(now *Snapshot) {
-	maps.DeleteFunc(a.written, func(_ string, v version) bool { return v.revision > now.Revision })
+	unreached := func(_ string, v version) bool { return v.revision > now.Revision }
+	maps.DeleteFunc(a.written, unreached)
+	maps.DeleteFunc(a.said, unreached)
 	for key, intended := range a.pending {
 		stored := now.find(key)
 		if hashOf(key, stored.GetValue(), stored != nil) == intended.hash {
@@ -74,29 +85,53 @@ func (a *Applied) Finish(writes []guarded.Write, done guarded.Result) {
 	a.Begin(writes[done.Keys : done.Keys+done.Unknown])
 }
 
+// Complete records what the file says, after an apply has succeeded. before is the store before
+// the writes. Keys that are still as they were exported need no record.
+func (a *Applied) Complete(before *Snapshot, entries []keyfile.Entry, exported int64) {
+	said := map[string]version{}
+	for _, entry := range entries {
+		key := before.Prefix + entry.Name
+		stored := before.find(key)
+		asExported := stored != nil && stored.GetModRevision() <= exported && bytes.Equal(stored.GetValue(), entry.Value)
+		if !asExported {
+			said[key] = version{max(before.Revision, a.written[key].revision), hashOf(key, entry.Value, true)}
+		}
+	}
+	a.said = said
+}
+
 // Covers reports whether a change replaces what an apply wrote after a revision.
 func (a *Applied) Covers(c Change, after int64) bool {
 	v := a.written[c.Key]
 	untouched := c.Seen <= v.revision && v.hash == hashOf(c.Key, c.Old, c.Kind != Added)
-	return a.wrote(c.Key, after) && untouched
+	return v.revision > after && untouched
 }
 
-// wrote reports whether an apply has written a key after a revision.
-func (a *Applied) wrote(key string, after int64) bool { return a.written[key].revision > after }
+// repeats reports whether a change only brings back what the file said at an apply after a
+// revision.
+func (a *Applied) repeats(c Change, after int64) bool {
+	v := a.said[c.Key]
+	return v.revision > after && v.hash == hashOf(c.Key, c.New, c.Kind != Deleted)
+}
 
 // Empty reports whether the record has no keys.
-func (a *Applied) Empty() bool { return len(a.written)+len(a.pending) == 0 }
+func (a *Applied) Empty() bool { return len(a.written)+len(a.said)+len(a.pending) == 0 }
 
+// set records a write, which is also what the file said.
 func (a *Applied) set(key string, v version) {
 	if a.written == nil {
 		a.written = map[string]version{}
 	}
-	a.written[key] = v
+	if a.said == nil {
+		a.said = map[string]version{}
+	}
+	a.written[key], a.said[key] = v, v
 }
 
 // appliedJSON has lists, because the names of a JSON object cannot be binary.
 type appliedJSON struct {
 	Written []versionJSON `json:"written,omitempty"`
+	Said    []versionJSON `json:"said,omitempty"`
 	Pending []versionJSON `json:"pending,omitempty"`
 }
 
@@ -108,7 +143,8 @@ type versionJSON struct {
 
 // Encode returns the record as JSON. Equal records have equal encodings.
 func (a *Applied) Encode() []byte {
-	data, _ := json.Marshal(appliedJSON{listVersions(a.written), listVersions(a.pending)}) // these types always encode
+	lists := appliedJSON{listVersions(a.written), listVersions(a.said), listVersions(a.pending)}
+	data, _ := json.Marshal(lists) // these types always encode
 	return data
 }
 
@@ -118,7 +154,7 @@ func DecodeApplied(data []byte) (Applied, error) {
 	if err := json.Unmarshal(data, &decoded); err != nil {
 		return Applied{}, err
 	}
-	return Applied{indexVersions(decoded.Written), indexVersions(decoded.Pending)}, nil
+	return Applied{indexVersions(decoded.Written), indexVersions(decoded.Said), indexVersions(decoded.Pending)}, nil
 }
 
 func listVersions(versions map[string]version) (list []versionJSON) {

@@ -16,9 +16,9 @@ type Merge struct {
 }
 
 // Merge finds out which side has made each change of the plan. A change is the file's if the key
-// has not been written since the revision of base, or only by the applies in the record. It is a
-// conflict if somebody has written the key after such an apply. For all other keys,
-// Merge reads the value at that revision, and checks which side still has it.
+// has not been written since the revision of base, or only by the applies in the record. It is the
+// store's if the file has not changed the key since the last apply. For all other keys, Merge reads
+// the value at that revision, and checks which side still has it.
 //
 // If that read fails, Merge returns the error, and as conflicts the keys that were written since.
 func (p *Plan) Merge(ctx context.Context, base Source, applied *Applied) (m Merge, err error) {
@@ -30,10 +30,8 @@ func (p *Plan) Merge(ctx context.Context, base Source, applied *Applied) (m Merg
 			m.Ours = append(m.Ours, c)
 			continue
 		}
-		// Somebody has changed what an apply wrote. That may be a rollback to the base, which
-		// a comparison of values would take for no change.
-		if applied.wrote(c.Key, base.Revision) {
-			m.Conflicts = append(m.Conflicts, c.Key)
+		if applied.repeats(c, base.Revision) {
+			m.Theirs = append(m.Theirs, c.Key)
 			continue
 		}
 		var record *mvccpb.KeyValue

@@ -171,6 +171,10 @@ func applyFile(s *connect.Session, f *keyfile.File, since int64) error {
 	if err != nil && done.Keys+done.Unknown > 0 {
 		return fmt.Errorf("%w; it is safe to repeat the command, which writes only what still differs", err)
 	}
+	if err == nil && !s.CLI.Bool("dry-run") {
+		record.Complete(now, f.Entries, exported)
+		record.save(s.CLI)
+	}
 	needsSince := f.Revision != 0 && !record.persists()
 	if err == nil && needsSince && done.Keys > 0 && len(p.Theirs) == 0 {
 		noteNextApply(s, f, now, done.Revisions)
