@@ -50,6 +50,7 @@ func withLease(c *cli.Context, act func(context.Context, *heldLease) error) erro
 		h := &heldLease{Session: s, deadline: acquisitionDeadline(c)}
 		granting, cancel := h.untilDeadline(ctx)
 		defer cancel()
+		sent := time.Now()
 		granted, err := s.Grant(granting, int64(ttl))
 		if err != nil {
 			return fmt.Errorf("grant a lease: %w", connect.Interrupted(ctx, err))
@@ -59,7 +60,7 @@ func withLease(c *cli.Context, act func(context.Context, *heldLease) error) erro
 			return fmt.Errorf("keep lease %016x alive: %w", uint64(granted.ID), err)
 		}
 		h.lease.Orphan() // the renewer replaces its keep-alive
-		h.renewer = newRenewer(s.Client, granted)
+		h.renewer = newRenewer(s.Client, granted, sent)
 		stopRenewing := connect.InBackground(c.Context, h.renewer.run)
 		defer stopRenewing()
 		return act(ctx, h)
@@ -106,7 +107,7 @@ func (h *heldLease) queue(ctx context.Context, take func(context.Context) error)
 	stopWatchdog()
 	switch {
 	case err == nil:
-		return nil
+		return h.renewer.awaitRecovery(ctx)
 	case errors.Is(err, concurrency.ErrSessionExpired):
 		return errors.New("the place in the queue was lost, because its lease expired or was revoked: run the command again")
 	case errors.Is(waiting.Err(), context.DeadlineExceeded) && h.CLI.Duration("timeout") > 0:
@@ -115,20 +116,8 @@ func (h *heldLease) queue(ctx context.Context, take func(context.Context) error)
 	return connect.Interrupted(ctx, err)
 }
 
-// confirm renews the lease before its key is relied on.
-func (h *heldLease) confirm(ctx context.Context) error {
-	err := h.renewer.renew(ctx)
-	if err != nil {
-		err = fmt.Errorf("renew the lease: %w", err)
-	}
-	return connect.Interrupted(ctx, err)
-}
-
 // hold prints a key of the lease, and waits for a signal or the loss of the key.
 func (h *heldLease) hold(ctx context.Context, key string) error {
-	if err := h.confirm(ctx); err != nil {
-		return err
-	}
 	if err := h.printKey(ctx, key); err != nil {
 		return err
 	}
@@ -151,7 +140,7 @@ func (h *heldLease) printKey(ctx context.Context, key string) error {
 }
 
 // awaitLoss says why the next client may now get the lock or election that key holds. It
-// returns nil if ctx is done first. The lease must have been confirmed.
+// returns nil if ctx is done first.
 func (h *heldLease) awaitLoss(ctx context.Context, key string) error {
 	held, lose := context.WithCancel(ctx)
 	defer lose()
@@ -171,28 +160,35 @@ func (h *heldLease) awaitLoss(ctx context.Context, key string) error {
 	return fmt.Errorf("%s was lost: its lease expired or was revoked, or the key was deleted", key)
 }
 
-// awaitDeletion returns when key is deleted or ctx is done. It restarts a watch that fails,
-// as after a compaction.
+// awaitDeletion returns when key is deleted or ctx is done. It starts over at intervals,
+// because a watch can fail, or hang at one member while the others confirm the renewals.
 func (h *heldLease) awaitDeletion(ctx context.Context, key string) {
-	for {
-		current, err := h.Get(ctx, key, clientv3.WithCountOnly())
-		if err == nil && current.Count == 0 {
-			return
+	interval := min(h.renewer.ttl/3, 10*time.Second)
+	for deleted := false; !deleted && ctx.Err() == nil; {
+		round, cancel := context.WithTimeout(ctx, interval)
+		deleted = h.watchForDeletion(round, key)
+		if !deleted {
+			<-round.Done()
 		}
-		if err == nil {
-			next := clientv3.WithRev(current.Header.Revision + 1)
-			for response := range h.Watch(clientv3.WithRequireLeader(ctx), key, next, clientv3.WithFilterPut()) {
-				if len(response.Events) > 0 {
-					return
-				}
-			}
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(time.Second):
+		cancel()
+	}
+}
+
+// watchForDeletion reports whether key is deleted before ctx is done or a request fails.
+func (h *heldLease) watchForDeletion(ctx context.Context, key string) bool {
+	current, err := h.Get(ctx, key, clientv3.WithCountOnly())
+	if err != nil {
+		return false
+	}
+	if current.Count == 0 {
+		return true
+	}
+	for response := range h.Watch(ctx, key, clientv3.WithRev(current.Header.Revision+1), clientv3.WithFilterPut()) {
+		if len(response.Events) > 0 {
+			return true
 		}
 	}
+	return false
 }
 
 // release revokes the lease and thereby deletes its key.

@@ -92,9 +92,6 @@ func (h *heldLease) acquire(ctx context.Context, mutex *concurrency.Mutex, name 
 // runCommand runs the job while the lock is held. When it returns, the lock may be released.
 func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, command []string) error {
 	key, program, keepRunning := mutex.Key(), command[0], h.CLI.Bool("keep-running")
-	if err := h.confirm(ctx); err != nil {
-		return fmt.Errorf("%s was not run: %w", program, err)
-	}
 	run := exec.Command(program, command[1:]...)
 	run.Stdout, run.Stderr = h.CLI.App.Writer, h.CLI.App.ErrWriter
 	run.Env = append(os.Environ(), "ETCD_LOCK_KEY="+key, fmt.Sprintf("ETCD_LOCK_REV=%d", mutex.Header().GetRevision()))

@@ -12,10 +12,14 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/failure"
 )
 
-var errUnconfirmed = errors.New("the cluster has not confirmed a renewal")
+var (
+	errUnconfirmed = errors.New("the cluster has not confirmed a renewal")
+	errLeaseGone   = errors.New("its lease expired or was revoked")
+)
 
 // renewer keeps a lease alive, and knows until when it is certainly alive.
 //
@@ -36,8 +40,12 @@ type renewer struct {
 	refusal   error      // of a renewal since then, other than an outage
 }
 
-func newRenewer(client clientv3.Lease, granted *clientv3.LeaseGrantResponse) *renewer {
-	return &renewer{client: client, id: granted.ID, ttl: time.Duration(granted.TTL) * time.Second, gone: make(chan struct{})}
+// newRenewer takes the time at which the request for the lease was sent.
+func newRenewer(client clientv3.Lease, granted *clientv3.LeaseGrantResponse, sent time.Time) *renewer {
+	return &renewer{
+		client: client, id: granted.ID, ttl: time.Duration(granted.TTL) * time.Second,
+		gone: make(chan struct{}), confirmed: sent,
+	}
 }
 
 // run sends ten renewals per TTL until ctx is done. They overlap, so that neither a slow link
@@ -54,12 +62,12 @@ func (r *renewer) run(ctx context.Context) {
 		case <-r.gone:
 			return
 		case <-tick.C:
-			inFlight.Go(func() { _ = r.renew(ctx) }) // awaitExpiry reports what matters
+			inFlight.Go(func() { r.renew(ctx) })
 		}
 	}
 }
 
-func (r *renewer) renew(ctx context.Context) error {
+func (r *renewer) renew(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, r.ttl)
 	defer cancel()
 	sent := time.Now()
@@ -75,7 +83,6 @@ func (r *renewer) renew(ctx context.Context) error {
 	case err != nil && !failure.IsUnserved(err):
 		r.refusal = err
 	}
-	return err
 }
 
 func (r *renewer) markGoneLocked() {
@@ -86,25 +93,53 @@ func (r *renewer) markGoneLocked() {
 	}
 }
 
-// awaitExpiry says why the lease is gone or about to expire, or returns nil when ctx is done.
-// A renewal must have been confirmed.
-func (r *renewer) awaitExpiry(ctx context.Context) error {
+// timeLeft returns how long the lease can be relied on, or why it cannot.
+func (r *renewer) timeLeft() (time.Duration, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	limit := r.ttl - r.ttl/10
+	left := limit - time.Since(r.confirmed)
+	switch {
+	case left > 0:
+		return left, nil
+	case r.refusal != nil:
+		return 0, fmt.Errorf("its lease cannot be renewed: %w", r.refusal)
+	}
+	return 0, fmt.Errorf("%w for %s", errUnconfirmed, limit)
+}
+
+// awaitRecovery gives the renewals one TTL to catch up. A lock can be acquired right after
+// an outage, when the lease has survived but no renewal has confirmed that yet.
+func (r *renewer) awaitRecovery(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, r.ttl)
+	defer cancel()
 	for {
-		r.mu.Lock()
-		left, refusal := limit-time.Since(r.confirmed), r.refusal
-		r.mu.Unlock()
-		switch {
-		case left <= 0 && refusal != nil:
-			return fmt.Errorf("its lease cannot be renewed: %w", refusal)
-		case left <= 0:
-			return fmt.Errorf("%w for %s", errUnconfirmed, limit)
+		left, err := r.timeLeft()
+		if left > r.ttl/10 {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return err
+		case <-r.gone:
+			return errLeaseGone
+		case <-time.After(connect.PollInterval):
+		}
+	}
+}
+
+// awaitExpiry says why the lease is gone or about to expire, or returns nil when ctx is done.
+func (r *renewer) awaitExpiry(ctx context.Context) error {
+	for {
+		left, err := r.timeLeft()
+		if err != nil {
+			return err
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-r.gone:
-			return errors.New("its lease expired or was revoked")
+			return errLeaseGone
 		case <-time.After(left):
 		}
 	}

@@ -24,7 +24,7 @@ type delayedLease struct {
 }
 
 func (l *delayedLease) KeepAliveOnce(ctx context.Context, _ clientv3.LeaseID) (*clientv3.LeaseKeepAliveResponse, error) {
-	delay, err := l.respond(l.sent.Add(1) - 1)
+	delay, err := l.respond(l.sent.Add(1))
 	select {
 	case <-time.After(delay):
 		return nil, err
@@ -47,22 +47,15 @@ func TestRenewer_GivesUpOnlyBeforeAnExpiry(t *testing.T) {
 		respond func(int64) (time.Duration, error)
 		want    error
 	}{
-		"a slow link":           {func(n int64) (time.Duration, error) { return time.Duration(min(n, 1)) * 7 * time.Second, nil }, nil},
+		"a slow link":           {func(int64) (time.Duration, error) { return 7 * time.Second, nil }, nil},
 		"one member hangs":      {hangIf(func(n int64) bool { return n%3 == 1 }), nil},
-		"an outage of 7 tenths": {hangIf(func(n int64) bool { return n >= 1 && n <= 7 }), nil},
-		"cut off":               {hangIf(func(n int64) bool { return n > 0 }), errUnconfirmed},
-		"no permission": {func(n int64) (time.Duration, error) {
-			if n > 0 {
-				return 0, rpctypes.ErrPermissionDenied
-			}
-			return 0, nil
-		}, rpctypes.ErrPermissionDenied},
+		"an outage of 7 tenths": {hangIf(func(n int64) bool { return n <= 7 }), nil},
+		"cut off":               {hangIf(func(int64) bool { return true }), errUnconfirmed},
+		"no permission":         {func(int64) (time.Duration, error) { return 0, rpctypes.ErrPermissionDenied }, rpctypes.ErrPermissionDenied},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			r, began := newRenewer(&delayedLease{respond: c.respond}, &clientv3.LeaseGrantResponse{TTL: 10}), time.Now()
-			if err := r.renew(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			began := time.Now()
+			r := newRenewer(&delayedLease{respond: c.respond}, &clientv3.LeaseGrantResponse{TTL: 10}, began)
 			defer connect.InBackground(t.Context(), r.run)()
 			ctx, cancel := context.WithTimeout(t.Context(), 10*ttl)
 			defer cancel()
@@ -72,4 +65,23 @@ func TestRenewer_GivesUpOnlyBeforeAnExpiry(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRenewer_RecoversFromAnOutageWhileItWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		firstHangs := func(n int64) (time.Duration, error) {
+			if n == 1 {
+				return time.Hour, nil
+			}
+			return 0, nil
+		}
+		r := newRenewer(&delayedLease{respond: firstHangs}, &clientv3.LeaseGrantResponse{TTL: 10}, time.Now().Add(-time.Minute))
+		defer connect.InBackground(t.Context(), r.run)()
+		if err := r.awaitRecovery(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := r.timeLeft(); err != nil {
+			t.Error(err)
+		}
+	})
 }
