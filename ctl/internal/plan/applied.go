@@ -55,13 +55,15 @@ func hashOf(key string, value []byte, exists bool) string {
 
 // Reconcile updates the record from the store. It forgets the revisions that a restore has
 // removed, and decides the pending writes by their values.
+//
+// It also forgets the writes that others have replaced. A deleted key has no revision, so their
+// later delete could not be told from the recorded one.
 func (a *Applied) Reconcile(now *Snapshot) {
 	unreached := func(_ string, v version) bool { return v.revision > now.Revision }
-	maps.DeleteFunc(a.written, unreached)
+	maps.DeleteFunc(a.written, func(key string, v version) bool { return unreached(key, v) || now.hashOf(key) != v.hash })
 	maps.DeleteFunc(a.said, unreached)
 	for key, intended := range a.pending {
-		stored := now.find(key)
-		if hashOf(key, stored.GetValue(), stored != nil) == intended.hash {
+		if now.hashOf(key) == intended.hash {
 			a.set(key, version{now.Revision, intended.hash})
 		}
 	}
@@ -170,6 +172,11 @@ func indexVersions(list []versionJSON) map[string]version {
 		versions[string(v.Key)] = version{v.Revision, v.Hash}
 	}
 	return versions
+}
+
+func (s *Snapshot) hashOf(key string) string {
+	stored := s.find(key)
+	return hashOf(key, stored.GetValue(), stored != nil)
 }
 
 // find returns a key of the snapshot, or nil.
