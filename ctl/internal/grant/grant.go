@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 
 	"go.etcd.io/etcd/api/v3/authpb"
@@ -62,7 +63,7 @@ func (u User) diagnose(request any, folder string) (problem string, commands []s
 	_, listsLeases := request.(*pb.LeaseLeasesRequest)
 	switch {
 	case len(lacking) > 0:
-		return "may not " + strings.Join(output.Map(lacking, need.String), ", or "), u.newRole(lacking)
+		return "may not " + strings.Join(output.Map(lacking, need.describe), ", or "), u.newRole(lacking)
 	case lease != 0:
 		return fmt.Sprintf("lacks a permission for a key of lease %016x; an administrator lists the keys with "+
 			"cleatctl lease timetolive %016[1]x --keys, and grants it with cleatctl role grant-permission", uint64(lease)), nil
@@ -174,6 +175,15 @@ func (n need) String() string {
 		return fmt.Sprintf("%s the keys from %q on", verb, n.key)
 	}
 	return fmt.Sprintf("%s the keys from %q up to %q", verb, n.key, n.end)
+}
+
+// describe warns of a prefix that covers more than the folder of its name.
+func (n need) describe() string {
+	last, _ := utf8.DecodeLastRuneInString(n.key)
+	if n.isPrefix() && (unicode.IsLetter(last) || unicode.IsDigit(last)) {
+		return fmt.Sprintf("%s, which also covers keys such as %q (for the folder alone, ask for %q)", n, n.key+"-other", n.key+"/")
+	}
+	return n.String()
 }
 
 func (n need) isAll() bool { return n.end == noEnd && (n.key == "" || n.key == noEnd) }

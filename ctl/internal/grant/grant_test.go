@@ -91,3 +91,12 @@ func TestAdvice_NamesTheCause(t *testing.T) {
 		}
 	}
 }
+
+func TestAdvice_WarnsOfAPrefixThatExceedsItsFolder(t *testing.T) {
+	for end, key := range map[string]string{"/shoq": "/shop", "/shop0": "/shop/"} {
+		advice := Advice(alice, get(key, end), "")
+		if warns := strings.Contains(advice, "also covers"); warns != (key == "/shop") {
+			t.Errorf("%s: %s", key, advice)
+		}
+	}
+}
