@@ -296,8 +296,8 @@ func TestMetrics_HaveExpiriesAndCounts(t *testing.T) {
 		}
 	}
 	families, err := c.Registerer.(*prometheus.Registry).Gather()
-	if err != nil || len(families) != 4 {
-		t.Errorf("registered %d metrics, want 4 (%v)", len(families), err)
+	if err != nil || len(families) != 5 {
+		t.Errorf("registered %d metrics, want 5 (%v)", len(families), err)
 	}
 }
 
