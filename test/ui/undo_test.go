@@ -126,7 +126,7 @@ func TestUndo_NeverWritesToAnotherCluster(t *testing.T) {
 	b.choose("Put back 1 key")
 	b.sees("main .notice")
 	second.holds("", "k=precious")
-	b.sees("[role=alert]", "the comparison was made in cluster")
+	b.sees("[role=alert]", "now leads to cluster")
 }
 
 func TestUndo_RestoresAValueAboveTheClientsDefaultLimit(t *testing.T) {

@@ -70,10 +70,14 @@ func (s store) search(ctx context.Context, r searchRequest) (any, error) {
 const maxVersions = 50
 
 func (s store) history(ctx context.Context, r struct{ Key escaped }) (any, error) {
+	header, err := s.header(ctx, r.Key)
+	if err != nil {
+		return nil, err
+	}
 	var versions []object
 	var oldest int64
 	request := &admin.ChangesRequest{Key: []byte(r.Key), Limit: maxVersions + 1}
-	_, err := receive(ctx, admin.NewHistoryClient(s.cluster.ActiveConnection()).Changes, request, func(part *admin.ChangesResponse) {
+	_, err = receive(ctx, admin.NewHistoryClient(s.cluster.ActiveConnection()).Changes, request, func(part *admin.ChangesResponse) {
 		oldest = max(oldest, part.GetOldest().GetRevision())
 		for _, c := range part.GetChanges() {
 			version := object{
@@ -94,7 +98,10 @@ func (s store) history(ctx context.Context, r struct{ Key escaped }) (any, error
 	if first != nil && (versions == nil || versions[len(versions)-1]["revision"] != first.GetModRevision()) {
 		versions = append(versions, object{"revision": first.GetModRevision(), "bytes": len(first.GetValue())})
 	}
-	return object{"versions": versions[:min(len(versions), maxVersions)], "more": len(versions) > maxVersions, "oldest": oldest}, err
+	return object{
+		"versions": versions[:min(len(versions), maxVersions)], "more": len(versions) > maxVersions, "oldest": oldest,
+		"cluster": formatCluster(header.GetClusterId()),
+	}, err
 }
 
 type streamingRPC[Q, R any] = func(context.Context, Q, ...grpc.CallOption) (grpc.ServerStreamingClient[R], error)

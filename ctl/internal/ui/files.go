@@ -42,13 +42,17 @@ func (s store) export(ctx context.Context, r struct{ Prefix escaped }) (any, err
 	}
 	file := snapshot.File(false)
 	file.Cluster, file.Revision = 0, 0
-	return object{"text": string(file.YAML()), "base": records(snapshot.Records), "leased": len(snapshot.Records) - len(file.Entries)}, nil
+	return object{
+		"text": string(file.YAML()), "base": records(snapshot.Records), "cluster": formatCluster(snapshot.Cluster),
+		"leased": len(snapshot.Records) - len(file.Entries),
+	}, nil
 }
 
 type editRequest struct {
-	Prefix escaped
-	Base   records
-	Text   string
+	Cluster clusterID
+	Prefix  escaped
+	Base    records
+	Text    string
 }
 
 // records are sorted by key. They travel as one string, because JavaScript would round
@@ -105,6 +109,9 @@ func (s store) plan(ctx context.Context, r editRequest) (any, error) {
 		Overwritten []escaped `json:"overwritten"`
 		Warnings    []object  `json:"warnings"`
 	}
+	if err := s.checkCluster(ctx, r.Cluster, r.Prefix); err != nil {
+		return nil, err
+	}
 	current, err := s.read(ctx, r.Prefix)
 	if err != nil {
 		return nil, err
@@ -138,7 +145,7 @@ func (s store) apply(ctx context.Context, r editRequest) (any, error) {
 	if err != nil || len(p.Changes) == 0 {
 		return 0, err
 	}
-	_, err = s.write(ctx, p.Writes()...)
+	_, err = s.write(ctx, r.Cluster, p.Writes()...)
 	return len(p.Changes), err
 }
 
@@ -173,7 +180,9 @@ func (s store) compare(ctx context.Context, r compareRequest) (_ any, err error)
 			return nil, err
 		}
 		to.Revision = now.GetRevision()
-		result.Undo = &undoRequest{Cluster: now.GetClusterId(), Prefix: r.Prefix, To: from.Revision, From: to.Revision}
+		result.Undo = &undoRequest{
+			Cluster: formatCluster(now.GetClusterId()), Prefix: r.Prefix, To: from.Revision, From: to.Revision,
+		}
 	}
 	err = plan.Diff(ctx, from, to, func(c plan.Change) error {
 		c.Key = string(r.Prefix) + c.Key[len(from.Prefix):]

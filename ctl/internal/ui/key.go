@@ -21,14 +21,16 @@ import (
 )
 
 func (s store) key(ctx context.Context, r struct{ Key escaped }) (any, error) {
-	record, err := s.get(ctx, r.Key, 0)
+	found, err := s.cluster.Get(ctx, string(r.Key))
 	if err != nil {
 		return nil, err
 	}
+	record := cmp.Or(found.Kvs...)
 	v := present(record.GetValue())
 	response := object{
 		"revision": record.GetModRevision(), "version": record.GetVersion(), "bytes": len(record.GetValue()),
 		"kind": escaped(v.kind), "note": v.note, "formats": v.formats, "syntax": edit.Syntax(string(r.Key), record.GetValue()),
+		"cluster": formatCluster(found.Header.GetClusterId()),
 	}
 	response["editable"], response["escaped"] = editable(record.GetValue())
 	if record.GetLease() != 0 {
@@ -52,8 +54,9 @@ func (s store) versions(ctx context.Context, r versionsRequest) (any, error) {
 	return difference(from.GetValue(), to.GetValue()), err
 }
 
-// writeRequest changes a key if its mod revision is still Seen.
+// writeRequest changes a key if its mod revision is still Seen, in the same cluster.
 type writeRequest struct {
+	Cluster  clusterID
 	Key      escaped
 	Seen     int64
 	Text     string // to put
@@ -96,7 +99,7 @@ func (s store) restore(ctx context.Context, r writeRequest) (any, error) {
 }
 
 func (s store) delete(ctx context.Context, r writeRequest) (any, error) {
-	return s.write(ctx, guarded.Write{Key: string(r.Key), Seen: r.Seen, Delete: true})
+	return s.write(ctx, r.Cluster, guarded.Write{Key: string(r.Key), Seen: r.Seen, Delete: true})
 }
 
 // replace keeps the lease of an existing key, and gives a new one the given lease. Without
@@ -109,11 +112,15 @@ func (s store) replace(ctx context.Context, r writeRequest, value []byte, lease 
 	if current != nil {
 		lease = current.GetLease()
 	}
-	return s.write(ctx, guarded.Write{Key: string(r.Key), Seen: r.Seen, Value: value, Lease: clientv3.LeaseID(lease)})
+	put := guarded.Write{Key: string(r.Key), Seen: r.Seen, Value: value, Lease: clientv3.LeaseID(lease)}
+	return s.write(ctx, r.Cluster, put)
 }
 
-// write returns the new revision.
-func (s store) write(ctx context.Context, writes ...guarded.Write) (int64, error) {
+// write makes one or more writes in a transaction, and returns the new revision.
+func (s store) write(ctx context.Context, shown clusterID, writes ...guarded.Write) (int64, error) {
+	if err := s.checkCluster(ctx, shown, escaped(writes[0].Key)); err != nil {
+		return 0, fmt.Errorf("nothing was written: %w", err)
+	}
 	result, err := guarded.Writer{Client: s.cluster, NoSplit: true}.Apply(ctx, writes)
 	switch {
 	case err == nil:

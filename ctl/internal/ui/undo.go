@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"strings"
 
-	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/ctl/internal/guarded"
@@ -22,22 +21,10 @@ var undoActions = map[undo.Kind]string{undo.Restore: "restore", undo.Revert: "re
 // undoRequest names the cluster and the two revisions that a comparison has shown. A cluster's
 // history cannot change, so the comparison, the review and the undo all find the same values.
 type undoRequest struct {
-	Cluster uint64  `json:"cluster,string"` // JavaScript would round a number
-	Prefix  escaped `json:"prefix"`
-	To      int64   `json:"to"`
-	From    int64   `json:"from"`
-}
-
-// header returns the cluster ID and the current revision. It reads within the prefix, because
-// the user may have no other permission.
-func (s store) header(ctx context.Context, prefix escaped) (*etcdserverpb.ResponseHeader, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.timeout)
-	defer cancel()
-	response, err := s.cluster.Get(ctx, cmp.Or(string(prefix), "\x00"), clientv3.WithCountOnly())
-	if err != nil {
-		return nil, err
-	}
-	return response.Header, nil
+	Cluster clusterID `json:"cluster"`
+	Prefix  escaped   `json:"prefix"`
+	To      int64     `json:"to"`
+	From    int64     `json:"from"`
 }
 
 // reviewUndo lists the writes of an undo. Unlike a comparison, it includes the keys of which
@@ -83,13 +70,8 @@ func (s store) prepareUndo(ctx context.Context, r undoRequest) (*undo.Undo, *und
 	if r.To < 1 || r.From < r.To {
 		return nil, nil, errors.New("the request names no comparison: compare again")
 	}
-	now, err := s.header(ctx, r.Prefix)
-	if err != nil {
+	if err := s.checkCluster(ctx, r.Cluster, r.Prefix); err != nil {
 		return nil, nil, err
-	}
-	if now.GetClusterId() != r.Cluster {
-		return nil, nil, fmt.Errorf("the comparison was made in cluster %x, but the connection now leads to cluster %x: compare again",
-			r.Cluster, now.GetClusterId())
 	}
 	prefix := string(r.Prefix)
 	u := &undo.Undo{

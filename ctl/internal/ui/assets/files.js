@@ -24,7 +24,7 @@ export function edit({ prefix }, signal, about) {
   return h(".stack", card("", query("edit", "Open", field("Prefix", "prefix", prefix, { placeholder: "/app/", autofocus: "" }))), content);
 }
 
-async function editor(prefix, { text, base, leased }, about, signal, reload) {
+async function editor(prefix, { cluster, text, base, leased }, about, signal, reload) {
   const { textEditor } = await import("./editor.js");
   signal.throwIfAborted();
   const review = h(".stack"), problem = h(".stack");
@@ -39,7 +39,7 @@ async function editor(prefix, { text, base, leased }, about, signal, reload) {
     }
   });
   const preview = () => show(review, "Comparing…", async () => {
-    const request = { prefix, base, text: area.value };
+    const request = { cluster, prefix, base, text: area.value };
     const plan = await callInTime("plan", request).catch((error) => {
       area.showLine(error.message);
       throw error;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// One key: its value, its editor and its history. Every write names the revision that the
-// user saw, and fails if the key has changed since.
+// One key: its value, its editor and its history. Every write names the cluster and the
+// revision that the user saw, and fails if either has changed since.
 
 import { callInTime, live, show, write } from "./api.js";
 import { ask, clusterName, hasUnsavedText, mayDiscard } from "./dialog.js";
@@ -30,17 +30,17 @@ export function keyDetails(key, signal, about) {
     scrollTo(0, 0);
   }
 
-  const remove = (seen) => change({
+  const remove = ({ cluster, revision }) => change({
     question: ["Delete ", h("span.key", key), ` from ${clusterName(about)}?`],
     details: h("p", "The key is deleted on all members. You can restore it from its history until that is compacted."),
     verb: "Delete key",
-  }, "delete", { seen });
+  }, "delete", { cluster, seen: revision });
 
-  const restore = (revision, seen) => change({
+  const restore = (cluster, revision, seen) => change({
     question: [`Restore revision ${revision} of `, h("span.key", key), ` in ${clusterName(about)}?`],
     details: h("p", "The key gets the value of that revision on all members."),
     verb: "Restore",
-  }, "restore", { revision, seen });
+  }, "restore", { cluster, revision, seen });
 
   function closeEditor(message) {
     showValue();
@@ -61,7 +61,7 @@ export function keyDetails(key, signal, about) {
   function value(current) {
     const actions = about.write && [
       button(current.revision ? "Edit" : "Create", () => edit(current)),
-      current.revision > 0 && button("Delete", () => remove(current.revision)),
+      current.revision > 0 && button("Delete", () => remove(current)),
     ];
     const heading = h(".row", h("h2.key.grow", key), current.kind && badge(current.kind, "leader"), actions);
     if (!current.revision) return card("", heading, muted("This key does not exist."));
@@ -79,7 +79,7 @@ export function keyDetails(key, signal, about) {
 // history lists the versions. It offers to restore them if it is given that function.
 function history(key, signal, restore) {
   const changes = h(".stack");
-  function render({ versions, more, oldest }) {
+  function render({ cluster, versions, more, oldest }) {
     const seen = versions?.[0].deleted ? 0 : versions?.[0].revision;
     const compare = (v, older) => show(changes, "Comparing…", async () => card(
       older ? `Revision ${older.revision} → ${v.revision}` : `Revision ${v.revision}`,
@@ -94,7 +94,7 @@ function history(key, signal, restore) {
         User: user,
         "#Size": (v) => (v.deleted ? badge(v.expired ? "expired" : "deleted", "fault") : bytes(v.bytes)),
         "#": (v, i) => [
-          restore && !v.deleted && i > 0 && action(v, "Restore this version", () => restore(v.revision, seen)),
+          restore && !v.deleted && i > 0 && action(v, "Restore this version", () => restore(cluster, v.revision, seen)),
           " ", action(v, versions[i + 1] ? "Changes" : "Value", () => compare(v, versions[i + 1])),
         ],
       }, "No versions are kept."),
@@ -130,7 +130,7 @@ function unwrap(escaped) {
   };
 }
 
-async function editor(key, { revision, editable, escaped, lease, syntax }, signal, about, close) {
+async function editor(key, { cluster, revision, editable, escaped, lease, syntax }, signal, about, close) {
   const { textEditor } = await import("./editor.js");
   signal.throwIfAborted();
   const { text, kept, wrap } = escaped ? unwrap(editable) : { text: editable, wrap: (same) => same };
@@ -140,7 +140,7 @@ async function editor(key, { revision, editable, escaped, lease, syntax }, signa
   const hasEscapes = escaped && /\\x[0-9a-f]{2}/.test(text);
   const save = (seen, force) => show(problem, "Saving…", async () => {
     try {
-      const result = await write("put", { key, text: wrap(area.value), original: editable, escaped, lease, seen, force });
+      const result = await write("put", { cluster, key, text: wrap(area.value), original: editable, escaped, lease, seen, force });
       if (!result.warning) return close(`Saved, at revision ${result.revision}${result.trimmed ? ", without the final newline, which the value did not have" : ""}.`);
       area.showLine(result.warning);
       return [notice(`Not saved: ${result.warning}`, "warning"), h(".row", button("Save anyway", () => save(seen, true)))];
