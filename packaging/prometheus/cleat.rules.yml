@@ -56,9 +56,11 @@ groups:
           description: "The next election may fail. cleatctl status on those members shows the error."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberunreachable"
       - alert: CleatQuorumAtRisk
-        # The leader's count of the voters decides, or without one that of any member. If no member
-        # reports a count, because all are down or of an older version, the targets other than agents
-        # stand for the voters. A member without peers overrules neither: it may be a new machine.
+        # The rule uses the first of these that is available:
+        #   1. the number of voters that the leader reaches;
+        #   2. the number that each other member reaches, of which one that is too low suffices;
+        #   3. the targets other than agents, if all members are down or of an older version.
+        # A member without peers is ignored in this choice, because it may be a new machine.
         expr: |
           max by (job) (
             sum by (job, instance) (cleat_member_reachable{job="cleat", role="voter"})
