@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os/signal"
+	"sync"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -144,10 +145,7 @@ func (h *heldLease) printKey(ctx context.Context, key string) error {
 func (h *heldLease) awaitLoss(ctx context.Context, key string) error {
 	held, lose := context.WithCancel(ctx)
 	defer lose()
-	stopWatch := connect.InBackground(held, func(ctx context.Context) {
-		h.awaitDeletion(ctx, key)
-		lose()
-	})
+	stopWatch := connect.InBackground(held, func(ctx context.Context) { h.reportDeletion(ctx, key, lose) })
 	defer stopWatch()
 
 	err := h.renewer.awaitExpiry(held)
@@ -160,17 +158,27 @@ func (h *heldLease) awaitLoss(ctx context.Context, key string) error {
 	return fmt.Errorf("%s was lost: its lease expired or was revoked, or the key was deleted", key)
 }
 
-// awaitDeletion returns when key is deleted or ctx is done. It starts over at intervals,
-// because a watch can fail, or hang at one member while the others confirm the renewals.
-func (h *heldLease) awaitDeletion(ctx context.Context, key string) {
-	interval := min(h.renewer.ttl/3, 10*time.Second)
-	for deleted := false; !deleted && ctx.Err() == nil; {
-		round, cancel := context.WithTimeout(ctx, interval)
-		deleted = h.watchForDeletion(round, key)
-		if !deleted {
-			<-round.Done()
+// reportDeletion calls deleted when key is deleted, and returns when ctx is done.
+//
+// It starts a new watch at intervals, because a watch can fail, or hang at one member while
+// the others confirm the renewals. The watches overlap, so that a slow link has time for each.
+func (h *heldLease) reportDeletion(ctx context.Context, key string, deleted func()) {
+	lifetime := min(h.renewer.ttl, 30*time.Second)
+	var watches sync.WaitGroup
+	defer watches.Wait()
+	for {
+		watches.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, lifetime)
+			defer cancel()
+			if h.watchForDeletion(ctx, key) {
+				deleted()
+			}
+		})
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(lifetime / 3):
 		}
-		cancel()
 	}
 }
 
