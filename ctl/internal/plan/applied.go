@@ -22,9 +22,9 @@ import (
 //
 //   - What they have written. As long as nobody has touched such a key since, the file may change
 //     it again: a second edit is no conflict, and a reverted edit is a change.
-//   - What the file said. A value that it has had at the last apply is no edit, and is not written
-//     again. Otherwise somebody's rollback to the exported value would look like no change, and the
-//     next apply would overwrite it.
+//   - What the file said. A value that is unchanged since the last apply is not an edit, and is not
+//     written again. Otherwise somebody's rollback to the exported value would look like no change,
+//     and the next apply would overwrite it.
 //
 // Only the first permits a write, and never over a change of others.
 //
@@ -88,15 +88,17 @@ func (a *Applied) Finish(writes []guarded.Write, done guarded.Result) {
 }
 
 // Complete records what the file says, after an apply has succeeded. before is the store before
-// the writes. Keys that are still as they were exported need no record.
+// the writes. A key that is as it was exported needs no new record. It keeps an existing one,
+// because a revert can bring back the earlier export.
 func (a *Applied) Complete(before *Snapshot, entries []keyfile.Entry, exported int64) {
 	said := map[string]version{}
 	for _, entry := range entries {
 		key := before.Prefix + entry.Name
 		stored := before.find(key)
 		asExported := stored != nil && stored.GetModRevision() <= exported && bytes.Equal(stored.GetValue(), entry.Value)
-		if !asExported {
-			said[key] = version{max(before.Revision, a.written[key].revision), hashOf(key, entry.Value, true)}
+		hash := hashOf(key, entry.Value, true)
+		if !asExported || a.said[key].hash == hash {
+			said[key] = version{max(before.Revision, a.written[key].revision), hash}
 		}
 	}
 	a.said = said

@@ -22,9 +22,9 @@ import (
 // applyRecord keeps a [plan.Applied] in the user's configuration directory. It cannot be in the
 // applied file, where a revert would take it back with the edit.
 //
-// Without the record, a merge takes the file's own writes for those of others, and so overwrites
-// less. That is safe, so no failure of the record fails the command. The zero value is a record
-// that is never saved.
+// Without the record, a merge compares with the export alone, and takes the file's own writes for
+// those of others. That is usable, so no failure of the record fails the command. The zero value is
+// a record that is never saved.
 type applyRecord struct {
 	plan.Applied
 	path  string // empty: it is not saved
