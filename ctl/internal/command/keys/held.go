@@ -61,7 +61,7 @@ func withLease(c *cli.Context, act func(context.Context, *heldLease) error) erro
 			return fmt.Errorf("keep lease %016x alive: %w", uint64(granted.ID), err)
 		}
 		h.lease.Orphan() // the renewer replaces its keep-alive
-		h.renewer = newRenewer(s.Client, granted, sent)
+		h.renewer = newRenewer(pb.NewLeaseClient(s.ActiveConnection()), granted, sent)
 		stopRenewing := connect.InBackground(c.Context, h.renewer.run)
 		defer stopRenewing()
 		return act(ctx, h)

@@ -9,8 +9,10 @@ import (
 	"sync"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/failure"
@@ -28,23 +30,31 @@ var (
 // after nine tenths of that time, which leaves a tenth for its job to stop.
 //
 // The keep-alive of etcd's client does not suffice. It reports an expiry only afterwards,
-// and renews so rarely that an outage of half the TTL can cost the lease.
+// and renews so rarely that an outage of half the TTL can cost the lease. Its KeepAliveOnce
+// retries without a delay, and authenticates a password for each renewal.
 type renewer struct {
-	client clientv3.Lease
-	id     clientv3.LeaseID
+	client pb.LeaseClient
+	id     int64
 	ttl    time.Duration
-	gone   chan struct{} // closed when the cluster has said that the lease does not exist
+	gone   chan struct{}      // closed when the cluster has said that the lease does not exist
+	idle   chan renewalStream // at most one, for the next renewal
 
 	mu        sync.Mutex // guards the fields below, and the closing of gone
 	confirmed time.Time  // when the latest confirmed renewal was sent
 	refusal   error      // of a renewal since then, other than an outage
 }
 
+// renewalStream has at most one renewal in flight.
+type renewalStream struct {
+	calls pb.Lease_LeaseKeepAliveClient
+	close context.CancelFunc
+}
+
 // newRenewer takes the time at which the request for the lease was sent.
-func newRenewer(client clientv3.Lease, granted *clientv3.LeaseGrantResponse, sent time.Time) *renewer {
+func newRenewer(client pb.LeaseClient, granted *clientv3.LeaseGrantResponse, sent time.Time) *renewer {
 	return &renewer{
-		client: client, id: granted.ID, ttl: time.Duration(granted.TTL) * time.Second,
-		gone: make(chan struct{}), confirmed: sent,
+		client: client, id: int64(granted.ID), ttl: time.Duration(granted.TTL) * time.Second,
+		gone: make(chan struct{}), idle: make(chan renewalStream, 1), confirmed: sent,
 	}
 }
 
@@ -68,21 +78,55 @@ func (r *renewer) run(ctx context.Context) {
 }
 
 func (r *renewer) renew(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, r.ttl)
-	defer cancel()
 	sent := time.Now()
-	_, err := r.client.KeepAliveOnce(ctx, r.id)
+	response, err := r.exchange(ctx)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case err == nil && sent.After(r.confirmed):
-		r.confirmed, r.refusal = sent, nil
-	case errors.Is(err, rpctypes.ErrLeaseNotFound):
+	case err != nil:
+		timedOut := time.Since(sent) >= r.ttl
+		if !timedOut && !failure.IsUnserved(err) {
+			r.refusal = rpctypes.Error(err)
+		}
+	case response.TTL <= 0:
 		r.markGoneLocked()
-	case err != nil && !failure.IsUnserved(err):
-		r.refusal = err
+	case sent.After(r.confirmed):
+		r.confirmed, r.refusal = sent, nil
 	}
+}
+
+// exchange sends one renewal, and waits a TTL for its response. It uses the idle stream, or
+// else a new one, which may lead to another member.
+func (r *renewer) exchange(ctx context.Context) (*pb.LeaseKeepAliveResponse, error) {
+	var stream renewalStream
+	select {
+	case stream = <-r.idle:
+	default:
+		ctx, stream.close = context.WithCancel(ctx)
+	}
+	timeout := time.AfterFunc(r.ttl, stream.close)
+	defer timeout.Stop()
+
+	var response *pb.LeaseKeepAliveResponse
+	var err error
+	if stream.calls == nil {
+		stream.calls, err = r.client.LeaseKeepAlive(ctx, grpc.WaitForReady(true))
+	}
+	if err == nil {
+		_ = stream.calls.Send(&pb.LeaseKeepAliveRequest{ID: r.id}) // Recv returns the cause of a failure
+		response, err = stream.calls.Recv()
+	}
+	if err != nil {
+		stream.close()
+		return nil, err
+	}
+	select {
+	case r.idle <- stream:
+	default:
+		stream.close()
+	}
+	return response, nil
 }
 
 func (r *renewer) markGoneLocked() {

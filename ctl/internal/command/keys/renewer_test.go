@@ -10,26 +10,41 @@ import (
 	"testing/synctest"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/ctl/internal/connect"
 )
 
 // delayedLease responds to the nth renewal after a delay.
 type delayedLease struct {
-	clientv3.Lease
-	sent    atomic.Int64
-	respond func(n int64) (time.Duration, error)
+	pb.LeaseClient
+	streams, sent atomic.Int64
+	respond       func(n int64) (time.Duration, error)
 }
 
-func (l *delayedLease) KeepAliveOnce(ctx context.Context, _ clientv3.LeaseID) (*clientv3.LeaseKeepAliveResponse, error) {
-	delay, err := l.respond(l.sent.Add(1))
+type delayedStream struct {
+	pb.Lease_LeaseKeepAliveClient
+	lease  *delayedLease
+	closed <-chan struct{}
+}
+
+func (l *delayedLease) LeaseKeepAlive(ctx context.Context, _ ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
+	l.streams.Add(1)
+	return delayedStream{lease: l, closed: ctx.Done()}, nil
+}
+
+func (delayedStream) Send(*pb.LeaseKeepAliveRequest) error { return nil }
+
+func (s delayedStream) Recv() (*pb.LeaseKeepAliveResponse, error) {
+	delay, err := s.lease.respond(s.lease.sent.Add(1))
 	select {
 	case <-time.After(delay):
-		return nil, err
-	case <-ctx.Done():
-		return nil, ctx.Err()
+		return &pb.LeaseKeepAliveResponse{TTL: 10}, err
+	case <-s.closed:
+		return nil, context.Canceled
 	}
 }
 
@@ -51,7 +66,7 @@ func TestRenewer_GivesUpOnlyBeforeAnExpiry(t *testing.T) {
 		"one member hangs":      {hangIf(func(n int64) bool { return n%3 == 1 }), nil},
 		"an outage of 7 tenths": {hangIf(func(n int64) bool { return n <= 7 }), nil},
 		"cut off":               {hangIf(func(int64) bool { return true }), errUnconfirmed},
-		"no permission":         {func(int64) (time.Duration, error) { return 0, rpctypes.ErrPermissionDenied }, rpctypes.ErrPermissionDenied},
+		"no permission":         {func(int64) (time.Duration, error) { return 0, rpctypes.ErrGRPCPermissionDenied }, rpctypes.ErrPermissionDenied},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
@@ -84,4 +99,19 @@ func TestRenewer_RecoversFromAnOutageWhileItWaits(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+// Each new stream costs a user with a password an authentication.
+func TestRenewer_ReusesItsStreamAndDoesNotSpin(t *testing.T) {
+	for refusal, wantStreams := range map[error]int64{nil: 1, rpctypes.ErrGRPCNoLeader: 5} {
+		synctest.Test(t, func(t *testing.T) {
+			lease := &delayedLease{respond: func(int64) (time.Duration, error) { return 0, refusal }}
+			ctx, cancel := context.WithTimeout(t.Context(), 5500*time.Millisecond)
+			defer cancel()
+			newRenewer(lease, &clientv3.LeaseGrantResponse{TTL: 10}, time.Now()).run(ctx)
+			if lease.sent.Load() != 5 || lease.streams.Load() != wantStreams {
+				t.Errorf("%v: %d renewals on %d streams", refusal, lease.sent.Load(), lease.streams.Load())
+			}
+		})
+	}
 }
