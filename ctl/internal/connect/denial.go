@@ -82,10 +82,10 @@ func (s *denialStream) RecvMsg(reply any) error {
 }
 
 // ExplainDenial adds to a denial the user, what it lacks, and the command that grants it. It
-// returns other errors unchanged.
+// returns other errors unchanged, and so those that the command has explained itself.
 func ExplainDenial(c *cli.Context, err error) error {
 	last := attemptOf(c).denied.Load()
-	if last == nil || !failure.MayBeDenied(err) {
+	if last == nil || !failure.MayBeDenied(err) || failure.IsExplained(err) {
 		return err
 	}
 	user := last.dialer.lookUpUser(c, !failure.IsDenied(err))

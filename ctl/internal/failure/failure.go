@@ -160,6 +160,9 @@ type explainedError struct{ error }
 // Explained marks an error that says itself what to do, so that it gets no hint.
 func Explained(err error) error { return explainedError{err} }
 
+// IsExplained reports whether [Explained] has marked an error.
+func IsExplained(err error) bool { return errors.As(err, new(explainedError)) }
+
 func (e explainedError) Unwrap() error { return e.error }
 
 // isTimeout reports whether the outcome of a request is unknown.
@@ -243,7 +246,7 @@ func (e Unserved) Message(err error) string {
 // hint returns what to try after one of the command's errors. The reason of an outage
 // replaces the guesses.
 func (e Unserved) hint(err error) string {
-	if errors.As(err, new(explainedError)) {
+	if IsExplained(err) {
 		return ""
 	}
 	var parts []string
