@@ -74,7 +74,7 @@ func (s *denialStream) SendMsg(request any) error {
 func (s *denialStream) RecvMsg(reply any) error {
 	err := s.ClientStream.RecvMsg(reply)
 	watch, _ := reply.(*pb.WatchResponse)
-	watchDenied := watch.GetCreated() && strings.HasSuffix(watch.GetCancelReason(), rpctypes.ErrPermissionDenied.Error())
+	watchDenied := watch.GetCreated() && failure.IsWatchDenial(watch.GetCancelReason())
 	if last := s.last.Load(); last != nil && (watchDenied || failure.MayBeDenied(err)) {
 		s.record(*last)
 	}

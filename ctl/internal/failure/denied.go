@@ -4,7 +4,6 @@ package failure
 
 import (
 	"errors"
-	"strings"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
@@ -21,14 +20,7 @@ func (e Denied) Error() string { return e.Err.Error() }
 func (e Denied) Unwrap() error { return e.Err }
 
 // IsDenied reports whether an error is etcd's "permission denied".
-func IsDenied(err error) bool {
-	if err == nil {
-		return false
-	}
-	// Watch errors arrive as strings.
-	return errors.Is(EtcdError(err), rpctypes.ErrPermissionDenied) ||
-		strings.Contains(err.Error(), rpctypes.ErrPermissionDenied.Error())
-}
+func IsDenied(err error) bool { return errors.Is(EtcdError(err), rpctypes.ErrPermissionDenied) }
 
 // MayBeDenied is IsDenied, or the error that an administrative request gets if its sender does not
 // exist. A request that names another unknown user gets the same one.

@@ -20,3 +20,10 @@ func TestOfWatch_ReportsACompactionOnlyWithoutAnotherReason(t *testing.T) {
 		t.Errorf("another reason: %v", err)
 	}
 }
+
+func TestOfWatch_TypesADenial(t *testing.T) {
+	denied := &clientv3.WatchResponse{Canceled: true, CancelReason: rpctypes.ErrGRPCPermissionDenied.Error()}
+	if err := OfWatch(denied); !IsDenied(err) {
+		t.Errorf("got %v", err)
+	}
+}

@@ -177,7 +177,7 @@ func watchRefusal(ctx context.Context, s *connect.Session, w watchRequest) error
 	if !r.Canceled || ctx.Err() != nil || s.Ctx().Err() != nil {
 		return nil
 	}
-	return fmt.Errorf("watch was canceled (%w)", r.Err())
+	return fmt.Errorf("watch was canceled (%w)", failure.OfWatch(&r))
 }
 
 const watchRefusalTimeout = 5 * time.Second
