@@ -28,7 +28,7 @@ import (
 // Every fault that cleatctl status reports raises an alert, and a healthy cluster raises none.
 func TestAlerts_FireForEveryFault(t *testing.T) {
 	if _, err := os.Stat(promtool); err != nil {
-		t.Skipf("%v: run make setup, on Debian", err)
+		t.Skipf("%v: run make setup, on Debian", err) // make test-all installs promtool, and lists what was skipped
 	}
 	cases := map[string]func(*testing.T, *monitoring){
 		"members":         alertOnLostMembers,

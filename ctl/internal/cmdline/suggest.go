@@ -48,7 +48,7 @@ func UnknownCommandError(c *cli.Context, word string) error {
 	return Errorf("unknown command %q: %s %s --help", word, next, c.Command.HelpName)
 }
 
-// suggestFlags begins the advice for a flag that is not among those given.
+// suggestFlags returns the beginning of the hint for an unknown flag.
 func suggestFlags(typed string, accepted flagNames) string {
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(accepted)), func(name string) bool { return len(name) == 1 })
 	return suggest("--", similarNames(strings.TrimLeft(typed, "-"), names))

@@ -95,7 +95,7 @@ type Printer struct {
 	ValueOnly  bool
 	alwaysJSON bool   // --json: everything is JSON
 	forPerson  bool   // see ForPerson
-	heading    string // what PrintEach has yet to print first
+	heading    string // PrintEach prints it once, before its first lines
 
 	mu  sync.Mutex
 	Out *bufio.Writer // under mu

@@ -27,8 +27,8 @@ type undoRequest struct {
 	From    int64     `json:"from"`
 }
 
-// reviewUndo lists the writes of an undo. Unlike a comparison, it includes the keys of which
-// only the lease differs.
+// reviewUndo lists the writes of an undo. Unlike a comparison, it includes keys whose value is
+// unchanged but whose lease differs.
 func (s store) reviewUndo(ctx context.Context, r undoRequest) (any, error) {
 	_, d, err := s.prepareUndo(ctx, r)
 	if err != nil {

@@ -17,7 +17,7 @@ type Layout struct {
 	bound  map[string][]string // the addresses of the listeners with a name
 }
 
-// Layout returns that of the open listeners, including the inherited ones.
+// Layout returns the layout of the open listeners, including the inherited ones.
 func (ls *Set) Layout() Layout {
 	layout := Layout{to: ls.advertised(), bound: map[string][]string{}}
 	ls.mu.Lock()

@@ -255,6 +255,7 @@ func TestRun_ReportsThatItCannotRead(t *testing.T) {
 	})
 }
 
+// The sleeps advance the clock of synctest.
 func TestRun_ReportsAPassThatDoesNotFinish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		released := make(chan struct{})
