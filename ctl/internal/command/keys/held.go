@@ -160,8 +160,9 @@ func (h *heldLease) awaitLoss(ctx context.Context, key string) error {
 
 // reportDeletion calls deleted when key is deleted, and returns when ctx is done.
 //
-// It starts a new watch at intervals, because a watch can fail, or hang at one member while
-// the others confirm the renewals. The watches overlap, so that a slow link has time for each.
+// It reads the key and starts a new watch at intervals. The watches share one stream, which can
+// hang at one member while the others confirm the renewals; a later read then finds the deletion.
+// The attempts overlap, so that a slow link has time for each.
 func (h *heldLease) reportDeletion(ctx context.Context, key string, deleted func()) {
 	lifetime := min(h.renewer.ttl, 30*time.Second)
 	var watches sync.WaitGroup
