@@ -1,8 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package mutants holds small patches that each put one bug into cleat. Those that
-// test/simulation misses show its gaps. The package keeps every bug that no ordinary
-// test pins, and about 60 others across all areas.
+// test/simulation misses show its gaps. Patches must follow every change of the code, so
+// the package does not keep a bug that an ordinary test pins, with two exceptions: the only
+// patch of a Focus, which shows that those runs can fail, and the patches in blind, which
+// would no longer be a fair sample.
 //
 // Each folder is a set of mutants; those in fixes reverse the fix of a real bug.
 // Those in blind were written without knowledge of the simulator, so they
@@ -20,5 +22,5 @@
 //	Test: a package and a test that fails or hangs with the patch; optional
 //
 // To try a mutant, run git apply on its file. A change that keeps a patch from
-// applying also updates that patch, or deletes it if it has a Test.
+// applying also updates that patch.
 package mutants

@@ -25,7 +25,7 @@ var (
 	processors = flag.Int("processors", runtime.NumCPU(), "number of runs at the same time")
 	keepGoing  = flag.Bool("keep-going", false, "list all seeds that fail, instead of shrinking the first")
 	shrinkFor  = flag.Duration("shrink", 2*time.Minute, "how long to look for fewer faults that still fail")
-	mutant     = flag.String("mutant", "", "simulate with a patch of test/mutants, such as fixes/slow-message-times-out")
+	mutant     = flag.String("mutant", "", "simulate with a patch of test/mutants, such as fixes/no-ballast")
 	with       = flag.String("with", "", "`names` of kinds of faults and features that every run must have, separated by commas")
 	without    = flag.String("without", "", "Replay: `numbers` of faults to leave out, separated by commas")
 	logFile    = flag.String("log", "", "`file` for the log of Replay; a search writes FILE.SEED for each run that fails, by default in a temporary directory")
