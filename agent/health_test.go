@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/internal/handoff"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // A load balancer keeps its connections to a member that fails the health check.

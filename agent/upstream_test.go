@@ -36,7 +36,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/client"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // fakeCluster issues certificates for members and users, as a cluster's CA does.

@@ -31,7 +31,7 @@ import (
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/internal/budget"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // awaitNoRequests waits until gRPC has nothing left of any unary call.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/budget"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"

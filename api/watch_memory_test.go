@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/internal/testprocess"
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/watch"
 )

@@ -14,7 +14,7 @@ import (
 
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/budget"
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/watch"

@@ -16,7 +16,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/backup/file"
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/state"

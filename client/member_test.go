@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 )
 
 func TestCheckServer_AcceptsAProxyAtTheGuessedEndpoint(t *testing.T) {

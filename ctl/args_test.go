@@ -18,7 +18,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 )
 
 // leaves returns the commands without subcommands, by their full names.

@@ -18,7 +18,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 )
 
 // A listener on all addresses is advertised with one that others can dial, and

@@ -17,7 +17,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func (m *testMember) logInAgent(token *admin.CreateTokenResponse, who string) error {

@@ -15,7 +15,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/internal/chain"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // verifyCorruptChain corrupts the last object of the only chain, and has the member find that.

@@ -21,8 +21,8 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/chain"
-	"github.com/cleatd/cleat/internal/s3server"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func continuously(o *Options, to string) {

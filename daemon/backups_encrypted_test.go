@@ -21,8 +21,8 @@ import (
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/agefile"
-	"github.com/cleatd/cleat/internal/s3server"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func TestBackups_AreEncryptedAfterAReload(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // The leader has written the chain, and is then reconfigured while the target is unreachable.

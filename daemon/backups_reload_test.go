@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func TestBackups_ContinuousOneFollowsReloads(t *testing.T) {

@@ -20,8 +20,8 @@ import (
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/daemon/internal/source"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/s3server"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func (m *member) listBackups(t *testing.T) ([]archive.Backup, error) {

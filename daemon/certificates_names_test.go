@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 )
 

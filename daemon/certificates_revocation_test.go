@@ -22,7 +22,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/state"
 )

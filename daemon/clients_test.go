@@ -17,8 +17,8 @@ import (
 	"github.com/cleatd/cleat/ctl/doctor"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/testca"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func TestClients_StatusNamesExpiringAndFailingOnes(t *testing.T) {

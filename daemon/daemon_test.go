@@ -30,7 +30,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )

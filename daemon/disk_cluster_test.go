@@ -15,8 +15,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testprocess"
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/raft"
 )
 

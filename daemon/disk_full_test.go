@@ -18,8 +18,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/internal/diskspace"
-	"github.com/cleatd/cleat/internal/testprocess"
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 )
 
 func TestBallast_MemberStartsAndDeletesOnAFullDisk(t *testing.T) {

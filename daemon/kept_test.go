@@ -21,7 +21,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/raft"
 )
 

@@ -17,7 +17,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/state"
 )

@@ -32,7 +32,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"

@@ -26,7 +26,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/daemon/internal/credential"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 )
 

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // startWithoutQuorum returns a member that has lost its quorum and whose restarts the test

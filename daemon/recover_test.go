@@ -27,7 +27,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/raft/logstore"
 )

@@ -17,8 +17,8 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testprocess"
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )

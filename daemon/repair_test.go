@@ -22,7 +22,7 @@ import (
 	"github.com/cleatd/cleat/ctl/doctor"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )

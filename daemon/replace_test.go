@@ -12,7 +12,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func agree(string) bool { return true }

@@ -23,7 +23,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // crashAfterPuts writes keys and stops all members. The first one's store loses

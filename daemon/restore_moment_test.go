@@ -24,8 +24,8 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/source"
 	"github.com/cleatd/cleat/internal/chain"
-	"github.com/cleatd/cleat/internal/s3server"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/state"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func TestStatus_ReportsAnUnrestrictedNetwork(t *testing.T) {

@@ -24,7 +24,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 )
 
 const wipedFault = "the machine has probably lost its data"

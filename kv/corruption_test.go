@@ -19,8 +19,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/cleatd/cleat/internal/testprocess"
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/kv/internal/engine"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func open(t testing.TB, fs vfs.FS) *Store {

@@ -27,7 +27,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
 )

@@ -9,7 +9,7 @@ import (
 	"math/big"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )

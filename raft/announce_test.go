@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 )
 
 func TestAnnounce_ChangesTheAddress(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/raft/logstore"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/kv"
 )
 

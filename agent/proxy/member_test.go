@@ -20,7 +20,7 @@ import (
 
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/auth"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/raft"

@@ -22,7 +22,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/inflow"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func TestBudget_HugeRevisionLeavesRoomForOthers(t *testing.T) {

@@ -22,7 +22,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/budget"
 	"github.com/cleatd/cleat/internal/rpcerror"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // smallMemory gives a connection 1 MiB for large requests, and 1.5 MiB for large responses.

@@ -19,7 +19,7 @@ import (
 
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/file"
-	"github.com/cleatd/cleat/internal/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/s3server"
 )
 
 func never() error { return nil }

@@ -19,7 +19,7 @@ import (
 
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/internal/objects"
-	"github.com/cleatd/cleat/internal/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/s3server"
 )
 
 // behind returns a server that handles the requests for m. Test servers share a certificate.

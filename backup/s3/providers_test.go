@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/internal/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/s3server"
 )
 
 func TestBucket_WithKeysThatCannotDelete(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/s3server"
 )
 
 // mockCloud clears AWS's variables, and replaces the metadata service by a mock on loopback,

@@ -16,7 +16,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/backup/file"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // A restore can be interrupted even while it reads a large file.

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func TestWithPath_IsOneWord(t *testing.T) {

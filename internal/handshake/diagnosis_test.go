@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 )
 
 // failure returns the server's error for a client.

@@ -47,7 +47,7 @@ rest_packages() {
 	[ -z "$race" ] || cgo=1
 	CGO_ENABLED=$cgo GORACE=$race_options GOFLAGS="$GOFLAGS$(printf ' -gcflags=%s=-race=false' "${uninstrumented[@]}")" \
 		run $race ./daemon ./api ./raft $(go list ./... | grep -vE '/cleat/(test/.*|packaging/lab|daemon|api|raft)$') || code=1
-	# Tests that skip themselves under the race detector (internal/unraced) run here
+	# Tests that skip themselves under the race detector (internal/testsupport/unraced) run here
 	# without it, unless they have no build tag and so are part of make test.
 	while read -r package name; do
 		if grep -l "^func $name(" "$package"/*_test.go | xargs grep -q '^//go:build.*integration'; then

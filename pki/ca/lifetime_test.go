@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/crypto/acme"
 
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 )

@@ -16,7 +16,7 @@ import (
 	hraft "github.com/hashicorp/raft"
 	"github.com/hashicorp/raft-wal/metadb"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 const segmentSize = 4 << 10

@@ -20,7 +20,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 )
 

@@ -23,7 +23,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // timeout limits each request. Only a loaded machine needs that long.

@@ -19,8 +19,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/s3server"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 var (

@@ -21,7 +21,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func TestBackups_RestoreWhatStatusPromised(t *testing.T) { runSequences(t, 4, drawBackups, runBackups) }

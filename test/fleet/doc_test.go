@@ -99,8 +99,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/isolate"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/isolate"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 var (

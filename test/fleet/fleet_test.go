@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func TestFleet_KeepsItsWritesAndReportsASecondCluster(t *testing.T) { runSequences(t, 6, draw, run) }

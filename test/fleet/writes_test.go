@@ -14,7 +14,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // holder is a directory that holds a write.

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/isolate"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/isolate"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func TestMain(m *testing.M) { isolate.Main(m, nil) }

@@ -7,7 +7,7 @@ package session
 import (
 	"testing"
 
-	"github.com/cleatd/cleat/internal/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/s3server"
 )
 
 func TestBucket_WrongKeysFailVerifyAndLeaveTheStatusUnknown(t *testing.T) {

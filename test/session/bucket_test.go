@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/s3server"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // A cluster of three is lost with all its disks. One command restores it from the bucket,

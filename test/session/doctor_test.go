@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // doctor returns the faults that cleatctl doctor reports, and the names of its

@@ -25,7 +25,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/follow"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // callFault stands in for a unary call, which it may make. The method has no service name.

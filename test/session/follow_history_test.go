@@ -16,7 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // At the revision of a compaction, HashKV returns the hash from before the compaction.

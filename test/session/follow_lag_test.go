@@ -22,7 +22,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/client"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func TestFollow_SecondSiteReportsItsLag(t *testing.T) {

@@ -24,7 +24,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func (m member) followCalls(t testing.TB) admin.FollowClient {

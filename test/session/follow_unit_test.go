@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/client"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // A reboot or configuration management starts a unit that has failed.

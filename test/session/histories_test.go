@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func TestStatus_ReportsAForeignWriterButNoFormerCluster(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // worker is a script for a descendant of a locked command. It writes its process ID and the

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testca"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // The restore has no cluster key, so it replaces the cluster CA, but not the outside one.

@@ -28,8 +28,8 @@ import (
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/pemtext"
-	"github.com/cleatd/cleat/internal/testca"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // outsidePKI is a company's root, and the files with which members trust it.

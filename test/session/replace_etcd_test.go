@@ -17,8 +17,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testca"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // In these tests a machine is a directory. The stand-in for ssh runs the command there, and

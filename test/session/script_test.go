@@ -16,7 +16,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 var clientPrograms = map[string]string{"cleatctl": cleatctl, "etcdctl37": etcdctl, "etcdctl34": debianCtl}

@@ -16,7 +16,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // freeAddress returns an address for etcd, which does not tell the port that it

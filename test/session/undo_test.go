@@ -21,7 +21,7 @@ import (
 
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/ctl/undo"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // undoer runs undo on a member, with a temporary directory of its own.

@@ -16,7 +16,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // chainMember is a member that has only a continuous backup.

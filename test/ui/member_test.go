@@ -15,7 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // machine runs cleatctl with its own contexts, and with its member if it has one.

@@ -22,7 +22,7 @@ import (
 	"github.com/cleatd/cleat/ctl"
 	"github.com/cleatd/cleat/daemon/command"
 	"github.com/cleatd/cleat/internal/etcdflags"
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 )
 
 var (

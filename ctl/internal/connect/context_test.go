@@ -31,7 +31,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // makeContext writes a context below the test's own configuration directory, as

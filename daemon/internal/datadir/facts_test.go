@@ -12,7 +12,7 @@ import (
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 const (

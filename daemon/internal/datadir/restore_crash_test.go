@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // strace kills the restore before each of its syncs, which follow every change.

@@ -7,7 +7,7 @@ import (
 	"encoding/asn1"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 )
 
 func directory(t testing.TB, name pkix.Name) asn1.RawValue {

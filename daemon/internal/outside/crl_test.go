@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 )
 
 func TestCRL_AcceptsTheFormsThatPeopleHave(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 )
 
 func block(kind string, der []byte) []byte {

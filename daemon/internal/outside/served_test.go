@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 )
 
 func TestCompleteStatus_ReportsAnAddressThatClientsCannotVerify(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 )
 
 // settle polls as often as a change needs.

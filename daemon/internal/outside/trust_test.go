@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 	"github.com/cleatd/cleat/pki"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/record"
 
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 )
 
 // manifestOf returns records of these sizes without zeros, and the offset of the last.

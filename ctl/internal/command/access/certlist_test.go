@@ -29,7 +29,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
-	"github.com/cleatd/cleat/internal/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testca"
 )
 
 // fakeCertAdmin implements the part of a member's Admin service for

@@ -16,7 +16,7 @@ import (
 
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/internal/testsupport/unraced"
 )
 
 type snapshotSender struct {

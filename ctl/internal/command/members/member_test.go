@@ -14,7 +14,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
-	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 // fakeCluster answers as member 1's Cluster service; leader leads.
