@@ -2,7 +2,8 @@
 
 // Package admin is the protocol of the admin API, for what etcd's API does not cover:
 // certificates, tokens, status, recovery. It also has the calls between members that
-// are not part of raft. It contains the .proto files and the code generated from them.
+// are not part of raft. It contains the .proto files, the code generated from them, and
+// the rules for reading a status on which cleatd and cleatctl must agree.
 // [AdminClient] connects to the Unix socket, [HistoryClient], [BrowseClient],
 // [ActivityClient] and the method Status also to a client listener, [EntryClient] and
 // [PeerClient] to a peer listener.

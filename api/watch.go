@@ -16,7 +16,6 @@ import (
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/fair"
 	"github.com/cleatd/cleat/internal/budget"
-	"github.com/cleatd/cleat/internal/watchhook"
 	"github.com/cleatd/cleat/watch"
 )
 
@@ -100,11 +99,10 @@ func (s *watchServer) serveWatch(stream *rpcStream) error {
 		return err
 	}
 	w := &watchStream{
-		server: s, stream: stream, group: s.hub.Group(),
+		server: s, stream: stream, group: s.hub.StreamingGroup(),
 		watchers: make(map[int64]*watcher), active: make(map[*watch.Cursor]*watcher),
 		revoked: make(chan struct{}, 1), reloaded: make(chan struct{}, 1),
 	}
-	watchhook.LeaveLargeRevisions(w.group)
 	w.notify = func() { signal(w.revoked) }
 	defer w.close()
 	s.open.Store(w, nil)

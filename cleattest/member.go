@@ -21,7 +21,7 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// member is the probe.Probe of its daemon.
+// member is the daemon.Probe of its daemon.
 type member struct {
 	node atomic.Pointer[raft.Node]
 	stop func() error // idempotent; also returns an earlier failure of the member

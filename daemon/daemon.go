@@ -22,7 +22,6 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/logqueue"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/probe"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
@@ -48,8 +47,8 @@ type Options struct {
 	Level   *slog.LevelVar                  // the level of Logger, which a reload changes
 	Logger  *slog.Logger                    // Open puts a bounded queue in front of it, so it may block
 	Version string
-	Probe   probe.Probe // for the simulator and cleattest only
-	Steps   probe.Steps // for the simulator only
+	Probe   Probe // for the simulator and cleattest only
+	Steps   Steps // for the simulator only
 
 	// Embedded says that the process belongs to another program, as with cleattest. The member
 	// leaves its signals, umask and memory limit alone, and ignores systemd's sockets,

@@ -15,7 +15,6 @@ import (
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/quorum"
 )
 
 // statusMetrics exports what only cleatctl status would show otherwise, from the response
@@ -123,7 +122,7 @@ func ownFaults(s *admin.StatusResponse) map[string]int {
 	switch {
 	case s.GetSpace().GetStalled():
 		faults["disk"]++
-	case quorum.Lag(s.GetMemberId(), quorum.Report(s)).GetLosing():
+	case s.NewestLagReport().Of(s.GetMemberId()).GetLosing():
 		faults["lag"]++
 	}
 	for _, n := range s.GetNotices() {

@@ -29,7 +29,6 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/probe"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
@@ -49,8 +48,8 @@ type process struct {
 	closeTimeout time.Duration
 	goMemLimit   int64 // GOMEMLIMIT
 	faults       faults
-	probe        probe.Probe // nil in cleatd
-	steps        probe.Steps
+	probe        Probe // nil in cleatd
+	steps        Steps
 
 	// The first steps of Open set these.
 	dir       *datadir.Dir

@@ -22,7 +22,6 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/survivor"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
@@ -273,8 +272,8 @@ func checkNewestLog(own *admin.StatusResponse, members []*admin.MemberStatus) er
 		}
 	}
 	var best *admin.MemberStatus
-	for _, m := range survivor.Candidates(members) {
-		if survivor.Compare(m, cmp.Or(best, self)) > 0 {
+	for _, m := range admin.RecoveryCandidates(members) {
+		if admin.CompareLogs(m, cmp.Or(best, self)) > 0 {
 			best = m
 		}
 	}
@@ -285,14 +284,14 @@ func checkNewestLog(own *admin.StatusResponse, members []*admin.MemberStatus) er
 	if best.Name != "" {
 		name = fmt.Sprintf("member %s (%s)", best.Name, hexid.Padded(best.Id))
 	}
-	term, index := survivor.LogEnd(best)
+	term, index := best.LogEnd()
 	if term == own.Raft.LastTerm && index == own.Raft.LastIndex {
 		return status.Errorf(codes.FailedPrecondition,
 			"this member has a corrupt file, and %s is intact and has the same log: "+
 				"recover that member, or stop it to recover this one", name)
 	}
 	keep := "recover that member"
-	if survivor.IsCorrupt(best) {
+	if best.IsCorrupt() {
 		keep = "that member is corrupt, so stop it, save its data with cleatd salvage and restore that file " +
 			"(a salvage may lose keys, and the newer entries may be unacknowledged)"
 	}

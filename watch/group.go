@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/cleatd/cleat/internal/watchhook"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -20,7 +19,7 @@ type Group struct {
 
 	// Guarded by Hub.mu.
 	single         bool // the group belongs to a single cursor and closes with it
-	leavesLarge    bool // see watchhook.LeaveLargeRevisions
+	leavesLarge    bool // see Hub.StreamingGroup
 	cursors        map[*Cursor]struct{}
 	queue          []*Cursor // cursors with something to do; nil stands for a progress notification
 	wantedProgress int64     // minimum revision of the requested progress notification; zero if none is requested
@@ -29,10 +28,6 @@ type Group struct {
 	progressDue    bool      // the notification is queued, and waits only for events up to wantedProgress
 	delivered      int64     // the highest revision of an event that Take has returned, or of a cursor's Progress
 	ended          error
-}
-
-func init() {
-	watchhook.LeaveLargeRevisions = func(g any) { g.(*Group).leavesLarge = true }
 }
 
 // Delivery is the result of Take: a cursor's events, the error that closed the
@@ -45,8 +40,15 @@ type Delivery struct {
 }
 
 // Group returns an empty group. The caller closes it.
-func (h *Hub) Group() *Group {
-	g := &Group{hub: h, ready: make(chan struct{}, 1), cursors: make(map[*Cursor]struct{})}
+func (h *Hub) Group() *Group { return h.newGroup(false) }
+
+// StreamingGroup is like Group, for a receiver that must not hold a large revision in memory.
+// The group delivers a revision with thousands of a cursor's events as one event without a
+// record, and the receiver reads them one at a time from kv.Store.LargeRevision.
+func (h *Hub) StreamingGroup() *Group { return h.newGroup(true) }
+
+func (h *Hub) newGroup(leavesLarge bool) *Group {
+	g := &Group{hub: h, leavesLarge: leavesLarge, ready: make(chan struct{}, 1), cursors: make(map[*Cursor]struct{})}
 	current := h.source.Revision()
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-
-	"github.com/cleatd/cleat/internal/watchhook"
 )
 
 func TestGroup_CloseWakesNext(t *testing.T) {
@@ -35,8 +33,7 @@ func TestGroup_LeavesALargeRevisionInTheStoreOnlyOnRequest(t *testing.T) {
 	}
 	rev := h.write(puts...)
 	h.waitIdle()
-	plain, leaving := h.hub.Group(), h.hub.Group()
-	watchhook.LeaveLargeRevisions(leaving)
+	plain, leaving := h.hub.Group(), h.hub.StreamingGroup()
 	for g, want := range map[*Group]int{plain: len(puts), leaving: 1} {
 		g.Watch(everything, rev)
 		d, err := g.Next(testContext(t))

@@ -13,7 +13,6 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
-	"github.com/cleatd/cleat/internal/quorum"
 )
 
 const (
@@ -204,7 +203,7 @@ func (f *Findings) notices(name string, own *admin.StatusResponse) {
 
 // lag reports a member that responds, but is behind.
 func (f *Findings) lag(s *admin.StatusResponse, name string, own *admin.StatusResponse) {
-	lag, state := quorum.Lag(own.GetMemberId(), quorum.Report(s)), ""
+	lag, state := s.NewestLagReport().Of(own.GetMemberId()), ""
 	if sent := lag.GetCheckpointBytes(); sent > 0 {
 		state = ": " + humanize.Bytes(uint64(sent)) + " of a checkpoint were sent to it"
 	} else if lacks := lag.GetLogBytes(); lacks > 0 {
@@ -358,7 +357,7 @@ func (f *Findings) disks(s *admin.StatusResponse) {
 			short = append(short, cluster.Name(s, m.GetId()))
 		case m.GetStatus() == nil:
 			down++
-		case quorum.CanCommit(m.GetStatus(), quorum.Report(s)):
+		case m.GetStatus().CanCommit(s.NewestLagReport()):
 			roomy++
 		}
 	}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
-	"github.com/cleatd/cleat/internal/survivor"
 )
 
 // Outage says why a member serves no writes and linearizable reads, with the next step.
@@ -114,15 +113,15 @@ func leaderOfOthers(s *admin.StatusResponse) uint64 {
 // lastResortOf says how to get a new cluster with the fewest lost writes.
 func lastResortOf(s *admin.StatusResponse) string {
 	var newest *admin.MemberStatus
-	for _, m := range survivor.Candidates(s.GetMembers()) {
-		if !m.GetStatus().GetRaft().GetIncomplete() && (newest == nil || survivor.Compare(m, newest) > 0) {
+	for _, m := range admin.RecoveryCandidates(s.GetMembers()) {
+		if !m.GetStatus().GetRaft().GetIncomplete() && (newest == nil || admin.CompareLogs(m, newest) > 0) {
 			newest = m
 		}
 	}
 	switch {
 	case newest == nil:
 		return "restore a backup, because no member that responds has the cluster's data"
-	case survivor.IsCorrupt(newest):
+	case newest.IsCorrupt():
 		return fmt.Sprintf("stop cleatd on %s, which is corrupt but has the newest log, "+
 			"save its data with cleatd salvage, and restore that file; "+
 			"a salvage may lose keys, and the entries that only this log has may be unacknowledged", cluster.Name(s, newest.GetId()))

@@ -13,7 +13,6 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/quorum"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -25,7 +24,7 @@ import (
 //
 //   - A short member refuses growth, trims its log, and rewrites blob files eagerly.
 //   - All members refuse growth if a voter is short, and the voters that can commit now
-//     (package quorum) and are not short are no majority. A majority then still has space
+//     (admin.LagReport) and are not short are no majority. A majority then still has space
 //     for deletes.
 //   - Otherwise writes go on. A short leader transfers its leadership, and a member that
 //     has used up its reserve refuses entries while the others can commit without it.
@@ -127,7 +126,7 @@ func (c *clusterDisks) lagLocked() *admin.Raft {
 }
 
 func (c *clusterDisks) canCommitLocked(id uint64) bool {
-	return quorum.CanCommit(c.reports[id].status, c.lagLocked().GetLagReport())
+	return c.reports[id].status.CanCommit(c.lagLocked().GetLagReport())
 }
 
 type diskVerdict struct {

@@ -23,7 +23,6 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/kubeapi"
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/quorum"
 )
 
 func memberLeaveCommand() *cli.Command {
@@ -226,7 +225,7 @@ type quorumWatch struct {
 // status looks the same. Members that were held leave in the order of their IDs, so that
 // the later one sees the earlier one stop.
 func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
-	lagging := quorum.ReportOrEstimate(own)
+	lagging := lagReportOrEstimate(own)
 	var voters, joining, rank, up, current int // the last two count only other voters
 	voting := false
 	for _, m := range own.GetMembers() {
@@ -244,7 +243,7 @@ func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
 		case m.GetId() == own.GetMemberId():
 			voting = true
 		case s == nil || s.GetSpace().GetStalled():
-		case !quorum.CanCommit(s, lagging):
+		case !s.CanCommit(lagging):
 			up++
 		default:
 			up++
@@ -291,4 +290,21 @@ func wantedPods(ctx context.Context, account, pod string) int {
 		return 0
 	}
 	return set.Spec.Replicas
+}
+
+// lagReportOrEstimate returns the leader's report. Without one, it lists the members that lack
+// what the member of s knew to be committed before it asked them. That may include one which is
+// only a moment behind.
+func lagReportOrEstimate(s *admin.StatusResponse) *admin.LagReport {
+	if report := s.NewestLagReport(); report != nil {
+		return report
+	}
+	estimate := new(admin.LagReport)
+	for _, m := range s.GetMembers() {
+		r := m.GetStatus().GetRaft()
+		if r.GetReplaying() || max(r.GetLastIndex(), r.GetApplied()) < s.GetRaft().GetCommit() {
+			estimate.Members = append(estimate.Members, &admin.Lag{Member: m.GetId()})
+		}
+	}
+	return estimate
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/survivor"
 )
 
 func recoverCommand() *cli.Command {
@@ -94,7 +93,7 @@ func forceNewCluster(ctx context.Context, s *connect.Session) error {
 				"stop it, save its data with cleatd salvage, and restore that file")
 		}
 		for _, m := range before.GetMembers() {
-			if survivor.IsCorrupt(m) && m.GetId() != before.GetMemberId() { // its log may be unreadable, so that it could not be compared
+			if m.IsCorrupt() && m.GetId() != before.GetMemberId() { // its log may be unreadable, so that it could not be compared
 				p.Linef("Member %s is corrupt; if writes are missing, stop it and run cleatd salvage there", idAndName(m.GetId(), m.GetName()))
 			}
 		}

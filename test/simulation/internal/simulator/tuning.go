@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	seams "github.com/cleatd/cleat/internal/probe"
+	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/test/simulation/internal/workload"
 )
 
@@ -77,8 +77,8 @@ func (t tuning) configure(settings map[string]string) {
 	settings["memory-bytes"] = fmt.Sprint(t.memory)
 }
 
-func (t tuning) steps() seams.Steps {
-	return seams.Steps{
+func (t tuning) steps() daemon.Steps {
+	return daemon.Steps{
 		LeaseCheckpoint: t.leaseCheckpoint, SliceCost: int64(t.sliceCost), DiskPoll: t.diskPoll, StreamWorkers: 4,
 		PendingBytes: t.watchBuffers.pending, EventBytes: int64(t.watchBuffers.unsent), AgentCacheBytes: t.watchBuffers.agentCache,
 	}

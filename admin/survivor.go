@@ -1,22 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package survivor ranks the members of a cluster that has lost its quorum. The advice of
-// cleatctl status and the refusal of a recovery both follow it, so that they agree.
-package survivor
+package admin
 
-import (
-	"slices"
+import "slices"
 
-	"github.com/cleatd/cleat/admin"
-)
+// This file ranks the members of a cluster that has lost its quorum. The advice of cleatctl
+// status and the refusal of a recovery both follow it, so that they agree.
 
 // IsCorrupt reports whether a member is known to be corrupt, whether it still runs or not.
-func IsCorrupt(m *admin.MemberStatus) bool {
+func (m *MemberStatus) IsCorrupt() bool {
 	return m.GetCorrupt() != nil || m.GetStatus().GetCorrupt()
 }
 
 // LogEnd returns the last entry of a member's log; zero if it is unknown.
-func LogEnd(m *admin.MemberStatus) (term, index uint64) {
+func (m *MemberStatus) LogEnd() (term, index uint64) {
 	if c := m.GetCorrupt(); c != nil {
 		return c.GetLastTerm(), c.GetLastIndex()
 	}
@@ -24,11 +21,11 @@ func LogEnd(m *admin.MemberStatus) (term, index uint64) {
 	return r.GetLastTerm(), r.GetLastIndex()
 }
 
-// Compare orders members by their logs. Of two equal logs, that of a corrupt member is less.
-func Compare(a, b *admin.MemberStatus) int {
-	rank := func(m *admin.MemberStatus) []uint64 {
-		term, index := LogEnd(m)
-		if IsCorrupt(m) {
+// CompareLogs orders members by their logs. Of two equal logs, that of a corrupt member is less.
+func CompareLogs(a, b *MemberStatus) int {
+	rank := func(m *MemberStatus) []uint64 {
+		term, index := m.LogEnd()
+		if m.IsCorrupt() {
 			return []uint64{term, index, 0}
 		}
 		return []uint64{term, index, 1}
@@ -36,11 +33,12 @@ func Compare(a, b *admin.MemberStatus) int {
 	return slices.Compare(rank(a), rank(b))
 }
 
-// Candidates returns those of all members that respond and may be the best to go on with.
-func Candidates(members []*admin.MemberStatus) []*admin.MemberStatus {
+// RecoveryCandidates returns the members that respond and may be the best one to recover.
+func RecoveryCandidates(members []*MemberStatus) []*MemberStatus {
 	skipCorrupt := intactVoterHasAllWrites(members)
-	return slices.DeleteFunc(slices.Clone(members), func(m *admin.MemberStatus) bool {
-		return m.GetStatus() == nil && m.GetCorrupt() == nil || skipCorrupt && IsCorrupt(m)
+	return slices.DeleteFunc(slices.Clone(members), func(m *MemberStatus) bool {
+		responds := m.GetStatus() != nil || m.GetCorrupt() != nil
+		return !responds || skipCorrupt && m.IsCorrupt()
 	})
 }
 
@@ -48,7 +46,7 @@ func Candidates(members []*admin.MemberStatus) []*admin.MemberStatus {
 // needs both, so whatever only another member's log has was never acknowledged. That does not
 // hold if a third member could become a voter: the other voter may have promoted it, and
 // committed with it, without this one. A permanent learner is never promoted.
-func intactVoterHasAllWrites(members []*admin.MemberStatus) bool {
+func intactVoterHasAllWrites(members []*MemberStatus) bool {
 	voters, intact := 0, false
 	for _, m := range members {
 		switch {
@@ -57,8 +55,8 @@ func intactVoterHasAllWrites(members []*admin.MemberStatus) bool {
 			return false
 		default:
 			voters++
-			_, index := LogEnd(m)
-			intact = intact || index > 0 && !IsCorrupt(m) && !m.GetStatus().GetRaft().GetIncomplete()
+			_, index := m.LogEnd()
+			intact = intact || index > 0 && !m.IsCorrupt() && !m.GetStatus().GetRaft().GetIncomplete()
 		}
 	}
 	return voters == 2 && intact

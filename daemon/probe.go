@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package probe is what package daemon lets the simulator see and resize of a member.
-package probe
+package daemon
 
 import (
 	"time"
@@ -22,7 +21,8 @@ type Steps struct {
 	AgentCacheBytes int           // of each cache of an agent
 }
 
-// Probe is called at each start of a member, in the order of its methods.
+// Probe lets the simulator and cleattest see and resize the parts of a member. It is called
+// at each start of a member, in the order of its methods.
 type Probe interface {
 	// NewestFormat may return an older format than state.Format, as the newest that the
 	// member reads. Zero changes nothing. It is called once for each process.
