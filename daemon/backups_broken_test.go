@@ -14,7 +14,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 

@@ -19,8 +19,8 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon/internal/backups"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/internal/testsupport/s3server"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )

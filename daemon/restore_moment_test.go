@@ -21,9 +21,9 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/backups"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/source"
-	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/internal/testsupport/s3server"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"

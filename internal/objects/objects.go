@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package objects is the storage layer of backups: named content that appears whole or not
-// at all. Package internal/chain keeps chains in it, and backup/archive snapshots.
+// at all. Package daemon/internal/chain keeps chains in it, and backup/archive snapshots.
 //
 // There are two back ends: [Directory], and the bucket of package backup/s3.
 package objects

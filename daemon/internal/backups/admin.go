@@ -20,7 +20,7 @@ import (
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/internal/objects"
 )
 

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/internal/objects"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"

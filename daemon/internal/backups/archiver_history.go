@@ -13,7 +13,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/state"
 )
 

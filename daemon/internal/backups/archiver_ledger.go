@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/state"
 )
 

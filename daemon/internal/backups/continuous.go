@@ -14,9 +14,9 @@ import (
 
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/s3"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/internal/objects"
 )
 

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/internal/objects"
 )
 

@@ -10,9 +10,9 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/internal/agefile"
-	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/state"
 )
 

@@ -23,9 +23,9 @@ import (
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/backup/archive"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/internal/agefile"
-	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/internal/objects"
 )
 

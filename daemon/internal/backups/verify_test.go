@@ -12,7 +12,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 )
 
 func TestVerify_TakesPruningForNoLoss(t *testing.T) {

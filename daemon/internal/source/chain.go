@@ -11,8 +11,8 @@ import (
 	"slices"
 
 	"github.com/cleatd/cleat/backup"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/internal/packaged"
-	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/internal/diskspace"
 	"github.com/cleatd/cleat/internal/objects"
 	"github.com/cleatd/cleat/state"

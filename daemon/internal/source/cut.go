@@ -18,7 +18,7 @@ import (
 
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/file"
-	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/state"
 )
 

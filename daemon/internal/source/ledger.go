@@ -14,8 +14,8 @@ import (
 
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/daemon/internal/backups"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/internal/agefile"
-	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/state"
 )

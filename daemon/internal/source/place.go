@@ -16,8 +16,8 @@ import (
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/s3"
 	"github.com/cleatd/cleat/daemon/internal/backups"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/chain"
 	"github.com/cleatd/cleat/internal/objects"
 )
 

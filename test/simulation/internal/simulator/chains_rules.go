@@ -14,8 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/internal/chain"
+	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
@@ -43,24 +42,17 @@ func readState(m *state.Machine, revision int64) (r restored, err error) {
 	return r, err
 }
 
-func (s *chains) options() chain.Options {
-	o := chain.Options{Dir: filepath.Join(host.Root, "replay")}
-	if s.identity != nil {
-		o.Identities = []age.Identity{s.identity}
+func (s *chains) identities() []age.Identity {
+	if s.identity == nil {
+		return nil
 	}
-	return o
+	return []age.Identity{s.identity}
 }
 
 // openChains lists the chains of a cluster in a target, or all for zero.
-func openChains(target string, cluster uint64) (all []*chain.Chain) {
-	store := archive.Folder{Path: target}.Objects()
-	ids, err := chain.List(context.Background(), store, cluster)
+func openChains(target string, cluster uint64, identities []age.Identity) []daemon.ProbedChain {
+	all, err := daemon.ProbeChains(context.Background(), target, cluster, filepath.Join(host.Root, "replay"), identities)
 	must(err)
-	for _, id := range ids {
-		c, err := chain.Open(context.Background(), store, id)
-		must(err)
-		all = append(all, c)
-	}
 	return all
 }
 
@@ -69,8 +61,8 @@ func chainEnds(cluster uint64) map[string]int64 {
 	ends := map[string]int64{}
 	targets, _ := filepath.Glob(chainServer + "*/*") // also while it is away; the pattern is valid
 	for _, target := range targets {
-		for _, c := range openChains(target, cluster) {
-			ends[filepath.Join(filepath.Base(target), c.ID.String())] = c.End().Revision
+		for _, c := range openChains(target, cluster, nil) {
+			ends[filepath.Join(filepath.Base(target), c.Name)] = c.End
 		}
 	}
 	return ends
@@ -109,9 +101,9 @@ func (c *cluster) checkChains(healthy []*machine) {
 	c.chains.unmount()
 	targets, _ := filepath.Glob(chainServer + "-away/*") // the pattern is valid
 	for _, target := range targets {
-		for _, each := range openChains(target, 0) {
+		for _, each := range openChains(target, 0, c.chains.identities()) {
 			if err := c.checkChain(each); err != nil {
-				c.failf(ruleChain, "%v in %s: %v", each.ID, filepath.Base(target), err)
+				c.failf(ruleChain, "%v in %s: %v", each.Name, filepath.Base(target), err)
 			}
 		}
 	}
@@ -123,11 +115,11 @@ func (m *machine) findArchived(want restored) error {
 	if m.cluster.chains.outages > 0 {
 		return err
 	}
-	for _, each := range openChains(filepath.Join(chainServer, m.chainTarget()), m.clusterID()) {
-		if newest := each.Newest(); newest == nil || newest.Revision < want.Revision {
+	for _, each := range openChains(filepath.Join(chainServer, m.chainTarget()), m.clusterID(), m.cluster.chains.identities()) {
+		if n := len(each.Ranges); n == 0 || each.Ranges[n-1].LastRevision < want.Revision {
 			continue
 		}
-		_, failure := each.Replay(context.Background(), chain.Moment{}, m.cluster.chains.options(), func(replayed *state.Machine) error {
+		failure := each.Replay(context.Background(), 0, time.Time{}, func(replayed *state.Machine) error {
 			got, err := readState(replayed, max(want.Revision, replayed.OldestRevision()))
 			if err == nil && got.Keys != want.Keys && replayed.OldestRevision() <= want.Revision {
 				err = errors.New("it has other keys")
@@ -137,20 +129,20 @@ func (m *machine) findArchived(want restored) error {
 		if failure == nil {
 			return nil
 		}
-		err = fmt.Errorf("%w; %v: %w", err, each.ID, failure)
+		err = fmt.Errorf("%w; %v: %w", err, each.Name, failure)
 	}
 	return err
 }
 
 // checkChain verifies a chain, and restores the latest moment, a time and two revisions.
-func (c *cluster) checkChain(each *chain.Chain) error {
-	s, ranges := c.chains, each.Ranges()
+func (c *cluster) checkChain(each daemon.ProbedChain) error {
+	s, ranges := c.chains, each.Ranges
 	for _, r := range ranges {
-		c.logf("%v has %v, in %d bases and %d pieces", each.ID, r, r.Bases, r.Pieces)
+		c.logf("%v has %+v", each.Name, r)
 	}
 	if each.Number > 1 {
 		if c.reach(stateChainForked); !c.consensus.Abandoned(each.Cluster) {
-			c.failf(ruleOneChain, "%v exists", each.ID)
+			c.failf(ruleOneChain, "%v exists", each.Name)
 		}
 	}
 	if len(ranges) == 0 { // its first base was interrupted
@@ -158,21 +150,25 @@ func (c *cluster) checkChain(each *chain.Chain) error {
 	} else if len(ranges) > 1 {
 		c.reach(stateChainGap)
 	}
-	if replayed, err := each.Verify(context.Background(), s.options()); err != nil || !replayed {
+	if replayed, err := each.Verify(context.Background()); err != nil || !replayed {
 		return fmt.Errorf("verify has replayed: %t: %v", replayed, err)
 	}
 	last := ranges[len(ranges)-1]
-	when := last.First.Time.Add(time.Duration(s.Float64() * float64(max(0, last.Last.Time.Sub(last.First.Time)))))
-	moments := []chain.Moment{{}, {Time: when}}
+	when := last.FirstTime.Add(time.Duration(s.Float64() * float64(max(0, last.LastTime.Sub(last.FirstTime)))))
+	type moment struct {
+		Revision int64
+		Time     time.Time
+	}
+	moments := []moment{{}, {Time: when}}
 	for range 2 {
 		r := pick(s.dice, ranges...)
-		moments = append(moments, chain.Moment{Revision: r.First.Revision + s.Int64N(r.Last.Revision-r.First.Revision+1)})
+		moments = append(moments, moment{Revision: r.FirstRevision + s.Int64N(r.LastRevision-r.FirstRevision+1)})
 	}
 	var all []restored
 	var recorded int64 // the revision at that time, by the leaders' records; zero: they are compacted
 	for _, at := range moments {
 		var got restored
-		_, err := each.Replay(context.Background(), at, s.options(), func(m *state.Machine) (err error) {
+		err := each.Replay(context.Background(), at.Revision, at.Time, func(m *state.Machine) (err error) {
 			if revision, known, _ := m.RevisionAt(when); known && all == nil {
 				recorded = revision
 			}
@@ -188,7 +184,7 @@ func (c *cluster) checkChain(each *chain.Chain) error {
 		case says(err, "one command has made revisions"): // at a second site
 			continue
 		case err != nil:
-		case at.Revision != 0 && got.Revision != at.Revision, all == nil && got.Revision < last.Last.Revision:
+		case at.Revision != 0 && got.Revision != at.Revision, all == nil && got.Revision < last.LastRevision:
 			err = fmt.Errorf("it gives revision %d of %v", got.Revision, ranges)
 		case at.Time.IsZero() || recorded == 0 || !host.ClocksAreTrue():
 		case got.Revision < recorded, got.Revision > recorded && modelled && c.workload.MadeAt(got.Revision) > host.Now()-time.Since(when):
