@@ -88,10 +88,12 @@ func Open(o Options) (*Agent, error) {
 	}
 	a.budget.SetCacheBytes(o.CacheBytes)
 	a.lifetime, a.stop = context.WithCancel(context.Background())
-	if a.admin, err = newAdminService(o.Register); err != nil {
+	a.admin, err = newAdminService(o.Register)
+	if err != nil {
 		return nil, err
 	}
-	if a.direct, err = newAdminService(o.Register, grpc.UnknownServiceHandler(refuseRequest)); err != nil {
+	a.direct, err = newAdminService(o.Register, grpc.UnknownServiceHandler(refuseRequest))
+	if err != nil {
 		a.admin.close()
 		return nil, err
 	}

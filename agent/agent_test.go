@@ -33,7 +33,8 @@ func TestClose_AbandonsASilentRefusedClient(t *testing.T) {
 			a.Close(t.Context())
 			stopped = true
 		}()
-		if synctest.Wait(); !stopped {
+		synctest.Wait()
+		if !stopped {
 			t.Error("the server waits for the client's handshake")
 		}
 	})

@@ -76,7 +76,8 @@ func (a *Agent) ServeSocket(l net.Listener) error {
 		}
 		from := &caller{peer: &p, name: fmt.Sprintf("uid %d", p.UID), administrator: isAdministrator(p)}
 		var found bool
-		if from.rule, found = a.ruleFor(from); !found {
+		from.rule, found = a.ruleFor(from)
+		if !found {
 			from.refusal = refusal(p)
 		}
 		return from, nil
@@ -280,7 +281,8 @@ func (l *connLimit) remove(p *accept.Peer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	key := limitKey(p)
-	if l.count[key]--; l.count[key] == 0 {
+	l.count[key]--
+	if l.count[key] == 0 {
 		delete(l.count, key)
 	}
 }

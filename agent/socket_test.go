@@ -69,7 +69,8 @@ func TestAgent_RefusesConnectionsBeyondItsMemory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _ = r.Body.Close(); r.StatusCode != http.StatusTooManyRequests {
+	_ = r.Body.Close()
+	if r.StatusCode != http.StatusTooManyRequests {
 		t.Errorf("HTTP: status %d", r.StatusCode)
 	}
 	a.SetMemory(128 << 20)

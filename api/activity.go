@@ -157,7 +157,8 @@ func (s *activityServer) watchers(prefix []byte, limit int) (listed []*admin.Wat
 				continue
 			}
 			count++
-			if kept = append(kept, found{p, client}); len(kept) >= 2*limit {
+			kept = append(kept, found{p, client})
+			if len(kept) >= 2*limit {
 				trim()
 			}
 		}

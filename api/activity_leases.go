@@ -60,7 +60,8 @@ func readAsAdmin[R, M proto.Message](ctx context.Context, s *activityServer, c c
 	reply, reserved, err := admission.ReadResponse(ctx, s.admission, &c.Caller, func(step func(int) error) (M, int, error) {
 		var items, unreserved int
 		reply, err := list(r, func(bytes int) error {
-			if items, unreserved = items+1, unreserved+bytes; items < itemsPerStep && unreserved < bytesPerStep {
+			items, unreserved = items+1, unreserved+bytes
+			if items < itemsPerStep && unreserved < bytesPerStep {
 				return nil
 			}
 			bytes, items, unreserved = unreserved, 0, 0
@@ -108,12 +109,14 @@ func (s *activityServer) leasePage(r *admin.LeasesRequest, reserve func(int) err
 		if !live {
 			continue
 		}
-		if reply.More = len(reply.Leases) == int(r.Limit); reply.More {
+		reply.More = len(reply.Leases) == int(r.Limit)
+		if reply.More {
 			break
 		}
 		detail := &admin.LeaseDetail{Id: l.ID, Ttl: l.TTL}
 		err := lease.ScanKeys(state.LeaseReader(s.machine.Store()), l.ID, func(_ int64, key []byte) error {
-			if detail.KeyCount++; detail.KeyCount > listedLeaseKeys {
+			detail.KeyCount++
+			if detail.KeyCount > listedLeaseKeys {
 				return reserve(0)
 			}
 			key = activity.Truncate(key)

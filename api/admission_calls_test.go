@@ -125,7 +125,8 @@ func TestCalls_UnreadRequestsCountByTheirSize(t *testing.T) {
 	w.create(watchOfList())
 	refused := watchCreate(&pb.WatchCreateRequest{Key: make([]byte, 1<<10), StartRevision: -1})
 	eventually(t, func() error {
-		if w.send(refused); s.admission.Stats().Events == 0 {
+		w.send(refused)
+		if s.admission.Stats().Events == 0 {
 			return errors.New("no response is unsent")
 		}
 		return nil
@@ -301,7 +302,8 @@ func TestStreams_SmallOnesDoNotWaitForLargeOnes(t *testing.T) {
 	got := new(pb.RangeStreamResponse)
 	for err == nil {
 		var chunk *pb.RangeStreamResponse
-		if chunk, err = stream.Recv(); err == nil {
+		chunk, err = stream.Recv()
+		if err == nil {
 			proto.Merge(got, chunk)
 		}
 	}

@@ -81,10 +81,12 @@ func TestWatchResponses_StalledConnectionsAreClosedWhenOthersStarve(t *testing.T
 	if used, limit := s.admission.Stats().Events, s.admission.Limits().Pools.Most[budget.Events]; used > limit {
 		t.Errorf("%d bytes are used, the limit is %d", used, limit)
 	}
-	if s.admission.CloseStalled(time.Hour); s.shed(t, "stalled") {
+	s.admission.CloseStalled(time.Hour)
+	if s.shed(t, "stalled") {
 		t.Error("a connection was closed early")
 	}
-	if s.admission.CloseStalled(0); !s.shed(t, "stalled") {
+	s.admission.CloseStalled(0)
+	if !s.shed(t, "stalled") {
 		t.Error("no connection was closed")
 	}
 }

@@ -59,7 +59,8 @@ func TestIdleMemory_ServesRevisionsThatExceedTheirPool(t *testing.T) {
 		readers.Go(func() {
 			for events := 0; events < keys; {
 				response, err := w.stream.Recv()
-				if events += len(response.GetEvents()); err != nil || response.Canceled {
+				events += len(response.GetEvents())
+				if err != nil || response.Canceled {
 					t.Errorf("after %d events: %q, %v", events, response.GetCancelReason(), err)
 					return
 				}
@@ -113,7 +114,8 @@ func TestAdmission_BurstBeyondThePoolKeepsItsConnection(t *testing.T) {
 			}
 		})
 	}
-	if writers.Wait(); served.Load() == 0 {
+	writers.Wait()
+	if served.Load() == 0 {
 		t.Error("no put was served")
 	}
 	s.expectReleased(t)

@@ -78,7 +78,8 @@ func TestOpenCalls_StreamsContendersAndBodiesBeyondTheQuotaAreRefused(t *testing
 	err = nil
 	for i := 0; err == nil && i < 100; i++ {
 		var renewals pb.Lease_LeaseKeepAliveClient
-		if renewals, err = pb.NewLeaseClient(conn).LeaseKeepAlive(ctx); err == nil {
+		renewals, err = pb.NewLeaseClient(conn).LeaseKeepAlive(ctx)
+		if err == nil {
 			_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: 1}) // Recv has the error
 			_, err = renewals.Recv()
 		}

@@ -195,7 +195,8 @@ func streamed(t *testing.T, c pb.KVClient) (n int, err error) {
 	stream, err := c.RangeStream(t.Context(), listAll())
 	for err == nil {
 		var r *pb.RangeStreamResponse
-		if r, err = stream.Recv(); err == nil {
+		r, err = stream.Recv()
+		if err == nil {
 			for _, kv := range r.RangeResponse.Kvs {
 				n += len(kv.Value)
 			}

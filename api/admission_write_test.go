@@ -210,7 +210,8 @@ func TestAdmission_UnreadResponseOfAWriteDoesNotBlockOtherConnections(t *testing
 	c, large := pb.NewKVClient(s.dial(t)), grpc.MaxCallRecvMsgSize(2*listBytes)
 	before := s.replica.revision()
 	_, err := c.Txn(t.Context(), listing(9, "done"))
-	if wantStatus(t, "a response that never fits", err, admission.ErrWriteTooLarge); s.replica.revision() != before {
+	wantStatus(t, "a response that never fits", err, admission.ErrWriteTooLarge)
+	if s.replica.revision() != before {
 		t.Error("the refused write was executed")
 	}
 	executeUnread(t, s.dialNarrow(t), listing(8, "done")) // all that a connection gets

@@ -29,7 +29,8 @@ func TestBrowse_ChangesDuringAScan(t *testing.T) {
 		stream, err := admin.NewBrowseClient(s.dialNarrow(t)).List(ctx, new(admin.ListRequest))
 		for first := true; err == nil; first = false {
 			var r *admin.ListResponse
-			if r, err = stream.Recv(); first && err == nil {
+			r, err = stream.Recv()
+			if first && err == nil {
 				change()
 			}
 			found += len(r.GetChildren())

@@ -97,7 +97,8 @@ func (c *caller) resolve(ctx context.Context) {
 		return
 	}
 	id, err := c.authorizer.tokenIdentity(token, c.rules)
-	if c.err = err; err == nil {
+	c.err = err
+	if err == nil {
 		c.id, c.verified = id, time.Now()
 		c.SetTokenUser(id.Name)
 	}
@@ -106,7 +107,8 @@ func (c *caller) resolve(ctx context.Context) {
 // requestToken returns the token of a call: from "token" for gRPC, from
 // "authorization" for the gateway.
 func requestToken(ctx context.Context) (token string, given bool) {
-	if token, given = metadataValue(ctx, rpctypes.TokenFieldNameGRPC); !given {
+	token, given = metadataValue(ctx, rpctypes.TokenFieldNameGRPC)
+	if !given {
 		token, given = metadataValue(ctx, rpctypes.TokenFieldNameSwagger)
 	}
 	return strings.TrimPrefix(token, "Bearer "), given

@@ -240,7 +240,8 @@ func (o *observer) send(revision int64, leader *mvccpb.KeyValue) (err error) {
 		return o.stream.send(response)
 	}
 	var granted bool
-	if o.claim, granted = o.server.admission.Claim(&o.stream.Caller, size, o.claim); !granted {
+	o.claim, granted = o.server.admission.Claim(&o.stream.Caller, size, o.claim)
+	if !granted {
 		return errClaimWaits
 	}
 	encoded := wire.Pooled(size, func(b []byte) []byte {

@@ -156,7 +156,8 @@ func rpcs(t testing.TB, s *testServer) (all []rpc) {
 		for _, m := range info.Methods {
 			r := rpc{method: "/" + service + "/" + m.Name}
 			r.recipe = strings.HasPrefix(service, "v3")
-			if r.request = begin[r.method]; r.request == nil {
+			r.request = begin[r.method]
+			if r.request == nil {
 				t.Errorf("%s has no request in requests()", r.method)
 				continue
 			}

@@ -44,7 +44,8 @@ func (s *historyServer) locate(ctx context.Context, c call, r *admin.LocateReque
 	origins := s.machine.Origins(time.Now())
 	reply := new(admin.LocateResponse)
 	var err error
-	if reply.Oldest, reply.Newest, err = s.keptRevisions(origins); err != nil {
+	reply.Oldest, reply.Newest, err = s.keptRevisions(origins)
+	if err != nil {
 		return nil, err
 	}
 	first, at, err := s.machine.FirstTimed()
@@ -57,7 +58,8 @@ func (s *historyServer) locate(ctx context.Context, c call, r *admin.LocateReque
 	revision := cmp.Or(r.Revision, reply.Newest.Revision)
 	if r.Time != nil && r.Time.AsTime().Before(time.Now()) {
 		var known bool
-		if revision, known, err = s.machine.RevisionAt(r.Time.AsTime()); err != nil || !known {
+		revision, known, err = s.machine.RevisionAt(r.Time.AsTime())
+		if err != nil || !known {
 			return reply, err
 		}
 	}
@@ -69,7 +71,8 @@ func (s *historyServer) locate(ctx context.Context, c call, r *admin.LocateReque
 
 // keptRevisions returns the limits of what can be read.
 func (s *historyServer) keptRevisions(o *state.Origins) (oldest, newest *admin.Moment, err error) {
-	if oldest, _, err = moment(o, s.machine.OldestRevision()); err == nil {
+	oldest, _, err = moment(o, s.machine.OldestRevision())
+	if err == nil {
 		newest, _, err = moment(o, s.revision())
 	}
 	return oldest, newest, err
@@ -104,7 +107,8 @@ func (s *historyServer) changes(stream *rpcStream) error {
 	defer admitted.Close()
 	origins := s.machine.Origins(time.Now())
 	reply := new(admin.ChangesResponse)
-	if reply.Oldest, reply.Newest, err = s.keptRevisions(origins); err != nil {
+	reply.Oldest, reply.Newest, err = s.keptRevisions(origins)
+	if err != nil {
 		return err
 	}
 	err = s.machine.History(id, state.HistoryRequest{

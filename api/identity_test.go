@@ -275,7 +275,8 @@ func TestAuthenticate_RestartsWhenRulesChange(t *testing.T) {
 	conn := s.dial(t)
 	changes := 0
 	s.node.fail(nodeFaults{onPropose: func([]byte) { // the rules change between the check and the login, twice
-		if changes++; changes > 2 {
+		changes++
+		if changes > 2 {
 			return
 		}
 		s.config.Machine.Apply([]state.Entry{{Index: s.config.Machine.AppliedIndex() + 1, Commands: [][]byte{

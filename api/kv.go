@@ -104,7 +104,8 @@ var errNotSmall = errors.New("api: the stream is too large to be read at once")
 func (s *kvServer) rangeStreamSmall(stream *rpcStream, id state.Identity, r *pb.RangeRequest) error {
 	chunks, reserved, err := admission.ReadResponse(stream.ctx, s.admission, &stream.Caller, func(step func(int) error) (chunks []kv.Result, size int, err error) {
 		reserve := func(bytes int) error {
-			if size += bytes; size > smallStreamBytes {
+			size += bytes
+			if size > smallStreamBytes {
 				return errNotSmall
 			}
 			return step(bytes)
@@ -147,7 +148,8 @@ func (s *kvServer) rangeStream(stream *rpcStream) error {
 		if err := s.rangeStreamSmall(stream, id, r); !errors.Is(err, errNotSmall) {
 			return err
 		}
-		if admitted, err = s.admission.ReadChunks(stream.ctx, &stream.Caller); err != nil {
+		admitted, err = s.admission.ReadChunks(stream.ctx, &stream.Caller)
+		if err != nil {
 			return err
 		}
 	}

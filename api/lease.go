@@ -133,7 +133,8 @@ func (s *leaseServer) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTi
 	var reply *pb.LeaseTimeToLiveResponse
 	for err = errRegranted; errors.Is(err, errRegranted); {
 		asked, _ := s.machine.Leases().Lookup(r.ID)
-		if reply, err = s.timeToLive(s.deadlines.context(ctx, c.start), r.ID); err != nil || !r.Keys {
+		reply, err = s.timeToLive(s.deadlines.context(ctx, c.start), r.ID)
+		if err != nil || !r.Keys {
 			break
 		}
 		var response any
@@ -172,7 +173,8 @@ func (s *leaseServer) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeTo
 			return nil, err
 		}
 		asked := l
-		if l, known = leases.Lookup(id); known && l.Granted == asked.Granted {
+		l, known = leases.Lookup(id)
+		if known && l.Granted == asked.Granted {
 			return &pb.LeaseTimeToLiveResponse{ID: id, TTL: remaining / int64(time.Second), GrantedTTL: l.TTL}, nil
 		}
 	}

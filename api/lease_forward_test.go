@@ -36,7 +36,8 @@ func TestLeaseForward_RenewsAtTheLeader(t *testing.T) {
 	s := startServer(t, func(c *Config) {
 		leader, c.LeaseKeeper = c.LeaseKeeper, followerKeeper{}
 		c.ForwardToLeader = func(ctx context.Context, question []byte) ([]byte, error) {
-			if requests++; requests == 1 {
+			requests++
+			if requests == 1 {
 				return HandleForwardedLease(ctx, followerKeeper{}, question)
 			}
 			return HandleForwardedLease(ctx, leader, question)

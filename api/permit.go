@@ -173,7 +173,8 @@ func (c *caller) whilePermitted(ctx context.Context, prefix string, writes []byt
 
 // check returns auth.ErrDenied if the permit was revoked.
 func (t *permits) check(p *permit) error {
-	if t.refresh(); p.revoked.Load() {
+	t.refresh()
+	if p.revoked.Load() {
 		return auth.ErrDenied
 	}
 	return nil

@@ -49,7 +49,8 @@ func startRevoking(t *testing.T, format uint32) *revokingServer {
 	config := ours.clientConfig(ours.issue(t, "alice", time.Now().Add(time.Hour)))
 	s.address = startTLS(t, s.testServer, ours.serverConfig(t))
 	var err error
-	if s.conn, err = grpc.NewClient(s.address, grpc.WithTransportCredentials(credentials.NewTLS(config))); err != nil {
+	s.conn, err = grpc.NewClient(s.address, grpc.WithTransportCredentials(credentials.NewTLS(config)))
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = s.conn.Close() })

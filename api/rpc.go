@@ -105,7 +105,8 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 		if arrival != nil {
 			err = cmp.Or(err, d.admission.RefuseArriving(tracked))
 		} else {
-			if bytes = u.encoded.Len(); isTxn && err == nil {
+			bytes = u.encoded.Len()
+			if isTxn && err == nil {
 				reserved, err = d.admission.AdmitTxn(&c.Caller, u.encoded.ReadOnlyData())
 			}
 			if isTxn && err != nil { // no memory is reserved for decoding it
@@ -195,7 +196,8 @@ func (d *description) serveStream(ctx context.Context, name string, stream *rpcS
 		return err
 	}
 	var end func()
-	if stream.held, end, err = d.admission.OpenCall(ctx, &stream.Caller, name == "LeaseKeepAlive"); err != nil {
+	stream.held, end, err = d.admission.OpenCall(ctx, &stream.Caller, name == "LeaseKeepAlive")
+	if err != nil {
 		return err
 	}
 	defer end()

@@ -233,7 +233,8 @@ func New(c Config) (*Server, error) {
 	s.networkGRPC = listener.NewGRPC("grpc", s.newNetworkServer(s.maxMessageBytes), c.Logger)
 	s.socketGRPC = listener.NewGRPC("grpc on the socket", s.newSocketServer(s.maxMessageBytes), c.Logger)
 	var err error
-	if s.gateway, err = gateway.New(s.networkGRPC.HandOff, s.maxJSONBytes, s.admission); err != nil {
+	s.gateway, err = gateway.New(s.networkGRPC.HandOff, s.maxJSONBytes, s.admission)
+	if err != nil {
 		return nil, fmt.Errorf("create the JSON gateway: %w", err)
 	}
 	s.http = listener.NewHTTP(s.newGRPC(s.maxMessageBytes), s.newHandler(), c.Logger)
@@ -330,7 +331,8 @@ func (s *Server) sweep() {
 	for range backoff.Ticks(s.lifetime, sweepInterval) {
 		s.authorizer.permits.refresh()
 		s.admission.CountLeases(s.config.Machine.Leases().Len())
-		if waits++; !s.admission.CloseStalled(s.admission.Limits().ReadTimeout) {
+		waits++
+		if !s.admission.CloseStalled(s.admission.Limits().ReadTimeout) {
 			waits = 0
 		} else if waits%sweepsPerCollection == 0 {
 			runtime.GC()

@@ -86,7 +86,8 @@ func startServerOn(t testing.TB, options kv.Options, change func(*Config)) *test
 	if change != nil {
 		change(&config)
 	}
-	if s.Server, err = New(config); err != nil {
+	s.Server, err = New(config)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.Stop(context.Background()) })

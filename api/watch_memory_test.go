@@ -133,7 +133,8 @@ func (r *eventSource) watchSingleKeys() (progress <-chan int) {
 					return
 				}
 				got[i]++
-				if sum++; sum%r.keys == 0 {
+				sum++
+				if sum%r.keys == 0 {
 					reached <- sum
 				}
 			}

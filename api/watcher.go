@@ -294,7 +294,8 @@ func (w *watcher) selectEvents(events []*watch.Event, limit int) (out []wire.Eve
 	size, selected := 0, 0 // selected is the length of out before the revision that begins at n
 	for i, e := range events {
 		if e.Revision != events[n].Revision {
-			if n, selected = i, len(out); size >= limit {
+			n, selected = i, len(out)
+			if size >= limit {
 				return out, n, nil
 			}
 		}
@@ -306,7 +307,8 @@ func (w *watcher) selectEvents(events []*watch.Event, limit int) (out []wire.Eve
 		}
 		c := wire.Event{Event: e.Event}
 		if w.prevKV {
-			if c.PrevKV, err = e.Previous(); err != nil {
+			c.PrevKV, err = e.Previous()
+			if err != nil {
 				return nil, 0, err
 			}
 		}

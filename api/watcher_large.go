@@ -62,7 +62,8 @@ func (w *watchStream) fillBlocks(blocks *wire.EventBlocks, target *watcher, even
 			if size.allocated > target.large.allocated {
 				target.large = size
 			}
-			if covered, granted, err = w.claimRevision(target, events[0].Revision); !granted {
+			covered, granted, err = w.claimRevision(target, events[0].Revision)
+			if !granted {
 				return false, err
 			}
 		}
@@ -109,7 +110,8 @@ func (w *watcher) changes(store *kv.Store, events []*watch.Event) iter.Seq2[wire
 			case w.ignores(e) || !keys.Contains(e.Record.Key()):
 				continue
 			case w.prevKV && (e.Delete || e.Record.CreateRevision() != rev): // as in watch.Event.Previous
-				if c.PrevKV, err = store.Previous(e.Record.Key(), rev); errors.Is(err, kv.ErrCompacted) {
+				c.PrevKV, err = store.Previous(e.Record.Key(), rev)
+				if errors.Is(err, kv.ErrCompacted) {
 					err = nil
 				}
 			}

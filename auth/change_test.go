@@ -45,7 +45,8 @@ func TestRules_RefusedChangeHasNoEffect(t *testing.T) {
 	refused(ErrRoleNotFound)(c.RevokePermission(c.disk, "none", []byte("a"), nil))
 	refused(ErrPermissionNotGranted)(c.RevokePermission(c.disk, "writer", []byte("a"), nil))
 	same, err := c.GrantRole(c.disk, "alice", "writer")
-	if refused(nil)(same, err); same != c.Rules {
+	refused(nil)(same, err)
+	if same != c.Rules {
 		t.Error("granting a role twice changed the rules")
 	}
 }
@@ -98,7 +99,8 @@ func TestPermission_DuplicatesAreReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	twice.Type = authpb.Permission_READ
-	if r, err = r.GrantPermission(from, "writer", twice); err != nil {
+	r, err = r.GrantPermission(from, "writer", twice)
+	if err != nil {
 		t.Fatal(err)
 	}
 	if role, _ := r.Role("writer"); fmt.Sprint(role.Permissions) != fmt.Sprint([]Permission{twice, other}) || r.Revision != 2 {

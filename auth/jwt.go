@@ -63,11 +63,13 @@ func newJWT(options map[string]string) (*JWT, error) {
 		var err error
 		switch name {
 		case "ttl":
-			if j.ttl, err = time.ParseDuration(value); err == nil && j.ttl <= 0 {
+			j.ttl, err = time.ParseDuration(value)
+			if err == nil && j.ttl <= 0 {
 				err = errors.New("it must be positive")
 			}
 		case "sign-method":
-			if j.method = signingMethod(value); j.method == nil {
+			j.method = signingMethod(value)
+			if j.method == nil {
 				err = errors.New("unknown; use one such as RS256, ES256, EdDSA or HS256")
 			}
 		case "pub-key":

@@ -22,7 +22,8 @@ func firstOutside(s keyrange.Set, first FirstKey) ([]byte, error) {
 			if end == nil {
 				return nil, nil
 			}
-			if rest = rest[n:]; bytes.Compare(end, from) > 0 {
+			rest = rest[n:]
+			if bytes.Compare(end, from) > 0 {
 				from = end
 			}
 		}

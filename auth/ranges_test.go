@@ -104,7 +104,8 @@ func TestRangeSet_FindsTheFirstKeyOutside(t *testing.T) {
 		for i := range 256 {
 			inside := set.Covers(keyrange.Of(key(i), nil))
 			if inside && random.IntN(2) == 0 || random.IntN(300) == 0 {
-				if keys = append(keys, key(i)); !inside && want == nil {
+				keys = append(keys, key(i))
+				if !inside && want == nil {
 					want = key(i)
 				}
 			}

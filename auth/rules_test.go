@@ -58,7 +58,8 @@ func (c *testRules) do(changed *Rules, err error) error {
 	}
 	moved := disk{}
 	c.Content().Write(moved)
-	if read, failed = Load(moved); failed != nil || read.text() != c.text() {
+	read, failed = Load(moved)
+	if failed != nil || read.text() != c.text() {
 		c.Fatalf("taken elsewhere: %v, %v\nhere: %s", read, failed, c.text())
 	}
 	return err

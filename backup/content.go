@@ -100,7 +100,8 @@ type tableWriter struct {
 const tablePrefix = 2
 
 func (w *tableWriter) Bucket(name string) error {
-	if w.bucket++; w.err == nil {
+	w.bucket++
+	if w.err == nil {
 		w.err = w.add([]byte{w.bucket}, []byte(name))
 	}
 	return w.err

@@ -190,7 +190,8 @@ func (s *externalSort) each(fn func(key, value []byte) error) error {
 	for len(runs) > 0 {
 		h := runs[0]
 		var err error
-		if value, err = h.readField(value); err != nil {
+		value, err = h.readField(value)
+		if err != nil {
 			return fmt.Errorf("sort: read: %w", unexpectedEOF(err))
 		}
 		sum += pairSum(h.key, value)
@@ -216,7 +217,8 @@ func (s *externalSort) each(fn func(key, value []byte) error) error {
 func paused(pause func() error, fn func(key, value []byte) error) func(key, value []byte) error {
 	n := 0
 	return func(key, value []byte) error {
-		if n++; n%pauseEvery == 0 {
+		n++
+		if n%pauseEvery == 0 {
 			if err := pause(); err != nil {
 				return err
 			}
@@ -238,7 +240,8 @@ type runReader struct {
 // next reads the next key. It returns io.EOF after the last one.
 func (h *runReader) next() error {
 	var err error
-	if h.key, err = h.readField(h.key); err != nil {
+	h.key, err = h.readField(h.key)
+	if err != nil {
 		if errors.Is(err, io.EOF) {
 			return io.EOF
 		}

@@ -65,7 +65,8 @@ func Check(s *file.Reader, bump int64) (Contents, error) {
 	if bump < 0 || bump > maxRevision-f.Revision {
 		return f, fmt.Errorf("%w %d by %d", ErrRevisionBump, f.Revision, bump)
 	}
-	if f.Auth, err = readAuth(s); err != nil {
+	f.Auth, err = readAuth(s)
+	if err != nil {
 		return f, err
 	}
 	if err := WalkLedger(s, func(state.LedgerItem) error { return nil }); err != nil {
@@ -171,7 +172,8 @@ func eachChange(s *file.Reader, fn func(kv.Change) error) error {
 		if err := proto.Unmarshal(value, &record); err != nil {
 			return fmt.Errorf("%w: record of revision %d.%d: %w", file.ErrDamaged, main, sub, err)
 		}
-		if c.Key = record.Key; len(c.Key) == 0 {
+		c.Key = record.Key
+		if len(c.Key) == 0 {
 			return fmt.Errorf("%w: revision %d.%d without a key", file.ErrDamaged, main, sub)
 		}
 		if deleted {

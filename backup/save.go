@@ -86,7 +86,8 @@ const spareBytes = 1 << 20
 // checkSpace returns about the size of the content, if the disk has space for it. The exact
 // size requires reading everything, so it is computed only if an estimate is not sufficient.
 func (s *Source) checkSpace() (size int64, err error) {
-	if size, err = s.View.MaxPackedSize(); err != nil {
+	size, err = s.View.MaxPackedSize()
+	if err != nil {
 		return 0, err
 	}
 	if err := s.requireSpace(size + spareBytes); !errors.Is(err, ErrNoSpace) {

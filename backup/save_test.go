@@ -131,7 +131,8 @@ func TestSave_EndsWhenSpaceRunsOut(t *testing.T) {
 	defer view.Close()
 	dir, asked := t.TempDir(), 0
 	free := func() (int64, error) {
-		if asked++; asked > 3 {
+		asked++
+		if asked > 3 {
 			return -1, nil
 		}
 		return plenty()
@@ -153,7 +154,8 @@ func TestSave_EndsWithAnErrorOfPause(t *testing.T) {
 	for after := range 5 {
 		n := 0
 		pause := func() error {
-			if n++; n > after {
+			n++
+			if n > after {
 				return enough
 			}
 			return nil

@@ -101,7 +101,8 @@ func (c *Cluster) form(ctx context.Context, size int, dir, sockets string, log *
 		config := memberConfig("member"+strconv.Itoa(i), dir, sockets)
 		if i > 0 {
 			config.TokenFile = filepath.Join(dir, config.Name+".token")
-			if config.Join, err = invite(ctx, endpoints[0], config.TokenFile); err != nil {
+			config.Join, err = invite(ctx, endpoints[0], config.TokenFile)
+			if err != nil {
 				return fmt.Errorf("invite member %d: %w", i, err)
 			}
 		}

@@ -93,7 +93,8 @@ const maxLogRecords = 200
 func (l *logTail) Write(record []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.records = append(l.records, string(record)); len(l.records) > maxLogRecords {
+	l.records = append(l.records, string(record))
+	if len(l.records) > maxLogRecords {
 		l.records = l.records[1:]
 	}
 	return len(record), nil

@@ -74,7 +74,8 @@ func Load(nameOrDir string) (*Bundle, error) {
 		return nil, err
 	}
 	b := &Bundle{dir: dir}
-	if b.files, err = open(b.Files()); err != nil {
+	b.files, err = open(b.Files())
+	if err != nil {
 		return nil, fmt.Errorf("%w: %s: %w", ErrBundle, dir, err)
 	}
 	if _, err := b.info(); err != nil {

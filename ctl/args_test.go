@@ -83,7 +83,8 @@ func invent(random *rand.Rand, app *cli.App) typed {
 	for range random.IntN(4) {
 		want.args = append(want.args, []string{"foo", "", "-", "get", "help", "prefix", "a=b"}[random.IntN(7)])
 	}
-	if want.split = random.IntN(2) == 0; want.split {
+	want.split = random.IntN(2) == 0
+	if want.split {
 		for range random.IntN(4) {
 			want.rest = append(want.rest, []string{"-1", "--prefix", "--", "-w", "plain", "--nonsense=1"}[random.IntN(6)])
 		}

@@ -109,7 +109,8 @@ func (m *testMember) audited() (all []*admin.AuditEvent, err error) {
 	stream, err := m.adminClient().Audit(testContext(m.t), &admin.AuditRequest{})
 	for err == nil {
 		var r *admin.AuditResponse
-		if r, err = stream.Recv(); err == nil {
+		r, err = stream.Recv()
+		if err == nil {
 			all = append(all, r.Events...)
 		}
 	}

@@ -244,7 +244,8 @@ func TestAgent_NeedsOnlyTheIdentitiesOfItsRules(t *testing.T) {
 func (m *testMember) awaitKept(n int) (kept []*admin.KeptData) {
 	m.t.Helper()
 	m.awaitStatus(func(s *admin.StatusResponse) error {
-		if kept = s.Kept; len(kept) != n || slices.ContainsFunc(kept, (*admin.KeptData).GetTemporary) {
+		kept = s.Kept
+		if len(kept) != n || slices.ContainsFunc(kept, (*admin.KeptData).GetTemporary) {
 			return fmt.Errorf("kept are %v", kept)
 		}
 		return nil

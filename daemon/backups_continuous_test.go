@@ -35,7 +35,8 @@ func (m *testMember) awaitArchived() (status backups.ChainStatus) {
 	m.awaitWrite()
 	revision := m.member().store.Revision()
 	testprocess.Eventually(m.t, "the chain has the write", func() error {
-		if status = m.member().backups.ChainStatus(); status.Newest.Revision < revision || status.Failure != "" || status.Exposure != 0 {
+		status = m.member().backups.ChainStatus()
+		if status.Newest.Revision < revision || status.Failure != "" || status.Exposure != 0 {
 			return fmt.Errorf("%+v, want revision %d", status, revision)
 		}
 		return nil
@@ -97,7 +98,8 @@ func TestContinuous_SurvivesLeadersAndRestarts(t *testing.T) {
 func TestContinuous_IsWrittenByAFollowerThatAloneHasIt(t *testing.T) {
 	own, started := t.TempDir(), 0
 	members := startThreeWith(t, func(o *Options) {
-		if started++; started == 3 {
+		started++
+		if started == 3 {
 			continuously(o, own)
 		}
 	})
@@ -320,7 +322,8 @@ func TestContinuous_WritesABaseAfterAPieceForOtherRecipients(t *testing.T) {
 
 // saveOnlyAtStops gives a founder a chain, and then an interval that never ends.
 func saveOnlyAtStops(t *testing.T, o *Options, shared string) {
-	if continuously(o, shared); o.Config.Name == "one" {
+	continuously(o, shared)
+	if o.Config.Name == "one" {
 		founder := startMember(t, *o)
 		founder.awaitArchived()
 		must(t, founder.shutdown())

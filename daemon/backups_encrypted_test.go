@@ -41,7 +41,8 @@ func TestBackups_AreEncryptedAfterAReload(t *testing.T) {
 		}).err)
 		var all []archive.Backup
 		testprocess.Eventually(t, "a scheduled backup", func() error {
-			if all, err = r.member().listBackups(t); err == nil && len(all) == 0 {
+			all, err = r.member().listBackups(t)
+			if err == nil && len(all) == 0 {
 				return errors.New("there is none")
 			}
 			return err

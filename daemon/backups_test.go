@@ -312,7 +312,8 @@ func TestBackups_SkipAnUnusedCluster(t *testing.T) {
 	must(t, r.reloadWith(func(c *settings.Config) { c.BackupEvery *= 3 }).err) // which ends the wait for the next poll
 	var all []archive.Backup
 	testprocess.Eventually(t, "a backup", func() (err error) {
-		if all, err = r.member().listBackups(t); err == nil && len(all) == 0 {
+		all, err = r.member().listBackups(t)
+		if err == nil && len(all) == 0 {
 			err = errors.New("there is none")
 		}
 		return err

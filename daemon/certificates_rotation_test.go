@@ -46,7 +46,8 @@ func (m *testMember) awaitRotationStep(step string) *admin.CAStatusResponse {
 	calls := m.adminClient()
 	m.awaitStatus(func(*admin.StatusResponse) error {
 		var err error
-		if now, err = calls.CAStatus(testContext(m.t), &admin.CAStatusRequest{}); err != nil {
+		now, err = calls.CAStatus(testContext(m.t), &admin.CAStatusRequest{})
+		if err != nil {
 			return err
 		}
 		r := now.GetRotation()
@@ -69,7 +70,8 @@ func (m *testMember) roots() map[string]*x509.CertPool {
 	found := map[string]*x509.CertPool{}
 	for rest := m.member().pki.Bundle(); ; {
 		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
+		block, rest = pem.Decode(rest)
+		if block == nil {
 			return found
 		}
 		c, err := x509.ParseCertificate(block.Bytes)

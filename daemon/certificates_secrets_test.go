@@ -65,7 +65,8 @@ func clusterSecrets(t *testing.T, text []byte) (secrets [][]byte) {
 	t.Helper()
 	for {
 		var block *pem.Block
-		if block, text = pem.Decode(text); block == nil {
+		block, text = pem.Decode(text)
+		if block == nil {
 			return secrets
 		}
 		secrets = append(secrets, block.Bytes)

@@ -116,7 +116,8 @@ func TestKept_RejoinKeepsTheDataDuringACorruptAlarm(t *testing.T) {
 			again.awaitVoter()
 			var kept []*admin.KeptData
 			again.awaitStatus(func(s *admin.StatusResponse) error {
-				if kept = s.Kept; len(kept) > 0 && kept[0].Temporary {
+				kept = s.Kept
+				if len(kept) > 0 && kept[0].Temporary {
 					return errors.New("the directory is about to be deleted")
 				}
 				return nil
@@ -173,7 +174,8 @@ func TestKept_OutlastsAnAlarmThatIsDisarmedDuringTheCatchUp(t *testing.T) {
 			again.awaitVoter()
 			var kept []*admin.KeptData
 			again.awaitStatus(func(s *admin.StatusResponse) error {
-				if kept = s.Kept; len(kept) > 0 && kept[0].Temporary {
+				kept = s.Kept
+				if len(kept) > 0 && kept[0].Temporary {
 					return errors.New("the directory is about to be deleted")
 				}
 				return nil

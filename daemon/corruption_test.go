@@ -70,7 +70,8 @@ func TestCorruptionCheck_NamesNobodyForAMajorityWithACorruptMember(t *testing.T)
 	for _, a := range leader.member().machine.Alarms() {
 		named = append(named, a.Member)
 	}
-	if slices.Sort(named); !slices.Equal(named, []uint64{0, corrupt}) {
+	slices.Sort(named)
+	if !slices.Equal(named, []uint64{0, corrupt}) {
 		t.Errorf("the alarms name %x; %x is corrupt, and %x intact", named, corrupt, intact)
 	}
 }

@@ -163,7 +163,8 @@ func (d *Daemon) startOrJoin(ctx context.Context) error {
 		next = step{"log in as an agent", func() error { return d.joiner.LogInFromCredential(ctx) }}
 	}
 	err = d.runSteps(d.advisor, []step{next})
-	if d.dir.SetUnused(false); err != nil {
+	d.dir.SetUnused(false)
+	if err != nil {
 		return err
 	}
 	return d.start(ctx, false)

@@ -310,7 +310,8 @@ func TestDamage_WrongIDInMemberFile(t *testing.T) {
 	for _, id := range []string{`"cluster_id": "`, `"member_id": "`} {
 		other := bytes.Clone(whole)
 		at := afterEach(id)(whole)[0] + 9
-		if other[at] = '0'; whole[at] == '0' {
+		other[at] = '0'
+		if whole[at] == '0' {
 			other[at] = '1'
 		}
 		if err := os.WriteFile(file, other, 0o600); err != nil {

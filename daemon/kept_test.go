@@ -90,7 +90,8 @@ func TestKept_DiscardedDataStaysUntilItIsDeleted(t *testing.T) {
 	}
 	must(t, recovered.shutdown())
 	_, err := two.adminClient().DeleteKept(testContext(t), &admin.DeleteKeptRequest{Name: kept.Name})
-	if must(t, err); exists(filepath.Dir(kept.Path)) {
+	must(t, err)
+	if exists(filepath.Dir(kept.Path)) {
 		t.Errorf("%s still exists", filepath.Dir(kept.Path))
 	}
 }

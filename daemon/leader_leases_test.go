@@ -135,7 +135,8 @@ func TestLeaseExpiry_ThousandsOfLeases(t *testing.T) {
 	}
 	c.checkLeasesLeft(kept)
 	stop()
-	if times, err = c.awaitExpiry(ending, deleted, kept); err != nil {
+	times, err = c.awaitExpiry(ending, deleted, kept)
+	if err != nil {
 		t.Errorf("after the last renewal: %v, %v", times, err)
 	}
 	c.checkLeasesLeft(0)

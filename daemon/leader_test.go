@@ -103,7 +103,8 @@ func TestFormat_RaisedOnceAllMembersSupportIt(t *testing.T) {
 	if err == nil {
 		_ = back.Close()
 	}
-	if text = fmt.Sprintf("the cluster has format %d, this version reads up to %d", newerFormat, state.Format); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), text) {
+	text = fmt.Sprintf("the cluster has format %d, this version reads up to %d", newerFormat, state.Format)
+	if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), text) {
 		t.Errorf("an older version on newer data: %v", err)
 	}
 }

@@ -350,7 +350,8 @@ func (m *testMember) increment(ctx context.Context) error {
 	}
 	n := 0
 	if len(r.Kvs) == 1 {
-		if n, err = strconv.Atoi(string(r.Kvs[0].Value)); err != nil {
+		n, err = strconv.Atoi(string(r.Kvs[0].Value))
+		if err != nil {
 			return err
 		}
 	}

@@ -215,7 +215,8 @@ func TestPeers_GetValuesCompressed(t *testing.T) {
 		leader.mustPut(fmt.Sprint(i), strings.Repeat(string(part), ratio))
 	}
 	share := (leader.metric(name) - before) / float64((len(members)-1)*puts*ratio*len(part))
-	if t.Logf("the leader has sent %.2f of the values' bytes", share); share == 0 || share > 0.45 {
+	t.Logf("the leader has sent %.2f of the values' bytes", share)
+	if share == 0 || share > 0.45 {
 		t.Errorf("want about %.2f", 1.0/ratio)
 	}
 }

@@ -114,13 +114,15 @@ func (p *process) openDataDir() error {
 	if err != nil {
 		return err
 	}
-	if p.dir, err = datadir.Open(p.config().DataDir, p.config().RaftLog); err != nil {
+	p.dir, err = datadir.Open(p.config().DataDir, p.config().RaftLog)
+	if err != nil {
 		return err
 	}
 	if err := p.dir.NoteTrial(p.isTrial()); err != nil {
 		return err
 	}
-	if p.reserve, err = disk.OpenReserve(p.dir.Path(), p.config().ReserveBytes, p.faults.diskSpace, p.log); err != nil {
+	p.reserve, err = disk.OpenReserve(p.dir.Path(), p.config().ReserveBytes, p.faults.diskSpace, p.log)
+	if err != nil {
 		return err
 	}
 	if p.dir.Created() {
@@ -231,7 +233,8 @@ func (p *process) cancelOnFatal(ctx context.Context, wait func(context.Context) 
 		}
 		return cmp.Or(p.takeFatal(), err) // raft may not know the cause
 	case fatal := <-p.fatal:
-		if cancel(); <-done != nil {
+		cancel()
+		if <-done != nil {
 			return fatal
 		}
 		p.fail(fatal) // for Run

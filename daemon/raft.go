@@ -69,7 +69,8 @@ func (m *member) openRaft() error {
 	if err := m.dir.NoteStart(); err != nil && !datadir.IsDiskFull(err) {
 		return err
 	}
-	if m.corruption, err = m.dir.ResumeDespiteRepair(); err != nil { // before this member connects to others
+	m.corruption, err = m.dir.ResumeDespiteRepair()
+	if err != nil { // before this member connects to others
 		return err
 	}
 	return m.checkSuperseded()

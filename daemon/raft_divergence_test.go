@@ -55,7 +55,8 @@ func TestDivergence_StopsTheMemberBeforeALinearizableRead(t *testing.T) {
 	copied := again
 	copied.Config.DataDir = shortDir(t)
 	copyData(t, again.Config.DataDir, copied.Config.DataDir)
-	if d, err = Open(t.Context(), copied); err == nil {
+	d, err = Open(t.Context(), copied)
+	if err == nil {
 		_ = d.Close() // the test has failed
 	}
 	if !errors.Is(err, ErrConfig) || strings.Contains(err.Error(), again.Config.DataDir) {

@@ -79,7 +79,8 @@ func ReadLogEnd(o Options) (_ raft.LogEnd, err error) {
 func (m *offline) recoverDir(r *RecoverResult) error {
 	return m.withStorage(func() (err error) {
 		r.Member = m.dir.MemberID()
-		if r.Cluster, err = m.machine.Cluster(); err != nil {
+		r.Cluster, err = m.machine.Cluster()
+		if err != nil {
 			return err
 		}
 		if r.Cluster == m.dir.ClusterID() || r.Cluster == 0 {
@@ -156,7 +157,8 @@ type memberRecorder struct {
 func (r *memberRecorder) Apply(entries []raft.Entry) [][]byte {
 	if bytes.Equal(entries[0].Commands[0], r.command) {
 		r.members = r.Members()
-		if r.err = r.note(r.members); r.err != nil {
+		r.err = r.note(r.members)
+		if r.err != nil {
 			return nil
 		}
 	}

@@ -85,7 +85,8 @@ func withUncommittedDelete(t *testing.T) *testMember {
 		t.Fatal("a write succeeded without a quorum")
 	}
 	log, err := os.ReadFile(onlyMatch(t, o.Config.DataDir, "raft", "wal/*.wal"))
-	if must(t, err); !bytes.Contains(log, request.RangeEnd) {
+	must(t, err)
+	if !bytes.Contains(log, request.RangeEnd) {
 		return nil
 	}
 	return one

@@ -187,7 +187,8 @@ func (r *repairRole) run(ctx context.Context) error {
 
 func (r *repairRole) requestRemoval() error {
 	request := r.request
-	if request.Limit = r.config().RepairsPerDay; request.Limit == 0 {
+	request.Limit = r.config().RepairsPerDay
+	if request.Limit == 0 {
 		return r.advisor().Unrepaired(request.Cause, "repairs-per-day is 0", "")
 	}
 	response, err := repair.Ask(r.dir, request, r.send)

@@ -246,7 +246,8 @@ func TestRepair_WaitsForAHealthyMajority(t *testing.T) {
 		r, err := http.Get("http://" + c.options[2].Config.ListenMetrics + path)
 		must(t, err)
 		text, _ := io.ReadAll(r.Body)
-		if r.Body.Close(); r.StatusCode != code || path == "/metrics" && !strings.Contains(string(text), "cleat_member_corrupt 1") {
+		r.Body.Close()
+		if r.StatusCode != code || path == "/metrics" && !strings.Contains(string(text), "cleat_member_corrupt 1") {
 			t.Errorf("%s: %d, %s", path, r.StatusCode, text)
 		}
 	}

@@ -71,7 +71,8 @@ func (m *testMember) awaitBackups(revision int64) {
 	m.t.Helper()
 	var all []archive.Backup
 	testprocess.Eventually(m.t, "a backup", func() (err error) {
-		if all, err = m.member().listBackups(m.t); err == nil && len(all) == 0 {
+		all, err = m.member().listBackups(m.t)
+		if err == nil && len(all) == 0 {
 			err = errors.New("there is none")
 		}
 		return err

@@ -155,12 +155,14 @@ func (r *RestoreOptions) openSource(c *settings.Config, replaced *datadir.Dir, s
 		},
 	}
 	if r.Identity != nil {
-		if request.Identities, err = agefile.ParseIdentities(r.Identity); err != nil {
+		request.Identities, err = agefile.ParseIdentities(r.Identity)
+		if err != nil {
 			return nil, fmt.Errorf("%w: identity: %w", ErrConfig, err)
 		}
 	}
 	if replaced != nil {
-		if request.Member, err = source.ReadMember(context.Background(), replaced); err != nil {
+		request.Member, err = source.ReadMember(context.Background(), replaced)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -224,7 +226,8 @@ func (r *RestoreOptions) caveats(snapshot *source.Result) (text string) {
 // restoreInto builds the new member beside the old one, and then replaces that.
 func (m *offline) restoreInto(target *datadir.Dir, snapshot *source.Result, found backup.Contents, r RestoreOptions) (int64, error) {
 	var err error
-	if m.dir, err = target.BeginRestore(m.config().RaftLog); err != nil {
+	m.dir, err = target.BeginRestore(m.config().RaftLog)
+	if err != nil {
 		return 0, err
 	}
 	var revision int64
@@ -256,7 +259,8 @@ func countVoters(snapshot *file.Reader) (n int) {
 // new cluster. The log lacks the restored data, so members that join later start
 // with a checkpoint.
 func (m *offline) restore(snapshot *source.Result, found backup.Contents, r RestoreOptions) (revision int64, err error) {
-	if revision, err = backup.Restore(snapshot.Reader, found, m.store, m.machine, r.BumpRevision); err != nil {
+	revision, err = backup.Restore(snapshot.Reader, found, m.store, m.machine, r.BumpRevision)
+	if err != nil {
 		return 0, err
 	}
 	if err := m.restoreLedger(snapshot, r); err != nil {

@@ -46,7 +46,8 @@ func newSalvageModel(t *testing.T, raftLog string, trimmed, crashed bool) *salva
 	o := testOptions(t, shortDir(t))
 	o.Config.RaftLog = raftLog
 	o.faults.raft = func(c *raft.Config) {
-		if c.SegmentBytes = 16 << 10; trimmed {
+		c.SegmentBytes = 16 << 10
+		if trimmed {
 			c.SnapshotBytes, c.TrailingBytes = 24<<10, 1
 		}
 	}
@@ -244,7 +245,8 @@ func TestSalvageCommand_WritesNothingWrongAndReportsWhatIsMissing(t *testing.T) 
 			t.Logf("kind %d, %s of %s: %v\n%v", kind, how, name, err, r)
 			file, outcome := regexp.MustCompile(`sst$|blob$|\.wal$|MANIFEST|log\.db|wal-meta`).FindString(name), "whole"
 			if err != nil {
-				if outcome = "refused"; !strings.HasPrefix(name, "state/") || kind&2 == 0 || !errors.Is(err, ErrConfig) {
+				outcome = "refused"
+				if !strings.HasPrefix(name, "state/") || kind&2 == 0 || !errors.Is(err, ErrConfig) {
 					t.Fatal(err)
 				}
 			} else if lost := model.check(t, r, how == "zeros" && file == ".wal"); !r.Whole() { // zeros look like no write

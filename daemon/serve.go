@@ -160,7 +160,8 @@ func openAccessLog(c *settings.Config, log *slog.Logger) (*accesslog.Log, error)
 	rules, err := accesslog.ParseRules(c.AuditLogRules)
 	if err == nil {
 		var l *accesslog.Log
-		if l, err = accesslog.Open(c.AuditLog, rules, log); err == nil {
+		l, err = accesslog.Open(c.AuditLog, rules, log)
+		if err == nil {
 			return l, nil
 		}
 	}

@@ -50,7 +50,8 @@ func (s *storage) open(p *process, r prometheus.Registerer, fatal func(error)) (
 	if p.probe != nil {
 		p.probe.ConfigureStore(&o)
 	}
-	if s.store, err = kv.Open(o); err != nil {
+	s.store, err = kv.Open(o)
+	if err != nil {
 		return p.advisor().OnDataDir(err)
 	}
 	if err := state.CheckFormat(s.store, p.newestFormat); err != nil {

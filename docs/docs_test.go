@@ -28,7 +28,8 @@ func TestLinks_Resolve(t *testing.T) {
 	count := 0
 	for _, page := range files(t, ".md") {
 		for _, target := range links(t, page) {
-			if count++; !resolves(t, target) {
+			count++
+			if !resolves(t, target) {
 				t.Errorf("%s links to %s, which does not exist", page, target)
 			}
 		}

@@ -167,7 +167,8 @@ func (l changeLog) readRecordsUpTo(changes []change, maxBytes int) (kept []chang
 		}
 		c := &changes[i]
 		seek = appendVersionedKey(seek[:0], c.key, encodeVersion(c.main, false))
-		if c.record, err = l.readRecord(it, seek, c.revision); err != nil {
+		c.record, err = l.readRecord(it, seek, c.revision)
+		if err != nil {
 			return nil, err
 		}
 		size += c.record.Size()
@@ -248,7 +249,8 @@ func (l changeLog) changesOfKey(r Range, from, to int64, maxBytes int) (changes 
 		}
 		c := change{revision: revision{main: main}, historyEntry: historyEntry{key: key, deleted: deleted}}
 		if !deleted {
-			if c.record, err = it.cloneRecord(); err != nil {
+			c.record, err = it.cloneRecord()
+			if err != nil {
 				return nil, 0, err
 			}
 		}

@@ -71,7 +71,8 @@ func (c *compactor) hash(next *compaction) error {
 		default:
 		}
 		var err error
-		if from, err = s.backgroundChanges().hashEntries(&h.sum, from, next.rev); err != nil {
+		from, err = s.backgroundChanges().hashEntries(&h.sum, from, next.rev)
+		if err != nil {
 			return err
 		}
 	}
@@ -110,7 +111,8 @@ func (s *Store) hashBeforeCompaction(rev int64) (_ Hash, known bool, err error) 
 				return Hash{}, false, s.db.Err()
 			}
 		}
-		if h, err = s.compactionHash(); err != nil {
+		h, err = s.compactionHash()
+		if err != nil {
 			return Hash{}, false, err
 		}
 	}
@@ -119,7 +121,8 @@ func (s *Store) hashBeforeCompaction(rev int64) (_ Hash, known bool, err error) 
 	}
 	sum := newHistoryChecksum()
 	for from := int64(0); from <= h.previous; {
-		if from, err = s.backgroundChanges().hashChunk(&sum, from, h.previous, h.previous, rev); err != nil {
+		from, err = s.backgroundChanges().hashChunk(&sum, from, h.previous, h.previous, rev)
+		if err != nil {
 			return Hash{}, false, err
 		}
 	}

@@ -151,7 +151,8 @@ func (c *compactor) compact(next *compaction) error {
 			return errCompactorStopped
 		default:
 		}
-		if from, err = c.step(from, rev); err != nil {
+		from, err = c.step(from, rev)
+		if err != nil {
 			return err
 		}
 	}

@@ -98,7 +98,8 @@ func TestRemoveOrphans_KeepsTheInputOfAnEditWhoseSyncFailed(t *testing.T) {
 			t.Fatal(err)
 		}
 		_ = s.Close()
-		if s, err = Open(Options{Dir: after}); err != nil {
+		s, err = Open(Options{Dir: after})
+		if err != nil {
 			t.Fatalf("edit stored: %v: after the power loss: %v", rewritten, err)
 		}
 		_ = s.Close()

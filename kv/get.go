@@ -54,13 +54,15 @@ func (s *Store) readNewestVersion(key []byte, res *Result, reserve func(bytes in
 		return nil, false, ErrCompacted
 	}
 	main, exists, err := it.seekKey(appendPrefix(nil, key))
-	if last = main <= rev; !last {
+	last = main <= rev
+	if !last {
 		_, exists, err = it.seekKey(appendVersionedKey(nil, key, seekVersion(rev)))
 	}
 	if err != nil || !exists {
 		return nil, last, err
 	}
-	if record, err = it.record(); err == nil {
+	record, err = it.record()
+	if err == nil {
 		record, err = s.copyRecord(record, res, reserve)
 	}
 	return record, last, err

@@ -61,7 +61,8 @@ func (s *Store) hashHistory(rev int64) (Hash, error) {
 	var p HashProgress
 	for !p.Done {
 		var err error
-		if p, err = s.ContinueHash(rev, p); err != nil {
+		p, err = s.ContinueHash(rev, p)
+		if err != nil {
 			return h, err
 		}
 	}

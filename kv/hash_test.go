@@ -54,7 +54,8 @@ func TestHash_InPartsSurvivesACompaction(t *testing.T) {
 		before()
 		finish := func(p HashProgress) HashProgress {
 			for !p.Done {
-				if p, err = s.ContinueHash(rev, p); err != nil {
+				p, err = s.ContinueHash(rev, p)
+				if err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -110,7 +111,8 @@ func compactBesideReaders(t *testing.T, s *Store, at int64) {
 	if err == nil {
 		err = b.Commit(s.AppliedIndex() + 1)
 	}
-	if b.Close(); err != nil {
+	b.Close()
+	if err != nil {
 		t.Fatal(err)
 	}
 	<-deleted
@@ -175,7 +177,8 @@ func TestHash_EndsAlthoughEachAttemptIsOvertaken(t *testing.T) {
 		if err == nil {
 			err = b.Commit(s.AppliedIndex() + 1)
 		}
-		if b.Close(); err != nil {
+		b.Close()
+		if err != nil {
 			t.Error(err)
 			break
 		}

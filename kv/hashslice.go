@@ -192,7 +192,8 @@ func (h *sliceHasher) addVersion(it *pebble.Iterator, key []byte, main int64, de
 	if err != nil {
 		return err
 	}
-	if h.record, err = record.AppendTo(h.record[:0]); err != nil {
+	h.record, err = record.AppendTo(h.record[:0])
+	if err != nil {
 		return err
 	}
 	h.add(h.record, int64(sub))

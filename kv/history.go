@@ -62,7 +62,8 @@ func (c *historyChunk) add(e eventcache.Event) {
 }
 
 func (c *historyChunk) visit() error {
-	if c.seen++; c.seen%keysPerCheck != 0 || c.check == nil {
+	c.seen++
+	if c.seen%keysPerCheck != 0 || c.check == nil {
 		return nil
 	}
 	return c.check()
@@ -107,7 +108,8 @@ func (h *History) readRange(c *historyChunk) (full bool, err error) {
 		}
 		if !change.deleted {
 			seek = appendVersionedKey(seek[:0], change.key, encodeVersion(change.main, false))
-			if change.record, err = s.changes.readRecord(records, seek, change.revision); err != nil {
+			change.record, err = s.changes.readRecord(records, seek, change.revision)
+			if err != nil {
 				return false, err
 			}
 		}
@@ -146,7 +148,8 @@ func (h *History) readKey(c *historyChunk) (full bool, err error) {
 		h.before = revision{main: main}
 		var record codec.Stored
 		if !deleted {
-			if record, err = it.cloneRecord(); err != nil {
+			record, err = it.cloneRecord()
+			if err != nil {
 				return false, err
 			}
 		}

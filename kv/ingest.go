@@ -188,7 +188,8 @@ func mergeWrites(sources []writeSource) iter.Seq[pointWrite] {
 		}
 		for len(heads) > 0 {
 			least := heads[len(heads)-1]
-			if heads = heads[:len(heads)-1]; !yield(least.pointWrite) {
+			heads = heads[:len(heads)-1]
+			if !yield(least.pointWrite) {
 				return
 			}
 			advance(least)

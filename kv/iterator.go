@@ -66,7 +66,8 @@ func (i *Iterator) decode(found bool) bool {
 		return false
 	}
 	var err error
-	if i.key, i.revision, i.deleted, err = decodeVersionedKey(i.it.Key()); err != nil {
+	i.key, i.revision, i.deleted, err = decodeVersionedKey(i.it.Key())
+	if err != nil {
 		i.err = i.it.db.ReadFailed(err)
 	}
 	return i.err == nil

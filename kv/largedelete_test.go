@@ -149,7 +149,8 @@ func TestLargeDelete_IsAtomicAtEveryCrash(t *testing.T) {
 	seen := map[int64]bool{}
 	for i, disk := range crashes {
 		s := open(t, disk)
-		if seen[s.Revision()] = true; s.Revision() > 1 && !bytes.Equal(checkpointOf(t, s), states[s.Revision()]) {
+		seen[s.Revision()] = true
+		if s.Revision() > 1 && !bytes.Equal(checkpointOf(t, s), states[s.Revision()]) {
 			t.Errorf("crash %d: the store at revision %d has other content", i, s.Revision())
 		}
 		if _, err := disk.Stat(s.db.Path(ingestDir)); err == nil {
@@ -242,7 +243,8 @@ func TestLargeDelete_LetsReadsContinue(t *testing.T) {
 	putNumbered(t, s, keys)
 	store.Store(s)
 	commit(t, s, func(txn *Txn) { txn.DeleteKeys(everything, nil) })
-	if store.Store(nil); reads.Load() == 0 {
+	store.Store(nil)
+	if reads.Load() == 0 {
 		t.Error("the commit has not written to the disk")
 	}
 }
@@ -314,7 +316,8 @@ func TestScanRevision_LimitsTheKeysOfAPartByTheirSize(t *testing.T) {
 		for _, c := range part {
 			size += len(c.key)
 		}
-		if total += size; size > maxChunkBytes+1<<20 {
+		total += size
+		if size > maxChunkBytes+1<<20 {
 			t.Errorf("a part has %d MiB of keys", size>>20)
 		}
 		return nil

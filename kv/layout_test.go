@@ -184,7 +184,8 @@ func (l byKey) walk(db *pebble.DB, fn func([]byte)) {
 		if err != nil {
 			panic(err)
 		}
-		if changes = append(changes, c); len(changes) == l.chunk {
+		changes = append(changes, c)
+		if len(changes) == l.chunk {
 			pass()
 		}
 	}

@@ -116,7 +116,8 @@ func (l *Loader) commit() {
 	if l.err != nil {
 		return
 	}
-	if l.err = l.batch.Commit(pebble.NoSync); l.err != nil {
+	l.err = l.batch.Commit(pebble.NoSync)
+	if l.err != nil {
 		l.err = l.store.db.Fail(l.err)
 		return
 	}

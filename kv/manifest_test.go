@@ -201,7 +201,8 @@ func TestManifest_DamagedIsRefusedAndNothingIsDeleted(t *testing.T) {
 			t.Errorf("byte %d: %v does not report damage to %s", at, err, name)
 		}
 		flip(t, fs, name, int64(at))
-		if s = open(t, fs); s.AppliedIndex() != 6 {
+		s = open(t, fs)
+		if s.AppliedIndex() != 6 {
 			t.Errorf("byte %d: applied index %d after the repair, want 6", at, s.AppliedIndex())
 		}
 		_ = s.Close()

@@ -55,7 +55,8 @@ func TestRemoveOrphans_StoreOpensOnADiskThatTheyFill(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if s, err = Open(Options{Dir: dir, FS: disk}); err != nil {
+	s, err = Open(Options{Dir: dir, FS: disk})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if r, err := s.Range(everything, ReadOptions{}); err != nil || r.Count != keys {
@@ -79,7 +80,8 @@ func TestRemoveOrphans_StoreOpensOnADiskThatAnUnfinishedDeleteFills(t *testing.T
 	if err := errors.Join(os.Mkdir(filepath.Dir(spilled), 0o700), os.WriteFile(spilled, []byte("partial"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	if s, err = Open(Options{Dir: dir, FS: orphanedDisk{vfs.Default, []string{spilled}}}); err != nil {
+	s, err = Open(Options{Dir: dir, FS: orphanedDisk{vfs.Default, []string{spilled}}})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {

@@ -44,7 +44,8 @@ func TestBloomFilters_AreUsedIfTheCacheCanHoldThem(t *testing.T) {
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if s, err = Open(Options{Dir: "kv", FS: fs, CacheBytes: cache}); err != nil {
+		s, err = Open(Options{Dir: "kv", FS: fs, CacheBytes: cache})
+		if err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, looked) // without any write

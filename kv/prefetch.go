@@ -70,7 +70,8 @@ type lookup struct {
 // lookUpAll gives each goroutine keys that follow one another, because those share blocks.
 func (s *Store) lookUpAll(keys [][]byte) []lookup {
 	slices.SortFunc(keys, bytes.Compare)
-	if keys = slices.CompactFunc(keys, bytes.Equal); len(keys) < minPrefetch {
+	keys = slices.CompactFunc(keys, bytes.Equal)
+	if len(keys) < minPrefetch {
 		return nil
 	}
 	all := make([]lookup, len(keys))

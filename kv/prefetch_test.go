@@ -124,7 +124,8 @@ func TestPrefetch_KeepsNothingLarge(t *testing.T) {
 			t.Errorf("%s holds %d bytes", key, cap(head))
 		}
 	}
-	if s.Prefetch(nil); s.batchReader.prefetched != nil {
+	s.Prefetch(nil)
+	if s.batchReader.prefetched != nil {
 		t.Error("the keys were not released")
 	}
 }

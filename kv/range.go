@@ -150,7 +150,8 @@ func newCollector(db database, o ReadOptions) *collector {
 const keysPerCheck = 256
 
 func (c *collector) visit() error {
-	if c.visited++; c.visited < keysPerCheck || c.options.Reserve == nil {
+	c.visited++
+	if c.visited < keysPerCheck || c.options.Reserve == nil {
 		return nil
 	}
 	c.visited = 0
@@ -189,7 +190,8 @@ func (c *collector) add(r codec.Stored) error {
 		return c.db.ReadFailed(err)
 	}
 	c.bytes += len(record)
-	if c.taken++; !c.framesOnly {
+	c.taken++
+	if !c.framesOnly {
 		c.records = append(c.records, record)
 	}
 	return nil

@@ -44,7 +44,8 @@ func TestRange_ReservesMemoryBeforeUse(t *testing.T) {
 	}
 	taken := 0
 	_, err = s.Range(all, ReadOptions{Reserve: func(bytes int) error {
-		if taken += bytes; taken > 100<<10 {
+		taken += bytes
+		if taken > 100<<10 {
 			return enough
 		}
 		return nil
@@ -58,7 +59,8 @@ func TestRange_ReservesMemoryBeforeUse(t *testing.T) {
 		for _, record := range r.Records {
 			size += len(record)
 		}
-		if pieces++; size > 2*chunkTarget {
+		pieces++
+		if size > 2*chunkTarget {
 			t.Errorf("a piece has %d bytes", size)
 		}
 		return nil

@@ -326,7 +326,8 @@ type fillingFile struct {
 }
 
 func (f fillingFile) Write(p []byte) (int, error) {
-	if f.disk.room -= len(p); f.disk.room < 0 {
+	f.disk.room -= len(p)
+	if f.disk.room < 0 {
 		return 0, syscall.ENOSPC
 	}
 	return f.File.Write(p)

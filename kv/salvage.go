@@ -40,7 +40,8 @@ func Salvage(source string, o Options) iter.Seq2[*Store, error] {
 }
 
 func openVersion(version *pebblefs.Overlay, o Options) (s *Store, err error) {
-	if o.Dir, err = os.MkdirTemp(o.Dir, "state"); err == nil && version != nil {
+	o.Dir, err = os.MkdirTemp(o.Dir, "state")
+	if err == nil && version != nil {
 		o.FS, o.overlay = version, true
 		err = version.Populate(vfs.Default, o.Dir)
 	}
@@ -148,7 +149,8 @@ func (v *View) gallop(from []byte) []byte {
 		for step := 1; int(padded[depth])+step <= 0xff; step *= 2 {
 			key := append(bytes.Clone(padded[:depth]), padded[depth]+byte(step))
 			if it, err := v.iterBetween(key, nil); err == nil {
-				if it.First(); it.Close() == nil {
+				it.First()
+				if it.Close() == nil {
 					return key
 				}
 			}

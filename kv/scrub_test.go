@@ -133,7 +133,8 @@ func TestLiveFiles_StayIntactUnderCompactionsAndInstalls(t *testing.T) {
 		if err := errors.Join(err, b.Commit(s.AppliedIndex()+1)); err != nil {
 			t.Fatal(err)
 		}
-		if b.Close(); round%10 == 5 {
+		b.Close()
+		if round%10 == 5 {
 			installOwnCheckpoint(t, s)
 		}
 	}

@@ -21,7 +21,8 @@ type source struct {
 }
 
 func (src source) newIter(o *pebble.IterOptions) (it diskIter, err error) {
-	switch it.db = src.db; {
+	it.db = src.db
+	switch {
 	case src.view != nil:
 		it.Iterator, err = src.view.Clone(pebble.CloneOptions{IterOptions: o})
 	case src.tables != nil:
@@ -128,7 +129,8 @@ func (it diskIter) walkVersions(r Range, main int64, steps *atomic.Uint64,
 			seek = appendVersionedKey(seek[:0], key, seekVersion(main))
 			key = seek[1 : len(seek)-10]
 			var next []byte
-			if ok = it.SeekGE(seek); !ok {
+			ok = it.SeekGE(seek)
+			if !ok {
 				err = it.Error()
 			} else {
 				next, _, deleted, err = decodeVersionedKey(it.Key())

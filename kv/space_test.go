@@ -68,7 +68,8 @@ func checkCanceledCompaction(t *testing.T, separation int) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if s, err = Open(Options{Dir: "db", FS: disk, ValueSeparationBytes: separation}); err != nil {
+	s, err = Open(Options{Dir: "db", FS: disk, ValueSeparationBytes: separation})
+	if err != nil {
 		t.Fatal(err)
 	}
 	s.SetSpace(Space{Margin: 1 << 40})
@@ -168,7 +169,8 @@ func TestSpaceGuard_CancelsABlobFileThatDoesNotFit(t *testing.T) {
 				t.Fatal(err)
 			}
 			o.ValueSeparationBytes = 256
-			if s, err = Open(o); err != nil {
+			s, err = Open(o)
+			if err != nil {
 				t.Fatal(err)
 			}
 			compact(t, s, keys+1, s.Revision())

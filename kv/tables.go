@@ -75,7 +75,8 @@ func (src source) around(table byte, key []byte) (before, from Item, err error) 
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	if it.SeekLT(tableKey(table, key)) {
-		if before, err = itemAt(it); err != nil {
+		before, err = itemAt(it)
+		if err != nil {
 			return Item{}, Item{}, src.db.ReadFailed(err)
 		}
 	}
@@ -83,7 +84,8 @@ func (src source) around(table byte, key []byte) (before, from Item, err error) 
 		return Item{}, Item{}, err
 	}
 	if it.Next() { // from before the first item, too
-		if from, err = itemAt(it); err != nil {
+		from, err = itemAt(it)
+		if err != nil {
 			return Item{}, Item{}, src.db.ReadFailed(err)
 		}
 	}

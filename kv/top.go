@@ -40,7 +40,8 @@ func newTopRecords(db database, o ReadOptions) *topRecords {
 func (t *topRecords) add(r codec.Stored) error {
 	if int64(len(t.records)) < t.options.Limit {
 		kept, err := t.keep(r, nil)
-		if t.records = append(t.records, kept); err == nil && int64(len(t.records)) == t.options.Limit {
+		t.records = append(t.records, kept)
+		if err == nil && int64(len(t.records)) == t.options.Limit {
 			heap.Init(t)
 		}
 		return err
@@ -53,7 +54,8 @@ func (t *topRecords) add(r codec.Stored) error {
 	if err != nil || t.order(compared, t.records[0]) > 0 {
 		return err
 	}
-	if t.records[0], err = t.keep(r, t.records[0]); err == nil {
+	t.records[0], err = t.keep(r, t.records[0])
+	if err == nil {
 		heap.Fix(t, 0)
 	}
 	return err

@@ -138,7 +138,8 @@ type Change struct {
 func (v *View) Changes(fn func(Change) error) error {
 	var buffer []byte
 	return v.PackedChanges(func(c Change, r PackedRecord) (err error) {
-		if c.Record, err = expandIn(v.it.db, &buffer, codec.Stored(r)); err != nil {
+		c.Record, err = expandIn(v.it.db, &buffer, codec.Stored(r))
+		if err != nil {
 			return err
 		}
 		return fn(c)

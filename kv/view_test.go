@@ -43,7 +43,8 @@ func TestView_DoesNotChange(t *testing.T) {
 	if err := v.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if v, err = s.View(); err != nil {
+	v, err = s.View()
+	if err != nil {
 		t.Fatal(err)
 	}
 	defer v.Close()

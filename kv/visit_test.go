@@ -48,7 +48,8 @@ func TestVisit_DependsOnlyOnTheHistory(t *testing.T) {
 					t.Fatal(err)
 				}
 				b.Close()
-				if batches[i] = stores[i].NewBatch(); i == 0 && compacted != nil {
+				batches[i] = stores[i].NewBatch()
+				if i == 0 && compacted != nil {
 					<-compacted
 				}
 			}

@@ -133,7 +133,8 @@ var errRunning = errors.New("lease: the keeper is already running")
 func (k *Keeper) begin(term uint64) (_ *clocks, err error) {
 	var grace Grace
 	if k.options.Grace != nil {
-		if grace, err = k.options.Grace(); err != nil {
+		grace, err = k.options.Grace()
+		if err != nil {
 			return nil, fmt.Errorf("read the grace period: %w", err)
 		}
 	}

@@ -61,7 +61,8 @@ func decode(key, value []byte) (Lease, error) {
 	}
 	l := Lease{ID: int64(binary.BigEndian.Uint64(key[1:]))}
 	var n, m, o int
-	if l.TTL, n = binary.Varint(rest); n > 0 {
+	l.TTL, n = binary.Varint(rest)
+	if n > 0 {
 		l.Remaining, m = binary.Varint(rest[n:])
 	}
 	if m > 0 {

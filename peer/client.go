@@ -168,7 +168,8 @@ func (t *Transport) client(at peerAddress) (*client, error) {
 	}
 	c := new(client)
 	var err error
-	if c.grpc, err = t.connect(c, at, grpc.WithKeepaliveParams(callKeepalive)); err != nil {
+	c.grpc, err = t.connect(c, at, grpc.WithKeepaliveParams(callKeepalive))
+	if err != nil {
 		return nil, err
 	}
 	c.calls.Add(1)

@@ -47,7 +47,8 @@ func (c *conn) limitBy(certificate *tls.Certificate) {
 	leaf := certificate.Leaf
 	if leaf == nil {
 		var err error
-		if leaf, err = x509.ParseCertificate(certificate.Certificate[0]); err != nil {
+		leaf, err = x509.ParseCertificate(certificate.Certificate[0])
+		if err != nil {
 			return // the handshake will fail with it
 		}
 	}
@@ -219,7 +220,8 @@ func (t *Transport) replaceConns() {
 	for {
 		wait := maxTimerWait
 		if c, due := t.conns.nextReplacement(); c != nil {
-			if wait = min(wait, time.Until(due)); wait <= 0 {
+			wait = min(wait, time.Until(due))
+			if wait <= 0 {
 				t.replaceConn(c)
 				continue
 			}

@@ -249,7 +249,8 @@ func (t *Transport) handshake(ctx context.Context, raw net.Conn) (*conn, error) 
 		}
 	case raftProtocol, callProtocol:
 		var err error
-		if l.member, err = pki.MemberOf(c.ConnectionState()); err != nil {
+		l.member, err = pki.MemberOf(c.ConnectionState())
+		if err != nil {
 			return nil, err
 		}
 		l.certificate = c.ConnectionState().PeerCertificates[0]

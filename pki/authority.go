@@ -132,16 +132,19 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.MemberTTL, err = profile.CheckTTL(c.MemberTTL, DefaultMemberTTL); err != nil {
+	c.MemberTTL, err = profile.CheckTTL(c.MemberTTL, DefaultMemberTTL)
+	if err != nil {
 		return nil, fmt.Errorf("members: %w", err)
 	}
-	if c.ClientTTL, err = profile.CheckTTL(c.ClientTTL, DefaultClientTTL); err != nil {
+	c.ClientTTL, err = profile.CheckTTL(c.ClientTTL, DefaultClientTTL)
+	if err != nil {
 		return nil, fmt.Errorf("clients: %w", err)
 	}
 	if err := durable.MkdirAll(c.Dir); err != nil {
 		return nil, err
 	}
-	if c.keyStore, err = clusterkey.OpenStore(c.Dir, c.Credential); err != nil {
+	c.keyStore, err = clusterkey.OpenStore(c.Dir, c.Credential)
+	if err != nil {
 		return nil, err
 	}
 	a := &Authority{config: c, log: c.Logger}
@@ -155,7 +158,8 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	a.oneTime = token.NewOneTime(c.Ledger, currentCA{a}, a.audit)
 	a.issued = revocation.NewRegistry(c.Ledger, currentCA{a}, a.audit, c.ConfirmedTime)
 	a.crls = revocation.NewPublisher(a.issued, c.Replica, revocation.Removals{Has: c.Removed, Changed: c.RemovedChanged}, c.Logger)
-	if a.revoked, err = revocation.OpenSet(c.Dir, c.Replica, c.Logger); err != nil {
+	a.revoked, err = revocation.OpenSet(c.Dir, c.Replica, c.Logger)
+	if err != nil {
 		return nil, err
 	}
 	a.trust = &trust{cluster: c.ClusterID, ca: a.ca, revoked: a.revoked, isRemoved: c.Removed}
@@ -210,7 +214,8 @@ func (a *Authority) issue(ctx context.Context, csr *x509.CertificateRequest, p P
 	if err != nil {
 		return nil, err
 	}
-	if ttl, err = profile.CheckTTL(ttl, a.config.ClientTTL); err != nil {
+	ttl, err = profile.CheckTTL(ttl, a.config.ClientTTL)
+	if err != nil {
 		return nil, err
 	}
 	chain, err := a.ca().sign(ctx, csr, p, s, ttl)

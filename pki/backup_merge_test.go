@@ -51,7 +51,8 @@ func TestBackup_LacksRevocationsAndCertificates(t *testing.T) {
 		}
 	}
 	want := []string{revocation.CRLBucket, stepdb.RevokedBucket, stepdb.CertificatesBucket, stepdb.CertificatesBucket, stepdb.DataBucket, stepdb.DataBucket}
-	if slices.Sort(lacking); !slices.Equal(lacking, want) {
+	slices.Sort(lacking)
+	if !slices.Equal(lacking, want) {
 		t.Errorf("the older ledger lacks %q, want %q", lacking, want)
 	}
 }

@@ -43,7 +43,8 @@ func (r generationRecord) generation() (generation, error) {
 	}
 	g.intermediate, g.between = g.chain[0], g.chain[1:]
 	var err error
-	if g.root, err = x509.ParseCertificate(r.Root); err != nil {
+	g.root, err = x509.ParseCertificate(r.Root)
+	if err != nil {
 		return g, fmt.Errorf("root certificate in the ledger: %w", err)
 	}
 	for n, c := range g.chain {
@@ -128,7 +129,8 @@ func makeGeneration(ctx context.Context, cluster uint64, number int, key cluster
 	if number > 1 {
 		g.Number = number
 	}
-	if g.RootKey, err = key.Seal(clusterkey.RoleRoot, root.PrivateKey); err != nil {
+	g.RootKey, err = key.Seal(clusterkey.RoleRoot, root.PrivateKey)
+	if err != nil {
 		return generationRecord{}, err
 	}
 	return g.withIntermediate(ctx, caTemplate("intermediate", cluster, number, now, true), root, key)
@@ -192,10 +194,12 @@ func (r *caRecord) crossSignRoots(key clusterkey.Key) (err error) {
 	if bytes.Equal(r.Root, other.Root) {
 		return nil
 	}
-	if other.Cross, err = crossSign(*other, r.generationRecord, key); err != nil {
+	other.Cross, err = crossSign(*other, r.generationRecord, key)
+	if err != nil {
 		return err
 	}
-	if r.Cross, err = crossSign(r.generationRecord, *other, key); err != nil {
+	r.Cross, err = crossSign(r.generationRecord, *other, key)
+	if err != nil {
 		return err
 	}
 	if other.Cross == nil && r.Rotation.PauseAt == "" {

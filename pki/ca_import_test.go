@@ -384,7 +384,8 @@ func TestCAImport_TriesTheNewestNamesOfEachMember(t *testing.T) {
 			for _, s := range subjects[1:] { // the first is the member that imports
 				hosts = append(hosts, s.SANs[0])
 			}
-			if slices.Sort(hosts); !slices.Equal(hosts, want) {
+			slices.Sort(hosts)
+			if !slices.Equal(hosts, want) {
 				t.Errorf("names %q, want %q", hosts, want)
 			}
 		}

@@ -57,7 +57,8 @@ func openCA(ctx context.Context, c Config) (*issuer, error) {
 	}
 	raw := saved
 	if !c.Offline || raw == nil {
-		if raw, err = loadOrCreateCA(ctx, c); err != nil {
+		raw, err = loadOrCreateCA(ctx, c)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -90,7 +91,8 @@ func (r caRecord) open(c Config) (*issuer, error) {
 	if why == nil {
 		return i, err
 	}
-	if i, err = newIssuer(c.Ledger, r, nil); err == nil {
+	i, err = newIssuer(c.Ledger, r, nil)
+	if err == nil {
 		i.locked = why
 	}
 	return i, err
@@ -152,7 +154,8 @@ func (r caRecord) openWith(l Ledger, ring clusterkey.Ring) (*issuer, error) {
 		return i, err
 	}
 	i.other = &issuer{generation: i.generations[1]}
-	if i.other.signer, err = key.Unseal(clusterkey.RoleIntermediate, r.Rotation.Other.IntermediateKey); err != nil {
+	i.other.signer, err = key.Unseal(clusterkey.RoleIntermediate, r.Rotation.Other.IntermediateKey)
+	if err != nil {
 		return nil, err
 	}
 	if !keyMatches(i.other.intermediate, i.other.signer) {

@@ -35,7 +35,8 @@ func otherCA(t *testing.T, c Config, version uint64) []byte {
 		t.Fatal(err)
 	}
 	record.Version = version
-	if raw, err = json.Marshal(record); err != nil {
+	raw, err = json.Marshal(record)
+	if err != nil {
 		t.Fatal(err)
 	}
 	return raw

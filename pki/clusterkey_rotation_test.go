@@ -239,7 +239,8 @@ func TestClusterKeyRotation_ContinuesAfterAnInterruptionAnywhere(t *testing.T) {
 	}
 	for _, after := range []bool{false, true} {
 		for cut := 1; cut <= calls; cut++ {
-			if rotateInterrupted(t, cut, after); t.Failed() {
+			rotateInterrupted(t, cut, after)
+			if t.Failed() {
 				t.Fatalf("interrupted at call %d, after it took effect: %v", cut, after)
 			}
 		}
@@ -364,7 +365,8 @@ func TestClusterKeyRotation_GivesTheNewKeyToAMachineThatIsBeingAdmitted(t *testi
 	var rotation ClusterKeyRotation
 	between.happens = func() {
 		var err error
-		if rotation, err = a.RotateClusterKey(t.Context(), time.Minute); err != nil {
+		rotation, err = a.RotateClusterKey(t.Context(), time.Minute)
+		if err != nil {
 			t.Error(err)
 		}
 	}

@@ -192,10 +192,12 @@ func (a *Authority) PrepareReload(hosts []string, ttl time.Duration) (install fu
 
 func (r *renewer) prepareReload(hosts []string, ttl time.Duration) (install func(), err error) {
 	next := &identityOptions{}
-	if next.hosts, err = memberHosts(r.config.Name, hosts); err != nil {
+	next.hosts, err = memberHosts(r.config.Name, hosts)
+	if err != nil {
 		return nil, err
 	}
-	if next.ttl, err = profile.CheckTTL(ttl, DefaultMemberTTL); err != nil {
+	next.ttl, err = profile.CheckTTL(ttl, DefaultMemberTTL)
+	if err != nil {
 		return nil, fmt.Errorf("members: %w", err)
 	}
 	r.saveMu.Lock()
@@ -216,7 +218,8 @@ func (r *renewer) prepareReload(hosts []string, ttl time.Duration) (install func
 	changed := now.ttl != next.ttl || !slices.Equal(now.hosts, next.hosts)
 	if changed {
 		what = "certificate created"
-		if id, err = r.createUnrecorded(next); err != nil {
+		id, err = r.createUnrecorded(next)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -58,10 +58,12 @@ func Join(dir string, t Token) (*JoinAttempt, error) {
 		return nil, err
 	}
 	text, _ := os.ReadFile(j.staging(identityFile)) // without a readable key, it makes a new one
-	if j.key, err = parseSigner(text); err == nil {
+	j.key, err = parseSigner(text)
+	if err == nil {
 		return j, nil
 	}
-	if j.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
+	j.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
 		return nil, err
 	}
 	if err := writeIdentity(j.staging(identityFile), j.key); err != nil {

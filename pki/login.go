@@ -38,7 +38,8 @@ func (a *Authority) Login(ctx context.Context, r LoginRequest) ([]*x509.Certific
 	if err := checkRequestedName(csr, info.Client); err != nil {
 		return nil, err
 	}
-	if info, _, err = a.tokens.Redeem(ctx, redemption); err != nil {
+	info, _, err = a.tokens.Redeem(ctx, redemption)
+	if err != nil {
 		return nil, err
 	}
 	ttl := cmp.Or(info.CertTTL, a.config.ClientTTL)

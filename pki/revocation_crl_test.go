@@ -283,7 +283,8 @@ func TestCRL_IsPublishedWhenALockedLeaderIsUnlocked(t *testing.T) {
 			t.Fatal(err)
 		}
 		leadCRL(t, a)
-		if pass(time.Minute); len(crlsOf(a)) != 0 {
+		pass(time.Minute)
+		if len(crlsOf(a)) != 0 {
 			t.Error("a locked leader published a list")
 		}
 		if err := a.Unlock(t.Context(), nil); err != nil {

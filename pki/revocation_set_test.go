@@ -167,7 +167,8 @@ func TestRevocation_IsKnownThoughTheStateIsBehind(t *testing.T) {
 		c.Replica = ledgertest.New().LocalReplica()
 		a = open(t, c)
 		follow(t, a)
-		if pass(time.Second); !a.Revoked(alice.Leaf) {
+		pass(time.Second)
+		if !a.Revoked(alice.Leaf) {
 			t.Error("the revocation was lost")
 		}
 		pass(time.Until(alice.Leaf.NotAfter) + 2*stepdb.Grace)

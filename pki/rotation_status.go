@@ -98,11 +98,13 @@ func (a *Authority) caStatus(ctx context.Context, i *issuer, members []uint64, r
 		By: r.Rotation.By, Begun: r.Rotation.Begun, CrossSigned: newest.Cross != nil || len(i.roots) == 1,
 	}
 	var err error
-	if s.Rotation.Members, err = a.memberRotations(ctx, i, members); err != nil {
+	s.Rotation.Members, err = a.memberRotations(ctx, i, members)
+	if err != nil {
 		return s, err
 	}
 	if r.Rotation.Step == StepIssuing {
-		if s.Rotation.Dependents, err = a.dependentCertificates(ctx, i, renewed); err != nil {
+		s.Rotation.Dependents, err = a.dependentCertificates(ctx, i, renewed)
+		if err != nil {
 			return s, err
 		}
 	}
@@ -119,7 +121,8 @@ func (a *Authority) memberRotations(ctx context.Context, i *issuer, members []ui
 	}
 	confirmations := map[string]confirmation{}
 	for _, item := range items {
-		if confirmations[string(item.Key)], err = decodeConfirmation(item.Value); err != nil {
+		confirmations[string(item.Key)], err = decodeConfirmation(item.Value)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -181,7 +184,8 @@ func (r *Rotation) Blockers() []string {
 	n, last := 0, time.Time{}
 	for _, h := range r.Dependents {
 		left := max(h.Count-h.Renewed-h.Reissued, 0)
-		if n += left; left > 0 && h.NotAfter.After(last) {
+		n += left
+		if left > 0 && h.NotAfter.After(last) {
 			last = h.NotAfter
 		}
 	}

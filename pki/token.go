@@ -112,7 +112,8 @@ func (a *Authority) IssueForToken(ctx context.Context, t OneTimeToken, csr *x509
 	if err := token.CheckRequest(t, csr, s); err != nil {
 		return nil, err
 	}
-	if ttl, err = profile.CheckTTL(ttl, a.config.ClientTTL); err != nil {
+	ttl, err = profile.CheckTTL(ttl, a.config.ClientTTL)
+	if err != nil {
 		return nil, err
 	}
 	if ttl > a.config.ClientTTL {

@@ -132,7 +132,8 @@ func (t *trust) removed(member uint64) bool {
 // signedMember returns the member of the other side, if this CA has signed its
 // certificate.
 func (t *trust) signedMember(c tls.ConnectionState) (leaf *x509.Certificate, cluster, member uint64, err error) {
-	if leaf, err = peerCertificate(c); err != nil {
+	leaf, err = peerCertificate(c)
+	if err != nil {
 		return nil, 0, 0, err
 	}
 	if err := t.verifySignature(leaf); err != nil {
@@ -247,7 +248,8 @@ func parseMember(leaf *x509.Certificate) (cluster, member uint64, err error) {
 	if len(leaf.URIs) == 0 {
 		return 0, 0, refuseCertificate(leaf, ReasonWrongUsage, "is not a member certificate")
 	}
-	if cluster, member = profile.Member(leaf); member == 0 {
+	cluster, member = profile.Member(leaf)
+	if member == 0 {
 		return 0, 0, refuseCertificate(leaf, ReasonBadCertificate, "does not name a member")
 	}
 	return cluster, member, nil

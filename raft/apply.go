@@ -150,7 +150,8 @@ func (a *applier) decode(logs []*hraft.Log) error {
 		}
 		first := len(a.commands)
 		var err error
-		if a.commands, err = appendGroup(a.commands, l.Data); err != nil {
+		a.commands, err = appendGroup(a.commands, l.Data)
+		if err != nil {
 			return fmt.Errorf("apply entry %d: %w", l.Index, err)
 		}
 		unawaited := a.unawaited

@@ -89,7 +89,8 @@ type notingReader struct {
 
 func (r notingReader) Read(b []byte) (int, error) {
 	n, err := r.from.Read(b)
-	if r.to.received.Add(int64(n)); n > 0 && r.to.transport != nil {
+	r.to.received.Add(int64(n))
+	if n > 0 && r.to.transport != nil {
 		r.to.transport.NoteReceived()
 	}
 	return n, err

@@ -156,7 +156,8 @@ func (c *cluster) leader() *member {
 			leaders[m.Status().Leader] = true
 		}
 		for id := range leaders {
-			if found = c.members[id]; found != nil && len(leaders) == 1 {
+			found = c.members[id]
+			if found != nil && len(leaders) == 1 {
 				return nil
 			}
 		}

@@ -102,7 +102,8 @@ func (d *digestChecks) compareWanted() (readPoint, error) {
 // the applied entry atLeast, or at a later one. It stops the member if a majority has
 // another. The error is ErrNoLeader if the comparison should be repeated.
 func (d *digestChecks) compareDigests(atLeast uint64) error {
-	if atLeast = max(atLeast, d.disputed.Load()); d.covers(atLeast) {
+	atLeast = max(atLeast, d.disputed.Load())
+	if d.covers(atLeast) {
 		return nil
 	}
 	applied := d.progress.applied.Load()

@@ -136,7 +136,8 @@ func TestForwardResults_AreKeptBesideUnawaitedOnes(t *testing.T) {
 	if out := f.keptResult(sent, outcome{index: 7, position: 1}); out.err != nil || string(out.result) != "result" {
 		t.Errorf("%q, %v", out.result, out.err)
 	}
-	if f.forget(sent); !f.unawaited(own) {
+	f.forget(sent)
+	if !f.unawaited(own) {
 		t.Error("an answered command is still awaited")
 	}
 }

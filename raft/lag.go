@@ -70,7 +70,8 @@ func (c *core) ableVoters(ctx context.Context, want int, eligible func(hraft.Ser
 	_ = c.transport.AwaitReplicated(ctx, term, last, want, candidates...) // the caller counts the result
 	match := map[hraft.ServerID]uint64{}
 	for _, id := range candidates {
-		if match[id] = c.transport.MatchIndex(id, term); match[id] >= last {
+		match[id] = c.transport.MatchIndex(id, term)
+		if match[id] >= last {
 			able = append(able, id)
 		}
 	}

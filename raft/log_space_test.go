@@ -11,7 +11,8 @@ import (
 func awaitLacksSpace(t *testing.T, m *member, space Space, want bool) {
 	t.Helper()
 	eventually(t, func() error {
-		if m.SetSpace(space); m.LacksSpace() != want {
+		m.SetSpace(space)
+		if m.LacksSpace() != want {
 			return errors.New("LacksSpace has not changed")
 		}
 		return nil

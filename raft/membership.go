@@ -263,7 +263,8 @@ func (m *membership) checkQuorumWithout(ctx context.Context, id hraft.ServerID) 
 		if s.ID == id {
 			continue
 		}
-		if voters++; s.ID == m.id {
+		voters++
+		if s.ID == m.id {
 			self++
 		}
 	}

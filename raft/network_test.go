@@ -260,7 +260,8 @@ func (w *testNetwork) write(to io.Writer, b []byte) (written int, _ error) {
 	for w.slots != nil && len(b)-written >= slotBytes {
 		<-w.slots
 		n, err := to.Write(b[written : written+slotBytes])
-		if written += n; err != nil {
+		written += n
+		if err != nil {
 			return written, err
 		}
 	}

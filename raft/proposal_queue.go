@@ -145,7 +145,8 @@ func (q *proposalQueue) nextGroup() *group {
 func takeOldest(queued *[]*proposal) []*proposal {
 	n, bytes := 0, 0
 	for _, p := range *queued {
-		if bytes += len(p.command); n > 0 && bytes > maxGroupBytes {
+		bytes += len(p.command)
+		if n > 0 && bytes > maxGroupBytes {
 			break
 		}
 		n++

@@ -160,7 +160,8 @@ func TestProposalQueue_PauseRefusesNewProposals(t *testing.T) {
 		}
 		commitGroup(t, l, g)
 		l.complete(g, [][]byte{nil}, 1)
-		if g = l.nextGroup(); g == nil {
+		g = l.nextGroup()
+		if g == nil {
 			break
 		}
 	}

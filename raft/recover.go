@@ -140,7 +140,8 @@ func readWith(get func(uint64, *hraft.Log) error, index uint64) (Entry, error) {
 	if l.Type != hraft.LogCommand {
 		return e, nil
 	}
-	if e.Commands, err = appendGroup(nil, l.Data); err != nil {
+	e.Commands, err = appendGroup(nil, l.Data)
+	if err != nil {
 		return Entry{}, fmt.Errorf("raft: decode entry %d: %w", index, err)
 	}
 	return e, nil

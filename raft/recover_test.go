@@ -165,7 +165,8 @@ func TestRecover_NeverReturnsUncommittedEntriesToTheOldCluster(t *testing.T) {
 				p := &crasher{writes: steps}
 				_, err = c.recover(p.faults, p.write)
 				outcome := c.startAfterRecovery(committed)
-				if outcomes[outcome]++; steps > 100 || err == nil && outcome != "recovered" {
+				outcomes[outcome]++
+				if steps > 100 || err == nil && outcome != "recovered" {
 					t.Fatalf("%d steps: %v, and the member is %s", steps, err, outcome)
 				}
 				if outcome == "recovered" {

@@ -64,7 +64,8 @@ func TestReplay_EndsWithAReadIndexIfTheLogWasTruncated(t *testing.T) {
 	if !m.Status().Replaying {
 		t.Fatal("the member is not replaying")
 	}
-	if m.sync(t); m.Status().Replaying {
+	m.sync(t)
+	if m.Status().Replaying {
 		t.Error("the member is replaying after a read index")
 	}
 }

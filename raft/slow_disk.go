@@ -65,7 +65,8 @@ func (n *Node) watchLogWrites() {
 		case !hangs && muted:
 			n.config.Logger.Info("raft: log write finished, messages to other members resumed")
 		}
-		if muted = age > n.config.ElectionTimeout; muted {
+		muted = age > n.config.ElectionTimeout
+		if muted {
 			n.transport.Mute()
 			continue
 		}

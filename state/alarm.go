@@ -103,7 +103,8 @@ func (a *applier) alarm(body []byte, on bool) (Reply, error) {
 		a.batch.Delete(tableAlarm, body[:9])
 	}
 	a.clusterChanged = true
-	if alarms, err = readAlarms(a.batch); err != nil {
+	alarms, err = readAlarms(a.batch)
+	if err != nil {
 		return Reply{}, err
 	}
 	a.alarms = newAlarmState(alarms)

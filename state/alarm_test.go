@@ -50,10 +50,12 @@ func TestAlarm_CorruptPostponesExpiries(t *testing.T) {
 		mustApply(t, m, 1, MemberSetCommand(root, Member{ID: 1, Name: "one", Format: format}), FormatCommand(format),
 			LeaseGrantCommand(root, &pb.LeaseGrantRequest{ID: 1, TTL: 10}))
 		expire := ExpireCommand(term, []lease.Ref{{ID: 1, Granted: 1}})
-		if mustApply(t, m, 2, AlarmCommand(root, alarm, true), expire); m.Leases().Len() != leases {
+		mustApply(t, m, 2, AlarmCommand(root, alarm, true), expire)
+		if m.Leases().Len() != leases {
 			t.Errorf("format %d: %d leases under the alarm, want %d", format, m.Leases().Len(), leases)
 		}
-		if mustApply(t, m, 3, AlarmCommand(root, alarm, false), expire); m.Leases().Len() != 0 {
+		mustApply(t, m, 3, AlarmCommand(root, alarm, false), expire)
+		if m.Leases().Len() != 0 {
 			t.Errorf("format %d: the lease does not expire after the alarm", format)
 		}
 	}

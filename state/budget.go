@@ -144,7 +144,8 @@ func (b *budget) visit(v view, r kv.Range, revision int64, fn func(kv.Visited) e
 			return fn(k)
 		}
 		cost := max(keyCost, len(k.Key))
-		if skipped += int64(cost); skipped <= b.mostSkipped {
+		skipped += int64(cost)
+		if skipped <= b.mostSkipped {
 			return b.charge(cost)
 		}
 		b.mostSkipped = skipped

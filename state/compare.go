@@ -55,7 +55,8 @@ func (e *comparer) one(c *pb.Compare) (bool, error) {
 		}
 		return compareRecord(c, record), err
 	}
-	if e.charged++; e.charged == 1 {
+	e.charged++
+	if e.charged == 1 {
 		return e.read(c)
 	}
 	key := compareKey{string(c.Key), string(c.RangeEnd), string(c.GetValue()), c.Target, c.Result, operand(c)}

@@ -75,7 +75,8 @@ type compressor struct {
 func (c *compressor) compress(message []byte, path fieldPath) bool {
 	if len(path) == 0 {
 		value := compressed.Compress(message)
-		if c.values = append(c.values, value); value != nil {
+		c.values = append(c.values, value)
+		if value != nil {
 			c.saved += len(message) - len(value)
 		}
 		return true
@@ -94,7 +95,8 @@ func (c *compressor) compress(message []byte, path fieldPath) bool {
 func (c *compressor) rewrite(out, message []byte, path fieldPath) []byte {
 	if len(path) == 0 {
 		value := c.values[0]
-		if c.values = c.values[1:]; value == nil {
+		c.values = c.values[1:]
+		if value == nil {
 			return append(append(out, plainTag), message...)
 		}
 		return append(out, value...)
@@ -178,7 +180,8 @@ func withValues[M proto.Message](a *applier, body []byte, r M, fn func(M) (Reply
 		return with(body, r, fn)
 	}
 	return with(body, r, func(r M) (_ Reply, err error) {
-		if a.compressed, err = untag(r, body); err != nil {
+		a.compressed, err = untag(r, body)
+		if err != nil {
 			return Reply{}, err
 		}
 		return fn(r)

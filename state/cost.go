@@ -117,7 +117,8 @@ func (m deleteMeasurer) branch(ops []*pb.RequestOp, limit int64) (total int64, e
 		case op.GetRequestTxn() != nil:
 			cost, err = m.txn(op.GetRequestTxn(), limit-total)
 		}
-		if total += cost; err != nil || total > limit {
+		total += cost
+		if err != nil || total > limit {
 			break
 		}
 	}
@@ -129,7 +130,8 @@ func (m deleteMeasurer) delete(r *pb.DeleteRangeRequest, limit int64) (cost int6
 		return deletedKeyCost(r.Key), nil
 	}
 	err = m.budget.visit(m.view, rangeOf(r.Key, r.RangeEnd), 0, func(k kv.Visited) error {
-		if cost += deletedKeyCost(k.Key); cost > limit {
+		cost += deletedKeyCost(k.Key)
+		if cost > limit {
 			return errAboveLimit
 		}
 		return m.budget.charge(keyCost)

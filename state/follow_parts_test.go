@@ -34,7 +34,8 @@ func TestInParts_AppliesARevisionWholeOrNotAtAll(t *testing.T) {
 	if got, want := hashOf(t, m), hashOf(t, source); got != want || stored() != 0 {
 		t.Errorf("hash %+v, want %+v; %d parts are left", got, want, stored())
 	}
-	if mustFollow(t, m, parts[0], TakeOverCommand()); stored() != 0 {
+	mustFollow(t, m, parts[0], TakeOverCommand())
+	if stored() != 0 {
 		t.Errorf("%d parts are left after the take-over", stored())
 	}
 }

@@ -134,7 +134,8 @@ func (m *Machine) LoadLedger(walk func(add func(LedgerItem) error) error) error 
 	err := walk(func(i LedgerItem) error {
 		key := ledgerKey(i.Bucket, i.Key)
 		setItem(b, key, i.Value, unixOrZero(i.Expires))
-		if size += len(key) + len(i.Value); size < ledgerBatchBytes {
+		size += len(key) + len(i.Value)
+		if size < ledgerBatchBytes {
 			return nil
 		}
 		var full *kv.Batch

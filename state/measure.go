@@ -80,7 +80,8 @@ func (m *measurer) rangeOp(r *pb.RangeRequest) error {
 	limited := r.Limit > 0 && !sorted && !filtered && !(m.deletes && m.deleted.Overlaps(keys))
 	var count, total, largest int64
 	err := m.budget.visit(m.view, rangeOf(r.Key, r.RangeEnd), r.Revision, func(k kv.Visited) error {
-		if count++; len(r.RangeEnd) > 0 && (r.CountOnly || limited && count > r.Limit) {
+		count++
+		if len(r.RangeEnd) > 0 && (r.CountOnly || limited && count > r.Limit) {
 			return m.budget.charge(max(least, len(k.Key)))
 		}
 		_, size, err := k.Head()

@@ -152,7 +152,8 @@ func decodeMember(id uint64, b []byte) (Member, error) {
 	}
 	if len(f.rest) != 0 {
 		format := f.varint()
-		if m.Format = uint32(format); format <= 0 || format > math.MaxUint32 {
+		m.Format = uint32(format)
+		if format <= 0 || format > math.MaxUint32 {
 			f.cut()
 		}
 	}
@@ -326,17 +327,20 @@ type scanner interface {
 func readCluster(s scanner) (*cluster, error) {
 	c := &cluster{members: map[uint64]Member{}, removed: map[uint64]bool{}, changed: make(chan struct{})}
 	var err error
-	if c.format, err = readFormat(s); err != nil {
+	c.format, err = readFormat(s)
+	if err != nil {
 		return nil, err
 	}
-	if c.source, err = readSource(s); err != nil {
+	c.source, err = readSource(s)
+	if err != nil {
 		return nil, err
 	}
 	c.loading, err = readLoading(s, c.source)
 	if err != nil {
 		return nil, err
 	}
-	if c.alarms, err = readAlarms(s); err != nil {
+	c.alarms, err = readAlarms(s)
+	if err != nil {
 		return nil, err
 	}
 	err = s.Scan(tableMember, nil, func(key, value []byte) error {

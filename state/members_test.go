@@ -65,7 +65,8 @@ func TestMembers_FollowTheCommands(t *testing.T) {
 	if !leaving() {
 		t.Error("a member that is being removed updated itself and stays")
 	}
-	if apply(MemberLeaveCommand(root, 2, false)); leaving() {
+	apply(MemberLeaveCommand(root, 2, false))
+	if leaving() {
 		t.Error("a cancelled removal continues")
 	}
 	revision := m.Store().Revision()

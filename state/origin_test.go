@@ -151,7 +151,8 @@ func TestOrigin_OfEachRevisionThatIsKept(t *testing.T) {
 					e.Commands = append(e.Commands, CompactCommand(Identity{Root: true}, &pb.CompactionRequest{Revision: compacted}))
 				}
 				m.Apply([]Entry{e})
-				if waiting = append(waiting, e); o.rand.IntN(10) == 0 {
+				waiting = append(waiting, e)
+				if o.rand.IntN(10) == 0 {
 					batched.Apply(waiting)
 					waiting = nil
 					if a, b := tablesOf(t, m), tablesOf(t, batched); a != b {

@@ -242,7 +242,8 @@ func (r reservingReader) Scan(prefix []byte, fn func(key, value []byte) error) e
 	const overhead = 48
 	unreserved := 0
 	return r.Reader.Scan(prefix, func(key, value []byte) error {
-		if unreserved += overhead + 2*len(key); unreserved >= stepCost {
+		unreserved += overhead + 2*len(key)
+		if unreserved >= stepCost {
 			if err := r.reserve(unreserved); err != nil {
 				return err
 			}

@@ -113,7 +113,8 @@ func TestPermission_StreamEndsWhenItIsRevoked(t *testing.T) {
 	for _, id := range []Identity{alice, administrator} {
 		chunks := 0
 		err := m.Stream(id, &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")}, nil, func(kv.Result) error {
-			if chunks++; chunks == 1 {
+			chunks++
+			if chunks == 1 {
 				command(t, m, granted("x", ""))
 			}
 			return nil

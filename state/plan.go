@@ -44,7 +44,8 @@ func newPlan(r *pb.TxnRequest, b branches) *plan {
 	if len(deletes) < 2 {
 		return p
 	}
-	if p.overlapping = slices.ContainsFunc(deletes, p.containsPut); !p.overlapping {
+	p.overlapping = slices.ContainsFunc(deletes, p.containsPut)
+	if !p.overlapping {
 		p.parts = divideDeletes(deletes)
 	}
 	return p

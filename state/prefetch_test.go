@@ -36,7 +36,8 @@ func TestPrefetch_FindsTheKeysOfCommands(t *testing.T) {
 	m, a := newMachine(t), []byte("a")
 	mustApply(t, m, 1, newestFormatCommands()...)
 	compress := func(command []byte) []byte {
-		if command = m.Compress(command); command[2]&flagTagged == 0 {
+		command = m.Compress(command)
+		if command[2]&flagTagged == 0 {
 			t.Fatal("the command was not compressed")
 		}
 		return command
@@ -92,7 +93,8 @@ func TestPrefetch_AsksForEachKeyOnceBeforeItsCommand(t *testing.T) {
 	for i, e := range entries {
 		for j := range e.Commands {
 			ahead.advance(entries[i:], j)
-			if applied++; applied > len(got) {
+			applied++
+			if applied > len(got) {
 				t.Fatalf("command %d comes before its window", applied)
 			}
 		}

@@ -223,7 +223,8 @@ func (m *Machine) readTxn(v revisionView, r *pb.TxnRequest, reserve func(bytes i
 	reserveCopies := func(bytes int) error { return reserve(replyCopies * bytes) }
 	out, ops := newResponse(), 0
 	err = out.addTxn(r, b, func(op *pb.RequestOp) (int64, error) {
-		if ops++; ops%opsPerStep == 0 {
+		ops++
+		if ops%opsPerStep == 0 {
 			if err := reserve(opsPerStep * opBytes); err != nil {
 				return 0, err
 			}

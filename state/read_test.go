@@ -25,7 +25,8 @@ func TestTxn_IsRightAndEndsUnderCompactions(t *testing.T) {
 	r := &pb.TxnRequest{Compare: []*pb.Compare{listExists(), created}, Success: times(2, getOp(&pb.RangeRequest{Key: []byte("other")}))}
 	compactions := 0
 	reply, err := m.Txn(Identity{Root: true}, r, func(int) error {
-		if compactions++; compactions > 100*listKeys {
+		compactions++
+		if compactions > 100*listKeys {
 			return errors.New("it starts again and again")
 		}
 		mustFollow(t, m, put("other", "v"), CompactCommand(Identity{Root: true}, &pb.CompactionRequest{Revision: m.Store().Revision() + 1}))

@@ -114,7 +114,8 @@ func scenarioFiles(t *testing.T) []string {
 func commandLines(text string) []string {
 	var lines []string
 	for line := range strings.Lines(text) {
-		if line = strings.TrimSuffix(line, "\n"); !strings.HasPrefix(line, "  ") {
+		line = strings.TrimSuffix(line, "\n")
+		if !strings.HasPrefix(line, "  ") {
 			lines = append(lines, line)
 		}
 	}

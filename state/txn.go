@@ -182,7 +182,8 @@ func (w *txnWriter) prepare(r *pb.TxnRequest) (branches, error) {
 	if err != nil {
 		return branches{}, err
 	}
-	if w.plan = newPlan(r, b); responseOnly {
+	w.plan = newPlan(r, b)
+	if responseOnly {
 		return b, nil
 	}
 	if a.format >= RepeatsFormat && w.plan.repeats() {

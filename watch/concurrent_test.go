@@ -103,7 +103,8 @@ func TestWatchEvents_MatchConcurrentWrites(t *testing.T) {
 		})
 	}
 	for i := range 4000 {
-		if m.change(); i%500 == 499 {
+		m.change()
+		if i%500 == 499 {
 			m.compactSome()
 		}
 		if i%10 == 0 {

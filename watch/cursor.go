@@ -84,7 +84,8 @@ func (c *Cursor) PutBack(events []*Event) {
 				h.addPendingLocked(c, e)
 			}
 		}
-		if h.overflowed = h.overflowed[:0]; c.overflowed || h.isFullLocked() {
+		h.overflowed = h.overflowed[:0]
+		if c.overflowed || h.isFullLocked() {
 			h.detachLocked(c)
 		}
 	}
@@ -104,7 +105,8 @@ func (c *Cursor) Progress() (rev int64, synced bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	rev = h.progressLocked(c)
-	if synced = c.synced() && rev >= c.start-1; synced {
+	synced = c.synced() && rev >= c.start-1
+	if synced {
 		c.group.delivered = max(c.group.delivered, rev)
 	}
 	return rev, synced

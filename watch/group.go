@@ -112,7 +112,8 @@ func (g *Group) Take() (Delivery, bool) {
 		if c.compacted {
 			return h.failLocked(c, h.historyError(kv.ErrCompacted, c.start)), true
 		}
-		if h.tryAttachLocked(c); !c.synced() {
+		h.tryAttachLocked(c)
+		if !c.synced() {
 			return h.readHistoryLocked(c)
 		}
 		switch {

@@ -132,7 +132,8 @@ func (h *Hub) tooManyEvents(r kv.Range, rev int64) bool {
 	keys, n := keyrange.Of(r.Key, r.End), 0
 	for e := range events {
 		if e.Record != nil && keys.Contains(e.Record.Key()) {
-			if n++; n > maxRevisionEvents {
+			n++
+			if n > maxRevisionEvents {
 				return true
 			}
 		}

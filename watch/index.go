@@ -24,7 +24,8 @@ type cursorSet struct{ cursors []*Cursor }
 func (x *index) add(c *Cursor) {
 	var s *cursorSet
 	if single(c.keys) {
-		if s = x.keys[string(c.keys.Key)]; s == nil {
+		s = x.keys[string(c.keys.Key)]
+		if s == nil {
 			s = new(cursorSet)
 			x.keys[string(c.keys.Key)] = s
 		}

@@ -37,7 +37,8 @@ func (h *Hub) removePendingLocked(c *Cursor, n int) []*Event {
 	for _, e := range events {
 		c.bytes -= e.size()
 		h.pendingBytes -= pendingSlotBytes
-		if e.refs--; e.refs == 0 {
+		e.refs--
+		if e.refs == 0 {
 			h.pendingBytes -= e.size()
 		}
 	}

@@ -63,7 +63,8 @@ func TestCA_StatusRotationAndImport(t *testing.T) {
 	if _, err := o.client.RotateCA(t.Context(), &admin.RotateCARequest{Act: "intermediate"}); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("a second one: %v", err)
 	}
-	if now, err = o.client.RotateCA(t.Context(), &admin.RotateCARequest{Act: "abort"}); err != nil || now.Rotation != nil {
+	now, err = o.client.RotateCA(t.Context(), &admin.RotateCARequest{Act: "abort"})
+	if err != nil || now.Rotation != nil {
 		t.Errorf("%v, %v", now, err)
 	}
 }

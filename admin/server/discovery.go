@@ -162,7 +162,8 @@ func DiscoverWith(ctx context.Context, address string, t pki.ClusterToken, r *ad
 		return nil, err
 	}
 	defer conn.Close()
-	if r.Proof, err = t.Proof(pki.ClientSide, conn.ConnectionState()); err != nil {
+	r.Proof, err = t.Proof(pki.ClientSide, conn.ConnectionState())
+	if err != nil {
 		return nil, err
 	}
 	var header metadata.MD

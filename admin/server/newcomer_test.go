@@ -26,7 +26,8 @@ func TestNewcomer_AbandonsASilentClient(t *testing.T) {
 			stop()
 			stopped = true
 		}()
-		if synctest.Wait(); !stopped {
+		synctest.Wait()
+		if !stopped {
 			t.Error("the server waits for the client's handshake")
 		}
 	})

@@ -92,7 +92,8 @@ func (s *Server) OwnStatus(metrics []string) (*admin.StatusResponse, error) {
 		c.CompleteStatus(own)
 	}
 	var err error
-	if own.Metrics, err = s.metrics(metrics); err != nil {
+	own.Metrics, err = s.metrics(metrics)
+	if err != nil {
 		return nil, err
 	}
 	own.Time = timestamppb.Now() // last: the caller compares it with its own clock

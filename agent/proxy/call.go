@@ -60,7 +60,8 @@ func newCall(ctx context.Context, b *Budget, connection *budget.Account, info *t
 		}
 		bytes = 0
 	}
-	if c.arriving = inflow.Begin(ctx, connection, c.rank, bytes); c.arriving == nil {
+	c.arriving = inflow.Begin(ctx, connection, c.rank, bytes)
+	if c.arriving == nil {
 		c.memory.Close()
 		return nil, ErrMemory
 	}

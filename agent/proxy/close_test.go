@@ -26,7 +26,8 @@ func TestClose_AbandonsASilentClient(t *testing.T) {
 			p.Close(ctx)
 			stopped = true
 		}()
-		if synctest.Wait(); !stopped {
+		synctest.Wait()
+		if !stopped {
 			t.Error("the server waits for the client's handshake")
 		}
 	})

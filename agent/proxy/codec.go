@@ -32,7 +32,8 @@ func (m *message) free() {
 func (m *message) start(n int) []byte {
 	var b []byte
 	for _, part := range m.data {
-		if b = append(b, part.ReadOnlyData()[:min(n-len(b), part.Len())]...); len(b) == n {
+		b = append(b, part.ReadOnlyData()[:min(n-len(b), part.Len())]...)
+		if len(b) == n {
 			break
 		}
 	}

@@ -108,7 +108,8 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 		}
 	}
 	ctx, t := outgoing(down.Context()), p.newTranslator(method, down)
-	if m, err = t.request(ctx, m); err != nil {
+	m, err = t.request(ctx, m)
+	if err != nil {
 		return err
 	}
 	defer m.free()
@@ -247,7 +248,8 @@ func forwardRequests(ctx context.Context, t *translator, down *call, up grpc.Cli
 		} else if err != nil {
 			return err
 		}
-		if m, err = t.request(ctx, m); err != nil {
+		m, err = t.request(ctx, m)
+		if err != nil {
 			return err
 		}
 		err = sendMessage(up.SendMsg, m, func() { down.release(charge) })

@@ -125,7 +125,8 @@ func (r *renewals) read(ctx context.Context, t *translator, down *call, asked ch
 		} else if err != nil {
 			return err
 		}
-		if m, err = t.request(ctx, m); err != nil {
+		m, err = t.request(ctx, m)
+		if err != nil {
 			return err
 		}
 		request := new(pb.LeaseKeepAliveRequest)

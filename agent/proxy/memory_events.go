@@ -71,7 +71,8 @@ func (c *call) unpin(events *watchResponse) {
 	c.budget.pins.mu.Lock()
 	defer c.budget.pins.mu.Unlock()
 	if p := c.pinned[events]; p != nil {
-		if p.holders[c]--; p.holders[c] == 0 {
+		p.holders[c]--
+		if p.holders[c] == 0 {
 			c.leaveLocked(events, p)
 		}
 	}
@@ -89,7 +90,8 @@ func (c *call) unpinAll() {
 
 func (c *call) leaveLocked(events *watchResponse, p *pin) {
 	delete(c.pinned, events)
-	if delete(p.holders, c); len(p.holders) == 0 {
+	delete(p.holders, c)
+	if len(p.holders) == 0 {
 		delete(c.budget.pins.byEvents, events)
 	}
 	if p.payer != c {

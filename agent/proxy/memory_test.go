@@ -252,7 +252,8 @@ func TestBudget_RefusesCalls(t *testing.T) {
 	var err error
 	for i := 0; err == nil && i < smallMemory/callBytes; i++ {
 		var stream pb.Lease_LeaseKeepAliveClient
-		if stream, err = leases.LeaseKeepAlive(ctx); err == nil {
+		stream, err = leases.LeaseKeepAlive(ctx)
+		if err == nil {
 			_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: 7}) // Recv returns the error
 			_, err = stream.Recv()
 		}
@@ -270,7 +271,8 @@ func TestBudget_CountsSharedEventsOnce(t *testing.T) {
 		connection := b.connect("alice")
 		for range 5 {
 			c := startWatchCall(t, b, connection)
-			if calls = append(calls, c); !c.tryPin(events) {
+			calls = append(calls, c)
+			if !c.tryPin(events) {
 				t.Fatal("the same events are refused")
 			}
 		}

@@ -78,7 +78,8 @@ func (c *meteredConn) Write(b []byte) (int, error) {
 }
 
 func (c *meteredConn) Close() error {
-	if c.meter.Close(); c.memory != nil {
+	c.meter.Close()
+	if c.memory != nil {
 		c.memory.Close()
 	}
 	return c.Conn.Close()

@@ -104,7 +104,8 @@ func (d *download) reserveLocked(size int64) bool {
 	case held == budget.Oversize:
 		fits = d.memory.Extend(missing)
 	case d.poolFor(d.size) == budget.Oversize:
-		if fits = d.mayOversize && d.memory.Take(budget.Oversize, budget.Large, d.size); fits {
+		fits = d.mayOversize && d.memory.Take(budget.Oversize, budget.Large, d.size)
+		if fits {
 			d.memory.Give(held, d.reserved)
 		}
 	default:
@@ -127,7 +128,8 @@ func (d *download) close() int64 {
 	d.cancel(nil)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.ended = true; d.stream != 0 {
+	d.ended = true
+	if d.stream != 0 {
 		d.meter.End(d.stream)
 	}
 	return d.size

@@ -182,7 +182,8 @@ func TestDownload_SmallResponsesDoNotHideAStalledClient(t *testing.T) {
 		time.Sleep(budget.StallTimeout)
 		arrive(100)
 		arrive(size) // it is dropped
-		if b.CloseStalled(budget.StallTimeout); !closed {
+		b.CloseStalled(budget.StallTimeout)
+		if !closed {
 			t.Error("the connection is still open")
 		}
 	})

@@ -108,7 +108,8 @@ func countOperations(txn []byte, depth int) (count int) {
 		if err != nil {
 			break // the decoder reports malformed messages and excessive depth
 		}
-		if count++; op.Number == compareField || depth == 0 {
+		count++
+		if op.Number == compareField || depth == 0 {
 			continue
 		}
 		for request := range protofield.All(op.Bytes) {

@@ -90,7 +90,8 @@ func (t *tenantLeases) guard(ctx context.Context, request proto.Message) error {
 			if err != nil {
 				return err
 			}
-			if replacements[*id] = *id; !own {
+			replacements[*id] = *id
+			if !own {
 				replacements[*id] = t.absent
 			}
 		}

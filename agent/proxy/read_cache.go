@@ -96,7 +96,8 @@ func (c *readCache) isRepeated(key rangeKey) bool {
 		clear(c.reads)
 		c.since = now
 	}
-	if c.reads[id]++; c.reads[id] < repeatedReads {
+	c.reads[id]++
+	if c.reads[id] < repeatedReads {
 		return false
 	}
 	delete(c.reads, id)

@@ -49,7 +49,8 @@ func (p *readingProxy) awaitCached(r *pb.RangeRequest) (reply *pb.RangeResponse)
 	p.Helper()
 	testprocess.Eventually(p, "the proxy answers", func() (err error) {
 		before := p.cached.Load()
-		if reply, err = p.Range(p.Context(), r); err == nil && p.cached.Load() == before {
+		reply, err = p.Range(p.Context(), r)
+		if err == nil && p.cached.Load() == before {
 			return errors.New("the member has answered")
 		}
 		return err

@@ -162,7 +162,8 @@ func (all records) answer(r *pb.RangeRequest, header *pb.ResponseHeader) (*messa
 	for _, found := range all {
 		kv := found.encoded
 		if r.KeysOnly {
-			if kv, err = found.withoutValue(); err != nil {
+			kv, err = found.withoutValue()
+			if err != nil {
 				return nil, err
 			}
 		}

@@ -94,7 +94,8 @@ func TestRangeCopy_AnswersAsTheMember(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if want.Header.Revision = newest; !proto.Equal(got, want) {
+				want.Header.Revision = newest
+				if !proto.Equal(got, want) {
 					t.Fatalf("read %d: %v\ngot  %v\nwant %v", i, q, got, want)
 				}
 			}

@@ -244,7 +244,8 @@ func (s *readSession) receiveCreated(r *watchResponse) error {
 
 // apply changes a copy by the events of a response, which has all of its revisions.
 func (s *readSession) apply(c *rangeCopy, r *watchResponse) error {
-	if c.unread++; c.unread > maxUnreadChanges {
+	c.unread++
+	if c.unread > maxUnreadChanges {
 		s.remove(c)
 		return nil
 	}
@@ -307,7 +308,8 @@ func (s *readSession) read(ctx context.Context, key rangeKey) (records, *pb.Resp
 	if err != nil {
 		return nil, nil, err
 	}
-	if reply, err = s.proxy.namespace.response(pb.KV_Range_FullMethodName, reply); err != nil {
+	reply, err = s.proxy.namespace.response(pb.KV_Range_FullMethodName, reply)
+	if err != nil {
 		return nil, nil, err
 	}
 	defer reply.free()
@@ -335,7 +337,8 @@ func (s *readSession) filled(c *rangeCopy, all records, header *pb.ResponseHeade
 		return errMember
 	}
 	c.revision = header.Revision
-	if s.store(c, all, all.size()); c.closed {
+	s.store(c, all, all.size())
+	if c.closed {
 		return nil
 	}
 	create := &pb.WatchCreateRequest{Key: []byte(c.key.key), RangeEnd: []byte(c.key.end), StartRevision: c.revision + 1}

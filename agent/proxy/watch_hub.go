@@ -131,7 +131,8 @@ func (h *hub) detach(c *cursor) {
 func (h *hub) abandon(c *cursor) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if c.paused = true; !c.lost {
+	c.paused = true
+	if !c.lost {
 		h.buffer.lose(c)
 		h.removeIfUnused(c.feed)
 	}

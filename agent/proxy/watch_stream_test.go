@@ -37,7 +37,8 @@ func startWatch(t testing.TB, conn *grpc.ClientConn, r *pb.WatchCreateRequest) *
 		t.Fatal(err)
 	}
 	w := &testWatch{TB: t, stream: stream}
-	if w.created = w.receive(); !w.created.Created || len(w.created.Events) > 0 {
+	w.created = w.receive()
+	if !w.created.Created || len(w.created.Events) > 0 {
 		t.Fatalf("got %v, want created", w.created)
 	}
 	return w

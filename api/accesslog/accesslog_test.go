@@ -164,7 +164,8 @@ type faultyTarget struct {
 }
 
 func (f *faultyTarget) Write(line []byte) (int, error) {
-	if f.faults--; f.faults >= 0 {
+	f.faults--
+	if f.faults >= 0 {
 		return 0, errors.New("disk full")
 	}
 	return f.text.Write(line)

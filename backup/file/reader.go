@@ -192,7 +192,8 @@ func (r *Reader) page(id uint64, memory int64) (parsedPage, error) {
 		return parsedPage{}, fmt.Errorf("read page %d: %w", id, err)
 	}
 	more := int64(byteOrder.Uint32(b[12:]))
-	switch r.visitedPages += 1 + uint64(more); {
+	r.visitedPages += 1 + uint64(more)
+	switch {
 	case uint64(more) >= r.meta.pages-id:
 		return parsedPage{}, fmt.Errorf("%w: page %d reaches beyond the end", ErrDamaged, id)
 	case r.visitedPages > r.meta.pages:

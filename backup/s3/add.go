@@ -48,7 +48,8 @@ func (t target) Add(ctx context.Context, d objects.Draft) (objects.Info, error) 
 	added := objects.Info{Size: d.Size}
 	for attempt, claimed := 0, false; !claimed; attempt++ {
 		added.Name = d.Name(attempt)
-		if claimed, err = t.claim(ctx, l, added.Name); err != nil {
+		claimed, err = t.claim(ctx, l, added.Name)
+		if err != nil {
 			return added, err
 		}
 	}
@@ -76,7 +77,8 @@ func (t target) claim(ctx context.Context, l listing, name string) (claimed bool
 	if err := t.Put(ctx, name+mark, bytes.NewReader(nil), 0); err != nil {
 		return false, err
 	}
-	if l, err = t.list(ctx, name, ""); err == nil && !l.has(name) {
+	l, err = t.list(ctx, name, "")
+	if err == nil && !l.has(name) {
 		return true, nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)

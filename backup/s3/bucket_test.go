@@ -258,7 +258,8 @@ func TestBucket_KeepsNoPartOfABackup(t *testing.T) {
 			}
 			block := 0
 			_, err = b.Save(t.Context(), archive.Backup{Time: noon}, bytes.NewReader(data), func() error {
-				if block++; c.pause != nil {
+				block++
+				if c.pause != nil {
 					return c.pause(block)
 				}
 				return nil

@@ -81,7 +81,8 @@ func parseAssignments(line string, values map[string]string) error {
 			text = ""
 		}
 		value, rest, complete := shellWord(text)
-		switch invalid = nil; {
+		invalid = nil
+		switch {
 		case name != idVariable && name != secretVariable && name != tokenVariable:
 		case !complete:
 			return fmt.Errorf("has an unclosed quote or a final backslash in %s", name)

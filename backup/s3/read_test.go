@@ -44,7 +44,8 @@ func TestWatchdog_IsPatientWithASmallSnapshot(t *testing.T) {
 		ctx, w := newWatchdog(t.Context(), true)
 		defer w.stop()
 		w.progress(1)
-		if time.Sleep(stallTimeout - time.Second); ctx.Err() != nil {
+		time.Sleep(stallTimeout - time.Second)
+		if ctx.Err() != nil {
 			t.Error(context.Cause(ctx))
 		}
 	})

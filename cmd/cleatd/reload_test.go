@@ -79,16 +79,19 @@ func TestReload_FailsWithTheReason(t *testing.T) {
 	p.await(`level=ERROR msg="configuration reload failed; the previous configuration stays active" cause=.*cleatd.toml:2`)
 
 	write("max-txn-ops = 7\n")
-	if printed, said, code = reload(); code != 0 || printed != "No setting has changed.\n" || said != "" {
+	printed, said, code = reload()
+	if code != 0 || printed != "No setting has changed.\n" || said != "" {
 		t.Errorf("without changes: code %d, printed %q, said %q", code, printed, said)
 	}
 	if code := p.end(syscall.SIGTERM); code != 0 {
 		t.Errorf("exit code %d", code)
 	}
-	if _, said, code = reload(); code != 1 || !strings.Contains(said, "cannot connect to cleatd at "+p.socket) || strings.Count(said, "\n") != 1 {
+	_, said, code = reload()
+	if code != 1 || !strings.Contains(said, "cannot connect to cleatd at "+p.socket) || strings.Count(said, "\n") != 1 {
 		t.Errorf("without a member: code %d, said %q", code, said)
 	}
-	if _, said, code = executed(t, nil, "reload", "now"); code != 2 || !strings.Contains(said, `unexpected argument "now"`) {
+	_, said, code = executed(t, nil, "reload", "now")
+	if code != 2 || !strings.Contains(said, `unexpected argument "now"`) {
 		t.Errorf("misused: code %d, said %q", code, said)
 	}
 }
@@ -150,7 +153,8 @@ func TestCheck_ListsAllFaultsAndNothingElse(t *testing.T) {
 		}
 	}
 	write("max-txn-ops = 9\n")
-	if printed, said, code = executed(t, nil, append([]string{"check", "--config", config}, data...)...); code != 0 || said != "" || printed == "" {
+	printed, said, code = executed(t, nil, append([]string{"check", "--config", config}, data...)...)
+	if code != 0 || said != "" || printed == "" {
 		t.Errorf("a valid configuration: code %d, printed %q, said %q", code, printed, said)
 	}
 	if _, err := os.Stat(filepath.Join(dir, "data")); !errors.Is(err, os.ErrNotExist) {

@@ -63,7 +63,8 @@ func (p *process) issue(name string, ttl time.Duration) bundle {
 	b := bundle{certificate: tls.Certificate{PrivateKey: key}, roots: x509.NewCertPool()}
 	for rest := issued.ChainPem; ; {
 		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
+		block, rest = pem.Decode(rest)
+		if block == nil {
 			break
 		}
 		b.certificate.Certificate = append(b.certificate.Certificate, block.Bytes)

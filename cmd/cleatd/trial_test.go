@@ -162,7 +162,8 @@ func TestTrial_NeverOpensWhatARegularMemberHasUsed(t *testing.T) {
 	startTrial(t, dir, nil, "http://127.0.0.1:0").ready().end(syscall.SIGTERM)
 	start(t, dir, nil).ready().end(syscall.SIGTERM)
 	p := startTrial(t, dir, nil, "http://127.0.0.1:0")
-	if p.await(`never served in plaintext`); p.code() != 2 {
+	p.await(`never served in plaintext`)
+	if p.code() != 2 {
 		t.Errorf("exit code %d", p.code())
 	}
 	// Without a flag that only etcd has, the directory is cleatd's, which checks this setting.
@@ -172,7 +173,8 @@ func TestTrial_NeverOpensWhatARegularMemberHasUsed(t *testing.T) {
 func TestTrial_NeedsTheNameAndOneLocalMember(t *testing.T) {
 	for program, url := range map[string]string{os.Args[0]: "http://127.0.0.1:0", etcdLink(t): "http://192.0.2.1:0"} {
 		p := launch(t, nil, program, "--data-dir", t.TempDir(), "--listen-client-urls", url)
-		if p.await(`--listen-client-urls is a flag of etcd; set listen-client`); p.code() != 2 {
+		p.await(`--listen-client-urls is a flag of etcd; set listen-client`)
+		if p.code() != 2 {
 			t.Errorf("%s: exit code %d", program, p.code())
 		}
 	}

@@ -53,8 +53,10 @@ func (e *examination) directory() {
 	before, owner := len(e.Findings), ownerOf(info)
 	uid, known := e.memberUID()
 	access := fmt.Sprintf("is accessible only to its owner, uid %d", owner)
-	if e.volume = e.findVolume(info); e.volume != nil {
-		if owner = uid; !known {
+	e.volume = e.findVolume(info)
+	if e.volume != nil {
+		owner = uid
+		if !known {
 			owner = uint32(os.Getuid())
 		}
 		access = fmt.Sprintf("is a volume that uid %d and group %d can use", owner, e.volume.gid)
@@ -88,7 +90,8 @@ func (e *examination) foreignFiles(owner uint32) error {
 			return fs.SkipDir
 		}
 		if info, err := entry.Info(); err == nil && path != e.dataDir && ownerOf(info) != owner && !e.volume.shares(info) {
-			if n++; first == "" {
+			n++
+			if first == "" {
 				first = path
 			}
 		}

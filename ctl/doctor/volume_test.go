@@ -60,7 +60,8 @@ func TestVolume_WithFSGroupHasNoFault(t *testing.T) {
 	if keyIsExposed() {
 		t.Error("the volume's group counts as other users")
 	}
-	if set(key, uid, fsGroup, 0o664); !keyIsExposed() {
+	set(key, uid, fsGroup, 0o664)
+	if !keyIsExposed() {
 		t.Error("a key that everybody can read is no fault")
 	}
 	set(old, 65532, fsGroup, 0o600)

@@ -157,7 +157,8 @@ func (f *Follower) compareLeases(ctx context.Context, all bool) error {
 	}
 	for ids := range slices.Chunk(slices.Collect(maps.Keys(doubtful)), batchLeases) {
 		r := &admin.ReplayRequest{}
-		if r.Leases, r.RemovedLeases, err = f.readLeases(ctx, ids); err != nil {
+		r.Leases, r.RemovedLeases, err = f.readLeases(ctx, ids)
+		if err != nil {
 			return err
 		}
 		if _, err := f.send(ctx, r); err != nil {
@@ -278,7 +279,8 @@ func (f *Follower) sourceHash(ctx context.Context) (r *clientv3.HashKVResponse, 
 	if err != nil {
 		return nil, 0, err
 	}
-	if r, err = f.source.HashKV(ctx, anyMember, 0); err != nil {
+	r, err = f.source.HashKV(ctx, anyMember, 0)
+	if err != nil {
 		return nil, 0, err
 	}
 	revision = max(cmp.Or(r.HashRevision, r.Header.Revision), newest)

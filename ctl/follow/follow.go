@@ -107,7 +107,8 @@ func (f *Follower) Run(ctx context.Context) error {
 		return err
 	}
 	if state.Source == 0 {
-		if state, err = f.load(ctx); err != nil {
+		state, err = f.load(ctx)
+		if err != nil {
 			return err
 		}
 	}
@@ -160,7 +161,8 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState, maxFailure
 		if err == nil {
 			continue
 		}
-		if failures++; failures >= maxFailures {
+		failures++
+		if failures >= maxFailures {
 			return err
 		}
 		f.Report("Interrupted, trying again: %v", err)

@@ -45,7 +45,8 @@ func (f *Follower) replay(ctx context.Context, after int64, events []*clientv3.E
 			continue
 		}
 		var revoked []int64
-		if r.Leases, revoked, err = f.readLeases(ctx, leases); err != nil {
+		r.Leases, revoked, err = f.readLeases(ctx, leases)
+		if err != nil {
 			return err
 		}
 		for _, id := range revoked {

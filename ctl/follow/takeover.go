@@ -172,7 +172,8 @@ func (f *Follower) awaitQuiet(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if quiet++; there != revision {
+		quiet++
+		if there != revision {
 			quiet, revision = 0, there
 		}
 		if quiet == 0 && time.Since(warned) > compareInterval {

@@ -24,7 +24,8 @@ type Check func(context.Context) error
 // address, a URL such as tcp://HOST:PORT or http://HOST:PORT/PATH, or a command.
 func ParseCheck(text string, r Record) (Check, error) {
 	kind, _, isURL := strings.Cut(text, "://")
-	if isURL = isURL && scheme.MatchString(kind); isURL {
+	isURL = isURL && scheme.MatchString(kind)
+	if isURL {
 		kind = strings.ToLower(kind)
 	}
 	known := kind == "tcp" || kind == "http" || kind == "https"

@@ -77,9 +77,12 @@ func (r *Registration) Run(ctx context.Context) error {
 			if record == nil {
 				record, err = r.add(ctx)
 			}
-		} else if failures++; record != nil && failures >= r.Failures {
-			r.Removed(errors.Join(err, r.remove(record)))
-			record, reported = nil, err.Error()
+		} else {
+			failures++
+			if record != nil && failures >= r.Failures {
+				r.Removed(errors.Join(err, r.remove(record)))
+				record, reported = nil, err.Error()
+			}
 		}
 		switch {
 		case record != nil:
@@ -88,7 +91,8 @@ func (r *Registration) Run(ctx context.Context) error {
 			reported = err.Error()
 			r.Failed(err)
 		}
-		if record = r.wait(ctx, tick.C, record); ctx.Err() != nil {
+		record = r.wait(ctx, tick.C, record)
+		if ctx.Err() != nil {
 			return r.end(record)
 		}
 	}

@@ -259,7 +259,8 @@ func TestRegistration_WarnsOfNamesThatCoreDNSMixes(t *testing.T) {
 	} {
 		f := newFixture(t)
 		var err error
-		if f.Record, err = NewRecord(c.name, "x", "10.0.0.1:80"); err != nil {
+		f.Record, err = NewRecord(c.name, "x", "10.0.0.1:80")
+		if err != nil {
 			t.Fatal(err)
 		}
 		var got string

@@ -64,7 +64,8 @@ func (v *view) source(text string) string {
 		}
 	}
 	slices.Sort(part)
-	switch part = slices.Compact(part); {
+	part = slices.Compact(part)
+	switch {
 	case len(whole) > 0:
 		return "the value of " + quoteKey(slices.Min(whole))
 	case len(part) == 1 && text != "":

@@ -56,7 +56,8 @@ func dropPadding(function any) any {
 	call := func(args []reflect.Value, convert func(any) any) []reflect.Value {
 		converted := make([]reflect.Value, len(args))
 		for i, arg := range args {
-			if converted[i] = arg; arg.Interface() != nil {
+			converted[i] = arg
+			if arg.Interface() != nil {
 				converted[i] = reflect.ValueOf(convert(arg.Interface()))
 			}
 		}

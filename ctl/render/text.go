@@ -127,7 +127,8 @@ func acceptText(function any) any {
 			if !ok { // text/template returns a panic as the error of the call
 				panic(fmt.Errorf("argument %d is %s, not text", i+1, kindOf(args[i].Interface())))
 			}
-			if args[i] = reflect.ValueOf(t); want.Kind() == reflect.String {
+			args[i] = reflect.ValueOf(t)
+			if want.Kind() == reflect.String {
 				args[i] = reflect.ValueOf(t.text)
 			}
 		}

@@ -50,7 +50,8 @@ func (u *Undo) Load(snapshot *file.Reader, scratch *os.File) (deleted int64, err
 			return nil
 		}
 		if tombstone {
-			if delete(u.backup, key); revision == u.To {
+			delete(u.backup, key)
+			if revision == u.To {
 				deleted++
 			}
 			return nil

@@ -68,7 +68,8 @@ func (b Build) recoverMember(c *cli.Context) error {
 	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted recovery can be repeated
 	var r daemon.RecoverResult
 	err = m.change(func() (err error) {
-		if r, err = daemon.Recover(o); err == nil {
+		r, err = daemon.Recover(o)
+		if err == nil {
 			printRecovered(c.App.Writer, m, r)
 		}
 		return err

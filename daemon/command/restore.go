@@ -124,14 +124,17 @@ func (b Build) restore(c *cli.Context) error {
 	options := daemon.RestoreOptions{
 		File: c.Args().First(), SkipHashCheck: c.Bool(skipHashFlag), BumpRevision: bump, KeepHistory: c.IsSet(bumpFlag), Progress: new(daemon.RestoreProgress),
 	}
-	if options.AtRevision, options.AtTime, err = parseAt(c.String(atFlag)); err != nil {
+	options.AtRevision, options.AtTime, err = parseAt(c.String(atFlag))
+	if err != nil {
 		return fmt.Errorf("%w: --%s: %w", daemon.ErrConfig, atFlag, err)
 	}
-	if options.ClusterKey, err = readClusterKey(c); err != nil {
+	options.ClusterKey, err = readClusterKey(c)
+	if err != nil {
 		return err
 	}
 	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted restore can be repeated
-	if options.Identity, err = readIdentity(c); err != nil {
+	options.Identity, err = readIdentity(c)
+	if err != nil {
 		return fmt.Errorf("%w: %w", daemon.ErrConfig, err)
 	}
 	if c.IsSet(outputFlag) {
@@ -139,7 +142,8 @@ func (b Build) restore(c *cli.Context) error {
 	}
 	var r daemon.RestoreResult
 	err = m.change(func() (err error) {
-		if r, err = b.restoreWithProgress(c, m.config, options); err != nil {
+		r, err = b.restoreWithProgress(c, m.config, options)
+		if err != nil {
 			return err
 		}
 		return printRestored(c, m, r)
@@ -159,13 +163,15 @@ func parseAt(text string) (revision int64, when time.Time, err error) {
 	if b, ok := archive.ParseName(filepath.Base(text)); ok || text == "" {
 		return b.Revision, when, nil
 	}
-	if revision, err = strconv.ParseInt(text, 10, 64); err == nil && revision < 1 {
+	revision, err = strconv.ParseInt(text, 10, 64)
+	if err == nil && revision < 1 {
 		return 0, when, fmt.Errorf("%d is not a revision: the first one is 1", revision)
 	} else if err == nil {
 		return revision, when, nil
 	}
 	now := time.Now()
-	if when, err = duration.ParseTime(text, now); err != nil {
+	when, err = duration.ParseTime(text, now)
+	if err != nil {
 		return 0, when, fmt.Errorf("%w, or a revision", err)
 	}
 	if when.After(now) || when.IsZero() {
@@ -202,7 +208,8 @@ func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
 		Name: o.File, At: source.Moment{Revision: o.AtRevision, Time: o.AtTime}, Identities: identities, SkipHashCheck: o.SkipHashCheck,
 		Member: outputMember(c, m), Config: &m.config, Done: &o.Progress.Done, Total: &o.Progress.Total, KeysOnly: c.IsSet(progressFlag), // for cleatctl undo
 	}, path)
-	if end(); err != nil {
+	end()
+	if err != nil {
 		return source.Advise(err)
 	}
 	printWarnings(r.DatedLater, r.Warnings)
@@ -242,7 +249,8 @@ func (b Build) restoreWithProgress(c *cli.Context, config settings.Config, optio
 	end := reportProgress(c.Int(progressFlag), options.Progress)
 	defer func() { end() }()
 	confirm := confirmation(c)
-	if options.Confirm = confirm; confirm != nil && !c.IsSet(progressFlag) {
+	options.Confirm = confirm
+	if confirm != nil && !c.IsSet(progressFlag) {
 		options.Confirm = func(question string) bool {
 			end() // the progress line would overwrite the question
 			defer func() { end = reportProgress(0, options.Progress) }()

@@ -139,7 +139,8 @@ func parseBytes(v string) (int64, error) {
 		base = 1024
 	}
 	n, err := strconv.ParseFloat(number, 64)
-	if n *= math.Pow(base, exponents[prefix]); err != nil || n >= math.MaxInt64 {
+	n *= math.Pow(base, exponents[prefix])
+	if err != nil || n >= math.MaxInt64 {
 		return 0, fmt.Errorf("%s is out of range", v)
 	}
 	return int64(n), nil

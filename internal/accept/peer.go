@@ -34,7 +34,8 @@ func PeerOf(c net.Conn) (Peer, error) {
 	)
 	err = raw.Control(func(fd uintptr) {
 		var u *unix.Ucred
-		if u, fail = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); fail != nil {
+		u, fail = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
+		if fail != nil {
 			return
 		}
 		var groups []uint32

@@ -88,14 +88,16 @@ func ParseIdentities(text []byte) (all []age.Identity, err error) {
 func ReadIdentityFile(path string) (text []byte, err error) {
 	from := os.Stdin
 	if path != "-" {
-		if from, err = os.Open(path); err != nil && hasSecret(path) {
+		from, err = os.Open(path)
+		if err != nil && hasSecret(path) {
 			return nil, errors.New("--identity takes a file, not the key itself: save the key in a file, or pipe it to --identity -")
 		} else if err != nil {
 			return nil, fmt.Errorf("--identity: %w", err)
 		}
 		defer from.Close()
 	}
-	if text, err = io.ReadAll(io.LimitReader(from, maxIdentityBytes)); err == nil {
+	text, err = io.ReadAll(io.LimitReader(from, maxIdentityBytes))
+	if err == nil {
 		_, err = ParseIdentities(text)
 	}
 	if err != nil {

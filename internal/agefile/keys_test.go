@@ -119,7 +119,8 @@ func FuzzParseKeys(f *testing.F) {
 			checkRefusal(t, err, "")
 		}
 		var to []age.Recipient
-		if to, err = ParseRecipients([]string{text}); len(to) != 1 {
+		to, err = ParseRecipients([]string{text})
+		if len(to) != 1 {
 			checkRefusal(t, err, "")
 			return
 		}

@@ -133,7 +133,8 @@ func (a *Account) Force(p Pool, n int64) {
 	}
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	if a.addLocked(p, n); n < 0 && a.budget.queues[p].mayFitAfter(-n) {
+	a.addLocked(p, n)
+	if n < 0 && a.budget.queues[p].mayFitAfter(-n) {
 		a.budget.dispatchLocked(p)
 	}
 }
@@ -209,13 +210,16 @@ func (a *Account) addLocked(p Pool, n int64) {
 		byUser = new(Bytes)
 		b.byUser[a.user] = byUser
 	}
-	if byUser[p] += n; *byUser == (Bytes{}) {
+	byUser[p] += n
+	if *byUser == (Bytes{}) {
 		delete(b.byUser, a.user)
 	}
-	if a.held[p] += n; a.conn != a {
+	a.held[p] += n
+	if a.conn != a {
 		a.conn.held[p] += n
 	}
-	if b.used[p] += n; n < 0 {
+	b.used[p] += n
+	if n < 0 {
 		a.addExcessLocked(p, max(n, -a.conn.excess[p])) // the excess is returned first
 	}
 	b.keepLocked(p)

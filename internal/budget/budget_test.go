@@ -156,7 +156,8 @@ func TestClaim_HasPriorityOverItsUserForASecond(t *testing.T) {
 			t.Error("only large reservations of the same user must wait")
 		}
 		start := time.Now()
-		if <-later.Granted(); time.Since(start) != priorityTime {
+		<-later.Granted()
+		if time.Since(start) != priorityTime {
 			t.Errorf("the later claim overtook after %v", time.Since(start))
 		}
 	})
@@ -214,11 +215,13 @@ func TestOverdraw_TakesNoRoomFromOthers(t *testing.T) {
 		t.Error("only the overdrawn connection must be refused")
 	}
 	other.Close()
-	if full.Overdraw(Sessions, -limit/2); b.Used()[Sessions] != taken+limit/2 || fill(b.Connect(bob), Small) > limit-taken {
+	full.Overdraw(Sessions, -limit/2)
+	if b.Used()[Sessions] != taken+limit/2 || fill(b.Connect(bob), Small) > limit-taken {
 		t.Errorf("a return has made room that does not exist: %v", b.Used())
 	}
 	full.Close()
-	if full.Overdraw(Sessions, limit); b.excess != (Bytes{}) {
+	full.Overdraw(Sessions, limit)
+	if b.excess != (Bytes{}) {
 		t.Errorf("an excess of %v is left", b.excess)
 	}
 }

@@ -179,7 +179,8 @@ func (b *Budget) dispatchLocked(p Pool) {
 // scanLocked grants the claims that fit, oldest first.
 func (b *Budget) scanLocked(p Pool) {
 	q := &b.queues[p]
-	if q.blocked, q.scanDue = nil, false; len(q.claims) == 0 {
+	q.blocked, q.scanDue = nil, false
+	if len(q.claims) == 0 {
 		return
 	}
 	now, served := time.Now(), map[User]bool{}

@@ -101,7 +101,8 @@ func TestOversize_AdmitsOneReservationAtATime(t *testing.T) {
 		time.Sleep(3 * StallTimeout)
 		b.CloseStalled(StallTimeout)
 		first.Close()
-		if <-second.Granted(); second.Refused() {
+		<-second.Granted()
+		if second.Refused() {
 			t.Error("a claim was refused while it waited for its turn")
 		}
 	})
@@ -114,7 +115,8 @@ func TestOversize_ClaimWaitsForOtherPoolsButNotForever(t *testing.T) {
 		calls.Force(Requests, 8*limit)
 		c, granted := b.Connect(bob).Claim(Oversize, Large, b.LargestOversize(), nil)
 		calls.Give(Requests, 8*limit)
-		if <-c.Granted(); granted || c.Refused() {
+		<-c.Granted()
+		if granted || c.Refused() {
 			t.Error("the claim must be granted when the requests have finished")
 		}
 		c.Release()
@@ -135,14 +137,17 @@ func TestOversize_StalledHolderIsClosedThoughNobodyWaits(t *testing.T) {
 		holder.OnStall(holder.Close)
 		holder.Take(Oversize, Large, 8*limit)
 		for _, reads := range []bool{true, true, false} {
-			if b.CloseStalled(StallTimeout); b.Used()[Oversize] == 0 {
+			b.CloseStalled(StallTimeout)
+			if b.Used()[Oversize] == 0 {
 				t.Fatal("a client that reads was closed")
 			}
-			if time.Sleep(StallTimeout); reads {
+			time.Sleep(StallTimeout)
+			if reads {
 				holder.Progress(Oversize)
 			}
 		}
-		if b.CloseStalled(StallTimeout); b.Used()[Oversize] != 0 {
+		b.CloseStalled(StallTimeout)
+		if b.Used()[Oversize] != 0 {
 			t.Error("the stalled client is open")
 		}
 	})

@@ -61,7 +61,8 @@ func (b *Budget) refuseStarved(timeout time.Duration) (starved []*Account) {
 		if c.bytes <= b.sizeLocked(Oversize) {
 			return false
 		}
-		if c.refused = time.Since(c.since) >= timeout; c.refused {
+		c.refused = time.Since(c.since) >= timeout
+		if c.refused {
 			close(c.granted)
 		} else {
 			starved = append(starved, c.account.conn)

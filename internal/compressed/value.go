@@ -70,7 +70,8 @@ func Compress(value []byte) Value {
 
 	// Every member will have only this copy, so a fault of the encoder would lose the value.
 	var err error
-	if s.expanded, err = v.AppendTo(s.expanded[:0]); err != nil || !bytes.Equal(s.expanded, value) {
+	s.expanded, err = v.AppendTo(s.expanded[:0])
+	if err != nil || !bytes.Equal(s.expanded, value) {
 		return nil
 	}
 	return v

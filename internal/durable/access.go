@@ -21,7 +21,8 @@ var KeepOwner = Owner{-1, -1}
 func LookupOwner(name string) (Owner, error) {
 	found, err := user.Lookup(name)
 	if err != nil {
-		if found, err = user.LookupId(name); err != nil {
+		found, err = user.LookupId(name)
+		if err != nil {
 			return KeepOwner, fmt.Errorf("user %q does not exist on this machine", name)
 		}
 	}

@@ -111,7 +111,8 @@ func splitWithRemark(text string) (writtenTime, bool) {
 func split(text string) (w writtenTime, ok bool) {
 	if found := clockTime.FindStringSubmatch(text); found != nil {
 		before, after, _ := strings.Cut(text, found[0])
-		if w.clock, w.hasClock = parseClock(found[1], found[2]); !w.hasClock || after != "" && after[0] >= '0' && after[0] <= ':' {
+		w.clock, w.hasClock = parseClock(found[1], found[2])
+		if !w.hasClock || after != "" && after[0] >= '0' && after[0] <= ':' {
 			return w, false
 		}
 		text = before + " " + after

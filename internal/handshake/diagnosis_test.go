@@ -35,7 +35,8 @@ func failure(t *testing.T, server *tls.Config, client func(net.Conn)) error {
 	go func() { client(dialed); close(done) }()
 	err = tls.Server(accepted, server).Handshake()
 	_ = accepted.Close()
-	if <-done; err == nil {
+	<-done
+	if err == nil {
 		t.Fatal("the handshake succeeded")
 	}
 	return err

@@ -32,7 +32,8 @@ func (c *Calls) Start() bool {
 func (c *Calls) Done() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.count--; c.count == 0 && c.idle != nil {
+	c.count--
+	if c.count == 0 && c.idle != nil {
 		close(c.idle)
 	}
 }
@@ -42,7 +43,8 @@ func (c *Calls) Close() (idle <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.idle == nil {
-		if c.idle = make(chan struct{}); c.count == 0 {
+		c.idle = make(chan struct{})
+		if c.count == 0 {
 			close(c.idle)
 		}
 	}

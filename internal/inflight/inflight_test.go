@@ -39,13 +39,15 @@ func TestHandler_RefusesRequestsAfterClose(t *testing.T) {
 	var c Calls
 	served := 0
 	h := c.Handler(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-		if served++; isClosed(c.Close()) {
+		served++
+		if isClosed(c.Close()) {
 			t.Error("idle during a request")
 		}
 	}))
 	for _, want := range []int{http.StatusOK, http.StatusServiceUnavailable} {
 		w := httptest.NewRecorder()
-		if h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil)); w.Code != want {
+		h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
+		if w.Code != want {
 			t.Errorf("status %d, want %d", w.Code, want)
 		}
 	}

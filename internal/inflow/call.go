@@ -192,7 +192,8 @@ func (c *Call) Hold(bytes int) (fits bool) {
 	fits = true
 	if n := charged(int64(bytes)); n > 0 {
 		c.change(func() {
-			if fits = c.conn.Take(budget.Requests, c.rank, n); fits {
+			fits = c.conn.Take(budget.Requests, c.rank, n)
+			if fits {
 				c.fixed += n
 			}
 		})

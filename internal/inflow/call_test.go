@@ -17,7 +17,8 @@ func newCall(t *testing.T) (*budget.Budget, *Call) {
 	b := budget.New(budget.Limits{Most: budget.Bytes{budget.Requests: poolBytes}, Total: poolBytes})
 	c := Begin(t.Context(), b.Connect(budget.User{}), budget.Small, callBytes)
 	t.Cleanup(func() {
-		if c.End(); b.Used() != (budget.Bytes{}) {
+		c.End()
+		if b.Used() != (budget.Bytes{}) {
 			t.Errorf("%v are used after the end", b.Used())
 		}
 	})
@@ -53,10 +54,12 @@ func TestCall_RefusedRequestStopsItsConnectionUntilItHasEnded(t *testing.T) {
 		if err := c.Receive(func() error { <-t.Context().Done(); return io.EOF }); !errors.Is(err, ErrNoRoom) {
 			t.Errorf("got %v", err)
 		}
-		if synctest.Wait(); len(read) > 0 || b.Used()[budget.Requests] < poolBytes/2-FreeBytes {
+		synctest.Wait()
+		if len(read) > 0 || b.Used()[budget.Requests] < poolBytes/2-FreeBytes {
 			t.Errorf("the connection reads on, or only %v are counted", b.Used())
 		}
-		if c.End(); <-read != nil {
+		c.End()
+		if <-read != nil {
 			t.Error("the connection was closed")
 		}
 	})

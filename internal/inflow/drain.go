@@ -27,7 +27,8 @@ func (d *Drainable) Write(b []byte) (int, error) {
 	p := &d.out
 	for rest := b; len(rest) > 0; {
 		n := min(p.payload, len(rest))
-		if p.payload -= n; n == 0 {
+		p.payload -= n
+		if n == 0 {
 			n, _ = p.addHeader(rest)
 		}
 		rest = rest[n:]

@@ -33,7 +33,8 @@ type messageBatch struct {
 func (m *Messages) Scan(b []byte) {
 	for len(b) > 0 {
 		n := copy(m.prefix[m.prefixBytes:], b)
-		if m.prefixBytes += n; m.prefixBytes < len(m.prefix) {
+		m.prefixBytes += n
+		if m.prefixBytes < len(m.prefix) {
 			return
 		}
 		if n > 0 {
@@ -43,7 +44,8 @@ func (m *Messages) Scan(b []byte) {
 			m.arriving.compressed = m.arriving.compressed || m.prefix[0] != 0
 		}
 		body := min(int64(len(b)-n), m.missing)
-		if m.missing -= body; m.missing == 0 {
+		m.missing -= body
+		if m.missing == 0 {
 			m.prefixBytes = 0
 		}
 		b = b[int64(n)+body:]
@@ -66,7 +68,8 @@ func (m *Messages) Take(size int) (released int64) {
 	if b.count == 0 {
 		m.taking, m.arriving = m.arriving, messageBatch{}
 	}
-	if b.count = max(b.count-1, 0); b.count == 0 {
+	b.count = max(b.count-1, 0)
+	if b.count == 0 {
 		released = b.bytes
 	} else if !b.compressed {
 		released = int64(MessagePrefixBytes + size)

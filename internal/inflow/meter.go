@@ -77,7 +77,8 @@ type position struct {
 // addHeader takes bytes of a header from b, and reports whether they complete it.
 func (p *position) addHeader(b []byte) (n int, complete bool) {
 	n = copy(p.header[p.headerBytes:], b)
-	if p.headerBytes += n; p.headerBytes < len(p.header) {
+	p.headerBytes += n
+	if p.headerBytes < len(p.header) {
 		return n, false
 	}
 	p.headerBytes, p.payload = 0, int(binary.BigEndian.Uint32(p.header[:])>>8)
@@ -105,7 +106,8 @@ func (m *Meter) Read(b []byte) (int, error) {
 		p.padding, data = int(data[0]), data[1:]
 	}
 	p.payload -= n
-	if data = data[:max(len(data)-max(p.padding-p.payload, 0), 0)]; len(data) > 0 {
+	data = data[:max(len(data)-max(p.padding-p.payload, 0), 0)]
+	if len(data) > 0 {
 		if s := m.find(p.stream()); s != nil { // or gRPC discards them
 			if err := s.Data(data); err != nil {
 				return 0, err

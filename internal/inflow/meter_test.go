@@ -68,7 +68,8 @@ func compareWithFramer(t *testing.T, m *Meter, framer *http2.Framer) {
 		id := f.Header().StreamID
 		switch f := f.(type) {
 		case *http2.HeadersFrame:
-			if got[id], want[id] = new(recorded), new(recorded); m.Add(got[id]) != id {
+			got[id], want[id] = new(recorded), new(recorded)
+			if m.Add(got[id]) != id {
 				t.Fatalf("stream %d was taken for another", id)
 			}
 		case *http2.DataFrame:
@@ -113,7 +114,8 @@ func TestMeter_CloseEndsEveryStreamOnce(t *testing.T) {
 	m.Add(before)
 	m.Close()
 	m.Add(after)
-	if m.Close(); before.ended != 1 || after.ended != 1 {
+	m.Close()
+	if before.ended != 1 || after.ended != 1 {
 		t.Errorf("ended %d and %d times", before.ended, after.ended)
 	}
 }

@@ -103,7 +103,8 @@ func TestDetach_LimitsAbandonedOperationsOfEachDirectory(t *testing.T) {
 		for range 2 * maxAbandoned {
 			ctx, cancel := context.WithCancel(t.Context())
 			_, err := Detach(ctx, "/hung", func(Gate) (any, error) { started <- struct{}{}; cancel(); return <-release, nil })
-			if cancel(); err == nil {
+			cancel()
+			if err == nil {
 				t.Fatal("a hung operation succeeds")
 			}
 		}

@@ -60,7 +60,8 @@ func (q *queue) send(w *Window, full time.Duration) (share float64) {
 func (q *queue) check(t *testing.T) {
 	t.Helper()
 	<-time.After(time.Minute) // the last probe
-	if t.Log("longest delay:", q.longest); q.longest > testTimeout*2/3 {
+	t.Log("longest delay:", q.longest)
+	if q.longest > testTimeout*2/3 {
 		t.Errorf("heartbeats wait for up to %s", q.longest)
 	}
 }
@@ -78,7 +79,8 @@ func TestWindow_FillsTheLinkButNotItsQueue(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				share := q.send(NewUplink(testTimeout).NewWindow(), 2*time.Minute)
-				if t.Log("share:", share); share < 0.85 {
+				t.Log("share:", share)
+				if share < 0.85 {
 					t.Errorf("it uses %.2f of the link", share)
 				}
 				q.check(t)
@@ -117,7 +119,8 @@ func TestWindow_SharesTheQueueWithTheOtherMembers(t *testing.T) {
 			w := u.NewWindow()
 			transfers.Go(func() {
 				share := q.send(w, time.Minute)
-				if t.Log("share:", share); share < 0.2 {
+				t.Log("share:", share)
+				if share < 0.2 {
 					t.Errorf("one of four gets %.2f of the link", share)
 				}
 			})
@@ -134,7 +137,8 @@ func TestWindow_DoesNotYieldToForeignTrafficForLong(t *testing.T) {
 		time.AfterFunc(5*time.Second, func() { q.setForeign(200 * time.Millisecond) })
 		time.AfterFunc(50*time.Second, func() { q.setForeign(0) })
 		share := q.send(NewUplink(testTimeout).NewWindow(), time.Minute)
-		if t.Log("share:", share); share < 0.7 {
+		t.Log("share:", share)
+		if share < 0.7 {
 			t.Errorf("it uses %.2f of the link", share)
 		}
 		q.check(t)
@@ -211,7 +215,8 @@ func TestWindow_IsResetByALateOrFailedHeartbeat(t *testing.T) {
 			q, w := &queue{rate: 125e6, roundTrip: time.Millisecond}, NewUplink(testTimeout).NewWindow()
 			q.send(w, time.Second)
 			q.check(t)
-			if w.Observe(c.roundTrip, c.err); w.Fits(4<<20) != c.fits {
+			w.Observe(c.roundTrip, c.err)
+			if w.Fits(4<<20) != c.fits {
 				t.Errorf("%s: a message of 4 MiB fits: %v, want %v", name, !c.fits, c.fits)
 			}
 		})
@@ -223,7 +228,8 @@ func TestWindow_OutlastsALateHeartbeatDuringATransfer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q, w := &queue{rate: 125e6, roundTrip: time.Millisecond}, NewUplink(testTimeout).NewWindow()
 		q.send(w, time.Second)
-		if w.Observe(testTimeout, nil); !w.Fits(4 << 20) {
+		w.Observe(testTimeout, nil)
+		if !w.Fits(4 << 20) {
 			t.Error("the window was reset")
 		}
 		q.check(t)
@@ -278,7 +284,8 @@ func TestWindow_DistrustsAPathThatHidAQueue(t *testing.T) {
 		check := func(when string, want bool) {
 			w := uplink.NewWindow().NewWriter(io.Discard, func(func(time.Duration, error)) {}, nil)
 			w.Path = measuredPath{time.Millisecond, time.Millisecond}
-			if _, _ = w.Write(make([]byte, 100<<10)); (w.Rested() > 0) != want {
+			_, _ = w.Write(make([]byte, 100<<10))
+			if (w.Rested() > 0) != want {
 				t.Errorf("%s: want throttled: %t", when, want)
 			}
 		}

@@ -25,7 +25,8 @@ type Field struct {
 // returns the zero Field and an error.
 func First(message []byte) (f Field, err error) {
 	var tag, size int
-	if f.Number, f.Type, tag = protowire.ConsumeTag(message); tag < 0 {
+	f.Number, f.Type, tag = protowire.ConsumeTag(message)
+	if tag < 0 {
 		return Field{}, protowire.ParseError(tag)
 	}
 	switch value := message[tag:]; f.Type {

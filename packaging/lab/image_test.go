@@ -145,7 +145,8 @@ func (r *release) rootArchive() (string, error) {
 	base := ""
 	if r.base != nil {
 		var err error
-		if base, err = r.base.rootArchive(); err != nil {
+		base, err = r.base.rootArchive()
+		if err != nil {
 			return "", err
 		}
 	}

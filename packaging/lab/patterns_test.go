@@ -150,7 +150,8 @@ func manyWatchers(ctx context.Context, tr *trial, watchers int) error {
 		for i := range requests {
 			requests[i] = &pb.WatchCreateRequest{Key: instanceKey(created + i)}
 		}
-		if refusal = addWatchers(stream, requests...); refusal == nil {
+		refusal = addWatchers(stream, requests...)
+		if refusal == nil {
 			created += len(requests)
 		}
 	}

@@ -68,7 +68,8 @@ func (t *acmeDatabase) CreateAccount(ctx context.Context, acc *acme.Account) err
 		return malformed("an account has at most %d contacts", maxContacts)
 	}
 	var err error
-	if acc.ID, err = acme.KeyToID(acc.Key); err != nil {
+	acc.ID, err = acme.KeyToID(acc.Key)
+	if err != nil {
 		return err
 	}
 	if err := t.limitUnusedAccounts(ctx); err != nil {

@@ -105,7 +105,8 @@ func (t *acmeDatabase) GetCertificate(ctx context.Context, id string) (*acme.Cer
 		return nil, fmt.Errorf("decode certificate %s: %w", id, err)
 	}
 	c := &acme.Certificate{ID: id, AccountID: r.Account, OrderID: r.Order}
-	if c.Leaf, _, err = t.authority.CertificateBySerial(ctx, serial); err != nil {
+	c.Leaf, _, err = t.authority.CertificateBySerial(ctx, serial)
+	if err != nil {
 		return nil, err
 	}
 	for _, der := range r.Chain {

@@ -101,7 +101,8 @@ func parseKeyChange(body []byte, url string) (keyChange, error) {
 		return keyChange{}, malformed("the inner payload must have the account's URL as account, and its key as oldKey")
 	}
 	change := keyChange{outer: outer, nonce: acme.Nonce(header.Nonce), account: path.Base(header.KeyID), newKey: key}
-	if change.oldKeyID, err = acme.KeyToID(claims.OldKey); err != nil {
+	change.oldKeyID, err = acme.KeyToID(claims.OldKey)
+	if err != nil {
 		return keyChange{}, err
 	}
 	change.newKeyID, err = acme.KeyToID(key)

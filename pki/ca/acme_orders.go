@@ -275,7 +275,8 @@ func parseID(id string, depth int) (order string, n int, err error) {
 	if len(fields) != depth+1 {
 		return "", 0, malformed("there is no %q", id)
 	}
-	if n, err = strconv.Atoi(fields[1]); err != nil || n < 0 {
+	n, err = strconv.Atoi(fields[1])
+	if err != nil || n < 0 {
 		return "", 0, malformed("there is no %q", id)
 	}
 	return fields[0], n, nil

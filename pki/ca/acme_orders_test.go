@@ -158,7 +158,8 @@ func TestACMEOrders_FinalizedAtTwoMembersAtOnceHaveOneCertificate(t *testing.T) 
 		for i, s := range servers {
 			all.Go(func() {
 				var err error
-				if got[i], err = finalize(t.Context(), t, s, order); err != nil {
+				got[i], err = finalize(t.Context(), t, s, order)
+				if err != nil {
 					t.Error(err)
 				}
 			})

@@ -134,7 +134,8 @@ func obtainFor(t testing.TB, c *acme.Client, ids []acme.AuthzID, key *ecdsa.Priv
 			return nil, err
 		}
 	}
-	if order, err = c.WaitOrder(ctx, order.URI); err != nil {
+	order, err = c.WaitOrder(ctx, order.URI)
+	if err != nil {
 		return nil, err
 	}
 	template := &x509.CertificateRequest{}

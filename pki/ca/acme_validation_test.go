@@ -188,7 +188,8 @@ func TestACMEValidation_DoesNotBeginWhenAClientReadsTheChallenge(t *testing.T) {
 func TestACMEValidation_TriesAgainBriefly(t *testing.T) {
 	right, asked := "token."+strings.Repeat("a", 43), 0
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		if asked++; asked < 3 {
+		asked++
+		if asked < 3 {
 			w.WriteHeader(http.StatusNotFound)
 		}
 		_, _ = io.WriteString(w, right) // the validator is gone
@@ -221,7 +222,8 @@ func TestACMEValidation_WaitsForAFreeSlot(t *testing.T) {
 		v.slots <- struct{}{}
 		waits := get()
 		time.Sleep(validationTimeout / 2)
-		if synctest.Wait(); len(waits) != 0 {
+		synctest.Wait()
+		if len(waits) != 0 {
 			t.Fatalf("the validation did not wait: %v", <-waits)
 		}
 		<-v.slots

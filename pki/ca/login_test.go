@@ -267,7 +267,8 @@ func FuzzLogin(f *testing.F) {
 			r := httptest.NewRequest(http.MethodPost, path, bytes.NewReader(body))
 			r.Header.Set("Content-Type", "application/json")
 			w := httptest.NewRecorder()
-			if h.ServeHTTP(w, r); w.Code < 400 || w.Code >= 500 {
+			h.ServeHTTP(w, r)
+			if w.Code < 400 || w.Code >= 500 {
 				t.Error(fmt.Sprint(path, " answers ", w.Code, " ", w.Body))
 			}
 		}

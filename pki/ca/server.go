@@ -79,7 +79,8 @@ func New(c Config) (*Server, error) {
 	s.validator = &validator{policy: s.currentPolicy, slots: make(chan struct{}, maxFetches), delays: retryDelays, network: systemNetwork{net.DefaultResolver, new(net.Dialer)}}
 	s.SetPolicy(c.Policy)
 	var err error
-	if s.embedded, err = c.Authority.NewStepAuthority(func(leaf *x509.Certificate) error { return s.currentPolicy().Names.check(leaf) }); err != nil {
+	s.embedded, err = c.Authority.NewStepAuthority(func(leaf *x509.Certificate) error { return s.currentPolicy().Names.check(leaf) })
+	if err != nil {
 		return nil, err
 	}
 	s.handler = s.routes(c.Handlers)

@@ -208,7 +208,8 @@ func TestStepAPI_TokensRevokeOnlyTheirProfile(t *testing.T) {
 	wantRefusal(t, "for another serial", code, text, http.StatusForbidden, "serial number")
 	code, text = s.ask(t, alice, "/revoke", api.RevokeRequest{Serial: web.Leaf.SerialNumber.String(), Passive: true})
 	wantRefusal(t, "another client's certificate", code, text, http.StatusForbidden, "with which it connects")
-	if code, text = revoke(pki.Client, alice.Leaf, alice.Leaf); code != http.StatusOK {
+	code, text = revoke(pki.Client, alice.Leaf, alice.Leaf)
+	if code != http.StatusOK {
 		t.Errorf("its own certificate: %d %s", code, text)
 	}
 	code, text = revoke(pki.Client, alice.Leaf, alice.Leaf)

@@ -72,7 +72,8 @@ func firstLine(file string) (line, exact string, err error) {
 	exact, _, _ = strings.Cut(string(text), "\n")
 	exact = strings.TrimSuffix(exact, "\r")
 	line, _, _ = strings.Cut(string(usertext.Decode(text)), "\n")
-	if line = strings.TrimSpace(line); line == "" {
+	line = strings.TrimSpace(line)
+	if line == "" {
 		return "", "", fmt.Errorf("%w: the first line of %s is empty", ErrAsk, file)
 	}
 	return line, exact, nil

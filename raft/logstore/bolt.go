@@ -89,7 +89,8 @@ type boltMeta struct {
 
 func (m *boltMeta) Load(dir string) (state types.PersistentState, err error) {
 	if m.file == nil {
-		if m.file, err = checkBoltFile(filepath.Join(dir, metadb.FileName), metadb.MetaBucket, metadb.StableBucket); err != nil {
+		m.file, err = checkBoltFile(filepath.Join(dir, metadb.FileName), metadb.MetaBucket, metadb.StableBucket)
+		if err != nil {
 			return state, err
 		}
 	}

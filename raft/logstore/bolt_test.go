@@ -44,7 +44,8 @@ func TestBoltStore_AlternatesWithAnOlderVersion(t *testing.T) {
 		for _, l := range want {
 			var got hraft.Log
 			must(t, s.GetLog(l.Index, &got))
-			if got.AppendedAt = got.AppendedAt.UTC(); !reflect.DeepEqual(&got, l) {
+			got.AppendedAt = got.AppendedAt.UTC()
+			if !reflect.DeepEqual(&got, l) {
 				t.Errorf("round %d: %+v, want %+v", round, got, l)
 			}
 		}

@@ -116,10 +116,12 @@ func (p *boltPages) sumToLastLeaf(sum *uint32, id uint64, top bool) ([]element, 
 // openPages returns the pages of a file, and its newest meta page.
 func openPages(file io.ReaderAt, size int64, pageSize int) (p *boltPages, meta []byte, err error) {
 	p = &boltPages{file: file, pageSize: uint64(pageSize)}
-	if meta, err = p.newestMeta(); err != nil {
+	meta, err = p.newestMeta()
+	if err != nil {
 		return nil, nil, err
 	}
-	if p.pages = native.Uint64(meta[40:]); p.pages > uint64(size)/p.pageSize {
+	p.pages = native.Uint64(meta[40:])
+	if p.pages > uint64(size)/p.pageSize {
 		return nil, nil, fmt.Errorf("corrupt: %d bytes are too few for its %d pages", size, p.pages)
 	}
 	return p, meta, nil

@@ -42,7 +42,8 @@ func (f pagedFile) WriteAt(b []byte, offset int64) (int, error) {
 
 func (f pagedFile) Sync() error {
 	defer clear(f.disk.dirty)
-	if f.disk.failsIn--; f.disk.failsIn == 0 {
+	f.disk.failsIn--
+	if f.disk.failsIn == 0 {
 		return syscall.EIO
 	}
 	for page := range f.disk.dirty {

@@ -118,7 +118,8 @@ func (s segmentData) salvage(fn func(index uint64, entry []byte)) (ends bool) {
 		}
 		for at, index := max(b.start, segmentHeaderBytes), b.first; index < b.next; index++ {
 			length := int(binary.LittleEndian.Uint32(s.data[at+4:]))
-			if at += frameHeaderBytes; at+length+frameHeaderBytes > len(s.data) {
+			at += frameHeaderBytes
+			if at+length+frameHeaderBytes > len(s.data) {
 				break
 			}
 			fn(index, s.data[at:at+length])
@@ -132,7 +133,8 @@ func (s segmentData) salvage(fn func(index uint64, entry []byte)) (ends bool) {
 		if !found && !stamped {
 			later, found = s.batchAfter(b, false)
 		}
-		if b = later; !found {
+		b = later
+		if !found {
 			return false
 		}
 	}

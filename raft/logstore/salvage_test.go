@@ -32,7 +32,8 @@ func TestSalvage_LeavesOutReplacedEntries(t *testing.T) {
 		}
 		if kind == WAL {
 			must(t, os.Remove(FileOf(path+"."+kind, 2)))
-			if got = nil; Salvage(kind, path+"."+kind, 0, func(l *hraft.Log) { got = append(got, string(l.Data)) }) || len(got) != 1 {
+			got = nil
+			if Salvage(kind, path+"."+kind, 0, func(l *hraft.Log) { got = append(got, string(l.Data)) }) || len(got) != 1 {
 				t.Errorf("without the last segment: %q", got)
 			}
 		}

@@ -93,7 +93,8 @@ func (w *logWalk) leaves(limit int) pageCheck {
 		}
 		buckets, err := p.sumToLastLeaf(new(uint32), native.Uint64(meta[16:]), true)
 		i := slices.IndexFunc(buckets, func(b element) bool { return string(b.key) == "logs" && len(b.value) == bucketHeaderBytes })
-		if w.left = limit; i >= 0 {
+		w.left = limit
+		if i >= 0 {
 			return w.visit(p, native.Uint64(buckets[i].value), keyRange{}, 0)
 		}
 		if err == nil {

@@ -74,7 +74,8 @@ func verifyBatches(file io.ReaderAt, info types.SegmentInfo, last uint64) error 
 			sum.Reset()
 		case err == nil && (kind == segment.FrameEntry && value <= segment.MaxEntrySize || kind == segment.FrameIndex):
 			_, _ = sum.Write(frame) // never fails
-			if skip = (int64(value) + 7) &^ 7; kind == segment.FrameEntry {
+			skip = (int64(value) + 7) &^ 7
+			if kind == segment.FrameEntry {
 				next++
 			}
 		default:

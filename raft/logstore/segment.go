@@ -177,7 +177,8 @@ func (s segmentData) flippedDataBit(b batch) (bit int, found bool) {
 	}
 	syndrome, effect := s.syndrome(b), uint32(1)
 	for bit := 8*b.stop - 1; bit >= 8*b.start; bit-- {
-		if effect = effect>>1 ^ crc32.Castagnoli&-(effect&1); effect == syndrome {
+		effect = effect>>1 ^ crc32.Castagnoli&-(effect&1)
+		if effect == syndrome {
 			return bit, true
 		}
 	}

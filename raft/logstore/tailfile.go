@@ -74,7 +74,8 @@ func syncLastBatch(f types.WritableFile, s segmentData, end int) error {
 }
 
 func (d tailDisk) read(f types.WritableFile, path string) (s segmentData, err error) {
-	if s.base, err = baseIndex(filepath.Base(path)); err != nil {
+	s.base, err = baseIndex(filepath.Base(path))
+	if err != nil {
 		return s, err
 	}
 	size, err := d.Size(path)

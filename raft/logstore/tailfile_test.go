@@ -41,7 +41,8 @@ func (f forgetfulFile) WriteAt(b []byte, offset int64) (int, error) {
 
 func (f forgetfulFile) Sync() error {
 	dirty := f.disk.dirty
-	if f.disk.dirty = nil; f.disk.fails {
+	f.disk.dirty = nil
+	if f.disk.fails {
 		return syscall.EIO
 	}
 	f.disk.stored = append(f.disk.stored, dirty...)
@@ -65,7 +66,8 @@ func TestOpen_StoresTheEntriesOfAFailedSync(t *testing.T) {
 		}
 		closeStore(t, s)
 		disk.fails = false
-		if s, err = Open(o); err != nil {
+		s, err = Open(o)
+		if err != nil {
 			t.Fatal(err)
 		}
 		if last, _ := s.LastIndex(); last != failing || !bytes.Contains(disk.stored, []byte("only cached")) {

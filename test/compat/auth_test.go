@@ -264,7 +264,8 @@ func TestAuthWatches(t *testing.T) { compareWithFlags(t, grpcVariants, fastHashi
 func authWatches(s *server) {
 	s.createUsers()
 	for _, user := range []string{"alice", "bob", "root", ""} {
-		if s.token = "none"; user != "" {
+		s.token = "none"
+		if user != "" {
 			s.login(user)
 		}
 		for _, r := range []*pb.WatchCreateRequest{

@@ -188,7 +188,8 @@ func TestClientSTM(t *testing.T) {
 				var values string
 				r, err := concurrency.NewSTM(c, func(stm concurrency.STM) error {
 					values = stm.Get("read")
-					if attempts++; attempts == 1 {
+					attempts++
+					if attempts == 1 {
 						s.send(put(changed, "concurrent"))
 					}
 					values += stm.Get("read later") + stm.Get("read", "nothing")

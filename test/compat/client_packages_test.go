@@ -105,7 +105,8 @@ type staleKV struct {
 }
 
 func (s *staleKV) Do(ctx context.Context, op etcdclient.Op) (etcdclient.OpResponse, error) {
-	if s.left--; s.left >= 0 {
+	s.left--
+	if s.left >= 0 {
 		return s.answer, nil
 	}
 	return s.KV.Do(ctx, op)

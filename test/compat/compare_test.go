@@ -81,7 +81,8 @@ func compareTranscripts(t testing.TB, got, want []entry) {
 	shown := 0
 	for i := range min(len(got), len(want)) {
 		if difference := got[i].difference(want[i]); difference != "" {
-			if shown++; shown <= maxDifferences {
+			shown++
+			if shown <= maxDifferences {
 				t.Errorf("step %d: %s", i, difference)
 			}
 		}

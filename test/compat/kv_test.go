@@ -271,7 +271,8 @@ func (s *server) sendStream(r *pb.RangeRequest) {
 		if merged.Header != nil || merged.Count != 0 || merged.More {
 			s.Errorf("%s: stream %s: chunk %d has the header or count that belongs to the last one", s.name, describe(r), chunks-1)
 		}
-		if chunks++; chunks == 1 {
+		chunks++
+		if chunks == 1 {
 			first = fmt.Sprintf("first %d keys; ", len(m.RangeResponse.Kvs))
 		}
 		proto.Merge(merged, m.RangeResponse)

@@ -214,7 +214,8 @@ func snapshotChunks(s *server) {
 	sum, left, large := sha256.New(), remaining[0]+uint64(len(blobs[0])), 0
 	for i, blob := range blobs[:last] {
 		sum.Write(blob)
-		if left -= uint64(len(blob)); remaining[i] != left {
+		left -= uint64(len(blob))
+		if remaining[i] != left {
 			s.Errorf("%s: chunk %d: %d bytes remain, want %d", s.name, i, remaining[i], left)
 		}
 		large = max(large, len(blob))

@@ -73,7 +73,8 @@ func (g *generator) next(t testing.TB) {
 	}
 	n := g.IntN(total)
 	for _, c := range requestKinds {
-		if n -= c.weight; n >= 0 {
+		n -= c.weight
+		if n >= 0 {
 			continue
 		}
 		if r := c.make(g); mayWait(r) {
@@ -133,7 +134,8 @@ func (g *generator) hash() *pb.HashKVRequest {
 
 func (g *generator) watcher() *pb.WatchCreateRequest {
 	r := &pb.WatchCreateRequest{WatchId: int64(g.IntN(2)), PrevKv: g.oneIn(2), Fragment: g.oneIn(2)}
-	if r.Key, r.RangeEnd = g.keyRange(); g.oneIn(2) {
+	r.Key, r.RangeEnd = g.keyRange()
+	if g.oneIn(2) {
 		r.StartRevision = g.nearbyRevision()
 	}
 	return r
@@ -162,7 +164,8 @@ func (g *generator) put() *pb.PutRequest {
 
 func (g *generator) delete() *pb.DeleteRangeRequest {
 	r := &pb.DeleteRangeRequest{PrevKv: g.oneIn(2)}
-	if r.Key = g.key(); g.oneIn(4) {
+	r.Key = g.key()
+	if g.oneIn(4) {
 		r.Key, r.RangeEnd = g.keyRange()
 	}
 	return r
@@ -261,7 +264,8 @@ func (g *generator) txnCompare() *pb.Compare {
 		n = g.nearbyRevision()
 	}
 	c := comparing("", "", target, result, n)
-	if c.Key = g.key(); g.oneIn(4) {
+	c.Key = g.key()
+	if g.oneIn(4) {
 		c.Key, c.RangeEnd = g.keyRange()
 	}
 	return c

@@ -213,7 +213,8 @@ func TestTxnRefusesTooManyOps(t *testing.T) {
 		}
 		deep := txnThen(opGet("a", ""))
 		for depth := range 130 {
-			if deep = txnThen(op(deep)); depth > 125 {
+			deep = txnThen(op(deep))
+			if depth > 125 {
 				s.send(deep)
 			}
 		}

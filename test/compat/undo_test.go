@@ -147,7 +147,8 @@ func (h *undoHistory) undo() {
 	}
 	unchanged := func(r *mvccpb.KeyValue) bool { return changed[string(r.Key)] }
 	after := slices.DeleteFunc(h.read(undo.Range{Key: "\x00", End: "\x00"}, 0), unchanged)
-	if before = slices.DeleteFunc(before, unchanged); fmt.Sprint(before) != fmt.Sprint(after) {
+	before = slices.DeleteFunc(before, unchanged)
+	if fmt.Sprint(before) != fmt.Sprint(after) {
 		h.Errorf("other keys have changed from\n%v\nto\n%v", before, after)
 	}
 	if again, err := u.Compare(h.Context()); err != nil || len(again.Changes) > 0 {

@@ -319,7 +319,8 @@ func (w *watchStream) awaitProgress(id int64) {
 // has one for it.
 func (w *watchStream) awaitRevision(id, revision int64) {
 	w.Helper()
-	if revision += w.baseRevision; w.revisions[id] < revision {
+	revision += w.baseRevision
+	if w.revisions[id] < revision {
 		w.receive(fmt.Sprintf("revision %d at %d", revision, id), func(*pb.WatchResponse) bool { return w.revisions[id] >= revision })
 	}
 }

@@ -146,7 +146,8 @@ func (b *bucket) checkEncrypted(identity *age.X25519Identity, identityFile strin
 	var plain []byte
 	objects := b.objects("")
 	for name, content := range objects {
-		if refuseMarkers(b.t, name, content); len(content) > 0 {
+		refuseMarkers(b.t, name, content)
+		if len(content) > 0 {
 			plain = append(plain, decompressed(decrypt(b.t, name, content, identity, identityFile))...)
 		}
 	}
@@ -166,7 +167,8 @@ func decrypt(t *testing.T, name string, content []byte, identity *age.X25519Iden
 		plain, err = command.Output()
 	} else {
 		var r io.Reader
-		if r, err = age.Decrypt(bytes.NewReader(content), identity); err == nil {
+		r, err = age.Decrypt(bytes.NewReader(content), identity)
+		if err == nil {
 			plain, err = io.ReadAll(r)
 		}
 	}

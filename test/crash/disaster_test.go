@@ -65,7 +65,8 @@ func TestDisaster_OneCommandRestoresFromAnEncryptedBucket(t *testing.T) {
 	stop()
 
 	output, err := successor.runCleatd(t, append([]string{"restore", place, "--identity", identityFile}, b.flags...)...)
-	if t.Log(output); err != nil {
+	t.Log(output)
+	if err != nil {
 		t.Fatalf("cleatd restore: %v", err)
 	}
 	if left, _ := filepath.Glob(filepath.Join(successor.dir, "data", "*.tmp")); len(left) > 0 {
@@ -119,7 +120,8 @@ func (d *disaster) put(ctx context.Context, client *clientv3.Client, key string,
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	a := acknowledgement{r.Header.Revision, time.Now()}
-	if d.acknowledged[key] = a; a.revision > d.newest.revision {
+	d.acknowledged[key] = a
+	if a.revision > d.newest.revision {
 		d.newest = a
 	}
 	return nil
@@ -174,7 +176,8 @@ func (d *disaster) awaitBackup(member int) (promised int64) {
 	d.mu.Unlock()
 	testprocess.Eventually(d.t, fmt.Sprint("revision ", want, " can be restored"), func() error {
 		s, err := d.status(member)
-		if promised = s.GetRevision(); promised < want {
+		promised = s.GetRevision()
+		if promised < want {
 			return errors.Join(fmt.Errorf("the status is %v", s), err)
 		}
 		list, err := admin.NewBackupClient(d.clients[member].ActiveConnection()).List(withTimeout(d.t), &admin.ListBackupsRequest{})
@@ -223,7 +226,8 @@ func (d *disaster) checkKeys(client *clientv3.Client, promised int64) {
 	check(t, err)
 	last, restored := int64(1), map[string]int64{}
 	for _, kv := range r.Kvs {
-		if last++; kv.ModRevision != last || string(kv.Value) != valueAt(string(kv.Key)) {
+		last++
+		if kv.ModRevision != last || string(kv.Value) != valueAt(string(kv.Key)) {
 			t.Fatalf("revision %d is missing or wrong: the next key is %v", last, kv)
 		}
 		restored[string(kv.Key)] = last
@@ -232,7 +236,8 @@ func (d *disaster) checkKeys(client *clientv3.Client, promised int64) {
 	for key, a := range d.acknowledged {
 		want := a.revision
 		if a.revision > last {
-			if want, lost = 0, lost+1; a.at.Before(firstLost) {
+			want, lost = 0, lost+1
+			if a.at.Before(firstLost) {
 				firstLost = a.at
 			}
 		}

@@ -179,7 +179,8 @@ func (c *historyCheck) watchRevisions(ctx context.Context, first, current int64,
 			if err := each(rev, rest[:n]); err != nil {
 				return err
 			}
-			if rest = rest[n:]; rev == current {
+			rest = rest[n:]
+			if rev == current {
 				return nil
 			}
 		}

@@ -85,7 +85,8 @@ func (m model) apply(op *operation, rev int64) []*clientv3.Event {
 			continue
 		}
 		next := m[key]
-		if next.version++; next.version == 1 {
+		next.version++
+		if next.version == 1 {
 			next.create = rev
 		}
 		next.mod, next.value, next.lease = rev, op.value, op.lease

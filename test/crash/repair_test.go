@@ -63,8 +63,10 @@ func TestRepair_NeedsNoOperator(t *testing.T) {
 		kind, what := v.corruptAtRandom(rng)
 		delay, kill := time.Duration(rng.Int64N(int64(time.Second)))>>rng.IntN(6), rng.IntN(3) == 0
 		t.Logf("corruption %d: m%d (leader: %v), %s", n+1, v.index+1, v.index == leader, what)
-		if tried[kind]++; v.awaitVerdict() {
-			if repairs[kind]++; kill {
+		tried[kind]++
+		if v.awaitVerdict() {
+			repairs[kind]++
+			if kill {
 				<-time.After(delay)
 				t.Logf("    killed %v into the repair", delay)
 				c.processes[v.index].kill()
@@ -168,7 +170,8 @@ func (w *workload) writeAndRead(ctx context.Context, t *testing.T, client *clien
 		r, err := client.Get(short, key)
 		cancel()
 		if err == nil && acked {
-			if reads++; len(r.Kvs) != 1 || string(r.Kvs[0].Value) != want {
+			reads++
+			if len(r.Kvs) != 1 || string(r.Kvs[0].Value) != want {
 				t.Errorf("member %x: %s was acknowledged as %q and is %v", r.Header.MemberId, key, want, r.Kvs)
 			}
 		}
@@ -209,7 +212,8 @@ func (v *victim) corruptAtRandom(rng *rand.Rand) (kind, what string) {
 	}
 	for what == "" {
 		d := damages[own.IntN(len(damages))]
-		if kind = d.name; d.pattern != "raft" {
+		kind = d.name
+		if d.pattern != "raft" {
 			what = flipBit(v.t, own, v.path(d.pattern))
 		} else if os.RemoveAll(v.path(d.pattern)) == nil { // it fails if the member creates a file
 			what = "raft/ deleted"
@@ -281,10 +285,12 @@ func (v *victim) awaitVerdict() (repairs bool) {
 	v.await("a repair begins or the scrub passes", func() bool {
 		_, err := os.Stat(v.path("repair"))
 		now, _ := os.ReadFile(v.path("member.json"))
-		if repairs = err == nil || string(now) != string(identity); repairs {
+		repairs = err == nil || string(now) != string(identity)
+		if repairs {
 			return true
 		}
-		if polls++; polls%10 != 0 {
+		polls++
+		if polls%10 != 0 {
 			return false
 		}
 		m := v.scrape()

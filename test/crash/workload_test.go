@@ -258,7 +258,8 @@ func (m *mixedClients) watch(ctx context.Context, watched clientv3.WatchChan) {
 		}
 		for _, e := range r.Events {
 			var err error
-			if version++; e.Type != clientv3.EventTypePut || e.Kv.Version != version {
+			version++
+			if e.Type != clientv3.EventTypePut || e.Kv.Version != version {
 				err = fmt.Errorf("%s of %q, version %d, want %d", e.Type, e.Kv.Key, e.Kv.Version, version)
 			}
 			m.record(ctx, &m.events, "watch", err)

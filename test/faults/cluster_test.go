@@ -123,7 +123,8 @@ func (c *cluster) awaitHealthy() (leader *member) {
 	c.eventually("the cluster is healthy", func(ctx context.Context) (err error) {
 		var least, most uint64
 		leader, least, most, err = c.checkHealth(ctx)
-		if goal = cmp.Or(goal, most); err == nil && least < goal {
+		goal = cmp.Or(goal, most)
+		if err == nil && least < goal {
 			err = fmt.Errorf("a member has applied index %d, want %d", least, goal)
 		}
 		return err

@@ -132,7 +132,8 @@ func report(t *testing.T, r *history.Result) {
 	t.Helper()
 	counts := map[string]int{}
 	for _, v := range r.Violations {
-		if counts[v.Rule]++; counts[v.Rule] <= 5 {
+		counts[v.Rule]++
+		if counts[v.Rule] <= 5 {
 			t.Errorf("violation with -seed %d: %s: %s", *seed, v.Rule, v.Text)
 		}
 	}

@@ -376,7 +376,8 @@ func (s *site) saveSnapshot() {
 			stream, err := admin.NewBackupClient(conn).Save(ctx, &admin.SaveBackupRequest{})
 			for err == nil && s.snapshot.file == "" {
 				var progress *admin.BackupProgress
-				if progress, err = stream.Recv(); progress.GetBackup() != nil {
+				progress, err = stream.Recv()
+				if progress.GetBackup() != nil {
 					s.snapshot.file = filepath.Join(s.target(), filepath.Base(progress.Backup.Name))
 				}
 			}

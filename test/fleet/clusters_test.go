@@ -68,10 +68,12 @@ func (f *fleet) writableClusters() (clusters []cluster) {
 	}
 	for _, p := range accepted {
 		var err error
-		if p.content, err = p.read(false); err != nil {
+		p.content, err = p.read(false)
+		if err != nil {
 			continue
 		}
-		if p.members, err = p.machine.members(); err != nil {
+		p.members, err = p.machine.members()
+		if err != nil {
 			continue
 		}
 		if i := slices.IndexFunc(clusters, func(c cluster) bool { return p.keys[c[0].key] }); i >= 0 {

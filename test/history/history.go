@@ -213,7 +213,8 @@ func (h *History) LongestWritePause(since time.Duration) (longest time.Duration)
 			continue
 		}
 		longest = max(longest, next-max(op.back, since))
-		if next = op.back; next < since {
+		next = op.back
+		if next < since {
 			break
 		}
 	}

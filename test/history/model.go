@@ -49,7 +49,8 @@ func (m *model) countLease(kv *mvccpb.KeyValue, by int) {
 	if kv == nil || kv.Lease == 0 {
 		return
 	}
-	if m.leased[kv.Lease] += by; m.leased[kv.Lease] == 0 {
+	m.leased[kv.Lease] += by
+	if m.leased[kv.Lease] == 0 {
 		delete(m.leased, kv.Lease)
 	}
 }
@@ -151,7 +152,8 @@ func (m *model) find(s Step) (r result) {
 		return r
 	}
 	for kv := range m.withPrefix(s.Key) {
-		if r.count++; s.Limit == 0 || r.count <= s.Limit {
+		r.count++
+		if s.Limit == 0 || r.count <= s.Limit {
 			r.kvs = append(r.kvs, kv)
 		}
 	}

@@ -73,7 +73,8 @@ func (c *checker) index(op *operation) {
 }
 
 func (c *checker) fail(rule, format string, args ...any) {
-	if c.failures[rule]++; c.failures[rule] > maxViolations {
+	c.failures[rule]++
+	if c.failures[rule] > maxViolations {
 		return
 	}
 	c.result.Violations = append(c.result.Violations, Violation{rule, fmt.Sprintf(format, args...)})

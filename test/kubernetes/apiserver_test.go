@@ -55,7 +55,8 @@ func startAPIServer(t testing.TB, dir string, s store, more ...string) *apiserve
 	}, more...)
 	a := &apiserver{dir: dir, config: config,
 		process: start(t, filepath.Join(dir, "apiserver.log"), program(t, ".build/kubernetes/kube-apiserver", "kube-apiserver"), flags...)}
-	if a.client, err = kubernetes.NewForConfig(config); err != nil {
+	a.client, err = kubernetes.NewForConfig(config)
+	if err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "kube-apiserver is ready", func(ctx context.Context) error {

@@ -239,7 +239,8 @@ func TestChart_KeepsClientCertificatesInSecrets(t *testing.T) {
 				return errors.Join(fmt.Errorf("%s has none", name), keep.running())
 			}
 			var err error
-			if leaf, err = x509.ParseCertificate(block.Bytes); err != nil || leaf.Subject.CommonName != user {
+			leaf, err = x509.ParseCertificate(block.Bytes)
+			if err != nil || leaf.Subject.CommonName != user {
 				return fmt.Errorf("%s is for %v, %v", name, leaf.Subject, err)
 			}
 		}

@@ -193,7 +193,8 @@ func (l *lister) list(ctx context.Context) (names []string, err error) {
 			}
 			names = append(names, object.Name)
 		}
-		if options.Continue = page.Continue; page.Continue == "" {
+		options.Continue = page.Continue
+		if page.Continue == "" {
 			return names, nil
 		}
 	}

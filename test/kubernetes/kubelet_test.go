@@ -320,7 +320,8 @@ func (k *kubelet) volume(ctx context.Context, pod *corev1.Pod, name string) (str
 	}
 	if name == "service account" {
 		var err error
-		if files, err = k.api.serviceAccount(ctx, pod.Spec.ServiceAccountName); err != nil {
+		files, err = k.api.serviceAccount(ctx, pod.Spec.ServiceAccountName)
+		if err != nil {
 			return "", err
 		}
 	}

@@ -188,7 +188,8 @@ func (r *release) members(client *clientv3.Client) map[string]uint64 {
 	}
 	ids := map[string]uint64{}
 	for _, m := range list.Members {
-		if ids[m.Name] = m.ID; m.IsLearner {
+		ids[m.Name] = m.ID
+		if m.IsLearner {
 			r.t.Errorf("%s is a learner", m.Name)
 		}
 	}

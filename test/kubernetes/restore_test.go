@@ -298,7 +298,8 @@ func (r restoration) awaitRestorePod(phase corev1.PodPhase) (pod *corev1.Pod) {
 		if err != nil || len(list.Items) != 1 {
 			return fmt.Errorf("%d pods: %v", len(list.Items), err)
 		}
-		switch pod = &list.Items[0]; pod.Status.Phase {
+		pod = &list.Items[0]
+		switch pod.Status.Phase {
 		case phase:
 			return nil
 		case corev1.PodFailed:
@@ -317,7 +318,8 @@ func (r restoration) log(pod *corev1.Pod) string {
 func (r restoration) expectLog(phase corev1.PodPhase, want string) {
 	r.t.Helper()
 	log := r.log(r.awaitRestorePod(phase))
-	if r.t.Log(log); !strings.Contains(log, want) {
+	r.t.Log(log)
+	if !strings.Contains(log, want) {
 		r.t.Errorf("the log of the restore lacks %q", want)
 	}
 }
@@ -335,7 +337,8 @@ func (r restoration) expectOneCluster(value string) {
 			reply, err = r.connect(name).Get(ctx, "value")
 			return err
 		})
-		if clusters[reply.Header.ClusterId] = true; len(reply.Kvs) != 1 || string(reply.Kvs[0].Value) != value {
+		clusters[reply.Header.ClusterId] = true
+		if len(reply.Kvs) != 1 || string(reply.Kvs[0].Value) != value {
 			r.t.Fatalf("%s has %v, want %q", name, reply.Kvs, value)
 		}
 	}

@@ -121,7 +121,8 @@ func (w *watcher) take(kind watch.EventType, object *v1.ConfigMap) error {
 	if now.number != want || exists != (kind != watch.Added) {
 		return fmt.Errorf("watch: %s %s with number %d after %d (%v)", kind, object.Name, now.number, before.number, exists)
 	}
-	if w.objects[object.Name] = now; kind == watch.Deleted {
+	w.objects[object.Name] = now
+	if kind == watch.Deleted {
 		delete(w.objects, object.Name)
 	}
 	return nil

@@ -104,7 +104,8 @@ func (w *writers) write(ctx context.Context, object *v1.ConfigMap, number string
 			if attempt == 0 {
 				return nil, fmt.Errorf("%s, number %s: the first request is refused: %w", object.Name, number, err)
 			}
-			if got, err = w.maps.Get(ctx, object.Name, metav1.GetOptions{}); err == nil && got.Data["number"] != number {
+			got, err = w.maps.Get(ctx, object.Name, metav1.GetOptions{})
+			if err == nil && got.Data["number"] != number {
 				return nil, fmt.Errorf("%s has number %s, want %s", object.Name, got.Data["number"], number)
 			}
 		}

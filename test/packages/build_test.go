@@ -118,7 +118,8 @@ func TestMachineState_ShowsEveryChange(t *testing.T) {
 	change("mkdir -p etc var/lib/dpkg; echo a >etc/a")
 	for _, script := range []string{"echo 'Package: haproxy' >>var/lib/dpkg/status", "ln -s nowhere etc/b.service", "echo b >>etc/a", "rm etc/a"} {
 		before := machineState(t, root)
-		if change(script); len(differences(before, machineState(t, root))) == 0 {
+		change(script)
+		if len(differences(before, machineState(t, root))) == 0 {
 			t.Errorf("not noticed: %s", script)
 		}
 	}

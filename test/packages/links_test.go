@@ -36,7 +36,8 @@ func TestDocs_HaveNoDeadLinks(t *testing.T) {
 				return err
 			}
 			for _, m := range link.FindAllStringSubmatch(inlineCode.ReplaceAllString(prose(t, page), ""), -1) {
-				if links++; !resolves(t, page, m[1]) {
+				links++
+				if !resolves(t, page, m[1]) {
 					t.Errorf("%s: %s links to %s", name, strings.TrimPrefix(page, root+"/"), m[1])
 				}
 			}

@@ -80,7 +80,8 @@ var (
 
 func TestMain(m *testing.M) {
 	var err error
-	if unpackRoot, err = os.MkdirTemp("", "cleat-packages-"); err != nil {
+	unpackRoot, err = os.MkdirTemp("", "cleat-packages-")
+	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}

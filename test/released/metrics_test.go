@@ -24,7 +24,8 @@ func (m member) testMetrics(t *testing.T) {
 	socket, released := m.web(t), list{}
 	if !*add {
 		var err error
-		if released, err = readList("testdata/metrics.txt"); err != nil {
+		released, err = readList("testdata/metrics.txt")
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

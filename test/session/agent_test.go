@@ -165,7 +165,8 @@ func TestAgent_ChoosesTheUserByPeerCredentials(t *testing.T) {
 	watch.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
 	watching := testprocess.Start(t, watch)
 	testprocess.Eventually(t, "the watch has begun", func() error {
-		if m.must(t, "put app/k v"); !strings.Contains(watching.String(), "PUT") {
+		m.must(t, "put app/k v")
+		if !strings.Contains(watching.String(), "PUT") {
 			return errors.New("it has no event")
 		}
 		return nil
@@ -239,7 +240,8 @@ func TestAgent_GoesOnAtAnotherMember(t *testing.T) {
 		})
 	}
 	testprocess.Eventually(t, "the watch has begun", func() error {
-		if put("before"); !strings.Contains(watch.String(), "before") {
+		put("before")
+		if !strings.Contains(watch.String(), "before") {
 			return errors.New("it has no event")
 		}
 		return nil
@@ -324,7 +326,8 @@ func TestAgent_AnswersRepeatedReads(t *testing.T) {
 		if err != nil || len(r.Kvs) != 1 || string(r.Kvs[0].Value) != fmt.Sprint(n) {
 			t.Fatalf("got %v, %v after %d was written with status %s", r, err, n, answer.Status)
 		}
-		if answer, err = web.Get("http://localhost/metrics"); err != nil {
+		answer, err = web.Get("http://localhost/metrics")
+		if err != nil {
 			t.Fatal(err)
 		}
 		text, err := io.ReadAll(answer.Body)

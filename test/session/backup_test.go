@@ -72,7 +72,8 @@ func newClient(t testing.TB, flags []string) (*clientv3.Client, error) {
 	}
 	if !files.Empty() {
 		var err error
-		if config.TLS, err = files.ClientConfig(); err != nil {
+		config.TLS, err = files.ClientConfig()
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -355,7 +356,8 @@ func (c authStore) permissions(user string) (text []string) {
 	say("put a", err)
 	for _, key := range []string{"a", "r", "x"} {
 		r, err := client.Get(c.t.Context(), key)
-		if say("get "+key, err); err == nil {
+		say("get "+key, err)
+		if err == nil {
 			text = append(text, string(r.Kvs[0].Value))
 		}
 	}

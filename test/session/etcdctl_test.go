@@ -85,7 +85,8 @@ func TestEtcdctl_ReadsTheSameFromCleatd(t *testing.T) {
 			continue
 		}
 		want := theirs.run(t, s)
-		if ours.lease = theirs.lease; !s.readOnly {
+		ours.lease = theirs.lease
+		if !s.readOnly {
 			continue
 		}
 		if got := ours.run(t, s); got != want {

@@ -192,7 +192,8 @@ func TestJSON_EveryCommand(t *testing.T) {
 		if found == nil {
 			t.Fatalf("%s: no %s in %s", line, step.pattern, raw)
 		}
-		if values[step.name] = string(found[1]); strings.Contains(step.pattern, `\d`) {
+		values[step.name] = string(found[1])
+		if strings.Contains(step.pattern, `\d`) {
 			values[step.name] = hexID(t, string(found[1]))
 		}
 	}

@@ -179,7 +179,8 @@ func TestRenewal_ProgramsKeepWorking(t *testing.T) {
 		if err != nil {
 			t.Errorf("renew: %v", err)
 		}
-		if certificates++; certificates == *renewals {
+		certificates++
+		if certificates == *renewals {
 			cancel()
 		}
 	}); err != nil {

@@ -40,12 +40,14 @@ func (o operator) run(t *testing.T, line, stdin string) (output string, code int
 	command := exec.CommandContext(ctx, o.path, strings.Fields(line)...)
 	command.Env, command.Stdin = append(os.Environ(), "XDG_CONFIG_HOME="+o.home, "VISUAL=true"), strings.NewReader(stdin)
 	pipe, err := command.StdoutPipe()
-	if command.Stderr = command.Stdout; err != nil || command.Start() != nil {
+	command.Stderr = command.Stdout
+	if err != nil || command.Start() != nil {
 		t.Errorf("cannot start %s: %v", o.path, err)
 		return "", -1
 	}
 	for lines := bufio.NewScanner(pipe); lines.Scan(); {
-		if output += lines.Text() + "\n"; strings.HasPrefix(lines.Text(), "cleatctl: the cluster has no leader") {
+		output += lines.Text() + "\n"
+		if strings.HasPrefix(lines.Text(), "cleatctl: the cluster has no leader") {
 			cancel()
 		}
 	}

@@ -399,7 +399,8 @@ func TestOutside_SPIFFERotationFailsNoRequest(t *testing.T) {
 	writers.Wait()
 	for seen := int64(0); seen < puts.Load(); {
 		r := <-events
-		if seen += int64(len(r.Events)); len(r.Events) == 0 {
+		seen += int64(len(r.Events))
+		if len(r.Events) == 0 {
 			t.Fatalf("the watch has %d of %d events: %v", seen, puts.Load(), r.Err())
 		}
 	}

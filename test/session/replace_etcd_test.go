@@ -194,7 +194,8 @@ func TestReplaceEtcd_ChecksSwitchesAndResumes(t *testing.T) {
 		if calls, _ := os.ReadFile(m.dir + "/calls"); !strings.HasPrefix(string(calls), "-q disable etcd\nstop --no-block etcd\n") {
 			t.Errorf("systemctl was called on %s with %q", m.name, calls)
 		}
-		if revision++; mustDo(t, g.connect(t, m), clientv3.OpPut("after", m.name)) != revision {
+		revision++
+		if mustDo(t, g.connect(t, m), clientv3.OpPut("after", m.name)) != revision {
 			t.Errorf("a put on %s has not made revision %d", m.name, revision)
 		}
 	}

@@ -72,7 +72,8 @@ func (u undoer) compact() {
 
 func (u undoer) command(line string) *exec.Cmd {
 	command := exec.Command(program(u.t, cleatctl), strings.Fields("undo "+line)...)
-	if command.Env = append(command.Environ(), "TMPDIR="+u.tmpdir); !strings.Contains(line, "--endpoints") {
+	command.Env = append(command.Environ(), "TMPDIR="+u.tmpdir)
+	if !strings.Contains(line, "--endpoints") {
 		command.Args = append(command.Args, "--socket="+u.socket)
 	}
 	return command
@@ -241,7 +242,8 @@ func TestUndoFrom_ChecksForChangesAfterTheQuestion(t *testing.T) {
 		u.do(c.meanwhile)
 		u.compact()
 		fmt.Fprintln(keyboard, "yes")
-		if process.Wait(); !strings.Contains(process.String(), c.printed) {
+		process.Wait()
+		if !strings.Contains(process.String(), c.printed) {
 			t.Errorf("after %s: %s, want %q", c.meanwhile, process, c.printed)
 		}
 		u.expectKeys(c.keys)
@@ -257,7 +259,8 @@ type keyboard struct {
 func openTerminal(t *testing.T) (k keyboard) {
 	t.Helper()
 	var err error
-	if k.File, err = os.OpenFile("/dev/ptmx", os.O_RDWR, 0); err != nil {
+	k.File, err = os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _, _ = k.Close(), k.input.Close() })
@@ -304,7 +307,8 @@ func TestUndoFrom_LeavesNoFileOrProcessAfterASignal(t *testing.T) {
 			}
 			return nil
 		})
-		if process.Wait(); signal == syscall.SIGKILL {
+		process.Wait()
+		if signal == syscall.SIGKILL {
 			u.expectNoFile("*/*")
 		} else {
 			u.expectNoFile("*")

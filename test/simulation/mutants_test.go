@@ -34,7 +34,8 @@ func TestMutants_AreCaught(t *testing.T) {
 				t.Parallel()
 				original := simulator{path: shared.path, with: focusOf(t, name)}
 				mutated := original
-				if mutated.mutant = numbers[name]; mutated.mutant == 0 {
+				mutated.mutant = numbers[name]
+				if mutated.mutant == 0 {
 					mutated.path = build(t, patched(t, name)).path
 				}
 				verdict := "SURVIVES"

@@ -83,7 +83,8 @@ func (s *simulator) run(ctx context.Context, seed uint64, without []string) (*ou
 		return nil, errors.Join(ctx.Err(), exit)
 	}
 	o := &outcome{cost: cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()}
-	if o.log, err = os.ReadFile(log.Name()); exit == nil || err != nil {
+	o.log, err = os.ReadFile(log.Name())
+	if exit == nil || err != nil {
 		return o, errors.Join(err, json.Unmarshal(report.Bytes(), &o.Report))
 	}
 	crash := o.log[max(0, len(o.log)-1000):]

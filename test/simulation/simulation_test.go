@@ -156,7 +156,8 @@ func TestSimulation_RepeatsARunFromItsSeed(t *testing.T) {
 			differ++
 		}
 	}
-	if t.Logf("%d of %d seeds repeat", seeds-differ, seeds); differ > 2+seeds/10 {
+	t.Logf("%d of %d seeds repeat", seeds-differ, seeds)
+	if differ > 2+seeds/10 {
 		t.Fail()
 	}
 }

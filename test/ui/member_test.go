@@ -58,7 +58,8 @@ func (m *machine) start(line string) *testprocess.Process {
 func (m *machine) run(lines ...string) (last *testprocess.Process) {
 	m.t.Helper()
 	for _, line := range lines {
-		if last = m.start(line); last.Wait() != 0 {
+		last = m.start(line)
+		if last.Wait() != 0 {
 			m.t.Fatalf("cleatctl %s: %s", line, last)
 		}
 	}

@@ -24,7 +24,8 @@ func TestDataDirectory_IsSalvaged(t *testing.T) {
 				t.Fatalf("salvage: %v %s", err, out)
 			}
 			out, err := h.run("cleatd", "restore", file, "--name=one", "--data-dir="+data, "--cluster-key="+filepath.Join(old, "pki", "cluster.key"))
-			if h.log = "wal"; err != nil {
+			h.log = "wal"
+			if err != nil {
 				t.Fatalf("restore: %v %s", err, out)
 			}
 			h.start(t)

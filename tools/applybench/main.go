@@ -112,7 +112,8 @@ func (w writer) measureAll(updates int) (results []result, _ error) {
 		if err != nil {
 			return nil, err
 		}
-		if r.Write = phase.name; r.Write != "" {
+		r.Write = phase.name
+		if r.Write != "" {
 			results = append(results, r)
 		}
 	}

@@ -77,7 +77,8 @@ func (b bench) backup(ctx context.Context, report *report) error {
 
 func (b bench) withBackup(ctx context.Context, c contender, connections int, h *backupStats, measure func(backupRun) error) (err error) {
 	r := backupRun{backupStats: h}
-	if r.identity, err = age.GenerateX25519Identity(); err != nil {
+	r.identity, err = age.GenerateX25519Identity()
+	if err != nil {
 		return err
 	}
 	c.joinable, c.reloadable = true, true
@@ -87,7 +88,8 @@ func (b bench) withBackup(ctx context.Context, c contender, connections int, h *
 			return err
 		}
 		defer all.close()
-		if *s, err = newSession(ctx, b.settings, all, connections); err != nil {
+		*s, err = newSession(ctx, b.settings, all, connections)
+		if err != nil {
 			return err
 		}
 		defer (*s).close()
@@ -121,7 +123,8 @@ func (m *member) backupObjects(pattern string) []string {
 
 func (m *member) awaitObject(ctx context.Context, pattern string) error {
 	return m.retry(ctx, func() error {
-		if time.Sleep(joinInterval); len(m.backupObjects(pattern)) == 0 {
+		time.Sleep(joinInterval)
+		if len(m.backupObjects(pattern)) == 0 {
 			return fmt.Errorf("the backup has no %s", pattern)
 		}
 		return nil

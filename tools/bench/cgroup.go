@@ -87,7 +87,8 @@ func (c cgroup) workingSet() (int64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", usageFile, err)
 	}
-	if raw, err = os.ReadFile(filepath.Join(c.dir, "memory.stat")); err != nil {
+	raw, err = os.ReadFile(filepath.Join(c.dir, "memory.stat"))
+	if err != nil {
 		return 0, err
 	}
 	inactive, err := parseLine(raw, inactiveLine)

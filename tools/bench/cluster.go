@@ -204,7 +204,8 @@ func newMember(c contender, root string) (*member, error) {
 	}
 	m := &member{contender: c, dir: dir}
 	m.cgroup, _ = newCgroup() // The report says why there is none.
-	if m.address, err = unusedAddress(); err == nil {
+	m.address, err = unusedAddress()
+	if err == nil {
 		m.peerAddress, err = unusedAddress()
 	}
 	if err != nil {

@@ -122,10 +122,12 @@ func (s *settings) chooseDirs(partial bool) {
 }
 
 func (s *settings) compileFilters(workloads, contenders string) (err error) {
-	if s.contenderFilter, err = regexp.Compile(contenders); err != nil {
+	s.contenderFilter, err = regexp.Compile(contenders)
+	if err != nil {
 		return fmt.Errorf("-contender: %w", err)
 	}
-	if s.workloadFilter, err = regexp.Compile(workloads); err != nil {
+	s.workloadFilter, err = regexp.Compile(workloads)
+	if err != nil {
 		return fmt.Errorf("-run: %w", err)
 	}
 	return nil

@@ -88,7 +88,8 @@ func (b bench) measureFlood(ctx context.Context, c contender) (f floodStats, err
 		if err != nil {
 			return err
 		}
-		if flooded, err = quiet.spawn(ctx); err != nil {
+		flooded, err = quiet.spawn(ctx)
+		if err != nil {
 			return err
 		}
 		used, err = m.stop()
@@ -148,7 +149,8 @@ func runQuietUser(ctx context.Context, encoded string, stdout io.Writer) (err er
 		return fmt.Errorf("%s: %w", quietVariable, err)
 	}
 	target := member{address: q.Address}
-	if target.tls, err = (credentials{q.CA, q.Cert, q.Key}).load(); err != nil {
+	target.tls, err = (credentials{q.CA, q.Cert, q.Key}).load()
+	if err != nil {
 		return err
 	}
 	client, err := target.client(ctx)

@@ -81,7 +81,8 @@ func runFlooder(ctx context.Context, encoded string, stdin io.Reader, stdout io.
 		return fmt.Errorf("%s: %w", flooderVariable, err)
 	}
 	target := &member{address: f.Address}
-	if target.tls, err = (credentials{f.CA, f.Cert, f.Key}).load(); err != nil {
+	target.tls, err = (credentials{f.CA, f.Cert, f.Key}).load()
+	if err != nil {
 		return err
 	}
 	s, err := newSession(ctx, settings{}, cluster{target}, f.Connections)

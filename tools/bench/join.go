@@ -76,7 +76,8 @@ func (m *member) waitHealthy(ctx context.Context, s settings) error {
 // A new etcd member often serves nothing until the proposal of its name has timed out,
 // after a multiple of 7 s. That is no cost of catching up, so its applied index decides.
 func addEtcd(ctx context.Context, s *session, m *member) (caughtUp time.Time, err error) {
-	if m.metricsAddress, err = unusedAddress(); err != nil {
+	m.metricsAddress, err = unusedAddress()
+	if err != nil {
 		return caughtUp, err
 	}
 	leader, err := s.clients[0].Status(ctx, s.member.address)

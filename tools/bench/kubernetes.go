@@ -112,7 +112,8 @@ func (b bench) measureKubernetes(ctx context.Context, c contender) (k kubernetes
 	defer stop()
 	running, within := errgroup.WithContext(within)
 	running.Go(func() error { return p.run(within) })
-	if k, err = p.measure(within, b.window); err != nil {
+	k, err = p.measure(within, b.window)
+	if err != nil {
 		if errors.Is(context.Cause(within), context.DeadlineExceeded) {
 			err = fmt.Errorf("overloaded for %v; use fewer -nodes: %w", overloadTimeout, err)
 		}

@@ -51,7 +51,8 @@ func newTemplate(kind string, seed int, write func(*template) string) *template 
 	for i := range t.blanks {
 		b, offset := &t.blanks[i], 0
 		for part := range strings.SplitAfterSeq(t.text, b.mark) {
-			if offset += len(part); strings.HasSuffix(part, b.mark) {
+			offset += len(part)
+			if strings.HasSuffix(part, b.mark) {
 				b.offsets = append(b.offsets, offset-len(b.mark))
 			}
 		}

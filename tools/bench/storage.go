@@ -71,10 +71,12 @@ func (b bench) measureStorage(ctx context.Context, c contender) (storageStats, e
 	if err := s.measureMaintenance(ctx, &h); err != nil {
 		return h, err
 	}
-	if h.Start, err = timeRestart(ctx, s.member, syscall.SIGTERM); err != nil {
+	h.Start, err = timeRestart(ctx, s.member, syscall.SIGTERM)
+	if err != nil {
 		return h, fmt.Errorf("restart: %w", err)
 	}
-	if h.StartKilled, err = timeRestart(ctx, s.member, syscall.SIGKILL); err != nil {
+	h.StartKilled, err = timeRestart(ctx, s.member, syscall.SIGKILL)
+	if err != nil {
 		return h, fmt.Errorf("restart after SIGKILL: %w", err)
 	}
 	if err := s.measureDelete(ctx, &h); err != nil {

@@ -24,7 +24,8 @@ func TestTurns_ShareAMachineThatSlowsDown(t *testing.T) {
 	calls := 0
 	run := func(_ context.Context, s *session) (measurement, error) {
 		operations := 300
-		if calls++; calls > 10 {
+		calls++
+		if calls > 10 {
 			operations = 100
 		}
 		return measurement{usage: usage{elapsed: s.window, cpu: s.window / 2, clientCPU: s.window / 4}, latencies: make([]time.Duration, operations)}, nil

@@ -82,7 +82,8 @@ func (s *session) newControlPlane(ctx context.Context, nodes int) (*controlPlane
 			}
 		}
 	}
-	if p.leases, err = p.list(ctx, "leases", clientv3.WithKeysOnly()); err != nil {
+	p.leases, err = p.list(ctx, "leases", clientv3.WithKeysOnly())
+	if err != nil {
 		return nil, err
 	}
 	p.pods, err = p.list(ctx, "pods", clientv3.WithKeysOnly())
@@ -165,7 +166,8 @@ func (p *controlPlane) cycle(ctx context.Context, length time.Duration) (revisio
 		if err := waitUntil(ctx, end.Add(-renewInterval)); err != nil {
 			return err
 		}
-		if revision, err = p.revision(ctx); err != nil {
+		revision, err = p.revision(ctx)
+		if err != nil {
 			return err
 		}
 		return waitUntil(ctx, end)

@@ -93,7 +93,8 @@ func (t *Tracker) RecordSlow(c Client, start time.Time, took time.Duration, call
 func (t *Tracker) Report(to *admin.MemberActivity, now time.Time, watchers, connections map[Client]int64) {
 	rows := map[Client]*admin.ClientActivity{}
 	row := func(c Client) *admin.ClientActivity {
-		if c.User = validName(c.User); rows[c] == nil {
+		c.User = validName(c.User)
+		if rows[c] == nil {
 			rows[c] = &admin.ClientActivity{Client: c.Proto()}
 			to.Clients = append(to.Clients, rows[c])
 		}

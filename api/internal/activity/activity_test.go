@@ -51,7 +51,8 @@ func requests(t *Tracker) map[Client]int64 {
 }
 
 func naivePrefixes(key string) map[string]int64 {
-	if key = key[:min(len(key), maxTextBytes)]; key == "" {
+	key = key[:min(len(key), maxTextBytes)]
+	if key == "" {
 		return map[string]int64{"": 1}
 	}
 	parts := strings.SplitAfter(key[1:], "/")
@@ -122,7 +123,8 @@ func TestTracker_FindsALateHeavyHitterInAFlood(t *testing.T) {
 		t.Errorf("%d prefixes; /hot/spot/ has %d writes, /jobs/ has %d", len(prefixes), prefixes["/hot/spot/"], prefixes["/jobs/"])
 	}
 	cron := Client{"cron", "", "once"}
-	if tracker.Count(cron, noon.Add(2*time.Minute), one); requests(tracker)[cron] != 1 {
+	tracker.Count(cron, noon.Add(2*time.Minute), one)
+	if requests(tracker)[cron] != 1 {
 		t.Error("a new client has not replaced an idle one")
 	}
 }

@@ -94,7 +94,8 @@ func (s *set[K]) placeLocked(now time.Time) (place *atomic.Pointer[entry[K]]) {
 			place, oldest = &s.entries[i], last
 		}
 	}
-	if s.misses++; place != nil || s.misses < evictEvery {
+	s.misses++
+	if place != nil || s.misses < evictEvery {
 		return place
 	}
 	s.misses = 0
@@ -102,7 +103,8 @@ func (s *set[K]) placeLocked(now time.Time) (place *atomic.Pointer[entry[K]]) {
 	for i := range ways {
 		e := s.entries[i].Load()
 		recent := e.requests.Load() - e.baseline
-		if e.baseline += recent; recent < fewest {
+		e.baseline += recent
+		if recent < fewest {
 			place, fewest = &s.entries[i], recent
 		}
 	}

@@ -33,7 +33,8 @@ func (b *Backlog) Add(from *Caller, response wire.Buffers) (sent <-chan struct{}
 		return nil
 	}
 	memory, bytes := from.usage.memory, int64(b.uncounted)
-	if b.uncounted = 0; memory.Take(budget.Sessions, budget.Spare, bytes) {
+	b.uncounted = 0
+	if memory.Take(budget.Sessions, budget.Spare, bytes) {
 		afterSending(last, func() { memory.Give(budget.Sessions, bytes) })
 		return nil
 	}

@@ -21,7 +21,8 @@ func TestBacklog_WaitsForItsOwnClientWhenNoMemoryIsSpare(t *testing.T) {
 	for from := a.user("alice"); sent == nil; {
 		response := wire.Buffers{mem.SliceBuffer(make([]byte, responseBytes))}
 		sent = backlog.Add(from, response)
-		if queued = append(queued, response...); int64(queued.Len()) > a.Stats().Open+backlogStep {
+		queued = append(queued, response...)
+		if int64(queued.Len()) > a.Stats().Open+backlogStep {
 			t.Fatalf("%d bytes are queued, and %d counted", queued.Len(), a.Stats().Open)
 		}
 	}

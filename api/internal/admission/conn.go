@@ -56,7 +56,8 @@ func (a *Controller) AddConn(c *Conn) {
 	if memory := c.Peer.usage.memory; c.Peer.Identity.Root || c.Peer.gateway {
 		memory.Force(budget.Sessions, connBytes)
 	} else if !memory.Take(budget.Sessions, budget.Small, connBytes) {
-		if a.shed.count(shedConns); !c.admitGuest() {
+		a.shed.count(shedConns)
+		if !c.admitGuest() {
 			_ = c.Close() // nothing was read from it
 			return
 		}
@@ -97,14 +98,16 @@ func (c *Conn) Write(b []byte) (written int, err error) {
 	}
 	for piece := range slices.Chunk(b, size) {
 		n, err := out.Write(piece)
-		if written += n; err != nil {
+		written += n
+		if err != nil {
 			return written, err
 		}
 		if meter == nil { // the gateway releases a response only when all of it is written
 			u.memory.Progress(budget.Responses)
 			u.memory.Progress(budget.Oversize)
 		}
-		if u.memory.Progress(budget.Events); u.slots.Load() > 0 {
+		u.memory.Progress(budget.Events)
+		if u.slots.Load() > 0 {
 			runtime.Gosched()
 		}
 	}

@@ -41,7 +41,8 @@ const freeReadBytes, recordBytes, readBufferCopies = 3 << 10, 16 << 10, 3
 // is drained.
 func (c *Conn) countBuffers(read int) {
 	known, u := max(c.largestRead, freeReadBytes), c.Peer.usage
-	if read = min(read, recordBytes); read <= known || c.Peer.Remote == "" {
+	read = min(read, recordBytes)
+	if read <= known || c.Peer.Remote == "" {
 		return
 	}
 	c.largestRead = read
@@ -56,7 +57,8 @@ func (c *Conn) countBuffers(read int) {
 // drain tells the client to finish its calls and to connect again, and then closes the connection.
 func (c *Conn) drain() {
 	c.after(guestTime, func() { _ = c.Close() }) // its client has had the time to close it
-	if c.Peer.Drain(); c.drainable != nil {
+	c.Peer.Drain()
+	if c.drainable != nil {
 		go c.drainable.GoAway() // it returns when the connection is closed, at the latest
 	}
 }

@@ -117,7 +117,8 @@ func (b *Body) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.pending += n; b.pending > b.most && b.refusal == nil {
+	b.pending += n
+	if b.pending > b.most && b.refusal == nil {
 		b.refusal = b.held.Grow(int64(bodyCopies * (b.pending - b.most)))
 		b.most = b.pending
 	}

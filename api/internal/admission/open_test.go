@@ -39,11 +39,13 @@ func TestConnections_GuestStaysOnlyIfRoomBecomesFree(t *testing.T) {
 		late := a.connect(a.user("alice").Peer)
 		_ = first.Close()
 		time.Sleep(guestTime)
-		if synctest.Wait(); early.Peer.Draining() || !late.Peer.Draining() || a.conns.Load() != 2 {
+		synctest.Wait()
+		if early.Peer.Draining() || !late.Peer.Draining() || a.conns.Load() != 2 {
 			t.Errorf("of %d guests, only the second must be drained", a.conns.Load())
 		}
 		time.Sleep(guestTime)
-		if synctest.Wait(); a.conns.Load() != 1 || a.memory.Used() != (budget.Bytes{budget.Sessions: connBytes}) {
+		synctest.Wait()
+		if a.conns.Load() != 1 || a.memory.Used() != (budget.Bytes{budget.Sessions: connBytes}) {
 			t.Errorf("%d connections hold %v", a.conns.Load(), a.memory.Used())
 		}
 	})
@@ -62,7 +64,8 @@ func TestConnections_GrownBuffersCountAndAreDrainedBeyondThePool(t *testing.T) {
 			t.Errorf("only the second must be drained, with %v reserved", a.memory.Used())
 		}
 		time.Sleep(guestTime)
-		if synctest.Wait(); a.memory.Used()[budget.Sessions] != 71<<10 {
+		synctest.Wait()
+		if a.memory.Used()[budget.Sessions] != 71<<10 {
 			t.Errorf("one connection holds %v", a.memory.Used())
 		}
 	})
@@ -92,10 +95,12 @@ func TestConnections_BeyondThePoolsAreClosed(t *testing.T) {
 func TestLeases_LeaveRoomForConnections(t *testing.T) {
 	a := newController()
 	a.CountLeases(1 << 30)
-	if a.connect(a.user("alice").Peer); a.conns.Load() != 1 || a.memory.Used()[budget.Sessions] != a.maxLeaseBytes()+connBytes {
+	a.connect(a.user("alice").Peer)
+	if a.conns.Load() != 1 || a.memory.Used()[budget.Sessions] != a.maxLeaseBytes()+connBytes {
 		t.Errorf("%d connections, %v bytes", a.conns.Load(), a.memory.Used())
 	}
-	if a.CountLeases(1); a.memory.Used()[budget.Sessions] != leaseBytes+connBytes {
+	a.CountLeases(1)
+	if a.memory.Used()[budget.Sessions] != leaseBytes+connBytes {
 		t.Errorf("%v bytes after the leases have expired", a.memory.Used())
 	}
 }

@@ -111,7 +111,8 @@ func TestPools_ListThatFitsIsServed(t *testing.T) {
 		}
 		start := time.Now()
 		list, err := a.Read(t.Context(), a.user("apiserver"), listOf(36<<20))
-		if list.Adjust(nil); err != nil {
+		list.Adjust(nil)
+		if err != nil {
 			t.Errorf("a list of 36 MiB with %d MiB idle, after %v: %v", a.memory.Size(budget.Oversize)>>20, time.Since(start), err)
 		}
 	})

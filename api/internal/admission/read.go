@@ -153,7 +153,8 @@ func (r *read) step(bytes int) error {
 	case r.bytes <= unmeteredBytes && r.steps <= unmeteredSteps:
 		return nil
 	case r.bytes > smallBytes || r.steps > smallSteps || a.slots.Waiting() > 0: // a small read would start again
-		if r.slot = a.trySlot(r.from); r.slot == nil {
+		r.slot = a.trySlot(r.from)
+		if r.slot == nil {
 			return errMustWait
 		}
 	}
@@ -250,7 +251,8 @@ func (r *read) release() {
 }
 
 func (r *read) end() {
-	if r.release(); r.stopWait != nil {
+	r.release()
+	if r.stopWait != nil {
 		r.stopWait()
 	}
 }

@@ -50,7 +50,8 @@ func (r *Reservation) Adjust(p wire.Buffers) wire.Buffers {
 	size *= r.usage.copies
 	r.usage.release(r.pool, r.reserved-size)
 	r.unsent = new(atomic.Int64)
-	if r.unsent.Store(size); size == 0 {
+	r.unsent.Store(size)
+	if size == 0 {
 		r.slot.release()
 		return p
 	}

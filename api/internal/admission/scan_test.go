@@ -17,7 +17,8 @@ func runningScan(ctx context.Context, t *testing.T, revision *int64) (*Controlle
 	a := New(LimitsFor(1<<30, 2), 1<<20, nil, slog.New(slog.DiscardHandler))
 	s := a.Scan(ctx, a.user("alice"), func() int64 { return *revision })
 	t.Cleanup(func() {
-		if s.Close(); a.Stats().Responses != 0 {
+		s.Close()
+		if a.Stats().Responses != 0 {
 			t.Errorf("after Close: %+v", a.Stats())
 		}
 	})

@@ -103,7 +103,8 @@ func (a *Controller) AdmitWrite(ctx context.Context, from *Caller, e state.Estim
 	pool, reserved := budget.Responses, int64(0)
 	if e.ResponseBytes > wire.MaxCopiedBytes {
 		reserved = e.ResponseBytes * u.copies
-		if pool = a.responsePool(reserved); pool == budget.Oversize {
+		pool = a.responsePool(reserved)
+		if pool == budget.Oversize {
 			reserved += e.ResponseBytes // apply joins the parts of a response, and no free part of a pool covers them
 		}
 		if reserved > a.largest(pool) {

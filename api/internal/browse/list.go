@@ -35,7 +35,8 @@ func (l *listing) visit(key []byte, revision int64, deleted bool) error {
 	}
 	end, folder := childEnd(key, len(l.request.Prefix))
 	child := &admin.Child{Key: bytes.Clone(key[:end]), Folder: folder}
-	if l.found++; l.request.Limit > 0 && l.found > l.request.Limit {
+	l.found++
+	if l.request.Limit > 0 && l.found > l.request.Limit {
 		l.next = child.Key
 		return errLimit
 	}

@@ -100,7 +100,8 @@ func (s *Scan) record() (kv.Record, error) {
 // spend counts work, and sends the pending response if it is full or due.
 func (s *Scan) spend(work int) error {
 	full := s.unsent >= chunkBytes
-	if s.work += work; s.work < stepWork && !full {
+	s.work += work
+	if s.work < stepWork && !full {
 		return nil
 	}
 	s.work = 0
@@ -117,7 +118,8 @@ func PrefixRange(prefix []byte) kv.Range {
 		return kv.Range{Key: []byte{0}, End: []byte{0}}
 	}
 	for end := bytes.Clone(prefix); len(end) > 0; end = end[:len(end)-1] {
-		if end[len(end)-1]++; end[len(end)-1] != 0 {
+		end[len(end)-1]++
+		if end[len(end)-1] != 0 {
 			return kv.Range{Key: prefix, End: end}
 		}
 	}

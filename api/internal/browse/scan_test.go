@@ -132,7 +132,8 @@ func (m model) compact(revision int64) {
 		if versions[kept].value != "" {
 			kept++
 		}
-		if m[key] = versions[:kept]; kept == 0 {
+		m[key] = versions[:kept]
+		if kept == 0 {
 			delete(m, key)
 		}
 	}
@@ -311,12 +312,14 @@ func TestLargest_HasBoundedMemory(t *testing.T) {
 	for nameBytes, want := range map[int]int{1: 10, maxEntryBytes / 4: 4, maxEntryBytes + 1: 1} {
 		l, name := largest{limit: 10}, make([]byte, nameBytes)
 		for size := range int64(50) {
-			if l.add(entry{name: name, live: size + 2}); len(l.entries) > 2*want {
+			l.add(entry{name: name, live: size + 2})
+			if len(l.entries) > 2*want {
 				t.Fatalf("it holds %d names of %d bytes", len(l.entries), nameBytes)
 			}
 		}
 		l.add(entry{live: 1}) // would fit, but larger ones were omitted
-		if l.trim(); len(l.entries) != want || l.entries[0].live != 51 || l.omitted != int64(51-want) {
+		l.trim()
+		if len(l.entries) != want || l.entries[0].live != 51 || l.omitted != int64(51-want) {
 			t.Errorf("names of %d bytes: %d entries, %d omitted", nameBytes, len(l.entries), l.omitted)
 		}
 	}

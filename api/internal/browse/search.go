@@ -26,7 +26,8 @@ func (s *Scan) Search(r *admin.SearchRequest) (proto.Message, error) {
 	if err != nil {
 		return nil, err
 	}
-	if f.pattern, err = compile(r.Pattern, s.spend); err != nil {
+	f.pattern, err = compile(r.Pattern, s.spend)
+	if err != nil {
 		return nil, err
 	}
 	err = s.walk(nil, s.it.NextKey, f.visit)
@@ -51,7 +52,8 @@ func (s *search) visit(key []byte, _ int64, deleted bool) error {
 	if m == nil {
 		return err
 	}
-	if s.found++; s.request.Limit > 0 && s.found > s.request.Limit {
+	s.found++
+	if s.request.Limit > 0 && s.found > s.request.Limit {
 		s.more = true
 		return errLimit
 	}

@@ -154,7 +154,8 @@ func (l *largest) add(e entry) {
 	}
 	e.name = bytes.Clone(e.name)
 	l.entries = append(l.entries, e)
-	if l.bytes += len(e.name); len(l.entries) >= 2*l.limit || l.bytes >= 2*maxEntryBytes {
+	l.bytes += len(e.name)
+	if len(l.entries) >= 2*l.limit || l.bytes >= 2*maxEntryBytes {
 		l.trim()
 	}
 }

@@ -194,7 +194,8 @@ func (s *Semaphore) grantLocked() {
 		if len(conn.waiters) > 0 {
 			user.turns = append(user.turns[1:], conn)
 		}
-		if user.got += w.weight; user.waiting > 0 && user.got >= s.size/roundFraction/int64(len(s.turns)) {
+		user.got += w.weight
+		if user.waiting > 0 && user.got >= s.size/roundFraction/int64(len(s.turns)) {
 			s.turns, user.got = append(s.turns[1:], user), 0
 		}
 	}
@@ -204,11 +205,13 @@ func (s *Semaphore) dequeueLocked(w *waiter) {
 	conn, user := w.conn, w.conn.user
 	w.conn = nil
 	s.waiting.Add(-1)
-	if conn.waiters = without(conn.waiters, w); len(conn.waiters) == 0 {
+	conn.waiters = without(conn.waiters, w)
+	if len(conn.waiters) == 0 {
 		delete(s.conns, conn.client)
 		user.turns = without(user.turns, conn)
 	}
-	if user.waiting--; user.waiting == 0 {
+	user.waiting--
+	if user.waiting == 0 {
 		delete(s.users, conn.client.User)
 		s.turns = without(s.turns, user)
 	}

@@ -32,7 +32,8 @@ func TestStop_AbandonsASilentClient(t *testing.T) {
 			g.Stop(ctx, func() {})
 			stopped = true
 		}()
-		if synctest.Wait(); !stopped {
+		synctest.Wait()
+		if !stopped {
 			t.Error("the server waits for the client's handshake")
 		}
 	})

@@ -79,7 +79,8 @@ type Encoded struct{ mem.Buffer }
 func (e *Encoded) Decode(m proto.Message) error {
 	err := decodeKnown.Unmarshal(e.ReadOnlyData(), m)
 	e.Free()
-	if e.Buffer = nil; err != nil {
+	e.Buffer = nil
+	if err != nil {
 		return status.Errorf(codes.Internal, "grpc: error unmarshalling request: %v", err)
 	}
 	return nil

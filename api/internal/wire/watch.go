@@ -88,7 +88,8 @@ func Fragments(changes []Event, limit int) iter.Seq2[[]Event, bool] {
 	return func(yield func([]Event, bool) bool) {
 		start, size := 0, MaxWatchHeadBytes
 		for i, c := range changes {
-			if size += c.Size(); i > start && size >= limit {
+			size += c.Size()
+			if i > start && size >= limit {
 				if !yield(changes[start:i], true) {
 					return
 				}

@@ -149,7 +149,8 @@ func HostAndPort(text string) (host, port string, err error) {
 	}
 	host = text
 	if strings.Contains(text, ":") {
-		if host, port, err = net.SplitHostPort(text); err != nil {
+		host, port, err = net.SplitHostPort(text)
+		if err != nil {
 			return "", "", errors.New("cannot separate host and port")
 		}
 		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {

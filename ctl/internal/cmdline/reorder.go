@@ -157,7 +157,8 @@ func parseTokens(names flagNames, current *cli.Command, tokens []string) (parsed
 			}
 			line.words = append(line.words, token)
 			command := findCommand(commands, token)
-			if commands = nil; command != nil {
+			commands = nil
+			if command != nil {
 				names, current, commands = names.within(command), command, command.Subcommands
 				accepted.add(command.Flags)
 			}

@@ -42,7 +42,8 @@ func ContextDialer(c *cli.Context, name string, files client.Config) (Dialer, er
 	}
 	endpoints := bundle.Endpoints()
 	if instead("endpoints") || instead("discovery-srv") {
-		if endpoints, err = URLsFromFlags(c); err != nil {
+		endpoints, err = URLsFromFlags(c)
+		if err != nil {
 			return Dialer{}, err
 		}
 	}

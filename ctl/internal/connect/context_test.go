@@ -135,7 +135,8 @@ func TestContext_CertificateFlagsOverrideIt(t *testing.T) {
 		t.Errorf("cert and key: %+v, %v", d.Files, err)
 	}
 	t.Setenv("ETCDCTL_CACERT", "weaker")
-	if d, err = choose(t, "--context=prod", "--cert=c", "--key=k"); err != nil || d.Files.CACert != dir+"/ca.crt" {
+	d, err = choose(t, "--context=prod", "--cert=c", "--key=k")
+	if err != nil || d.Files.CACert != dir+"/ca.crt" {
 		t.Errorf("a weaker bundle of roots: %+v, %v", d.Files, err)
 	}
 }

@@ -388,7 +388,8 @@ func (d Dialer) tlsConfig(protocol string) (*tls.Config, error) {
 		return nil, explainFiles(err)
 	}
 	config.ServerName, config.InsecureSkipVerify = d.Verify.serverName, d.Verify.skipVerify
-	if config.NextProtos = []string{protocol}; d.usesBundle() || certificate.TrustsCluster(config) {
+	config.NextProtos = []string{protocol}
+	if d.usesBundle() || certificate.TrustsCluster(config) {
 		config.NextProtos = append(config.NextProtos, certificate.MemberProtocol)
 	}
 	config.VerifyConnection = func(c tls.ConnectionState) error { return d.Verify.checkServer(c.PeerCertificates[0]) }

@@ -81,7 +81,8 @@ func clusterMembers(ctx context.Context, c *cli.Context, d Dialer) ([]Endpoint, 
 	listed := map[string]int{}
 	for _, member := range reply.Members {
 		for _, url := range member.ClientURLs {
-			if listed[url]++; listed[url] == 2 && len(known.GetMembers()) == 0 { // known members are not dialed
+			listed[url]++
+			if listed[url] == 2 && len(known.GetMembers()) == 0 { // known members are not dialed
 				terminal.Note(c, "warning: several members advertise %s, so any of them may respond there; cleatctl status on a member checks each", url)
 			}
 			each := Endpoint{URL: url, Dialer: d}

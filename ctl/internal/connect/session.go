@@ -151,7 +151,8 @@ func ReceiveAll[Q, R any](ctx context.Context, open func(context.Context, Q, ...
 	stream, err := open(ctx, request)
 	for err == nil {
 		var reply *R
-		if reply, err = stream.Recv(); errors.Is(err, io.EOF) {
+		reply, err = stream.Recv()
+		if errors.Is(err, io.EOF) {
 			return nil
 		} else if err == nil {
 			err = handle(reply)

@@ -94,7 +94,8 @@ func failedStart(path string) string {
 	defer cancel()
 	text, err := exec.CommandContext(ctx, "systemctl", "show", "--property=ActiveState,StatusText", "cleatd.service").Output()
 	_, reason, told := strings.Cut(string(text), "StatusText=")
-	if reason, _, _ = strings.Cut(reason, "\n"); err != nil || !told || reason == "" || !strings.Contains(string(text), "ActiveState=failed") {
+	reason, _, _ = strings.Cut(reason, "\n")
+	if err != nil || !told || reason == "" || !strings.Contains(string(text), "ActiveState=failed") {
 		return ""
 	}
 	return fmt.Sprintf("the member cannot start: %s; then run: systemctl reset-failed cleatd.service cleatd.socket && systemctl start cleatd (journalctl -u cleatd shows its log)", reason)

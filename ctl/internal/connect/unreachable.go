@@ -46,7 +46,8 @@ func (d Dialer) explainUnreachable(c *cli.Context, err error) error {
 		}
 		all = append(all, why)
 	}
-	if survey.Wait(); split != nil {
+	survey.Wait()
+	if split != nil {
 		return fmt.Errorf("context %s: %w; to use one of them meanwhile, add --context %[1]s --endpoints URL", d.Context, split)
 	}
 	return errors.Join(all...)

@@ -65,7 +65,8 @@ func TestAdvice_GrantsOnlyWhatIsLacking(t *testing.T) {
 		}
 		want += "cleatctl user grant-role " + c.user.Name + " R"
 		_, got, _ := strings.Cut(Advice(c.user, c.request, c.folder), "grants it with: ")
-		if got = roleName.ReplaceAllString(got, "R"); got != want {
+		got = roleName.ReplaceAllString(got, "R")
+		if got != want {
 			t.Errorf("%v:\n got %s\nwant %s", c.request, got, want)
 		}
 	}

@@ -81,7 +81,8 @@ func (p *Pager) read(ctx context.Context) ([]*mvccpb.KeyValue, error) {
 	}
 	p.Revision = cmp.Or(p.Revision, reply.Header.GetRevision())
 	p.Cluster, p.Count = reply.Header.GetClusterId(), cmp.Or(p.Count, reply.Count)
-	if p.Done = !reply.More || len(reply.Kvs) == 0; p.Done {
+	p.Done = !reply.More || len(reply.Kvs) == 0
+	if p.Done {
 		return reply.Kvs, nil
 	}
 	size := 0

@@ -27,13 +27,15 @@ func (kv slowKV) Range(_ context.Context, r *pb.RangeRequest, _ ...grpc.CallOpti
 		if string(record.Key) < string(r.Key) {
 			continue
 		}
-		if reply.More = len(reply.Kvs) == int(r.Limit); reply.More {
+		reply.More = len(reply.Kvs) == int(r.Limit)
+		if reply.More {
 			break
 		}
 		if i >= 1100 {
 			record.Value = large
 		}
-		if size += len(record.Value); size > kv.maxBytes {
+		size += len(record.Value)
+		if size > kv.maxBytes {
 			return nil, context.DeadlineExceeded
 		}
 		reply.Kvs = append(reply.Kvs, record)

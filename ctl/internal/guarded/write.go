@@ -149,7 +149,8 @@ func (w Writer) stepSize(writes []Write) int {
 	}
 	writes, size := writes[:min(len(writes), w.MaxOps)], 0
 	for i, each := range writes {
-		if size += 3*len(each.Key) + each.size() + opOverhead; size > maxBytes && i > 0 {
+		size += 3*len(each.Key) + each.size() + opOverhead
+		if size > maxBytes && i > 0 {
 			return i
 		}
 	}

@@ -24,7 +24,8 @@ type failingKV struct {
 }
 
 func (kv *failingKV) Txn(_ context.Context, r *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
-	if kv.sizes = append(kv.sizes, len(r.Success)); len(kv.sizes) == 2 {
+	kv.sizes = append(kv.sizes, len(r.Success))
+	if len(kv.sizes) == 2 {
 		return nil, kv.err
 	}
 	return &pb.TxnResponse{Succeeded: true}, nil

@@ -174,7 +174,8 @@ func cutEnvValue(text string, number int) (value, rest string, err error) {
 	if !isBlankOrComment(after) {
 		return "", "", errorAt(number, `text follows the closing quote: put the whole value in double quotes, and write \" within it`)
 	}
-	if value = quoted[1][1 : len(quoted[1])-1]; quoted[1][0] == '"' {
+	value = quoted[1][1 : len(quoted[1])-1]
+	if quoted[1][0] == '"' {
 		value = envUnescaper.Replace(value)
 	}
 	return value, rest, nil

@@ -76,12 +76,14 @@ func (p *parser) field(name, value *yaml.Node) (err error) {
 		p.file.HasPrefix = true
 		p.file.Prefix, err = textOf(value)
 	case "cluster":
-		if p.file.Cluster, err = strconv.ParseUint(value.Value, 16, 64); err != nil && value.Value != "any" {
+		p.file.Cluster, err = strconv.ParseUint(value.Value, 16, 64)
+		if err != nil && value.Value != "any" {
 			return errorAt(value.Line, `cluster %.40q is neither a hexadecimal ID nor "any"`, value.Value)
 		}
 		return nil
 	case "revision":
-		if p.file.Revision, err = strconv.ParseInt(value.Value, 10, 64); err != nil || p.file.Revision < 1 {
+		p.file.Revision, err = strconv.ParseInt(value.Value, 10, 64)
+		if err != nil || p.file.Revision < 1 {
 			return errorAt(value.Line, "revision %.40q is not a positive number", value.Value)
 		}
 	case "end":

@@ -103,7 +103,8 @@ func (r *jsonReader) node() (*yaml.Node, error) {
 func (r *jsonReader) collection(kind yaml.Kind) (*yaml.Node, error) {
 	n := &yaml.Node{Kind: kind, Style: yaml.FlowStyle, Line: r.line}
 	for r.decoder.More() {
-		if r.nodes++; r.nodes > maxNodes {
+		r.nodes++
+		if r.nodes > maxNodes {
 			return nil, ErrTooLarge
 		}
 		child, err := r.node()

@@ -126,7 +126,8 @@ func parseText(name string, data []byte, parse func([]byte) (*File, error)) (*Fi
 	data = usertext.Decode(data)
 	number := 0
 	for line := range bytes.Lines(data) {
-		if number++; !utf8.Valid(line) {
+		number++
+		if !utf8.Valid(line) {
 			return nil, &Error{name, number, "invalid UTF-8: save the file in UTF-8"}
 		}
 	}
@@ -170,7 +171,8 @@ func (b *builder) add(name, value string, line int) error {
 	if first, ok := b.lines[name]; ok {
 		return errorAt(line, duplicateKey, name, first)
 	}
-	if b.size += len(name) + len(value); b.size > MaxBytes || len(b.lines) == MaxKeys {
+	b.size += len(name) + len(value)
+	if b.size > MaxBytes || len(b.lines) == MaxKeys {
 		return ErrTooLarge
 	}
 	if b.lines == nil {

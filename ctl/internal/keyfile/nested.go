@@ -90,7 +90,8 @@ func (f *flattener) value(name string, key, value *yaml.Node, depth int) (err er
 	case n.Tag == nullTag:
 		text = "null"
 	case n.Style != 0 || n.Value != "" || n.Anchor != "" || gluedComment.MatchString(key.LineComment+n.LineComment):
-		if text, err = textOf(&n); err != nil {
+		text, err = textOf(&n)
+		if err != nil {
 			return err
 		}
 	}
@@ -133,7 +134,8 @@ func (f *flattener) pairs(mapping *yaml.Node, depth int) (all []pair, err error)
 			return nil, errorAt(source.Line, "<< needs a mapping")
 		}
 		merged, err := f.pairs(cmp.Or(source.Alias, source), depth+1)
-		if f.merged += 1 + len(merged); err != nil || f.merged > 10*MaxKeys {
+		f.merged += 1 + len(merged)
+		if err != nil || f.merged > 10*MaxKeys {
 			return nil, cmp.Or(err, ErrTooLarge)
 		}
 		for _, p := range merged {

@@ -141,10 +141,12 @@ func ReadTree(dir string) (f *File, skipped []string, err error) {
 	if err := fs.WalkDir(root.FS(), ".", t.visit); err != nil {
 		return nil, nil, fmt.Errorf("read %s: %w", dir, err)
 	}
-	if f = t.file; !t.indexed && len(t.entries) == 0 {
+	f = t.file
+	if !t.indexed && len(t.entries) == 0 {
 		return nil, t.skipped, fmt.Errorf("%s has no files: check that it is the right directory, and that it is mounted or checked out", dir)
 	}
-	if f.Entries = append(f.Entries, t.entries...); len(f.Entries) > MaxKeys {
+	f.Entries = append(f.Entries, t.entries...)
+	if len(f.Entries) > MaxKeys {
 		return nil, nil, fmt.Errorf("read %s: %w", dir, ErrTooLarge)
 	}
 	f.sort()
@@ -186,7 +188,8 @@ func (t *treeReader) visit(name string, entry fs.DirEntry, err error) error {
 	if err != nil {
 		return err
 	}
-	if t.size += info.Size(); t.size > MaxBytes || len(t.entries) > MaxKeys {
+	t.size += info.Size()
+	if t.size > MaxBytes || len(t.entries) > MaxKeys {
 		return ErrTooLarge
 	}
 	data, err := t.root.ReadFile(name)

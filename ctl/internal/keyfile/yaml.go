@@ -70,7 +70,8 @@ func yamlValue(text string) string {
 		if line != strings.TrimRight(line, " \t") || strings.ContainsFunc(line, func(r rune) bool { return r != '\t' && invisible(r) }) {
 			return quoteLines(text)
 		}
-		if block = append(block, '\n'); line != "" {
+		block = append(block, '\n')
+		if line != "" {
 			block = append(append(block, "    "...), line...)
 		}
 	}
@@ -241,7 +242,8 @@ func foldsList(value string, source []byte) bool {
 	}
 	for line := range bytes.Lines(source) {
 		rest, whole := strings.CutPrefix(value, string(bytes.TrimSpace(line)))
-		if value = strings.TrimLeft(rest, " \n"); !whole || value == "" {
+		value = strings.TrimLeft(rest, " \n")
+		if !whole || value == "" {
 			break
 		}
 		if strings.HasPrefix(value, "- ") {

@@ -73,7 +73,8 @@ func (d *decoder) field(typ string, found fields, depth int) (any, bool) {
 func (d *decoder) list(typ string, found fields, depth int) (list []any, ok bool) {
 	list = make([]any, len(found))
 	for i, f := range found {
-		if list[i], ok = d.value(typ, f, depth); !ok {
+		list[i], ok = d.value(typ, f, depth)
+		if !ok {
 			return nil, false
 		}
 	}
@@ -94,7 +95,8 @@ func (d *decoder) entries(typ string, found fields, depth int) (object, bool) {
 		if value.number == 0 {
 			value = field{wire: wireType(typ), bytes: []byte{}}
 		}
-		if o[i].value, ok = d.value(typ, value, depth); !ok {
+		o[i].value, ok = d.value(typ, value, depth)
+		if !ok {
 			return nil, false
 		}
 	}

@@ -113,11 +113,13 @@ func appendText(out []byte, text, indent string) []byte {
 	if indent == "" || !strings.Contains(body, "\n") || body != strings.TrimSpace(body) || !isPrintable(body, "\t\n") {
 		return append(append(out, quote(text)...), '\n')
 	}
-	if out = append(out, '|'); !terminated {
+	out = append(out, '|')
+	if !terminated {
 		out = append(out, '-')
 	}
 	for line := range strings.SplitSeq(body, "\n") {
-		if out = append(out, '\n'); line != "" {
+		out = append(out, '\n')
+		if line != "" {
 			out = append(append(out, indent...), line...)
 		}
 	}

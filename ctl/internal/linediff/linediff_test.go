@@ -25,12 +25,14 @@ func FuzzCompare(f *testing.F) {
 				line.Text += "\n"
 			}
 			if line.Op != Added {
-				if got, next = append(got, old[next:line.Old-1]...), line.Old; old[next-1] != line.Text {
+				got, next = append(got, old[next:line.Old-1]...), line.Old
+				if old[next-1] != line.Text {
 					t.Fatalf("not in the old text: %+v", line)
 				}
 			}
 			if line.Op != Removed {
-				if got = append(got, line.Text); line.New != len(got) {
+				got = append(got, line.Text)
+				if line.New != len(got) {
 					t.Fatalf("line %d is %+v", len(got), line)
 				}
 			}

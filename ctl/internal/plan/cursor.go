@@ -49,7 +49,8 @@ func (c *cursor) peek(ctx context.Context) (_ *mvccpb.KeyValue, err error) {
 		if c.pages.Done {
 			return nil, nil
 		}
-		if c.records, err = c.read(ctx); err != nil {
+		c.records, err = c.read(ctx)
+		if err != nil {
 			return nil, fmt.Errorf("read %v: %w", c.source, err)
 		}
 		c.received += int64(len(c.records))
@@ -103,7 +104,8 @@ func (c *cursor) receive(ctx context.Context) (_ []*mvccpb.KeyValue, err error) 
 		}()
 	}
 	if c.chunks == nil {
-		if c.chunks, err = c.source.Client.GetStream(ctx, c.pages.Key, c.pages.Options()...); err != nil {
+		c.chunks, err = c.source.Client.GetStream(ctx, c.pages.Key, c.pages.Options()...)
+		if err != nil {
 			return nil, err
 		}
 	}

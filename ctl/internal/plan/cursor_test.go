@@ -25,12 +25,14 @@ type stream struct {
 }
 
 func (s *store) RangeStream(ctx context.Context, r *pb.RangeRequest, _ ...grpc.CallOption) (pb.KV_RangeStreamClient, error) {
-	if s.streams++; r.Revision != 1 {
+	s.streams++
+	if r.Revision != 1 {
 		return nil, errors.New("the stream has another revision than the first page")
 	}
 	chunk := 0
 	return &stream{records: s.recordsFrom(r.Key), fail: func() error {
-		if chunk++; s.fault != nil && chunk > s.goodChunks {
+		chunk++
+		if s.fault != nil && chunk > s.goodChunks {
 			return s.fault(ctx)
 		}
 		return ctx.Err()

@@ -46,7 +46,8 @@ func (s *store) source() Source {
 }
 
 func (s *store) Range(_ context.Context, r *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
-	if s.requests++; s.requests > 1 && r.Revision != 1 {
+	s.requests++
+	if s.requests > 1 && r.Revision != 1 {
 		return nil, errors.New("the pages have different revisions")
 	}
 	records := s.recordsFrom(r.Key)

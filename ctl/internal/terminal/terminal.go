@@ -119,7 +119,8 @@ func TokenFromFlags(c *cli.Context, createdBy string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read the token: %w", err)
 	}
-	if token = usertext.Word(string(text)); token == "" {
+	token = usertext.Word(string(text))
+	if token == "" {
 		return "", fmt.Errorf("%s contains no token; %s on a member creates one", path, createdBy)
 	}
 	return token, nil

@@ -127,7 +127,8 @@ func (s store) plan(ctx context.Context, r editRequest) (any, error) {
 			review.Overwritten = append(review.Overwritten, escaped(c.Key))
 		}
 	}
-	if p, err = r.plan(); err != nil {
+	p, err = r.plan()
+	if err != nil {
 		return nil, err
 	}
 	for _, c := range p.Changes {
@@ -165,7 +166,8 @@ func (s store) compare(ctx context.Context, r compareRequest) (_ any, err error)
 	}
 	from := plan.Source{Client: other, Prefix: string(r.OtherPrefix), Timeout: s.timeout}
 	if r.At != "" {
-		if from.Revision, err = other.Locate(ctx, r.At); err != nil {
+		from.Revision, err = other.Locate(ctx, r.At)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -201,7 +203,8 @@ type changeList struct {
 }
 
 func (l *changeList) add(c plan.Change) {
-	if l.Count++; c.Kind == plan.Deleted {
+	l.Count++
+	if c.Kind == plan.Deleted {
 		l.Deleted++
 	}
 	if l.Count > maxRows {

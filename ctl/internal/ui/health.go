@@ -65,7 +65,8 @@ func (h *health) overview(ctx context.Context, _ struct{}) (any, error) {
 	}
 	before, rated := h.samples.advance(sample)
 	o := overview{Agent: s.GetAgent() != nil, Rated: rated, Members: []member{}, Advice: doctor.Advise(s, time.Now())}
-	if o.Name = s.GetName(); s.GetClusterId() != 0 {
+	o.Name = s.GetName()
+	if s.GetClusterId() != 0 {
 		o.Cluster = hexid.Short(s.GetClusterId())
 	}
 	if why, down := doctor.Outage(s); down {

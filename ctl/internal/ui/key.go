@@ -154,7 +154,8 @@ func (s store) version(ctx context.Context, key escaped, revision int64) (*mvccp
 	if err != nil {
 		return nil, err
 	}
-	if record, err = s.get(ctx, key, kept.GetOldest().GetRevision()); err == nil && record.GetModRevision() != revision {
+	record, err = s.get(ctx, key, kept.GetOldest().GetRevision())
+	if err == nil && record.GetModRevision() != revision {
 		return nil, rpctypes.ErrCompacted
 	}
 	return record, err

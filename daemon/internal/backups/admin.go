@@ -133,7 +133,8 @@ func (s *Service) chains(ctx context.Context) (store objects.Store, all []chain.
 	if c.ContinuousBackupTo == "" {
 		return nil, nil, nil
 	}
-	if store, err = OpenObjects(c, c.ContinuousBackupTo); err == nil {
+	store, err = OpenObjects(c, c.ContinuousBackupTo)
+	if err == nil {
 		all, err = chain.List(ctx, store, s.ClusterID)
 	}
 	if err != nil {

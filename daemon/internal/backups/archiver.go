@@ -133,7 +133,8 @@ var errNoQuorum = errors.New("this member cannot catch up with the cluster")
 
 func (a *archiver) step(ctx context.Context) error {
 	lacked, change := a.lacked, a.Machine.LastChange()
-	if a.looked, a.lacked = time.Now(), 0; a.Node.Status().Replaying && !a.catchUp(ctx) {
+	a.looked, a.lacked = time.Now(), 0
+	if a.Node.Status().Replaying && !a.catchUp(ctx) {
 		return errNoQuorum
 	}
 	a.unused = a.Machine.Loading() || a.Store.Revision() == 1 && a.Unused != nil && a.Unused(ctx)
@@ -158,8 +159,10 @@ func (a *archiver) step(ctx context.Context) error {
 	if a.stopping { // there is no later look
 		stalled = a.lacksChanges()
 	}
-	if a.writes = a.hasTurn(stalled, displaces); !a.writes {
-		if a.jobFailure = nil; a.stopping && (a.newest == nil || a.newest.To.Index < change) {
+	a.writes = a.hasTurn(stalled, displaces)
+	if !a.writes {
+		a.jobFailure = nil
+		if a.stopping && (a.newest == nil || a.newest.To.Index < change) {
 			return errOtherRecipients
 		}
 		return nil
@@ -250,12 +253,14 @@ func (a *archiver) writePiecesTo(ctx context.Context, head state.Head, now time.
 		for _, c := range e.Commands {
 			size += len(c)
 		}
-		if digest = state.DigestAfter(digest, e.Commands); e.Index < head.Index && size < chain.PieceBytes {
+		digest = state.DigestAfter(digest, e.Commands)
+		if e.Index < head.Index && size < chain.PieceBytes {
 			continue
 		}
 		o := &chain.Object{From: a.tip.To, To: a.position(e.Index, e.Term, digest), Moment: a.tip.Moment}
 		o.Early = a.newest == nil || a.newest.To != o.From
-		if piece.After = digest; e.Index == head.Index {
+		piece.After = digest
+		if e.Index == head.Index {
 			if digest != head.Digest {
 				return fmt.Errorf("the log up to entry %d does not have the digest of the state", e.Index)
 			}
@@ -270,7 +275,8 @@ func (a *archiver) writePiecesTo(ctx context.Context, head state.Head, now time.
 		if a.isRestorable() {
 			a.restorable = o
 		}
-		if a.tip, a.written = o, o.To; e.Index == head.Index {
+		a.tip, a.written = o, o.To
+		if e.Index == head.Index {
 			break
 		}
 		piece, size = &chain.Piece{Before: digest}, 0

@@ -30,7 +30,8 @@ const (
 // look lists the chain, and sets a.tip, a.newest and a.restorable.
 func (a *archiver) look(ctx context.Context) (err error) {
 	if a.store == nil { // the file of certificates may come later
-		if a.store, err = OpenObjects(a.config, a.config.ContinuousBackupTo); err != nil {
+		a.store, err = OpenObjects(a.config, a.config.ContinuousBackupTo)
+		if err != nil {
 			return err
 		}
 	}
@@ -64,7 +65,8 @@ func (a *archiver) look(ctx context.Context) (err error) {
 		a.lost = fmt.Sprintf("the continuous backup has a gap, because the objects of %v were missing: "+
 			"check that their disk is mounted, and that nothing else deletes them", a.chain.ID)
 	}
-	if a.tip, a.newest, a.restorable = a.chain.Tip(), a.chain.Newest(), a.restorableEnd(); related != ours {
+	a.tip, a.newest, a.restorable = a.chain.Tip(), a.chain.Newest(), a.restorableEnd()
+	if related != ours {
 		a.tip = nil
 	}
 	if a.base != nil && (a.tip == nil || a.tip.To.Index < a.base.To.Index) {
@@ -121,7 +123,8 @@ func (a *archiver) chooseChain(ctx context.Context) (related relation, err error
 			a.lost = fmt.Sprintf("the cluster lacks changes that its continuous backup has, as after a start from an old disk image: "+
 				"it has begun %v, and the earlier chain is kept until you delete it", next)
 		}
-		if chosen, err = chain.Open(ctx, a.store, next); err != nil {
+		chosen, err = chain.Open(ctx, a.store, next)
+		if err != nil {
 			return 0, err
 		}
 	}
@@ -158,7 +161,8 @@ func (a *archiver) relate(ctx context.Context, o *chain.Object) (relation, error
 				return 0, err
 			}
 			digest = state.DigestAfter(digest, e.Commands)
-			if have, known = a.Machine.DigestAt(e.Index); known {
+			have, known = a.Machine.DigestAt(e.Index)
+			if known {
 				break
 			}
 		}
@@ -174,7 +178,8 @@ func (a *archiver) relate(ctx context.Context, o *chain.Object) (relation, error
 
 // loadSalt creates the salt if the cluster has none.
 func (a *archiver) loadSalt(ctx context.Context) (err error) {
-	if a.salt, err = a.Machine.LedgerGet(time.Time{}, ledgerBucket, []byte(saltKey)); a.salt != nil || err != nil {
+	a.salt, err = a.Machine.LedgerGet(time.Time{}, ledgerBucket, []byte(saltKey))
+	if a.salt != nil || err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)

@@ -39,7 +39,8 @@ func (a *archiver) startJob(ctx context.Context) error {
 	job := a.prune(a.chain.ID)
 	if base {
 		var err error
-		if job, err = a.prepareBase(ctx); err != nil {
+		job, err = a.prepareBase(ctx)
+		if err != nil {
 			return err
 		}
 		a.continuous.owesBase.Store(false)

@@ -88,7 +88,8 @@ func (s *Service) Run(ctx context.Context, r prometheus.Registerer) error {
 			list: func(ctx context.Context) ([]archive.Backup, error) {
 				if store == nil { // the file of certificates may come later
 					var err error
-					if store, err = s.backupStore(c); err != nil {
+					store, err = s.backupStore(c)
+					if err != nil {
 						return nil, err
 					}
 				}

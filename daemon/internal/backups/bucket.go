@@ -15,7 +15,8 @@ func OpenBucket(c *settings.Config, at s3.Location, cluster uint64) (*s3.Bucket,
 	}
 	if server.Credentials == "" || server.Credentials == "keys" {
 		var err error
-		if server.Keys, err = credential.S3Keys(); err != nil {
+		server.Keys, err = credential.S3Keys()
+		if err != nil {
 			return nil, err
 		}
 	}

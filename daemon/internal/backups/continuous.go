@@ -77,7 +77,8 @@ func (c *continuous) update(change func()) {
 // ChainStatus never waits for the target.
 func (s *Service) ChainStatus() (status ChainStatus) {
 	s.continuous.update(func() {
-		if status = s.continuous.status; status.To != "" && s.Machine.LastChange() > s.continuous.index {
+		status = s.continuous.status
+		if status.To != "" && s.Machine.LastChange() > s.continuous.index {
 			status.Exposure = time.Since(s.continuous.covered)
 		}
 		if time.Since(s.continuous.gapAt) > 24*time.Hour {
@@ -98,7 +99,8 @@ func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) er
 		on := &s.continuous
 		s.Node.KeepTrailingLog(c.ContinuousBackupTo != "")
 		on.update(func() {
-			if on.status.Failure = ""; on.status.To != c.ContinuousBackupTo {
+			on.status.Failure = ""
+			if on.status.To != c.ContinuousBackupTo {
 				on.status, on.covered, on.index, on.changes = ChainStatus{To: c.ContinuousBackupTo}, time.Now(), 0, nil
 			}
 		})
@@ -107,7 +109,8 @@ func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) er
 			return nil
 		}
 		a := &archiver{Service: s, config: c, keys: c.BackupRecipients, retry: backoff.Delay{Min: c.ContinuousBackupEvery, Max: backupRetry}}
-		if a.run(ctx); run.Err() != nil {
+		a.run(ctx)
+		if run.Err() != nil {
 			a.stop(context.WithoutCancel(run))
 		}
 		return nil

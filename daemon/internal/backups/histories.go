@@ -147,7 +147,8 @@ func (last survey) next(ctx context.Context, store objects.Store, own chain.ID, 
 		found.histories[h.name] = h
 	}
 	if found.begun.IsZero() && len(found.histories) > 0 {
-		if found.begun, err = firstBackup(ctx, store, own.Cluster, chains, snapshots); err != nil {
+		found.begun, err = firstBackup(ctx, store, own.Cluster, chains, snapshots)
+		if err != nil {
 			return survey{}, err
 		}
 	}

@@ -48,7 +48,8 @@ func (s *surveyedTarget) List(ctx context.Context, dir, after string) ([]objects
 		return nil, errors.New("permission denied")
 	}
 	found, err := s.Store.List(ctx, dir, after)
-	if s.listings++; dir != "" {
+	s.listings++
+	if dir != "" {
 		s.names += len(found)
 	}
 	return found, err

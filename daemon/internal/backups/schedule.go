@@ -116,7 +116,8 @@ func (b *schedule) saveIfDue(ctx context.Context) (time.Duration, error) {
 	case err != nil:
 		return 0, err
 	}
-	if all, err = b.list(ctx); err == nil {
+	all, err = b.list(ctx)
+	if err == nil {
 		b.observe(all)
 	}
 	b.newest = began // also if the backup is gone already

@@ -42,7 +42,8 @@ type verification struct {
 func (a *adminService) Verify(r *admin.VerifyBackupRequest, stream grpc.ServerStreamingServer[admin.BackupProgress]) (err error) {
 	ctx, v := stream.Context(), &verification{ServerStreamingServer: stream, Service: a.service}
 	if len(r.GetIdentity()) > 0 {
-		if v.ids, err = agefile.ParseIdentities(r.GetIdentity()); err != nil {
+		v.ids, err = agefile.ParseIdentities(r.GetIdentity())
+		if err != nil {
 			return status.Errorf(codes.InvalidArgument, "cleat: %v", err)
 		}
 	}
@@ -145,10 +146,12 @@ func (v *verification) renewBase(ctx context.Context, broken error) error {
 
 // verifyListed starts again if a member has pruned the chain meanwhile.
 func verifyListed(ctx context.Context, store objects.Store, id chain.ID, o chain.Options) (c *chain.Chain, replayed bool, err error) {
-	if c, err = chain.Open(ctx, store, id); err != nil {
+	c, err = chain.Open(ctx, store, id)
+	if err != nil {
 		return nil, false, err
 	}
-	if replayed, err = c.Verify(ctx, o); err != nil && c.Newest() != nil {
+	replayed, err = c.Verify(ctx, o)
+	if err != nil && c.Newest() != nil {
 		if now, failed := chain.Open(ctx, store, id); failed == nil && now.Newest() != nil && now.Ranges()[0].First != c.Ranges()[0].First {
 			return verifyListed(ctx, store, id, o)
 		}

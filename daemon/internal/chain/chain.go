@@ -76,7 +76,8 @@ func (c *Chain) Refresh(ctx context.Context) error {
 		if o == nil {
 			continue
 		}
-		if o.Size = each.Size; o.Base {
+		o.Size = each.Size
+		if o.Base {
 			size, exists := contents[o.Name()]
 			if !exists {
 				c.orphans = append(c.orphans, each.Name)
@@ -204,7 +205,8 @@ func (c *Chain) Prune(ctx context.Context, since time.Duration, pause func() err
 		if !o.Base {
 			continue
 		}
-		if newest = o; o.Uptime < since {
+		newest = o
+		if o.Uptime < since {
 			oldest = o
 		}
 	}

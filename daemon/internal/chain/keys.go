@@ -50,7 +50,8 @@ func (c *Chain) NewestFor(k Keys) *Object {
 // and readable pieces, or nil. Other bases in between are not needed.
 func (o *Object) lastRestorable(readable func(*Object) bool) (last *Object) {
 	for ; o != nil; o = o.previous {
-		switch last = cmp.Or(last, o); {
+		last = cmp.Or(last, o)
+		switch {
 		case !o.Base && !readable(o):
 			last = nil
 		case o.Base && readable(o):
@@ -108,7 +109,8 @@ func (p *probe) refusal(ctx context.Context, o *Object) error {
 type prefixWriter struct{ to *bytes.Buffer }
 
 func (w *prefixWriter) Write(b []byte) (int, error) {
-	if w.to.Write(b); w.to.Len() >= headerBytes {
+	w.to.Write(b)
+	if w.to.Len() >= headerBytes {
 		return len(b), io.ErrShortWrite
 	}
 	return len(b), nil

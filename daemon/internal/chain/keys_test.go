@@ -55,7 +55,8 @@ func TestKeys_APieceForOtherRecipientsBlocksUntilTheNextBase(t *testing.T) {
 		o := s.options(ours)
 		o.Done = new(atomic.Int64)
 		_, err := s.open().Replay(t.Context(), at, o, func(*state.Machine) error { return nil })
-		if s.wantRefusal(err, 3); o.Done.Load() != 0 {
+		s.wantRefusal(err, 3)
+		if o.Done.Load() != 0 {
 			t.Errorf("the replay to %v has begun", at)
 		}
 	}

@@ -38,7 +38,8 @@ func (c *Chain) ReadLedger(ctx context.Context, o Options) (l Ledger, err error)
 			l, from = Ledger{items, base.Keys}, base.To.Index
 			break
 		}
-		if skipped = cmp.Or(skipped, err); !isUnreadable(err) {
+		skipped = cmp.Or(skipped, err)
+		if !isUnreadable(err) {
 			return l, err
 		}
 	}

@@ -48,7 +48,8 @@ const blockBytes = 128 << 10
 
 func (m *meter) Write(b []byte) (int, error) {
 	n, err := m.to.Write(b)
-	if m.bytes += int64(n); err == nil && m.bytes-m.reported >= blockBytes {
+	m.bytes += int64(n)
+	if err == nil && m.bytes-m.reported >= blockBytes {
 		err, m.reported = m.advance(m.bytes-m.reported), m.bytes
 	}
 	return n, err

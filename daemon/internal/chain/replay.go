@@ -152,7 +152,8 @@ func (r *replay) run(ctx context.Context, s *scratch, path []*Object, use func(*
 		case err != nil:
 			return err
 		}
-		if digest, last = p.After, o; done {
+		digest, last = p.After, o
+		if done {
 			break
 		}
 	}
@@ -169,7 +170,8 @@ func (r *replay) needed(path []*Object) []*Object {
 		if !o.Base && !reached {
 			size += o.Size
 		}
-		if reached = reached || r.at.within(o); reached && r.at.Revision != 0 {
+		reached = reached || r.at.within(o)
+		if reached && r.at.Revision != 0 {
 			path = path[:i+1]
 			break
 		}
@@ -227,7 +229,8 @@ func (r *replay) finish(last *Object, use func(*state.Machine) error) error {
 	if r.at.Revision != 0 && revision != r.at.Revision { // a cluster that follows another one
 		return fmt.Errorf("%w: one command has made revisions %d to %d; use the last", ErrOutOfRange, r.at.Revision, revision)
 	}
-	if r.reached = (Moment{revision, origin.Time}); origin.Time.IsZero() {
+	r.reached = (Moment{revision, origin.Time})
+	if origin.Time.IsZero() {
 		r.reached.Time = last.Time
 	}
 	return use(r.Machine)

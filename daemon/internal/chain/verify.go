@@ -73,7 +73,8 @@ func (v *verification) run(ctx context.Context, s *scratch, path []*Object) erro
 		default:
 			return err
 		}
-		if v.replayed = err == nil && (v.replayed || o.Base); v.replayed {
+		v.replayed = err == nil && (v.replayed || o.Base)
+		if v.replayed {
 			v.undecrypted, v.decrypted = nil, o.Moment
 		}
 		if whole {

@@ -134,7 +134,8 @@ func ClusterToken(c *settings.Config) (pki.ClusterToken, error) {
 	path := c.ClusterTokenFile
 	if path == "" {
 		var err error
-		if path, err = Path(clusterTokenCredential); err != nil {
+		path, err = Path(clusterTokenCredential)
+		if err != nil {
 			return pki.ClusterToken{}, err
 		}
 	}
@@ -183,7 +184,8 @@ type Join struct {
 // ReadJoin refuses addresses without a token, and a join token without addresses: the
 // machine would found a cluster of its own.
 func ReadJoin(c *settings.Config) (j Join, err error) {
-	if j.Addresses, err = JoinAddresses(c); err != nil {
+	j.Addresses, err = JoinAddresses(c)
+	if err != nil {
 		return j, err
 	}
 	if len(j.Addresses) == 0 {
@@ -208,7 +210,8 @@ func JoinToken(c *settings.Config, addresses []string) (pki.Token, error) {
 	path := c.TokenFile
 	if path == "" {
 		var err error
-		if path, err = Path(tokenCredential); err != nil {
+		path, err = Path(tokenCredential)
+		if err != nil {
 			return pki.Token{}, err
 		}
 		if dir := directory(); path == "" && dir != "" {

@@ -168,7 +168,8 @@ func (d *Dir) Reopen(raftLog string) error {
 	}
 	d.member = memberFile{}
 	var err error
-	if d.isAgent, err = agent.Exists(d.AgentPath()); err != nil {
+	d.isAgent, err = agent.Exists(d.AgentPath())
+	if err != nil {
 		return dataDirError(err)
 	}
 	if d.isAgent {

@@ -29,14 +29,16 @@ func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
 		f.RepairToken = repair.Token != ""
 		return f, nil
 	}
-	if f.WhyOutdated, f.Outdated, err = d.ReadNote(OutdatedNote); err != nil || f.State() == lifecycle.Outdated {
+	f.WhyOutdated, f.Outdated, err = d.ReadNote(OutdatedNote)
+	if err != nil || f.State() == lifecycle.Outdated {
 		return f, err
 	}
 	f.Wiped, _, err = d.ReadNote(WipedNote)
 	if err != nil {
 		return f, err
 	}
-	if f.Superseded, _, err = d.ReadNote(SupersededNote); err != nil || raft.HasFiles(log) { // raft checks those files
+	f.Superseded, _, err = d.ReadNote(SupersededNote)
+	if err != nil || raft.HasFiles(log) { // raft checks those files
 		return f, err
 	}
 	// Without its log, a founder would begin its cluster a second time, and any other member

@@ -31,7 +31,8 @@ func (f files) writeTo(t *testing.T, dir string) {
 	t.Helper()
 	for name, text := range f {
 		folder, file := filepath.Split(name)
-		if mkdir(t, filepath.Join(dir, folder)); file != "" {
+		mkdir(t, filepath.Join(dir, folder))
+		if file != "" {
 			write(t, filepath.Join(dir, name), text)
 		}
 	}
@@ -152,7 +153,8 @@ func TestInspect_AgreesWithOpenOnEveryLayout(t *testing.T) {
 			t.Fatalf("%q: %v", f, refusal)
 		}
 		defer d.Close()
-		if facts, err = d.ReadFacts(); err != nil || facts.State() != after {
+		facts, err = d.ReadFacts()
+		if err != nil || facts.State() != after {
 			t.Fatalf("%q: Open finds %v, want %v: %v", f, facts.State(), after, err)
 		}
 	})

@@ -69,7 +69,8 @@ func (d *Dir) ReadNote(name string) (text string, found bool, err error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", false, dataDirError(err)
 	}
-	if text, found = strings.CutPrefix(string(raw), d.noteHeading(name)); !found {
+	text, found = strings.CutPrefix(string(raw), d.noteHeading(name))
+	if !found {
 		return "", false, nil
 	}
 	return strings.TrimSpace(text), true, nil
@@ -157,7 +158,8 @@ func (d *Dir) NoteRecovery(members []state.Member) error {
 			r.Addresses = append(r.Addresses, address)
 		}
 		if m.ID != d.MemberID() { // otherwise the recovery is a repetition
-			if _, r.WasRemoved, err = d.ReadNote(RemovedNote); err != nil {
+			_, r.WasRemoved, err = d.ReadNote(RemovedNote)
+			if err != nil {
 				return err
 			}
 		}

@@ -32,7 +32,8 @@ func TestRestore_CrashLeavesTheOldMemberOrTheNewOne(t *testing.T) {
 			os.Args[0], "-test.run", "^"+t.Name()+"$")
 		cmd.Env = append(os.Environ(), variable+"="+path)
 		trace, err := cmd.CombinedOutput()
-		if killed = strings.Contains(string(trace), "killed by SIGKILL"); err != nil && !killed {
+		killed = strings.Contains(string(trace), "killed by SIGKILL")
+		if err != nil && !killed {
 			t.Fatalf("%v: %s", err, trace)
 		}
 		must(t, CheckForeignFiles(&settings.Config{DataDir: path}))

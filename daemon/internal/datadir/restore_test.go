@@ -19,7 +19,8 @@ func restore(t *testing.T, path string, finish bool) error {
 	if err != nil {
 		return err
 	}
-	if (files{"state/file": "new", "raft/stable.db": "new", "pki/cluster.key": "new"}).writeTo(t, staged.Path()); !finish {
+	(files{"state/file": "new", "raft/stable.db": "new", "pki/cluster.key": "new"}).writeTo(t, staged.Path())
+	if !finish {
 		return nil
 	}
 	return d.FinishRestore(staged)

@@ -184,7 +184,8 @@ func (c *clusterDisks) quorumRoom(self uint64, own diskUsage, members []raft.Mem
 			}
 			usage = diskUsage{free: r.free, ballast: min(r.free/2, maxBallast), reserve: r.reserve}
 		}
-		if least = min(least, usage.forDeletes()); c.canCommitLocked(m.ID) {
+		least = min(least, usage.forDeletes())
+		if c.canCommitLocked(m.ID) {
 			able = append(able, usage.forDeletes())
 		}
 	}

@@ -103,7 +103,8 @@ func TestDiskReserve_Hysteresis(t *testing.T) {
 		free int64
 		want bool
 	}{{1000, true}, {999, false}, {1000, false}, {1049, false}, {1050, true}, {1000, true}, {999, false}} {
-		if s.update(c.free, 1000); s.Enough() != c.want {
+		s.update(c.free, 1000)
+		if s.Enough() != c.want {
 			t.Errorf("%d: %d bytes free: enough %t", i, c.free, s.Enough())
 		}
 	}

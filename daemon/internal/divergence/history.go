@@ -43,7 +43,8 @@ func (c *Checker) hashHistory(ctx context.Context, member uint64, revision int64
 		if err != nil {
 			return Hash{}, err
 		}
-		if so, err = parseHashState(response); err != nil {
+		so, err = parseHashState(response)
+		if err != nil {
 			return Hash{}, err
 		}
 		if err := throttleHashing(ctx, so.took); err != nil {

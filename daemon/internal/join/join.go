@@ -77,7 +77,8 @@ func (j *Joiner) RequestAdmission(ctx context.Context, token pki.Token, address,
 	if err != nil {
 		return pki.Admission{}, err
 	}
-	if attempt.Credential, err = credential.Path(credential.ClusterKey); err != nil {
+	attempt.Credential, err = credential.Path(credential.ClusterKey)
+	if err != nil {
 		return pki.Admission{}, err
 	}
 	conn, err := adminserver.DialMember(ctx, address, attempt)
@@ -98,7 +99,8 @@ func (j *Joiner) RequestAdmission(ctx context.Context, token pki.Token, address,
 		return pki.Admission{}, status.Errorf(codes.InvalidArgument, "advertise: %v", err)
 	}
 	if advertise == "" {
-		if advertise, _, err = net.SplitHostPort(conn.LocalAddr().String()); err != nil {
+		advertise, _, err = net.SplitHostPort(conn.LocalAddr().String())
+		if err != nil {
 			return pki.Admission{}, err
 		}
 	}

@@ -336,7 +336,8 @@ func listenOverlapping(address string, ours []*Listener) (net.Listener, error) {
 		defer setReusePort(o.Listener, false)
 	}
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error { return setReusePortOn(c, true) }}
-	if l, err = config.Listen(context.Background(), "tcp", address); err == nil {
+	l, err = config.Listen(context.Background(), "tcp", address)
+	if err == nil {
 		setReusePort(l, false)
 	}
 	return l, err

@@ -45,7 +45,8 @@ const noticeTimeout = 250 * time.Millisecond
 // Notices warns of advertised addresses at which others do not reach this member. It cannot judge
 // an address of another machine, which NAT or a load balancer may forward.
 func (l Layout) Notices(ctx context.Context, n Network) (found []*admin.Notice) {
-	if found = l.loopbackNames(ctx, n); len(found) > 0 {
+	found = l.loopbackNames(ctx, n)
+	if len(found) > 0 {
 		return found // the others follow from it
 	}
 	for _, name := range []string{Client, Peer, CA} {

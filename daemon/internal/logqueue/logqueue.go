@@ -153,7 +153,8 @@ func (q *queue) next() *entry {
 
 // detach formats the values that the caller may change after its call, and counts the bytes.
 func (e *entry) detach(a slog.Attr) slog.Attr {
-	switch a.Value = a.Value.Resolve(); a.Value.Kind() {
+	a.Value = a.Value.Resolve()
+	switch a.Value.Kind() {
 	case slog.KindGroup:
 		var members []slog.Attr
 		for _, m := range a.Value.Group() {

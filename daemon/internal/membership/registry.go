@@ -255,7 +255,8 @@ func (s *Service) RequestMembership(ctx context.Context) error {
 		case codes.PermissionDenied, codes.InvalidArgument, codes.AlreadyExists, codes.OutOfRange, codes.ResourceExhausted:
 			return settings.Refusef("the cluster refuses this member: %s", status.Convert(err).Message())
 		default:
-			if failures++; ctx.Err() == nil {
+			failures++
+			if ctx.Err() == nil {
 				s.Logger.Warn("the cluster has not added this member yet; retrying", "by", address, "cause", err)
 			}
 		}

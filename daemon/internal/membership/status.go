@@ -84,7 +84,8 @@ func (s *Service) fetchMemberStatus(ctx context.Context, at raft.Member, metrics
 	case err != nil:
 		entry.Corrupt = corruptMemberIn(err)
 		causes := strings.Split(status.Convert(err).Message(), raft.ErrUnreachable.Error()+": ")
-		if entry.Unreached = causes[len(causes)-1]; strings.Count(entry.Unreached, `"`) == 1 { // gRPC quotes the dialer's error
+		entry.Unreached = causes[len(causes)-1]
+		if strings.Count(entry.Unreached, `"`) == 1 { // gRPC quotes the dialer's error
 			entry.Unreached = strings.TrimSuffix(entry.Unreached, `"`)
 		}
 	default:

@@ -69,7 +69,8 @@ type burst struct {
 // isOver is called after each interval with all bytes allocated so far. It returns true once
 // for each burst.
 func (b *burst) isOver(allocated uint64) bool {
-	if b.quiet++; allocated-b.last >= quietBytes {
+	b.quiet++
+	if allocated-b.last >= quietBytes {
 		b.quiet = 0
 	}
 	b.last = allocated

@@ -39,7 +39,8 @@ func TestBurst_IsOverOnceAfterAQuietTime(t *testing.T) {
 		var b burst
 		allocated, got := uint64(0), 0
 		for _, bytes := range c.intervals {
-			if allocated += bytes; b.isOver(allocated) {
+			allocated += bytes
+			if b.isOver(allocated) {
 				got++
 			}
 		}

@@ -89,7 +89,8 @@ func FuzzConstraints(f *testing.F) {
 	f.Fuzz(func(t *testing.T, extension, subject []byte) {
 		limits, err := parseConstraints(extension)
 		name, _ := parseDirectoryName(subject)
-		if limits.excluded = append(limits.excluded, name); err == nil && len(name) > 0 && limits.allow(subject) {
+		limits.excluded = append(limits.excluded, name)
+		if err == nil && len(name) > 0 && limits.allow(subject) {
 			t.Errorf("the excluded name %q is allowed", name)
 		}
 	})

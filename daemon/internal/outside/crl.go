@@ -38,7 +38,8 @@ func parseCRLs(texts [][]byte) (*content, error) {
 	blocks := []*pem.Block{{Type: crlBlock, Bytes: texts[0]}}
 	if text := texts[0]; len(text) < 2 || text[0] != 0x30 || text[1] < 0x80 {
 		var err error
-		if blocks, err = pemtext.Blocks(text); err != nil {
+		blocks, err = pemtext.Blocks(text)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -76,7 +76,8 @@ func Open(c Config, cluster Cluster, log *slog.Logger) *Port {
 func Check(old, next Config) (errs []error) {
 	for _, s := range sourcesOf(next) {
 		if !slices.ContainsFunc(sourcesOf(old), s.same) {
-			if s.load(); s.err != nil {
+			s.load()
+			if s.err != nil {
 				errs = append(errs, s.err)
 			}
 		}
@@ -122,7 +123,8 @@ func (p *Port) poll() {
 
 func (p *Port) reload(s *source) {
 	before := s.status
-	switch s.load(); {
+	s.load()
+	switch {
 	case s.err == nil && (s.content != before.content || before.err != nil):
 		p.log.Info("file loaded", "setting", s.setting, "file", s.paths[0])
 	case s.err != nil && (before.err == nil || before.err.Error() != s.err.Error()):

@@ -49,7 +49,8 @@ func TestCompleteStatus_ReportsAnAddressThatClientsCannotVerify(t *testing.T) {
 
 func TestCompleteStatus_DescribesThePort(t *testing.T) {
 	var s admin.StatusResponse
-	if open(t, Config{}).CompleteStatus(&s, nil, nil); s.ClientTls.MinVersion != "TLS1.3" || s.ClientTls.CertFile {
+	open(t, Config{}).CompleteStatus(&s, nil, nil)
+	if s.ClientTls.MinVersion != "TLS1.3" || s.ClientTls.CertFile {
 		t.Errorf("by default: %v", s.ClientTls)
 	}
 	root := testca.Root(t, "corp")

@@ -100,7 +100,8 @@ func (s *source) stamp() (text string) {
 // load replaces the content, or keeps it and sets the error.
 func (s *source) load() {
 	s.loaded, s.loadedAt = s.stamp(), time.Now()
-	if s.err = s.read(); s.err != nil {
+	s.err = s.read()
+	if s.err != nil {
 		s.err = fmt.Errorf("%s: %w", s.setting, s.err)
 	}
 }

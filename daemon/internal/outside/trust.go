@@ -62,7 +62,8 @@ func (p *Port) Admit(presented []*x509.Certificate, refused error) (*certificate
 				continue
 			}
 			var admitted user
-			if admitted, why = p.judge(v, chain); why == nil {
+			admitted, why = p.judge(v, chain)
+			if why == nil {
 				return p.client(admitted, chain), nil
 			}
 		}
@@ -74,7 +75,8 @@ func (p *Port) Admit(presented []*x509.Certificate, refused error) (*certificate
 // explain returns nil if the roots are not those of the certificate.
 func explain(leaf *x509.Certificate, err error) *refusal {
 	var invalid x509.CertificateInvalidError
-	switch errors.As(err, &invalid); {
+	errors.As(err, &invalid)
+	switch {
 	case errors.As(err, new(x509.UnknownAuthorityError)) && !strings.Contains(err.Error(), "insecure algorithm"):
 		return nil
 	case invalid.Reason == x509.Expired && time.Now().Before(invalid.Cert.NotBefore):

@@ -26,7 +26,8 @@ import (
 
 // Forward passes the request of a member without a raft log to the leader.
 func (s *Service) Forward(ctx context.Context, r Request) (_ Response, err error) {
-	if r.Member, err = peer.MemberOf(ctx); err != nil {
+	r.Member, err = peer.MemberOf(ctx)
+	if err != nil {
 		return Response{}, err
 	}
 	brief, cancel := context.WithTimeout(ctx, cluster.StatusTimeout)

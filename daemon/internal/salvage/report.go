@@ -104,7 +104,8 @@ func (w *Writes) add(s *kv.Store, e raft.Entry) {
 	if len(e.Commands) == 0 {
 		return
 	}
-	if w.Entries++; w.First == 0 {
+	w.Entries++
+	if w.First == 0 {
 		w.First = e.Index
 	}
 	w.Last = e.Index
@@ -170,7 +171,8 @@ func (k Keys) String() string {
 		} else if len(i.From) == 0 {
 			from = "from the first key"
 		}
-		switch text += "\n    "; {
+		text += "\n    "
+		switch {
 		case i.To == nil:
 			text += from + " to the last key"
 		case inclusive && bytes.Equal(last, i.From):

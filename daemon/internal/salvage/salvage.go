@@ -137,7 +137,8 @@ func contains(outer, folder string) bool {
 		if err != nil || os.SameFile(info, below) {
 			return false
 		}
-		if below = info; os.SameFile(info, want) {
+		below = info
+		if os.SameFile(info, want) {
 			return true
 		}
 	}
@@ -181,11 +182,13 @@ func save(ctx context.Context, dir, file string, fatal func(error)) (*Report, er
 		if best == nil || a.intact && (!a.LogCut && a.Index >= best.Index || best.keyless && a.Index > 0) {
 			best, a = a, best
 		}
-		if a.close(); best.intact || logTooShort && !best.keyless {
+		a.close()
+		if best.intact || logTooShort && !best.keyless {
 			break
 		}
 	}
-	if best.ClusterKey = best.clusterKey(dir); best.Index == 0 && !best.Unplaced || best.keyless && best.ClusterKey == "" {
+	best.ClusterKey = best.clusterKey(dir)
+	if best.Index == 0 && !best.Unplaced || best.keyless && best.ClusterKey == "" {
 		return nil, settings.Refusef("nothing in %q can be salvaged: the member had not received its data yet, or the manifest or a table that spans all keys "+
 			"is unreadable and the log cannot replace it; use another member's directory, or restore a backup", dir)
 	}
@@ -221,7 +224,8 @@ func (a *attempt) read(ctx context.Context, dir string, newest *attempt) error {
 		return err
 	}
 	a.view, a.Missing = state.SalvageView(keys)
-	if a.Compacted = !whole; a.Compacted {
+	a.Compacted = !whole
+	if a.Compacted {
 		a.keyless = keys.PackedChanges(func(kv.Change, kv.PackedRecord) error { return io.EOF }) == nil
 	}
 	a.intact = whole && len(a.Missing) == 0 && (stopped == nil || a.Unapplied.Entries == 0)

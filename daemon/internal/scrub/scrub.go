@@ -296,7 +296,8 @@ func (s *Scrubber) pass(ctx context.Context, whole bool, perKiB time.Duration, v
 		}
 		corrupt, cause := verify(ctx, f, throttle)
 		if cause != nil {
-			if files, err = s.liveFiles(); err != nil { // this also skips the other deleted files
+			files, err = s.liveFiles()
+			if err != nil { // this also skips the other deleted files
 				return err
 			}
 		}
@@ -332,7 +333,8 @@ func verify(ctx context.Context, f ondisk.File, throttle ondisk.Throttle) (corru
 func (s *Scrubber) record(path string, finding error) {
 	s.mu.Lock()
 	_, known := s.findings[path]
-	if delete(s.findings, path); finding != nil {
+	delete(s.findings, path)
+	if finding != nil {
 		s.findings[path] = finding
 	}
 	s.corrupt.Set(float64(len(s.findings)))

@@ -64,7 +64,8 @@ func TestVerify_NeedsTheSameErrorTwiceInALiveFile(t *testing.T) {
 		if (err != nil) != c.fails || (finding != nil) != c.finding || c.finding && !strings.Contains(finding.Error(), "000007.sst") {
 			t.Errorf("%s: error %v, finding %v", name, err, finding)
 		}
-		if deleted.Store(true); s.Finding() != nil {
+		deleted.Store(true)
+		if s.Finding() != nil {
 			t.Errorf("%s: a deleted file has the finding %v", name, s.Finding())
 		}
 	}
@@ -83,7 +84,8 @@ func awaitInSteps(t *testing.T, s *Scrubber) (err error) {
 	for range 100 {
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 		err = s.Await(ctx, 1)
-		if cancel(); !errors.Is(err, context.DeadlineExceeded) {
+		cancel()
+		if !errors.Is(err, context.DeadlineExceeded) {
 			break
 		}
 	}
@@ -141,7 +143,8 @@ func TestVerify_ListsOnceForAllFilesThatACompactionHasDeleted(t *testing.T) {
 	s, _ := oneFile(0, nil)
 	lists := 0
 	s.list = func() (files []ondisk.File, _ error) {
-		if lists++; lists == 1 {
+		lists++
+		if lists == 1 {
 			for i := range 1000 {
 				files = append(files, ondisk.File{Path: fmt.Sprint(i), Verify: func(ondisk.Throttle) error { return syscall.ENOENT }})
 			}
@@ -203,11 +206,13 @@ func TestRun_ClearsAFindingBeforeTheNextPass(t *testing.T) {
 			return syscall.EIO
 		})
 		go func() { _ = s.Run(t.Context()) }()
-		if time.Sleep(time.Hour); s.Finding() == nil {
+		time.Sleep(time.Hour)
+		if s.Finding() == nil {
 			t.Error("no finding")
 		}
 		recovered.Store(true)
-		if time.Sleep(3 * time.Minute); s.Finding() != nil {
+		time.Sleep(3 * time.Minute)
+		if s.Finding() != nil {
 			t.Error(s.Finding())
 		}
 	})
@@ -226,7 +231,8 @@ func TestRun_MakesAPassAfterAFailedBackgroundRead(t *testing.T) {
 		go func() { _ = s.Run(t.Context()) }()
 		time.Sleep(time.Hour)
 		failed.Add(1)
-		if time.Sleep(3 * time.Minute); s.Finding() == nil {
+		time.Sleep(3 * time.Minute)
+		if s.Finding() == nil {
 			t.Error("the bad sector waits for the daily pass")
 		}
 	})
@@ -242,14 +248,17 @@ func TestRun_ReportsThatItCannotRead(t *testing.T) {
 			return syscall.EINVAL
 		})
 		go func() { _ = s.Run(t.Context()) }()
-		if time.Sleep(90 * time.Second); s.Failure() != nil {
+		time.Sleep(90 * time.Second)
+		if s.Failure() != nil {
 			t.Errorf("after one pass: %v", s.Failure())
 		}
-		if time.Sleep(5 * time.Minute); !errors.Is(s.Failure(), syscall.EINVAL) || s.Finding() != nil {
+		time.Sleep(5 * time.Minute)
+		if !errors.Is(s.Failure(), syscall.EINVAL) || s.Finding() != nil {
 			t.Errorf("failure %v, finding %v", s.Failure(), s.Finding())
 		}
 		readable.Store(true)
-		if time.Sleep(2 * time.Hour); s.Failure() != nil {
+		time.Sleep(2 * time.Hour)
+		if s.Failure() != nil {
 			t.Errorf("after a complete pass: %v", s.Failure())
 		}
 	})

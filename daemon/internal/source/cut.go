@@ -32,7 +32,8 @@ func (p *place) cut(whole snapshot, c *candidate) (_ snapshot, reached Moment, e
 	if err != nil {
 		return snapshot{}, reached, fmt.Errorf("%s: %w", p.path(c), err)
 	}
-	if c.end.Revision = found.Revision; c.cluster == 0 { // its name has no time
+	c.end.Revision = found.Revision
+	if c.cluster == 0 { // its name has no time
 		c.end, _ = locate(whole.Reader, found, Moment{}) // it has just been read
 	}
 	s, err := p.build(2, func(f *os.File) error { return writeCut(file.NewWriter(f), whole.Reader, reached.Revision) })
@@ -58,7 +59,8 @@ func locate(s *file.Reader, found backup.Contents, at Moment) (reached Moment, e
 		case at.Time.IsZero() && (revision == reached.Revision || previous < reached.Revision && reached.Revision < revision):
 			reached.Time = when
 		}
-		if previous, last.Time = revision, when; first.Time.IsZero() && revision >= first.Revision {
+		previous, last.Time = revision, when
+		if first.Time.IsZero() && revision >= first.Revision {
 			first.Time = when
 		}
 		return nil
@@ -82,7 +84,8 @@ func writeCut(w *file.Writer, s *file.Reader, revision int64) error {
 		if main, _, _, _ := file.ParseRevision(key); main > revision { // backup.Check has parsed key and value
 			return errPastCut
 		}
-		if _ = proto.Unmarshal(value, &record); record.Lease != 0 {
+		_ = proto.Unmarshal(value, &record)
+		if record.Lease != 0 {
 			leased[string(record.Key)] = record.Lease
 		} else {
 			delete(leased, string(record.Key))
@@ -96,7 +99,8 @@ func writeCut(w *file.Writer, s *file.Reader, revision int64) error {
 		if err != nil || name == file.Key {
 			continue
 		}
-		switch _ = w.Bucket(name); name {
+		_ = w.Bucket(name)
+		switch name {
 		case file.Lease:
 			err = writeLeases(w, s, leased)
 		case file.Lineage:

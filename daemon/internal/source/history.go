@@ -258,7 +258,8 @@ func (p *place) refuseMixture(ctx context.Context, all []*candidate, why string)
 	var markers []string
 	clusters, chains := map[uint64]bool{}, 0
 	for _, c := range slices.Backward(all) {
-		if clusters[c.cluster] = true; c.diverged {
+		clusters[c.cluster] = true
+		if c.diverged {
 			markers = append(markers, c.name+archive.DivergedSuffix)
 		} else if c.isChain() {
 			chains++
@@ -302,7 +303,8 @@ func (p *place) describeChoice(ctx context.Context, all []*candidate) (text stri
 	}
 	slices.SortStableFunc(choice, func(a, b *candidate) int { return b.end.Time.Compare(a.end.Time) })
 	for _, c := range choice {
-		if text += "\n  " + c.name + ": "; c.isChain() {
+		text += "\n  " + c.name + ": "
+		if c.isChain() {
 			text += fmt.Sprintf("%s to %s", c.start(), c.end)
 		} else {
 			text += fmt.Sprintf("%s, %s", c.end, humanize.Bytes(uint64(c.size)))
@@ -336,7 +338,8 @@ func (p *place) describeOrigin(ctx context.Context, c *candidate) string {
 			parents = append(parents, fmt.Sprintf("%016x", cluster))
 		}
 	}
-	if slices.Sort(parents); parents == nil {
+	slices.Sort(parents)
+	if parents == nil {
 		return ""
 	}
 	return fmt.Sprintf("; continues revision %d of cluster %s", highest, strings.Join(parents, " and "))

@@ -88,7 +88,8 @@ func (p *place) ledgerOf(ctx context.Context, c *candidate) *ledger {
 // newestOf returns the newest ledger of some backups that is whole, or else that of the oldest.
 func (p *place) newestOf(ctx context.Context, all []*candidate) (l *ledger) {
 	for _, c := range slices.Backward(all) {
-		if l = p.ledgerOf(ctx, c); !l.partial {
+		l = p.ledgerOf(ctx, c)
+		if !l.partial {
 			break
 		}
 	}
@@ -152,7 +153,8 @@ func (p *place) mergeRevocations(ctx context.Context, l *ledger, chosen *candida
 		}
 		for _, i := range lacking {
 			merged.items.Set(i)
-			if merged.ca.Scan(i.Bucket, i.Key, i.Value, time.Now()); pki.IsRevocation(i.Bucket) {
+			merged.ca.Scan(i.Bucket, i.Key, i.Value, time.Now())
+			if pki.IsRevocation(i.Bucket) {
 				added++
 			}
 		}
@@ -204,7 +206,8 @@ func (p *place) lastBackups(ctx context.Context, chosen *candidate) (last []*can
 				continue
 			}
 			last = append(last, group[len(group)-1], latestDated(group))
-			if p.newestOf(ctx, group); group[len(group)-1].ledger.partial {
+			p.newestOf(ctx, group)
+			if group[len(group)-1].ledger.partial {
 				last = append(last, slices.DeleteFunc(group, func(c *candidate) bool { return c.ledger == nil || c.ledger.partial })...)
 			}
 		}

@@ -115,7 +115,8 @@ func TestMergeRevocations_WarnsOfAnUnreadableAncestor(t *testing.T) {
 	p := placeOf(Request{}, span{1, 10, 0, 100, nil}, span{2, 2e9, 120, 200, state.Lineage{1: 15}})
 	parent, chosen := p.historyOf(&candidate{cluster: 1}).newest(), p.historyOf(&candidate{cluster: 2}).newest()
 	parent.ledger.partial, parent.ledger.err = true, fs.ErrPermission
-	if p.mergeRevocations(t.Context(), chosen.ledger, chosen); !strings.Contains(fmt.Sprint(p.warnings), parent.name) {
+	p.mergeRevocations(t.Context(), chosen.ledger, chosen)
+	if !strings.Contains(fmt.Sprint(p.warnings), parent.name) {
 		t.Errorf("the warnings are %q", p.warnings)
 	}
 }
@@ -147,7 +148,8 @@ func TestOpen_SaysThatTheReplacedMemberHasNoBackup(t *testing.T) {
 	saveHistory(t, dir, 2, 4, true)
 	for changed, says := range map[time.Time]bool{timeOf(4): false, timeOf(5): true} {
 		w, err := write(t, Request{Name: dir, Member: Member{Cluster: 8, revision: 2e9, changed: changed}})
-		if must(t, err); strings.Contains(fmt.Sprint(w.Warnings), "has no backup") != says {
+		must(t, err)
+		if strings.Contains(fmt.Sprint(w.Warnings), "has no backup") != says {
 			t.Errorf("changed at %v: %q", changed, w.Warnings)
 		}
 	}
@@ -158,7 +160,8 @@ func TestOpen_SaysThatTheReplacedMemberIsAhead(t *testing.T) {
 	saveHistory(t, dir, 2, 4, true)
 	for at, says := range map[Moment]bool{{}: true, {Revision: 3}: false} {
 		w, err := write(t, Request{Name: dir, At: at, Member: Member{Cluster: 7, revision: 9}})
-		if must(t, err); strings.Contains(fmt.Sprint(w.Warnings), "has revision 9") != says {
+		must(t, err)
+		if strings.Contains(fmt.Sprint(w.Warnings), "has revision 9") != says {
 			t.Errorf("at %v: %q", at, w.Warnings)
 		}
 	}

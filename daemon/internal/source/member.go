@@ -52,8 +52,11 @@ func ReadMember(ctx context.Context, dir *datadir.Dir) (m Member, err error) {
 		if err != nil {
 			m.ledgers[0].partial = true
 			m.warning = fmt.Sprintf("cannot read all of %s, so repeat the revocations that no backup has: %v", path, err)
-		} else if m.Ancestors = s.Ledger.Ancestors(); s.Revision <= 1 && len(m.Ancestors) == 0 {
-			m.Cluster = 0 // as on a new machine, where the package has started an empty cluster
+		} else {
+			m.Ancestors = s.Ledger.Ancestors()
+			if s.Revision <= 1 && len(m.Ancestors) == 0 {
+				m.Cluster = 0 // as on a new machine, where the package has started an empty cluster
+			}
 		}
 	}
 	m.addSaved(path)

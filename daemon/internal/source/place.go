@@ -75,7 +75,8 @@ func openPlace(ctx context.Context, r Request) (*place, error) {
 		return p, p.list(ctx)
 	}
 	b, isBackup := archive.ParseName(name)
-	if p.named = (&candidate{name: name}); isBackup {
+	p.named = (&candidate{name: name})
+	if isBackup {
 		p.named = snapshotCandidate(b)
 	}
 	_, isChain := chain.ParseID(name)
@@ -108,10 +109,12 @@ func (p *place) split() (name string, err error) {
 			return "", fmt.Errorf("%w: %v", settings.ErrConfig, err)
 		}
 		folder, snapshot := at.SplitFile()
-		if isPlace = at.Prefix == "" || isPlace && snapshot == ""; !isPlace {
+		isPlace = at.Prefix == "" || isPlace && snapshot == ""
+		if !isPlace {
 			folder.Prefix = strings.TrimSuffix(strings.TrimSuffix(at.Prefix, name), "/")
 		}
-		if p.bucket, err = backups.OpenBucket(p.Config, folder, 0); err != nil {
+		p.bucket, err = backups.OpenBucket(p.Config, folder, 0)
+		if err != nil {
 			return "", err
 		}
 	} else if info, err := os.Stat(p.Name); err != nil {

@@ -72,7 +72,8 @@ func (r *Request) openLocal(path string) (f *os.File, err error) {
 		return err
 	})
 	head := make([]byte, 32)
-	if _, _ = f.ReadAt(head, 0); !agefile.IsEncrypted(head) { // the next read reports an error
+	_, _ = f.ReadAt(head, 0)
+	if !agefile.IsEncrypted(head) { // the next read reports an error
 		return f, err
 	}
 	defer f.Close()
@@ -112,11 +113,13 @@ func (r *Request) spool(from io.Reader, name string) (f *os.File, err error) {
 	buffered := bufio.NewReaderSize(from, archive.BlockSize)
 	head, _ := buffered.Peek(32) // a short file is refused later
 	encrypted := agefile.IsEncrypted(head)
-	if from = buffered; encrypted {
+	from = buffered
+	if encrypted {
 		from, err = agefile.Decrypt(from, r.Identities)
 	}
 	if err == nil {
-		if f, err = r.createUnlinked(); err != nil {
+		f, err = r.createUnlinked()
+		if err != nil {
 			return nil, err
 		}
 		if _, err = io.Copy(f, from); err == nil {

@@ -107,7 +107,8 @@ func Open(ctx context.Context, r Request) (_ *Result, err error) {
 		}
 	}()
 	if !chosen.isChain() {
-		if result.snapshot, err = p.open(ctx, chosen, 2); err != nil {
+		result.snapshot, err = p.open(ctx, chosen, 2)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -140,7 +141,8 @@ func (p *place) checkSecrets(ctx context.Context, chosen *candidate, result *Res
 	case p.KeysOnly:
 		return nil
 	case !chosen.isChain():
-		if chosen.ledger, err = snapshotLedger(result.Name, result.Reader); err != nil {
+		chosen.ledger, err = snapshotLedger(result.Name, result.Reader)
+		if err != nil {
 			return err
 		}
 	case p.wantsEnd(chosen) && p.ClusterKey == nil, !p.wantsEnd(chosen) && !chosen.covers(p.At): // the latter fails at once

@@ -226,7 +226,8 @@ func (p *prober) addresses(ctx context.Context) (addresses map[string]string, si
 		addresses[address] = inJoin
 	}
 	for _, m := range members {
-		if addresses[m.Address] = atMemberAddress; responds(m) {
+		addresses[m.Address] = atMemberAddress
+		if responds(m) {
 			delete(addresses, m.Address)
 		}
 	}
@@ -256,7 +257,8 @@ func (p *prober) probe(ctx context.Context, address, relation string) {
 	case isMember, p.Machine.Removed(member):
 		relation = formerMember
 	case relation == inSnapshot, relation == formerMember && slices.Contains(p.siblingAddresses(attempt), address):
-		if relation = inSnapshot; !p.rivalsRestore(attempt, member, address) {
+		relation = inSnapshot
+		if !p.rivalsRestore(attempt, member, address) {
 			relation = ""
 		}
 	case relation == formerMember: // the address has a new use

@@ -215,7 +215,8 @@ func parseURL(text string) (address net.Addr, wildcard bool, err error) {
 		return nil, false, fmt.Errorf("%q has no port between 0 and 65535", text)
 	}
 	ip := accept.HostIP(strings.ToLower(u.Host))
-	if wildcard = u.Hostname() == "" || ip.IsUnspecified(); wildcard {
+	wildcard = u.Hostname() == "" || ip.IsUnspecified()
+	if wildcard {
 		ip = net.IPv4(127, 0, 0, 1)
 	}
 	if !ip.IsLoopback() {

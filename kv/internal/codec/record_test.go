@@ -33,7 +33,8 @@ func FuzzStoredRecord(f *testing.F) {
 		}
 		expanded, err := r.AppendTo(nil)
 		var want Checksum
-		if want.Add(expanded); err == nil && (r.Size() != len(expanded) || r.Checksum() != want) {
+		want.Add(expanded)
+		if err == nil && (r.Size() != len(expanded) || r.Checksum() != want) {
 			t.Errorf("size %d and checksum %v, want %v", r.Size(), r.Checksum(), want)
 		}
 	})

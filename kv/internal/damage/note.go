@@ -48,7 +48,8 @@ func (n *Note) Check() error {
 			n.obsolete = append(n.obsolete, path)
 			continue
 		}
-		if n.Salvaging = name == SalvageFile; n.Salvaging {
+		n.Salvaging = name == SalvageFile
+		if n.Salvaging {
 			return nil
 		}
 		return damagedError{fmt.Errorf("%s records corruption: %s", path, strings.TrimSpace(cause)), ErrCorruptFile}

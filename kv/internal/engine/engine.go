@@ -105,7 +105,8 @@ func Open(o Options) (_ *DB, err error) {
 	if err := cmp.Or(damage.CheckFiles(o.FS, o.Dir), d.Corruption.Check()); err != nil {
 		return nil, damage.Mark(err)
 	}
-	if d.DB, err = d.openPebble(o); err != nil {
+	d.DB, err = d.openPebble(o)
+	if err != nil {
 		return nil, err
 	}
 	return d, nil

@@ -147,7 +147,8 @@ func (r *Reader) Next() bool {
 		if r.next == len(r.list.blocks) {
 			return false
 		}
-		if r.rest = r.list.arena.load(r.list.blocks[r.next], &r.buffer); r.rest == nil {
+		r.rest = r.list.arena.load(r.list.blocks[r.next], &r.buffer)
+		if r.rest == nil {
 			return false
 		}
 		r.next, r.Number = r.next+1, 0

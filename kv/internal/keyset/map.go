@@ -70,7 +70,8 @@ func (m *Map) addRun(r run) {
 		from--
 		keys += m.runs[from].Len()
 	}
-	if m.runs = append(m.runs, r); from == len(m.runs)-1 {
+	m.runs = append(m.runs, r)
+	if from == len(m.runs)-1 {
 		return
 	}
 	merged := m.arena.NewList()

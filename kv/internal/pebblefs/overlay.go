@@ -54,7 +54,8 @@ func Overlays(source string) (all []*Overlay) {
 		}
 		manifest, _ := os.ReadFile(filepath.Join(source, e.Name())) // its readable part
 		for _, end := range slices.Backward(versionEnds(manifest)) {
-			if tried++; tried > maxVersions {
+			tried++
+			if tried > maxVersions {
 				return all
 			}
 			o := &Overlay{FS: vfs.Default, source: source, name: e.Name(), manifest: manifest[:end]}
@@ -101,7 +102,8 @@ func correctChunk(block []byte) int {
 		return size()
 	}
 	for bit := range 8 * min(size(), len(block)) {
-		if block[bit/8] ^= 1 << (bit % 8); intact() {
+		block[bit/8] ^= 1 << (bit % 8)
+		if intact() {
 			return size()
 		}
 		block[bit/8] ^= 1 << (bit % 8)

@@ -33,7 +33,8 @@ func TestOpen_KeepsTheKernelsReadaheadForBlobFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		var randomReads appliedOption
-		if f, err = fs.Open(path, &randomReads); err != nil {
+		f, err = fs.Open(path, &randomReads)
+		if err != nil {
 			t.Fatal(err)
 		}
 		if err := f.Close(); err != nil || randomReads.files != want {

@@ -78,7 +78,8 @@ func (g *SpaceGuard) Begin() {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.running++; g.running == 1 && !g.halved || floor > g.floor.Load() {
+	g.running++
+	if g.running == 1 && !g.halved || floor > g.floor.Load() {
 		g.floor.Store(floor)
 		g.halved = g.checkpoints > 0 && floor < margin
 	}
@@ -149,7 +150,8 @@ const pebbleBufferBytes = 4 << 10
 
 // Write does not refuse a short write: Pebble panics if the last one to a blob file fails.
 func (f *guardedFile) Write(p []byte) (int, error) {
-	if f.unchecked += len(p); f.unchecked >= spaceCheckBytes && len(p) >= pebbleBufferBytes {
+	f.unchecked += len(p)
+	if f.unchecked >= spaceCheckBytes && len(p) >= pebbleBufferBytes {
 		f.unchecked = 0
 		if err := f.fs.guard.check(); err != nil {
 			f.canceled = true

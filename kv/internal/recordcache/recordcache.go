@@ -65,7 +65,8 @@ func (c *Cache) AddCommitted(pending map[string]codec.Versions) {
 	c.generation++
 	added := 0
 	for key, versions := range pending {
-		if added++; added%keysPerLock == 0 {
+		added++
+		if added%keysPerLock == 0 {
 			c.mu.Unlock()
 			c.mu.Lock() // after the readers that wait
 		}

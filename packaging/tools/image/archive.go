@@ -120,10 +120,12 @@ func (a archive) writeImage(image v1.Image) (d legacyImage, err error) {
 	if err != nil {
 		return d, err
 	}
-	if d.Config, err = a.writeBlob(raw); err != nil {
+	d.Config, err = a.writeBlob(raw)
+	if err != nil {
 		return d, err
 	}
-	if raw, err = image.RawManifest(); err != nil {
+	raw, err = image.RawManifest()
+	if err != nil {
 		return d, err
 	}
 	_, err = a.writeBlob(raw)

@@ -107,7 +107,8 @@ func imagesByArch(t *testing.T, path string) map[string]v1.Image {
 	}
 	images := map[string]v1.Image{}
 	for _, d := range list.Manifests {
-		if images[d.Platform.Architecture], err = all.Image(d.Digest); err != nil {
+		images[d.Platform.Architecture], err = all.Image(d.Digest)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

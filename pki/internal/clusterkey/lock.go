@@ -82,7 +82,8 @@ func (k *Keeper) Unlock(ctx context.Context, keys []byte) error {
 	var given Ring
 	if len(keys) > 0 {
 		var err error
-		if given, err = Decode(keys, k.config.Store.load().credential); err != nil {
+		given, err = Decode(keys, k.config.Store.load().credential)
+		if err != nil {
 			return err
 		}
 	}

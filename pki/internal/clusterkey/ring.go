@@ -118,7 +118,8 @@ func Decode(text []byte, credential Ring) (Ring, error) {
 	var r Ring
 	for n := 0; ; n++ {
 		var block *pem.Block
-		if block, text = pem.Decode(text); block == nil {
+		block, text = pem.Decode(text)
+		if block == nil {
 			break
 		}
 		if n == maxKeys {

@@ -44,7 +44,8 @@ func (k *Keeper) Rotate(ctx context.Context, timeout time.Duration) (ClusterKeyR
 	if err := k.recordHeldKeys(ctx); err != nil {
 		return r, err
 	}
-	if r.Missing, err = k.awaitKeyHolders(ctx, r.New, timeout); err != nil {
+	r.Missing, err = k.awaitKeyHolders(ctx, r.New, timeout)
+	if err != nil {
 		return r, err
 	}
 	if all := len(k.config.Members()); 2*len(r.Missing) >= all {
@@ -120,7 +121,8 @@ func (k *Keeper) awaitKeyHolders(ctx context.Context, key string, timeout time.D
 	defer expired.Stop()
 	for {
 		changed := ledger.Changed(k.config.Replica, Bucket)
-		if missing, err = k.lacking(ctx, key); err != nil || len(missing) == 0 {
+		missing, err = k.lacking(ctx, key)
+		if err != nil || len(missing) == 0 {
 			return nil, err
 		}
 		select {
@@ -239,13 +241,15 @@ func (r *resealer) value(v any) (_ any, err error) {
 	switch v := v.(type) {
 	case map[string]any:
 		for k, each := range v {
-			if v[k], err = r.value(each); err != nil {
+			v[k], err = r.value(each)
+			if err != nil {
 				return nil, fmt.Errorf("%s: %w", k, err)
 			}
 		}
 	case []any:
 		for i, each := range v {
-			if v[i], err = r.value(each); err != nil {
+			v[i], err = r.value(each)
+			if err != nil {
 				return nil, err
 			}
 		}

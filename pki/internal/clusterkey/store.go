@@ -143,7 +143,8 @@ func (s *Store) retain(keep ...string) (dropped int, err error) {
 		return 0, nil
 	}
 	left = left.with(h.credential...)
-	if dropped = len(h.ring) - len(left); dropped == 0 {
+	dropped = len(h.ring) - len(left)
+	if dropped == 0 {
 		return 0, nil
 	}
 	return dropped, s.saveLocked(left, h.credential)
@@ -197,7 +198,8 @@ func (s *Store) unlock(given Ring, fits func(Ring) error) error {
 func (s *Store) readKeys() (storeState, error) {
 	var h storeState
 	var err error
-	if h.credential, err = readCredential(s.credential); err != nil {
+	h.credential, err = readCredential(s.credential)
+	if err != nil {
 		return h, err
 	}
 	path := s.keyPath()

@@ -209,7 +209,8 @@ func (g *Registry) listRevocations(ctx context.Context) (map[string]*Revocation,
 // is revoked.
 func (g *Registry) Lookup(ctx context.Context, serial *big.Int) (der []byte, revoked bool, err error) {
 	key := []byte(serial.String())
-	if der, err = g.ledger.Get(ctx, stepdb.CertificatesBucket, key); err == nil {
+	der, err = g.ledger.Get(ctx, stepdb.CertificatesBucket, key)
+	if err == nil {
 		var mark []byte
 		mark, err = g.ledger.Get(ctx, stepdb.RevokedBucket, key)
 		revoked = mark != nil

@@ -131,7 +131,8 @@ func (o *OneTime) claims(r OneTimeTokenRequest, now time.Time) (oneTimeClaims, e
 		}
 	case profile.Server:
 		var err error
-		if hosts, err = profile.CheckHosts(append(hosts, r.Hosts...)); err != nil {
+		hosts, err = profile.CheckHosts(append(hosts, r.Hosts...))
+		if err != nil {
 			return oneTimeClaims{}, err
 		}
 	default:
@@ -169,7 +170,8 @@ func (o *OneTime) Verify(token, path string) (OneTimeToken, error) {
 		return out, fmt.Errorf("%w: it is for %q, not for %s", ErrTokenFormat, claims.Audience, path)
 	}
 	if claims.Confirmation != nil {
-		if out.Request, err = base64url.DecodeString(claims.Confirmation.Request); err != nil || len(out.Request) != sha256.Size {
+		out.Request, err = base64url.DecodeString(claims.Confirmation.Request)
+		if err != nil || len(out.Request) != sha256.Size {
 			return out, fmt.Errorf("%w: its cnf claim is not the SHA-256 of a certificate request", ErrTokenFormat)
 		}
 	}
@@ -296,7 +298,8 @@ func CheckRequest(t OneTimeToken, csr *x509.CertificateRequest, s profile.Subjec
 		return err
 	}
 	requested := slices.Sorted(slices.Values(s.SANs))
-	if slices.Sort(want); !slices.Equal(want, requested) {
+	slices.Sort(want)
+	if !slices.Equal(want, requested) {
 		return fmt.Errorf("%w: the token is for %q, the request asks for %q", profile.ErrName, want, requested)
 	}
 	return nil

@@ -97,10 +97,12 @@ type storedState struct {
 func checkConsistency(c *Config, log *Log, stable *VoteStore, snapshots *SnapshotStore, applied uint64) error {
 	t := storedState{applied: applied, votePath: stable.path, installed: snapshots.installation.emptyLogExpected}
 	var err error
-	if t.term, err = readNumber(stable, keyTerm); err != nil {
+	t.term, err = readNumber(stable, keyTerm)
+	if err != nil {
 		return fmt.Errorf("raft: read %s: %w", stable.path, err)
 	}
-	if t.member, err = readNumber(stable, keyMember); err != nil {
+	t.member, err = readNumber(stable, keyMember)
+	if err != nil {
 		return fmt.Errorf("raft: read %s: %w", stable.path, err)
 	}
 	log.started = t.member != 0 && !t.installed
@@ -111,7 +113,8 @@ func checkConsistency(c *Config, log *Log, stable *VoteStore, snapshots *Snapsho
 	if len(list) > 0 {
 		t.snapshot = list[0].Index
 	}
-	if t.first, err = log.FirstIndex(); err == nil {
+	t.first, err = log.FirstIndex()
+	if err == nil {
 		t.last, err = log.LastIndex()
 	}
 	if err != nil {

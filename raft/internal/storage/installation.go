@@ -247,7 +247,8 @@ func (s *Store) Resume(applied uint64) error {
 	if err != nil || installed == nil {
 		return err
 	}
-	if continued, err = continues(log, first, last, installed); err != nil {
+	continued, err = continues(log, first, last, installed)
+	if err != nil {
 		return err
 	}
 	if continued {

@@ -58,7 +58,8 @@ func TestGuardedLog_LeavesOutTheDataOfAppliedCommands(t *testing.T) {
 		}
 	}
 	store.reads = 0
-	if getLog(t, g, 2); store.reads != 0 {
+	getLog(t, g, 2)
+	if store.reads != 0 {
 		t.Error("a header was read from the store again")
 	}
 }

@@ -111,7 +111,8 @@ func (s *Store) open(applied uint64, h Hooks) error {
 	s.closers = append(s.closers, log)
 	s.voteFiles, _ = stable.(fileStore)
 	s.logFiles, _ = log.(fileStore)
-	if s.Snapshots, err = openSnapshots(c.Disk, snapshotsPath(c), s.fail); err != nil {
+	s.Snapshots, err = openSnapshots(c.Disk, snapshotsPath(c), s.fail)
+	if err != nil {
 		return err
 	}
 	// The stores sync their files, but not the files' names. Without those, a power loss

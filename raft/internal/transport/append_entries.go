@@ -154,7 +154,8 @@ func readMessage(from *bufio.Reader, limit int, partial func()) ([]byte, error) 
 		if err != nil {
 			return nil, err
 		}
-		if rest = rest[read:]; len(rest) > 0 {
+		rest = rest[read:]
+		if len(rest) > 0 {
 			partial()
 		}
 	}

@@ -60,7 +60,8 @@ func (t *Transport) NoteCommitted(committed storage.Position) {
 func (t *Transport) BroadcastCommit(now time.Time) {
 	t.followersMu.Lock()
 	defer t.followersMu.Unlock()
-	if t.delaying = now.Sub(t.lastCommit) < commitDelay; t.delaying && !t.flushPending {
+	t.delaying = now.Sub(t.lastCommit) < commitDelay
+	if t.delaying && !t.flushPending {
 		t.flushPending = true
 		t.flushTimer = time.AfterFunc(commitDelay, t.flushCommits)
 	}
@@ -127,7 +128,8 @@ func (t *Transport) noteReplicated(id hraft.ServerID, at hraft.ServerAddress, ar
 		f = &follower{commit: t.committed}
 		t.followers[id] = f
 	}
-	if f.accepted = time.Now(); f.heartbeatDue != nil {
+	f.accepted = time.Now()
+	if f.heartbeatDue != nil {
 		f.heartbeatDue.Reset(t.silence)
 	}
 	f.address, f.header = at, *args

@@ -46,12 +46,14 @@ func TestLag_IsLosingUnlessMoreArrivesThanIsWritten(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			l := lag{checkpoint: 100}
-			if l.measure(0, time.Minute); l.losing {
+			l.measure(0, time.Minute)
+			if l.losing {
 				t.Errorf("%s: losing before the first period is over", name)
 			}
 			time.Sleep(time.Minute)
 			l.received, l.checkpoint = c.entries, l.checkpoint+c.checkpoint
-			if l.measure(c.written, time.Minute); l.losing != c.want {
+			l.measure(c.written, time.Minute)
+			if l.losing != c.want {
 				t.Errorf("%s: losing is %t", name, l.losing)
 			}
 		})

@@ -79,7 +79,8 @@ func (c *incomingConn) Read(p []byte) (int, error) {
 		return c.Conn.Read(p)
 	}
 	n, err := c.Conn.Read(p[:1])
-	if c.started = n > 0; !c.started || p[0] != entriesMark {
+	c.started = n > 0
+	if !c.started || p[0] != entriesMark {
 		return n, err
 	}
 	c.serve(c.Conn)
@@ -306,7 +307,8 @@ func (t *Transport) roundTrip(s *entryStream, target hraft.ServerAddress, reques
 		defer t.OnBusy(follower, request.Term, extend)()
 	}
 	out := encodeEntries(s.buffer, request)
-	if s.buffer = out[:0]; cap(out) > maxBufferBytes {
+	s.buffer = out[:0]
+	if cap(out) > maxBufferBytes {
 		s.buffer = nil
 	}
 	var to io.Writer = s

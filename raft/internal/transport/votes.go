@@ -119,7 +119,8 @@ func knownVoter(member *hraft.Raft, id []byte) (known bool, other hraft.ServerID
 		if s.Suffrage != hraft.Voter {
 			continue
 		}
-		if other = s.ID; string(id) == string(other) {
+		other = s.ID
+		if string(id) == string(other) {
 			return true, other
 		}
 	}

@@ -210,7 +210,8 @@ func startRotation(c *cli.Context, call func(context.Context, admin.AdminClient)
 			return explainLostAnswer(err, "check cleatctl ca status; if there is no rotation, run the command again")
 		}
 		if !c.Bool("no-wait") {
-			if reply, err = watchRotation(s, reply); err != nil {
+			reply, err = watchRotation(s, reply)
+			if err != nil {
 				return err
 			}
 		}
@@ -319,11 +320,13 @@ func caImport(c *cli.Context) error {
 	}
 	request := &admin.ImportCARequest{Until: c.String("until")}
 	var err error
-	if request.CertificatesPem, err = os.ReadFile(cert); err != nil {
+	request.CertificatesPem, err = os.ReadFile(cert)
+	if err != nil {
 		return fmt.Errorf("read the certificate: %w", err)
 	}
 	if key != "" {
-		if request.KeyPem, err = os.ReadFile(key); err != nil {
+		request.KeyPem, err = os.ReadFile(key)
+		if err != nil {
 			return fmt.Errorf("read the key: %w", err)
 		}
 	}

@@ -244,7 +244,8 @@ func caUnlock(c *cli.Context) error {
 	var keys []byte
 	if file := c.Args().First(); file != "" {
 		var err error
-		if keys, err = export.Read(file, c.String("passphrase-file")); err != nil {
+		keys, err = export.Read(file, c.String("passphrase-file"))
+		if err != nil {
 			return fmt.Errorf("read the cluster key: %w", err)
 		}
 		defer clear(keys)

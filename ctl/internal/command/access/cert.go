@@ -86,7 +86,8 @@ func certIssue(c *cli.Context) error {
 	files := newCertFiles(c.String("out"), name)
 	if owner := c.String("owner"); owner != "" {
 		var err error
-		if files.owner, err = durable.LookupOwner(owner); err != nil {
+		files.owner, err = durable.LookupOwner(owner)
+		if err != nil {
 			return cmdline.Errorf("invalid --owner: %v", err)
 		}
 	} else if c.IsSet("owner") {

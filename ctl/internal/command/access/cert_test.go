@@ -64,7 +64,8 @@ func (o *fakeIssuer) open(t *testing.T) string { return o.serve(t, o) }
 func (o *fakeIssuer) serve(t *testing.T, whole admin.AdminServer, more ...func(grpc.ServiceRegistrar)) string {
 	t.Helper()
 	var err error
-	if o.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
+	o.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
 		t.Fatal(err)
 	}
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true}
@@ -72,7 +73,8 @@ func (o *fakeIssuer) serve(t *testing.T, whole admin.AdminServer, more ...func(g
 	if err != nil {
 		t.Fatal(err)
 	}
-	if o.cert, err = x509.ParseCertificate(der); err != nil {
+	o.cert, err = x509.ParseCertificate(der)
+	if err != nil {
 		t.Fatal(err)
 	}
 	return ctltest.Serve(t, whole, more...)

@@ -198,7 +198,8 @@ func TestCertRevoke_TakesAFileOrAnUnrecordedSerial(t *testing.T) {
 		t.Errorf("asked for %v; %q", r.revoked, stderr)
 	}
 	r.fault = status.Error(codes.NotFound, "no record")
-	if ctltest.Run(t, "cert", "revoke", file, "--socket", socket); len(r.revoked.GetDer()) == 0 {
+	ctltest.Run(t, "cert", "revoke", file, "--socket", socket)
+	if len(r.revoked.GetDer()) == 0 {
 		t.Errorf("asked for %v", r.revoked)
 	}
 	if _, _, stderr := ctltest.Run(t, "cert", "revoke", "1000", "--socket", socket); !strings.Contains(stderr, "--unrecorded") {

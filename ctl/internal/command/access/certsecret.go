@@ -134,7 +134,8 @@ func parseTargets(a *kubeapi.Client, arguments []string) ([]*secretTarget, error
 		namespace, name, hasNamespace := strings.Cut(secret, "/")
 		if !hasNamespace {
 			var err error
-			if namespace, err = a.Namespace(); err != nil {
+			namespace, err = a.Namespace()
+			if err != nil {
 				return nil, err
 			}
 			name = secret

@@ -93,7 +93,8 @@ func TestCertSecret_ReplacesOnlyWhatIsDue(t *testing.T) {
 		}
 	}
 	// The fake's certificates begin in year 1, which no duration reaches.
-	if issue("app=shop/cleat-app"); f.version != 9 {
+	issue("app=shop/cleat-app")
+	if f.version != 9 {
 		t.Errorf("an old certificate was not replaced: version %d", f.version)
 	}
 	f.onGet = func() { f.version = 20 } // another member is faster
@@ -140,7 +141,8 @@ func TestCertificateDue_ByAgeAndUser(t *testing.T) {
 	}
 	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 	template.NotBefore, template.NotAfter = now.AddDate(1, 0, 0), now.AddDate(1, 0, 7)
-	if der, err = x509.CreateCertificate(rand.Reader, template, template, key.Public(), key); err != nil {
+	der, err = x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
 		t.Fatal(err)
 	}
 	future := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})

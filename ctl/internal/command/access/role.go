@@ -249,7 +249,8 @@ func roleRevokePermission(c *cli.Context) error {
 
 // permissionRange is cmdline.ParseRange, except that an empty key always stands for the first of all.
 func permissionRange(c *cli.Context, args []string) (key, end string, err error) {
-	if key, end, err = cmdline.ParseRange(c, args); err == nil && key == "" {
+	key, end, err = cmdline.ParseRange(c, args)
+	if err == nil && key == "" {
 		return "\x00", "", nil
 	}
 	return key, end, err

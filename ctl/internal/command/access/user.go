@@ -88,12 +88,14 @@ func userAdd(c *cli.Context) error {
 	case c.String("new-user-password") != "":
 		password = c.String("new-user-password")
 	case strings.Contains(name, ":"):
-		if name, password, _ = strings.Cut(name, ":"); name == "" || password == "" {
+		name, password, _ = strings.Cut(name, ":")
+		if name == "" || password == "" {
 			return cmdline.Errorf("user add needs NAME before the colon and a password after it: is a variable empty?")
 		}
 	default:
 		var err error
-		if password, err = readNewPassword(c, name); err != nil {
+		password, err = readNewPassword(c, name)
+		if err != nil {
 			return err
 		}
 	}

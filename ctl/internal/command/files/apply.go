@@ -256,7 +256,8 @@ func writePlan(s *connect.Session, from *plan.Snapshot, p *plan.Plan, record *ap
 	report := applyReport{From: from.Revision}
 	report.add(p.Changes...)
 	writer, writes := guarded.Writer{Client: s.Client, Timeout: s.CLI.Duration("command-timeout"), MaxOps: s.CLI.Int("max-txn-ops")}, p.Writes()
-	if writer.NoSplit = writer.Atomic(writes); !writer.NoSplit {
+	writer.NoSplit = writer.Atomic(writes)
+	if !writer.NoSplit {
 		terminal.Note(s.CLI, "this change is not atomic: %d keys do not fit into one transaction", len(writes))
 	}
 	if !s.CLI.Bool("dry-run") {

@@ -101,7 +101,8 @@ func diffStores(c *cli.Context, counts *changeCounts) error {
 	return timeline.WithMoment(c, "at", func(s *connect.Session, at timeline.Moment) (err error) {
 		other := s
 		if c.IsSet("with") {
-			if other, err = s.OpenContext(c.String("with")); err != nil {
+			other, err = s.OpenContext(c.String("with"))
+			if err != nil {
 				return err
 			}
 			defer other.Close()

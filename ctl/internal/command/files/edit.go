@@ -125,7 +125,8 @@ func draftOfKey(s *connect.Session, key string) (*draft, error) {
 		name: "value" + cmp.Or(keyExtension.FindString(key), "."+cmp.Or(edit.Syntax(key, value), "txt")), text: value,
 		retry: put + " -- " + output.ShellWord(key) + " <", raw: true,
 		parse: func(path string, saved []byte) (*keyfile.File, error) {
-			if saved = edit.Trim(value, saved); !linediff.IsText(saved) {
+			saved = edit.Trim(value, saved)
+			if !linediff.IsText(saved) {
 				return nil, fmt.Errorf("%s is not UTF-8 text: save it in UTF-8", path)
 			}
 			return &keyfile.File{Entries: []keyfile.Entry{{Value: saved}}}, nil

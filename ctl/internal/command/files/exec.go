@@ -99,7 +99,8 @@ func readVariables(s *connect.Session, prefixes []string, envPrefix string) (all
 		if err != nil {
 			return nil, err
 		}
-		if revision = snapshot.Revision; len(snapshot.Records) == 0 {
+		revision = snapshot.Revision
+		if len(snapshot.Records) == 0 {
 			return nil, fmt.Errorf("no key begins with %q, so %s was not run%s",
 				prefix, s.CLI.Args().Get(1), suggestPrefix(s, prefix))
 		}

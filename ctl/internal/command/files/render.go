@@ -108,7 +108,8 @@ func filesToRender(c *cli.Context) (read func() ([]render.File, error), err erro
 		}
 		return func() ([]render.File, error) { return readTemplate(template, f) }, nil
 	}
-	if f.Path, err = filepath.Abs(path); err != nil {
+	f.Path, err = filepath.Abs(path)
+	if err != nil {
 		return nil, err
 	}
 	if one, err := os.Stat(template); err == nil {

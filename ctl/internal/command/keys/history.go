@@ -55,7 +55,8 @@ func history(c *cli.Context) error {
 	}
 	return connect.WithConnection(c, output.AdminFormats, connect.Choose, func(ctx context.Context, s *connect.Session) error {
 		r := &admin.ChangesRequest{Key: []byte(key), RangeEnd: []byte(end), Limit: c.Int64("limit"), Values: c.Bool("values")}
-		if r.Since, err = firstSince(ctx, s, since); err != nil {
+		r.Since, err = firstSince(ctx, s, since)
+		if err != nil {
 			return err
 		}
 		shown, oldest, err := printHistory(ctx, s, r)

@@ -65,7 +65,8 @@ func putOpFrom(c *cli.Context, input io.Reader) (clientv3.Op, error) {
 	}
 	value := c.Args().Get(1)
 	if c.NArg() == 1 && !keep {
-		if value, err = readValue(input); err != nil {
+		value, err = readValue(input)
+		if err != nil {
 			return clientv3.Op{}, err
 		}
 	}

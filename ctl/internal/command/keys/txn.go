@@ -86,7 +86,8 @@ func readList[T any](s *txnScript, prompt string, read func(line string) (T, err
 			s.err = err
 			break
 		}
-		if line = strings.TrimSpace(line); line == "" {
+		line = strings.TrimSpace(line)
+		if line == "" {
 			break
 		}
 		item, err := read(line)

@@ -98,7 +98,8 @@ func runUndo(c *cli.Context) error {
 	}
 	u := &undo.Undo{Range: undo.Range{Key: key, End: end}, Timeout: c.Duration("command-timeout")}
 	if c.IsSet("match") {
-		if u.Match, err = regexp.Compile(c.String("match")); err != nil {
+		u.Match, err = regexp.Compile(c.String("match"))
+		if err != nil {
 			return cmdline.Errorf("invalid --match: %v", err)
 		}
 	}

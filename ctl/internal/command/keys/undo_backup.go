@@ -137,13 +137,15 @@ func (r *scratchRestore) run(c *cli.Context, point *timeline.Point) (err error) 
 	var result bytes.Buffer
 	connected, _ := json.Marshal(r.connected) // it has only numbers
 	err = connect.RunRestore(ctx, c, &result, &r.stderr, c.String("from"), flags, "CLEAT_UNDO_CLUSTER="+string(connected))
-	if _, _ = ownFlags.WriteString(c.App.ErrWriter, r.stderr.String()); err != nil { // standard error may be closed
+	_, _ = ownFlags.WriteString(c.App.ErrWriter, r.stderr.String())
+	if err != nil { // standard error may be closed
 		return err
 	}
 	if err := json.Unmarshal(result.Bytes(), r); err != nil {
 		return fmt.Errorf("read the result of cleatd restore: %w", err)
 	}
-	if r.snapshot, err = os.Open(path); err == nil {
+	r.snapshot, err = os.Open(path)
+	if err == nil {
 		r.values, err = os.CreateTemp(dir, "values")
 	}
 	return err

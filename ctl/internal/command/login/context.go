@@ -155,7 +155,8 @@ func contextShow(c *cli.Context) error {
 	}
 	name := c.Args().First()
 	if name == "" {
-		if name, err = selectedContext(c); err != nil {
+		name, err = selectedContext(c)
+		if err != nil {
 			return err
 		}
 	}

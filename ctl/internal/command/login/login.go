@@ -114,7 +114,8 @@ func logIn(c *cli.Context) error {
 	}
 	var endpoints []string
 	if cmdline.SourceOf(c, "endpoints") == cmdline.FromCommandLine {
-		if endpoints, err = connect.URLsFromFlags(c); err != nil {
+		endpoints, err = connect.URLsFromFlags(c)
+		if err != nil {
 			return err
 		}
 	}

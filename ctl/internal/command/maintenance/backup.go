@@ -214,7 +214,8 @@ func backupVerify(c *cli.Context) (err error) {
 	}
 	r := &admin.VerifyBackupRequest{Name: c.Args().First(), Probe: true}
 	if c.IsSet("identity") {
-		if r.Identity, err = agefile.ReadIdentityFile(c.String("identity")); err != nil {
+		r.Identity, err = agefile.ReadIdentityFile(c.String("identity"))
+		if err != nil {
 			return err
 		}
 	}
@@ -262,7 +263,8 @@ func followBackup(c *cli.Context, what string, begin func(context.Context, admin
 		if err != nil {
 			return err
 		}
-		if result, err = receiveBackup(s, steps, what); err != nil {
+		result, err = receiveBackup(s, steps, what)
+		if err != nil {
 			return connect.Interrupted(ctx, err)
 		}
 		if len(result.GetProbed()) > 0 {

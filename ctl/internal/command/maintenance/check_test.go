@@ -33,7 +33,8 @@ func TestSendAtRate_KeepsTheRate(t *testing.T) {
 		go sendAtRate(ctx, 100, puts, func() clientv3.Op { return clientv3.OpPut("k", "v") })
 		start, n := time.Now(), 0
 		for range puts {
-			if n++; n == 100 {
+			n++
+			if n == 100 {
 				time.Sleep(time.Second) // in synctest's time
 			}
 		}

@@ -149,7 +149,8 @@ func followSource(c *cli.Context, source connect.Dialer) error {
 		f.Confirm = func(question string) error { return terminal.Confirm(c, question) }
 	}
 	here.Remember(c)
-	if f.Here, err = here.Connect(c); err != nil {
+	f.Here, err = here.Connect(c)
+	if err != nil {
 		return err
 	}
 	defer f.Here.Close()
@@ -157,7 +158,8 @@ func followSource(c *cli.Context, source connect.Dialer) error {
 		return f.TakeOverWithoutSource(c.Context)
 	}
 	source.RememberAs(c, "source")
-	if f.Source, err = source.Connect(c); err != nil {
+	f.Source, err = source.Connect(c)
+	if err != nil {
 		return err
 	}
 	defer f.Source.Close()

@@ -113,11 +113,13 @@ func makeMirror(c *cli.Context) error {
 	here.Pin, destination.Pin = m.fromPin, m.toPin
 	here.Remember(c)
 	destination.RememberAs(c, "destination")
-	if m.to, err = destination.Connect(c); err != nil {
+	m.to, err = destination.Connect(c)
+	if err != nil {
 		return err
 	}
 	defer m.to.Close()
-	if m.from, err = here.Connect(c); err != nil {
+	m.from, err = here.Connect(c)
+	if err != nil {
 		return err
 	}
 	defer m.from.Close()

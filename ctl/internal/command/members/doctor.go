@@ -130,7 +130,8 @@ func doctorSubject(c *cli.Context) doctor.Subject {
 		return d, err
 	}
 	s.Down = connect.Run(c, output.AnyFormat, choose, c.Duration("command-timeout"), func(ctx context.Context, member *connect.Session) (err error) {
-		if s.Status, err = member.Admin().Status(ctx, &admin.StatusRequest{Members: true}); err != nil {
+		s.Status, err = member.Admin().Status(ctx, &admin.StatusRequest{Members: true})
+		if err != nil {
 			return errors.New("get the status: " + failure.WithoutGRPCCode(err.Error()))
 		}
 		if list, err := member.MemberList(ctx, clientv3.WithSerializable()); err == nil { // without it the other members' ports are not checked

@@ -155,7 +155,8 @@ func TestJoin_RequestsAndWaits(t *testing.T) {
 		if want := "Member a2 joined cluster c1; " + c.said + "\n" + end; code != failure.ExitOK || stdout != want {
 			t.Errorf("%q: exit code %d, %q, %q", c.line, code, stdout, stderr)
 		}
-		if c.want.Token = "cleat1.x.y"; !proto.Equal(g.joined, c.want) {
+		c.want.Token = "cleat1.x.y"
+		if !proto.Equal(g.joined, c.want) {
 			t.Errorf("%q: asked for %v, want %v", c.line, g.joined, c.want)
 		}
 	}

@@ -196,7 +196,8 @@ func waitWhileNeeded(ctx context.Context, member admin.AdminClient, pods func(co
 		if free {
 			return nil
 		}
-		if failures++; err == nil {
+		failures++
+		if err == nil {
 			failures = 0
 		}
 		if failures < quorumCheckAttempts {
@@ -256,7 +257,8 @@ func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
 		q.needed, q.spare = q.needed+1, 0
 		return voting
 	}
-	if q.spare++; current < majority {
+	q.spare++
+	if current < majority {
 		return voting && q.spare == 1 // a second status must confirm that the quorum is lost
 	}
 	return voting && q.needed > 0 && q.spare <= rank*quorumTurnChecks

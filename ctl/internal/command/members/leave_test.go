@@ -70,7 +70,8 @@ func (s *scriptedStatus) Status(context.Context, *admin.StatusRequest, ...grpc.C
 		return nil, context.DeadlineExceeded
 	}
 	state := s.states[0]
-	if s.states = s.states[1:]; state == "" {
+	s.states = s.states[1:]
+	if state == "" {
 		return nil, context.DeadlineExceeded
 	}
 	own, report := &admin.StatusResponse{MemberId: s.self, Raft: &admin.Raft{Commit: 10}}, new(admin.LagReport)

@@ -429,7 +429,8 @@ func findLeader(ctx context.Context, c *cli.Context, d connect.Dialer) (s *conne
 		if s != nil {
 			s.Close()
 		}
-		if s, leader = next, status.GetLeader(); leads {
+		s, leader = next, status.GetLeader()
+		if leads {
 			break
 		}
 	}

@@ -128,7 +128,8 @@ func TestMemberList_InAllFormats(t *testing.T) {
 	if c.asked != true {
 		t.Error("member list asked for no agreement")
 	}
-	if ctltest.Run(t, "member", "list", "--consistency=s", "--socket", socket); c.asked != false {
+	ctltest.Run(t, "member", "list", "--consistency=s", "--socket", socket)
+	if c.asked != false {
 		t.Error("member list --consistency=s asked for agreement")
 	}
 }

@@ -126,7 +126,8 @@ func TestStatus_DescribesThisMember(t *testing.T) {
 			t.Errorf("no %q in\n%s%s", want, stdout, stderr)
 		}
 	}
-	if _, stdout, _ = ctltest.Run(t, "status", "-w", "json", "--socket", socket); !strings.Contains(stdout, `"name":"one"`) {
+	_, stdout, _ = ctltest.Run(t, "status", "-w", "json", "--socket", socket)
+	if !strings.Contains(stdout, `"name":"one"`) {
 		t.Errorf("JSON: %s", stdout)
 	}
 }

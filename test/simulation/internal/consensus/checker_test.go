@@ -211,10 +211,12 @@ func TestLosePast_EndsTheChecksOnlyAtAVote(t *testing.T) {
 	c := newCluster()
 	c.checker.LosePast(1, c.b.ID)
 	c.b.store = memoryStore{hraft.NewInmemStore()}
-	if c.b.start(c.b.ID); c.checker.Abandoned(1) {
+	c.b.start(c.b.ID)
+	if c.checker.Abandoned(1) {
 		t.Error("abandoned at the start")
 	}
-	if c.b.voteFor(2, c.c); !c.checker.Abandoned(1) || len(c.broken) > 0 {
+	c.b.voteFor(2, c.c)
+	if !c.checker.Abandoned(1) || len(c.broken) > 0 {
 		t.Errorf("after a second vote: abandoned %t, broken rules %q", c.checker.Abandoned(1), c.broken)
 	}
 }

@@ -185,7 +185,8 @@ func (m *Member) beginInstallation(p position) {
 	case !h.contains(p, m.end):
 		m.reach(stateInstallReplaces)
 	}
-	if m.installations++; m.installations > 1 {
+	m.installations++
+	if m.installations > 1 {
 		m.reach(stateInstalledTwice)
 	}
 	if m.applied > 0 {

@@ -122,7 +122,8 @@ func (m *Member) repeatAccepted() {
 // Opened notes that the member has accepted its files. One that refuses them may have
 // lost anything.
 func (m *Member) Opened() {
-	if m.opened = true; m.pending != nil {
+	m.opened = true
+	if m.pending != nil {
 		m.config.Outside(m.pending)
 	}
 }
@@ -171,7 +172,8 @@ func (m *Member) checkPast() {
 		m.reach(stateInstallCrash)
 	}
 	p.latest = m
-	if m.suspect = lost != "" && p.unreliable; lost != "" && !m.suspect {
+	m.suspect = lost != "" && p.unreliable
+	if lost != "" && !m.suspect {
 		m.failf(ruleKeeps, "starts %s", lost)
 	}
 }

@@ -172,12 +172,14 @@ func (r *recording) WriteTo(to io.Writer) (int64, error) {
 // Write has an event in the middle of the first part, which is often the only one.
 func (r *recording) Write(data []byte) (sent int, err error) {
 	if r.copy.Len() == 0 {
-		if sent, err = r.to.Write(data[:len(data)/2]); err != nil {
+		sent, err = r.to.Write(data[:len(data)/2])
+		if err != nil {
 			return sent, err
 		}
 		r.sender.emit(Streams)
 		n, err := r.to.Write(data[sent : len(data)*3/4]) // a write that fails now is not the last one
-		if sent += n; err != nil {
+		sent += n
+		if err != nil {
 			return sent, err
 		}
 	}
@@ -284,7 +286,8 @@ func (c *incoming) Write(data []byte) (int, error) {
 	}
 	e := Exchange{Kind: kindOf(a.request), Repeat: func() { m.past.latest.deliver(encoded) }}
 	if e.Kind == Installation {
-		if m.past.installation = encoded; m.past.checkpoint != nil && rand.IntN(4) > 0 {
+		m.past.installation = encoded
+		if m.past.checkpoint != nil && rand.IntN(4) > 0 {
 			e.Repeat = m.past.checkpoint
 		}
 	}

@@ -34,7 +34,8 @@ type stream struct {
 // can begin another stream.
 func (s *stream) request(data []byte) (request any, encoded []byte) {
 	if !s.started && len(data) > 0 {
-		if s.started, s.entries = true, data[0] == entriesMark; s.entries {
+		s.started, s.entries = true, data[0] == entriesMark
+		if s.entries {
 			s.buffer, data = []byte{entriesMark}, data[1:]
 		}
 	}
@@ -47,7 +48,8 @@ func (s *stream) request(data []byte) (request any, encoded []byte) {
 	if request == nil {
 		return nil, nil
 	}
-	if encoded, s.buffer = s.buffer, nil; s.entries {
+	encoded, s.buffer = s.buffer, nil
+	if s.entries {
 		s.buffer = []byte{entriesMark}
 	}
 	return request, encoded

@@ -197,10 +197,12 @@ func (p *pipe) nextEvent() deadline {
 func (p *pipe) take(b []byte) int {
 	first := &p.segments[0]
 	n := copy(b, first.data)
-	if first.data = first.data[n:]; len(first.data) == 0 {
+	first.data = first.data[n:]
+	if len(first.data) == 0 {
 		p.segments = slices.Delete(p.segments, 0, 1)
 	}
-	if p.size -= n; p.size+n > socketBuffer {
+	p.size -= n
+	if p.size+n > socketBuffer {
 		p.writer.ring()
 	}
 	return n

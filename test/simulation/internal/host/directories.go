@@ -60,7 +60,8 @@ func (d *Disk) persistNames(dir *inode, now []entry) {
 	take(func(c nameChange) bool { return c.parent == dir })
 	for i := 0; i < len(due); i++ {
 		c := due[i]
-		if take(c.needs); c.removes {
+		take(c.needs)
+		if c.removes {
 			d.dirents = slices.DeleteFunc(d.dirents, func(e dirent) bool { return e == c.dirent })
 		} else {
 			d.dirents = append(d.dirents, c.dirent)
@@ -136,7 +137,8 @@ func (d *Disk) appendDurable(all []entry, dir *inode, prefix string) []entry {
 		if e.parent != dir {
 			continue
 		}
-		if all = append(all, entry{prefix + e.name, e.file}); e.file.mode.IsDir() {
+		all = append(all, entry{prefix + e.name, e.file})
+		if e.file.mode.IsDir() {
 			all = d.appendDurable(all, e.file, prefix+e.name+"/")
 		}
 	}

@@ -109,7 +109,8 @@ func (d *Disk) change(p *Process, file *inode) syscall.Errno { return d.accept(p
 func (d *Disk) accept(p *Process, file *inode, sync bool) syscall.Errno {
 	for _, a := range slices.Clone(d.alarms) {
 		if a.left > 0 && (sync || !a.syncs) && a.matches(file.name()) {
-			if a.left--; a.left == 0 {
+			a.left--
+			if a.left == 0 {
 				a.call()
 			}
 		}
@@ -138,7 +139,8 @@ func (d *Disk) failureBy(file *inode, applies func(*DiskFault) bool) syscall.Err
 		if f.Fails == 0 || !applies(f) {
 			continue
 		}
-		if f.Spares--; f.Spares == -1 || f.Spares < 0 && !f.Once {
+		f.Spares--
+		if f.Spares == -1 || f.Spares < 0 && !f.Once {
 			time.Sleep(errorTime)
 			return f.Fails
 		}

@@ -191,7 +191,8 @@ func TestByteTime_LimitsAllConnectionsOfALinkTogether(t *testing.T) {
 			}
 		})
 	}
-	if readers.Wait(); (Now() - began).Round(time.Second/2) != 2*time.Second {
+	readers.Wait()
+	if (Now() - began).Round(time.Second/2) != 2*time.Second {
 		t.Errorf("2 MB take %s at 1 MB/s", Now()-began)
 	}
 }

@@ -68,7 +68,8 @@ func (d *Disk) appendEntries(all []entry, parent int, name, prefix string) []ent
 	var buffer [4096]byte
 	for {
 		n, err := unix.Getdents(dir, buffer[:])
-		if must(err); n == 0 {
+		must(err)
+		if n == 0 {
 			return all
 		}
 		// A record: inode number (8 bytes), offset (8), length (2), type (1), name and zeros.
@@ -78,7 +79,8 @@ func (d *Disk) appendEntries(all []entry, parent int, name, prefix string) []ent
 				continue
 			}
 			n := d.named(dir, prefix, name, binary.NativeEndian.Uint64(rest))
-			if all = append(all, entry{n.path, n}); kind == unix.DT_DIR {
+			all = append(all, entry{n.path, n})
+			if kind == unix.DT_DIR {
 				all = d.appendEntries(all, dir, string(name), n.path+"/")
 			}
 		}

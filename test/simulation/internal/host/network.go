@@ -159,7 +159,8 @@ func connect(ctx context.Context, p *Process, from *Machine, k net.KeepAliveConf
 		onDial(from, target.Addr())
 	}
 	for wait := 2 * wireDelay; ; wait = retransmission {
-		if sleep(wait, ctx.Done()); ctx.Err() != nil {
+		sleep(wait, ctx.Done())
+		if ctx.Err() != nil {
 			return fail(ctx.Err())
 		}
 		if p != nil {

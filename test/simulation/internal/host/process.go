@@ -98,7 +98,8 @@ func (p *Process) Pause() (resume func()) {
 	p.pauses++
 	p.group.Stop(false)
 	return func() {
-		if p.pauses--; p.pauses == 0 {
+		p.pauses--
+		if p.pauses == 0 {
 			p.group.Continue()
 		}
 	}
@@ -135,7 +136,8 @@ func (p *Process) Delay(d Delays) (end func()) {
 		close(d.ended)
 		d.Chance = 0
 		time.AfterFunc(time.Nanosecond, func() { // a goroutine may busy-wait until the others have run
-			if p.delaying--; p.delaying == 0 {
+			p.delaying--
+			if p.delaying == 0 {
 				p.group.SetPoints(0, 0)
 			}
 		})
@@ -144,7 +146,8 @@ func (p *Process) Delay(d Delays) (end func()) {
 
 func onPoint(pc uintptr) {
 	d := kernel.current().delays
-	if d.passed++; d.passed%spinLimit == 0 {
+	d.passed++
+	if d.passed%spinLimit == 0 {
 		d.breakSpin()
 		return
 	}

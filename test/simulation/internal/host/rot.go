@@ -45,7 +45,8 @@ func (d *Disk) RotIn(part Part, matches func(path string) bool) (path string, of
 		from = max(0, to-edgeBytes)
 	}
 	for range 1000 { // unused space is all zeros
-		if offset = from + rand.IntN(to-from); e.synced[offset] != 0 {
+		offset = from + rand.IntN(to-from)
+		if e.synced[offset] != 0 {
 			break
 		}
 	}

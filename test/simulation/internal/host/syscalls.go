@@ -84,7 +84,8 @@ func afterSyscall(trap uintptr, args [4]uintptr, result uintptr) {
 	switch file := descriptorOf(args[0]).inode; {
 	case trap == unix.SYS_OPENAT:
 		file = p.Machine.Disk.opened(int(result))
-		if open(result, descriptor{p, file, file == nil && args[2]&unix.O_CREAT != 0 && isSimulated(int(result))}); file != nil && file.countOpen() > maxOpens {
+		open(result, descriptor{p, file, file == nil && args[2]&unix.O_CREAT != 0 && isSimulated(int(result))})
+		if file != nil && file.countOpen() > maxOpens {
 			p.end(fmt.Errorf("it spins: it has opened %s %d times without waiting", file.path, maxOpens))
 		}
 		touch(result)

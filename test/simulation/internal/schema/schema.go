@@ -51,7 +51,8 @@ func (s *Schema) Add(changed map[string]string) (number int, err error) {
 			if err != nil {
 				return 0, err
 			}
-			if s.files[path], err = parse(path, string(original)); err != nil {
+			s.files[path], err = parse(path, string(original))
+			if err != nil {
 				return 0, err
 			}
 		}

@@ -225,7 +225,8 @@ func (c *cluster) listBackups(folder string) []archive.Backup {
 // readBackup hands a backup to the checker that knows its cluster.
 func (c *cluster) readBackup(path string, b archive.Backup) *snapshot {
 	s, kvs := c.readSnapshot(path)
-	if s.archive, s.listed = b, host.Now(); s.Revision != b.Revision {
+	s.archive, s.listed = b, host.Now()
+	if s.Revision != b.Revision {
 		c.failf(ruleBackup, "%s has revision %d", b.Name(), s.Revision)
 	}
 	if c.witness != nil {
@@ -292,7 +293,8 @@ func (c *cluster) checkBackups() {
 	first, last := map[*snapshot]int{}, map[*snapshot]int{}
 	for _, s := range c.backups.saved {
 		var err error
-		if first[s], last[s], err = c.workload.Locate(s.Snapshot); err != nil {
+		first[s], last[s], err = c.workload.Locate(s.Snapshot)
+		if err != nil {
 			c.failf(ruleBackup, "%s: %v", s.path, err)
 		}
 	}
@@ -335,7 +337,8 @@ func liveKeys(r *file.Reader) (kvs []*mvccpb.KeyValue, err error) {
 			return err
 		}
 		_, _, deleted, err := file.ParseRevision(revision)
-		if live[string(kv.Key)] = kv; deleted {
+		live[string(kv.Key)] = kv
+		if deleted {
 			delete(live, string(kv.Key))
 		}
 		return err

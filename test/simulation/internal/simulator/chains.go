@@ -91,14 +91,16 @@ func (m *machine) archiveLog(c *settings.Config) {
 
 // unmount takes the server away. The targets then look empty, or fail with ENOTDIR.
 func (s *chains) unmount() (mount func()) {
-	if s.outages++; s.outages == 1 {
+	s.outages++
+	if s.outages == 1 {
 		must(os.Rename(chainServer, chainServer+"-away"))
 		if s.oneIn(2) {
 			must(os.WriteFile(chainServer, nil, 0o600))
 		}
 	}
 	return func() {
-		if s.outages--; s.outages == 0 {
+		s.outages--
+		if s.outages == 0 {
 			must(errors.Join(os.RemoveAll(chainServer), os.Rename(chainServer+"-away", chainServer)))
 		}
 	}

@@ -141,7 +141,8 @@ func (c *cluster) checkChain(each daemon.ProbedChain) error {
 		c.logf("%v has %+v", each.Name, r)
 	}
 	if each.Number > 1 {
-		if c.reach(stateChainForked); !c.consensus.Abandoned(each.Cluster) {
+		c.reach(stateChainForked)
+		if !c.consensus.Abandoned(each.Cluster) {
 			c.failf(ruleOneChain, "%v exists", each.Name)
 		}
 	}

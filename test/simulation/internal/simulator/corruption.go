@@ -244,7 +244,8 @@ func (c *cluster) writeUntilAlarm(ctx context.Context, d dice) (lease int64, _ e
 		}
 		if err == nil && time.Since(granted) > time.Second/2 {
 			var l *pb.LeaseGrantResponse
-			if l, err = pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: frozenTTL}); err == nil {
+			l, err = pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: frozenTTL})
+			if err == nil {
 				lease, granted = l.ID, time.Now()
 			}
 		}

@@ -87,7 +87,8 @@ func (c *cluster) playDisasters() {
 	}
 	go a.copyInstallation()
 	for i, d := range c.plan.disasters {
-		if a.disaster, a.next = d, (shape{2, 0}); i+1 < len(c.plan.disasters) {
+		a.disaster, a.next = d, (shape{2, 0})
+		if i+1 < len(c.plan.disasters) {
 			a.next = c.plan.disasters[i+1].shape
 		}
 		c.logf("DISASTER %s of %v", d.name, c.members())
@@ -199,7 +200,8 @@ func (a *aftermath) found(m *machine, promised int64) *pb.RangeResponse {
 	inherited := r.Kvs[:0:0]
 	for _, kv := range r.Kvs {
 		if by := a.ackedBy[string(kv.Key)]; by != a.current {
-			if inherited = append(inherited, kv); by != nil {
+			inherited = append(inherited, kv)
+			if by != nil {
 				promised = max(promised, kv.ModRevision)
 			}
 		}

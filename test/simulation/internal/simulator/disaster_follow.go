@@ -114,7 +114,8 @@ func (s *secondSite) interrupt(meanwhile func()) {
 func (s *secondSite) awaitSite() (revision int64) {
 	s.insist(ruleFollows, "the second site", func(context.Context) error {
 		want, got := s.readAll(s.first[0]), s.readAll(s.site)
-		if revision = want.Header.Revision; got.Header.Revision != revision {
+		revision = want.Header.Revision
+		if got.Header.Revision != revision {
 			return fmt.Errorf("it has revision %d; want %d", got.Header.Revision, revision)
 		}
 		if !slices.EqualFunc(got.Kvs, want.Kvs, func(a, b *mvccpb.KeyValue) bool { return proto.Equal(a, b) }) {
@@ -190,7 +191,8 @@ func (s *secondSite) watchAcross(mayCancel bool, event func()) {
 	time.Sleep(time.Millisecond)
 	event()
 	for last, want := r.GetHeader().GetRevision(), s.awaitSite(); err == nil && last < want; {
-		if r, err = stream.Recv(); r.GetCanceled() {
+		r, err = stream.Recv()
+		if r.GetCanceled() {
 			if !mayCancel {
 				s.require(ruleSiteWatcher, fmt.Errorf("it is canceled at revision %d", r.CompactRevision), "a watcher that has revision %d", last)
 			}
@@ -212,7 +214,8 @@ func (s *secondSite) watchAcross(mayCancel bool, event func()) {
 func (s *secondSite) loseWrites() {
 	followed, early := s.current, s.oneIn(2)
 	s.rollBack(s.first, func() {
-		if s.awaitSite(); !early {
+		s.awaitSite()
+		if !early {
 			s.stop()
 		}
 	})

@@ -29,7 +29,8 @@ func (a *aftermath) regroup(founder *machine) {
 	}
 	together(a.lost...)()
 	a.lost, a.machines, a.backups.minority = nil, slices.Concat([]*machine{founder}, a.agents()), nil
-	if a.checkCaches(); a.agentsFind && a.has("a patient operator", 1, 2) {
+	a.checkCaches()
+	if a.agentsFind && a.has("a patient operator", 1, 2) {
 		a.awaitAgents()
 	}
 	a.former.silent = false
@@ -42,7 +43,8 @@ func (a *aftermath) regroup(founder *machine) {
 	})
 	time.Sleep(a.plan.timeout / 2) // a deletion would follow the catching up
 	for _, m := range a.members() {
-		if a.checkWrites(m); kept[m].cluster != 0 {
+		a.checkWrites(m)
+		if kept[m].cluster != 0 {
 			a.checkKept(m, kept[m])
 		}
 	}
@@ -66,7 +68,8 @@ func (a *aftermath) join(founder *machine, role memberRole) (_ *machine, had ser
 	m, restart := a.takeMachine()
 	// A sole voter has a leader, and refuses to leave.
 	discards := m.member != nil && (len(m.member.voters()) > 1 || m.role != voter) && a.oneIn(2)
-	if m.role = role; discards {
+	m.role = role
+	if discards {
 		had = m.served
 	} else {
 		m.empty()

@@ -58,7 +58,8 @@ func (p *plan) dealDisasters(first, count uint64) {
 	for i := range slices.Backward(p.disasters) {
 		card := first + uint64(i)
 		d := deal(&plan{round: card}, 71, deck...)
-		if d.turn += card / uint64(len(deck)) * d.weight; d.shapes != nil { // otherwise it keeps the members
+		d.turn += card / uint64(len(deck)) * d.weight
+		if d.shapes != nil { // otherwise it keeps the members
 			next = vary(d, "shape", d.shapes...)
 		}
 		d.shape = next

@@ -168,7 +168,8 @@ func (a *aftermath) minority() []*machine {
 	room := len(votersOf(a.members())) / 2
 	for _, m := range shuffled(a.dice, a.members()) {
 		if (m.role != voter || room > 0) && (len(chosen) == 0 || !a.oneIn(8)) {
-			if chosen = append(chosen, m); m.role == voter {
+			chosen = append(chosen, m)
+			if m.role == voter {
 				room--
 			}
 		}
@@ -190,7 +191,8 @@ func (a *aftermath) loseMajority(survivors []*machine, byPartition bool) {
 		if !fails && len(able) > 0 && (len(survivors) > 1 || a.oneIn(3)) {
 			defer a.halt(able[a.IntN(len(able))*a.IntN(2)])()
 		}
-		if a.write(1 + a.IntN(3)); fails {
+		a.write(1 + a.IntN(3))
+		if fails {
 			defer a.depose(pick(a.dice, votersOf(able)...), survivors)()
 		}
 		if byPartition {
@@ -351,7 +353,8 @@ func (a *aftermath) recoverMember(m *machine, online bool) {
 			return errors.Join(m.recoverOnline(), errors.New("it has the old cluster ID"))
 		}
 		defer a.halt(m)()
-		if interruptions--; interruptions >= 0 {
+		interruptions--
+		if interruptions >= 0 {
 			defer m.interrupt(a.dice, 100)()
 		}
 		_, err := m.recoverOffline()
@@ -405,7 +408,8 @@ func (a *aftermath) checkSuperseded(recovered *machine, old []*machine) {
 	a.halt(m)()
 	time.Sleep(2 * a.plan.timeout)
 	a.checkRefusal(m, fmt.Sprint(recovered, " was recovered already"))
-	if _, _ = a.put(m, 0); a.former.lastAck > since {
+	_, _ = a.put(m, 0)
+	if a.former.lastAck > since {
 		a.require(ruleYields, errors.New("it has acknowledged a write"), "%s is superseded", a.former)
 	}
 	a.reach(stateSuperseded)

@@ -158,7 +158,8 @@ func (a *aftermath) readAll(m *machine) (r *pb.RangeResponse) {
 	a.insist(ruleProcedure, fmt.Sprint("a read at ", m), func(ctx context.Context) (err error) {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
-		if r, err = pb.NewKVClient(a.conn(m)).Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}, grpc.WaitForReady(true)); err == nil {
+		r, err = pb.NewKVClient(a.conn(m)).Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}, grpc.WaitForReady(true))
+		if err == nil {
 			leases, err = pb.NewLeaseClient(a.conn(m)).LeaseLeases(ctx, new(pb.LeaseLeasesRequest))
 		}
 		return errors.Join(err, m.refused)

@@ -44,7 +44,8 @@ func (a *aftermath) restoreBackup() {
 	} else {
 		a.restore(m, s.path, s.Revision, restart)
 	}
-	if a.checkCaches(); a.has("a return", 1, 4) {
+	a.checkCaches()
+	if a.has("a return", 1, 4) {
 		a.letReturn()
 		a.checkReported(m)
 	}
@@ -149,7 +150,8 @@ func (a *aftermath) interruptRestore(m *machine, writes int, restore func() erro
 	for range 1 + a.IntN(3) {
 		heal := m.interrupt(a.dice, writes)
 		err := restore()
-		if heal(); err == nil {
+		heal()
+		if err == nil {
 			return
 		}
 		if _, err := os.Stat(m.path("data/state")); err != nil {

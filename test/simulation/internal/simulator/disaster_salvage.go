@@ -42,10 +42,12 @@ func (a *aftermath) salvage() {
 		a.salvaging, a.current.silent = true, false
 		restart()
 		saved := a.readSalvaged(m, starts)
-		if restart = a.crash(m); saved == nil && a.has("faulty memory", 3, 4) {
+		restart = a.crash(m)
+		if saved == nil && a.has("faulty memory", 3, 4) {
 			repair()
 			restart()
-			if saved = a.readSalvaged(m, true); saved == nil || saved.Revision < m.served.revision {
+			saved = a.readSalvaged(m, true)
+			if saved == nil || saved.Revision < m.served.revision {
 				a.require(ruleSalvage, errors.New("it saves no snapshot of all that it has served"), "the intact %s", m)
 			}
 			restart = a.crash(m)
@@ -120,7 +122,8 @@ func (a *aftermath) readSalvaged(m *machine, starts bool) *snapshot {
 	if _, err := m.cleatctl(ctx, "backup", "now"); err == nil {
 		a.require(ruleSalvage, errors.New("it has saved a backup"), "%s", m)
 	}
-	if _, _ = a.put(m, 0); a.current.lastAck > since {
+	_, _ = a.put(m, 0)
+	if a.current.lastAck > since {
 		a.require(ruleSalvage, errors.New("it has acknowledged a write"), "%s", m)
 	}
 	had := m.served

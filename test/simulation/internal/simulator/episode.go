@@ -91,7 +91,8 @@ func (c *cluster) inject(f fault, over <-chan struct{}) {
 	}
 	i := &injection{fault: f, dice: newDice(f.seed, 0), cluster: c}
 	if f.trigger.event != "" {
-		if i.machine = c.await(f.trigger, over); i.machine == nil || !sleep(0, over) {
+		i.machine = c.await(f.trigger, over)
+		if i.machine == nil || !sleep(0, over) {
 			return
 		}
 	}

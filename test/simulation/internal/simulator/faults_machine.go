@@ -80,7 +80,8 @@ func blockLog(i *injection) func() {
 	machines, full := pick(i.dice, []*machine{i.machine}, i.cluster.machines), i.oneIn(2)
 	return each(machines, func(m *machine) func() {
 		h := &m.handicap
-		if h.logBlocks++; h.logBlocks == 1 {
+		h.logBlocks++
+		if h.logBlocks == 1 {
 			h.logReading = make(chan struct{})
 		}
 		if r := m.running(); full && r != nil {
@@ -91,7 +92,8 @@ func blockLog(i *injection) func() {
 			})
 		}
 		return func() {
-			if h.logBlocks--; h.logBlocks == 0 {
+			h.logBlocks--
+			if h.logBlocks == 0 {
 				close(h.logReading)
 			}
 		}

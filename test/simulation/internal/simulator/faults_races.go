@@ -232,7 +232,8 @@ func (i *injection) injectNamed(m *machine, name string) (heal func()) {
 
 // delayAround delays goroutines of the machine, or of all.
 func (i *injection) delayAround(m *machine, d host.Delays, length time.Duration) (heal func()) {
-	if d.Salt = i.Uint64(); d.Longest == 0 {
+	d.Salt = i.Uint64()
+	if d.Longest == 0 {
 		d.Chance, d.Longest = pick(i.dice, 0.1, 0.3, 1), pick(i.dice, 30*time.Millisecond, 300*time.Millisecond, length)
 	}
 	m.logf("RACE delays in %s, up to %s", d.Packages, d.Longest)

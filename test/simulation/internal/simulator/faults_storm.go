@@ -116,7 +116,8 @@ func (c *cluster) repeat(s series, d dice, over <-chan struct{}) {
 			if s.kind != crashSoon && d.oneIn(2) {
 				t.delay = d.duration(10*time.Microsecond, 5*time.Millisecond)
 			}
-			if i.machine = c.await(t, over); i.machine == nil {
+			i.machine = c.await(t, over)
+			if i.machine == nil {
 				return
 			}
 		}

@@ -177,7 +177,8 @@ func (a *applicant) checkPatience(o obstacle) {
 
 // serveAlone requires that the founder serves once join no longer names the cluster.
 func (a *applicant) serveAlone() {
-	if clear(a.settings); !a.serves() {
+	clear(a.settings)
+	if !a.serves() {
 		a.fleet.older = false
 		a.restart()
 	}

@@ -51,7 +51,8 @@ func removeAdmitter(i *injection) func() {
 	i.machine = pick(i.dice, followers...)
 	m, r := i.machine, leads.member
 	id := m.member.id
-	if i.removeMember(!i.oneIn(3)); m.intact() {
+	i.removeMember(!i.oneIn(3))
+	if m.intact() {
 		return nothing
 	}
 	newcomer.fleet.asksFirst = m

@@ -227,7 +227,8 @@ func (f *forking) outrunCopies() {
 
 // shrink removes the founder if its image is to return, or else a member that is copied last.
 func (f *forking) shrink() {
-	if f.removed = f.originals[len(f.originals)-1]; f.images == ofLoneFounder {
+	f.removed = f.originals[len(f.originals)-1]
+	if f.images == ofLoneFounder {
 		f.removed = f.machines[0]
 	}
 	f.removed.condemn()
@@ -252,7 +253,8 @@ func (f *forking) restartOriginals() (restart func()) {
 	if f.inPlace && (f.between == downtime || f.between == shrinking && !f.oneIn(3)) {
 		return restart
 	}
-	if restart(); !f.inPlace {
+	restart()
+	if !f.inPlace {
 		f.write(f.originals, originalSide)
 		time.Sleep(2 * time.Second)
 	}
@@ -262,7 +264,8 @@ func (f *forking) restartOriginals() (restart func()) {
 // startCopies lets them write a history of their own, if they are a quorum.
 func (f *forking) startCopies() {
 	for _, s := range f.copies {
-		if s.settings["join"] = joinOf(slices.Concat(f.copies, f.originals)); f.images == ofLoneFounder && !f.oneIn(6) {
+		s.settings["join"] = joinOf(slices.Concat(f.copies, f.originals))
+		if f.images == ofLoneFounder && !f.oneIn(6) {
 			delete(s.settings, "join")
 		}
 		s.startOnce()
@@ -354,7 +357,8 @@ func (f *forking) meet() {
 		m.start()
 	}
 	for range 300 {
-		if time.Sleep(10 * time.Millisecond); f.images == ofOne {
+		time.Sleep(10 * time.Millisecond)
+		if f.images == ofOne {
 			f.checkAddresses()
 		}
 	}

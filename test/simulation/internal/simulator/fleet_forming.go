@@ -180,7 +180,8 @@ func (j *job) joinByCommand(founder *machine, token string) {
 		return errors.Join(err, errors.New("it is still alone"))
 	})
 	close(over)
-	if j.awaitVote(founder); written && !j.holdsData(former.id) {
+	j.awaitVote(founder)
+	if written && !j.holdsData(former.id) {
 		j.cluster.failf(ruleKept, "%s has deleted the data of member %x, which had acknowledged a write", j.machine, former.id)
 	}
 }

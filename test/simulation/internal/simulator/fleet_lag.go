@@ -52,7 +52,8 @@ func after(d time.Duration) <-chan struct{} {
 // change of the members.
 func (c *cluster) checkSuccession(d dice) {
 	next := c.fleet.successor
-	if c.fleet.successor = nil; next == nil || next.machine.running() != next {
+	c.fleet.successor = nil
+	if next == nil || next.machine.running() != next {
 		return
 	}
 	m := next.machine

@@ -118,7 +118,8 @@ func (a *applicant) logInAfterFailures() {
 		logIn()
 		heal()
 	}
-	if time.Sleep(100 * time.Millisecond); a.has("data/agent") && a.serves() && former.acknowledgesPut() {
+	time.Sleep(100 * time.Millisecond)
+	if a.has("data/agent") && a.serves() && former.acknowledgesPut() {
 		a.cluster.failf(ruleReplacedStops, "%s has the identity of an agent, and member %x goes on", a.machine, former.id)
 	}
 	a.checkNextStarts(former, written)
@@ -134,7 +135,8 @@ func (a *applicant) logInOnFailingDisk() {
 		f.Spares = a.IntN(joinWrites / 4)
 	}
 	go func() {
-		if stops = a.cluster.awaitFrom(loggedIn, a.process.Done(), a.machine); stops {
+		stops = a.cluster.awaitFrom(loggedIn, a.process.Done(), a.machine)
+		if stops {
 			heal, a.ready = a.breakDisk(f), false
 		}
 	}()
@@ -154,10 +156,12 @@ func (a *applicant) logInOnFailingDisk() {
 // and does not depend on that.
 func (a *applicant) checkNextStarts(former *member, written bool) {
 	a.restart()
-	if a.require(a.serves(), ruleRecovers); written && !a.holdsData(former.id) {
+	a.require(a.serves(), ruleRecovers)
+	if written && !a.holdsData(former.id) {
 		a.cluster.failf(ruleKept, "%s has deleted the data of member %x, which had acknowledged a write", a.machine, former.id)
 	}
-	if a.checkKept(); a.has("data/kept") && a.oneIn(2) {
+	a.checkKept()
+	if a.has("data/kept") && a.oneIn(2) {
 		defer a.breakDisk(host.DiskFault{Fails: pick(a.dice, diskErrors...), Path: "data/kept"})()
 		a.restart()
 		a.require(a.serves(), ruleNeedsNoKept)
@@ -171,7 +175,8 @@ func (a *applicant) changeUser() {
 	for n := 1 + a.IntN(4); n < maxLoginSyncs && a.serves(); n += 2 + a.IntN(4) {
 		disarm := a.Disk.BeforeSync(n, anyPath, pick(a.dice, a.kill, a.PowerOff))
 		logIn()
-		if disarm(); a.serves() {
+		disarm()
+		if a.serves() {
 			return
 		}
 		a.restart()

@@ -21,7 +21,8 @@ type removal struct {
 // beginRemoval is called before a member may be removed.
 func (c *cluster) beginRemoval(id uint64) {
 	r := &removal{member: id, wiped: slices.Clone(c.fleet.wiped)}
-	if c.fleet.removals = append(c.fleet.removals, r); len(c.fleet.removals) == 1 {
+	c.fleet.removals = append(c.fleet.removals, r)
+	if len(c.fleet.removals) == 1 {
 		go c.watchConfigurations()
 	}
 	for _, m := range c.members() {

@@ -313,7 +313,8 @@ func (j *job) rejoin(cluster uint64) {
 	}
 	j.awaitHealth(cluster)
 	j.settings["join"] = j.joinList()
-	if time.Sleep(2 * j.cluster.plan.timeout); !j.holdsData(old) {
+	time.Sleep(2 * j.cluster.plan.timeout)
+	if !j.holdsData(old) {
 		j.cluster.reach(stateRejoined)
 	}
 }
@@ -324,7 +325,8 @@ func (m *machine) noteStart() {
 	m.fleet.starts++
 	m.checkFounder()
 	if old := m.fleet.former; old != 0 && m.intact() {
-		if m.fleet.former = 0; !m.holdsData(old) {
+		m.fleet.former = 0
+		if !m.holdsData(old) {
 			m.cluster.failf(ruleKept, "%s has deleted the data of member %x", m, old)
 		}
 	}

@@ -114,7 +114,8 @@ func (j *job) retireAcrossRestart() {
 	}()
 	done := j.requestRemovalUntil(pick(j.dice, c.intactBut(j.machine)...), func(ended <-chan struct{}) { <-ended })
 	close(over)
-	if heal(); !done {
+	heal()
+	if !done {
 		j.remove()
 	}
 	j.awaitDismissal()

@@ -38,7 +38,8 @@ func rot(i *injection) func() {
 			sleep(j.duration(100*time.Millisecond, 3*time.Second), healed)
 			j.kill()
 			j.start()
-			if j.awaitRefusalOrRead(); j.refused != nil {
+			j.awaitRefusalOrRead()
+			if j.refused != nil {
 				j.cluster.reach(stateRotRefused)
 				break
 			}
@@ -84,7 +85,8 @@ func (j *job) flipBit(wanted func() bool, parts ...string) {
 			[]func(){j.kill, j.PowerOff}[end-1]()
 		}
 		<-j.process.Done()
-		if clean = j.fleet.stoppedCleanly == j.process; clean {
+		clean = j.fleet.stoppedCleanly == j.process
+		if clean {
 			j.Disk.Sync()
 		}
 	}

@@ -37,7 +37,8 @@ type quiet struct {
 // prepareStrays takes the images that an episode needs, and lets them become outdated.
 func (c *cluster) prepareStrays(e episode) {
 	has := func(k *kind) bool { return slices.ContainsFunc(e.faults, func(f fault) bool { return f.kind == k }) }
-	if c.fleet.quiet = (quiet{}); !has(oldImageFault) && !has(namesakeFault) {
+	c.fleet.quiet = (quiet{})
+	if !has(oldImageFault) && !has(namesakeFault) {
 		return
 	}
 	q := quiet{moves: c.fleet.moves}
@@ -170,7 +171,8 @@ func (j *job) outlast(s *machine, q quiet) {
 		s.writeData(j.fleet.image)
 		s.startOnce()
 		sleep(strayLife, s.process.Done())
-		switch s.kill(); {
+		s.kill()
+		switch {
 		case errors.Is(s.process.Err(), daemon.ErrConfig):
 			j.cluster.reach(stateImageRefused)
 		case !j.cluster.fleet.rotates: // after a rotation of the CA, it may trust no member
@@ -204,7 +206,8 @@ func startNamesake(i *injection) func() {
 		for sleep(j.duration(time.Millisecond, 2*time.Second), healed) && (refusals > 0 || host.Now() < end) {
 			s.startOnce()
 			sleep(min(2*time.Second, max(end-host.Now(), time.Duration(refusals)*time.Second)), s.process.Done())
-			if s.kill(); s.member != nil {
+			s.kill()
+			if s.member != nil {
 				c.failf(ruleEvicts, "%s has joined as %s", s, m)
 			}
 			if errors.Is(s.process.Err(), daemon.ErrConfig) {

@@ -39,7 +39,8 @@ func chooseFocus(seed uint64, with []string) (f *focus, round uint64) {
 	cycle, turn := seed/uint64(len(turns)), int(seed%uint64(len(turns)))
 	for i, other := range turns {
 		if other == turns[turn] {
-			if round += cycle; i < turn {
+			round += cycle
+			if i < turn {
 				round++
 			}
 		}

@@ -59,7 +59,8 @@ func rotMajority(i *injection) func() {
 	staggered, undo := i.oneIn(2), map[*machine]func(){}
 	for _, m := range victims {
 		m.expectRepair()
-		if undo[m] = m.rotReversibly(i.dice, staggered && i.oneIn(2)); staggered {
+		undo[m] = m.rotReversibly(i.dice, staggered && i.oneIn(2))
+		if staggered {
 			c.await(trigger{event: pick(i.dice, scrubFinds, configures, admits, installed, installed), count: 1}, after(5*time.Second))
 		}
 	}
@@ -115,7 +116,8 @@ func (m *machine) rotReversibly(d dice, losesLog bool) (undo func()) {
 	}
 	if !losesLog && table != "" {
 		m.logf("a bit flips in %s", table)
-		if undo = m.Disk.RotWithin(store[table], func(path string) bool { return path == "data/state/"+table }); undo != nil {
+		undo = m.Disk.RotWithin(store[table], func(path string) bool { return path == "data/state/"+table })
+		if undo != nil {
 			return undo
 		}
 	}

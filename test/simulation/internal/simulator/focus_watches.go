@@ -30,7 +30,8 @@ func focusOnWatches(p *plan, d dice) {
 			e.faults = append(e.faults, p.drawFault(d, p.faults, e.length, 0.3))
 		}
 		for n, k := range watchFaults {
-			if p.faults++; n == 0 || !d.oneIn(4) {
+			p.faults++
+			if n == 0 || !d.oneIn(4) {
 				e.faults = append(e.faults, fault{number: p.faults, kind: k, lasts: e.length, target: anyone, size: d.Float64(), seed: d.Uint64()})
 			}
 		}

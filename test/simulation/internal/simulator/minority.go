@@ -27,7 +27,8 @@ func (c *cluster) loseMinority(e episode, d dice) (majority []*machine, releases
 		needed = c.newestLeader()
 	}
 	for range 3 {
-		if majority = c.bareMajority(lost, d); slices.Contains(majority, needed) {
+		majority = c.bareMajority(lost, d)
+		if slices.Contains(majority, needed) {
 			break
 		}
 	}

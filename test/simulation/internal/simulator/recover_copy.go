@@ -80,7 +80,8 @@ func (m *machine) writeData(data files) {
 	dir := m.path("data")
 	err := os.RemoveAll(dir)
 	for path, content := range data {
-		if path = filepath.Join(dir, path); content == nil {
+		path = filepath.Join(dir, path)
+		if content == nil {
 			err = errors.Join(err, os.MkdirAll(path, 0o700))
 		} else {
 			err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600))
@@ -144,7 +145,8 @@ func (r *copyRecovery) checkWrites(d dice) {
 		}
 		heal := r.cluster.spareWith(r.data).interruptAt(d, at)
 		err := m.recoverWith(small)
-		if heal(); r.checkStart(err) {
+		heal()
+		if r.checkStart(err) {
 			early = max(early, at)
 		} else {
 			late = min(late, at)
@@ -234,7 +236,8 @@ func (m *machine) recoverWith(i *inspector) error {
 	defer m.Disk.Inject(host.DiskFault{Path: m.cluster.plan.logPath(), Slow: 5 * time.Millisecond, Throttled: true})()
 	return m.runToEnd("recovery", func(p *host.Process) error {
 		o, err := m.options(p)
-		if o.Probe, o.Logger = i, slog.New(slog.DiscardHandler); err == nil {
+		o.Probe, o.Logger = i, slog.New(slog.DiscardHandler)
+		if err == nil {
 			_, err = daemon.Recover(o)
 		}
 		return err
@@ -258,7 +261,8 @@ func (i *inspector) ConfigureStore(o *kv.Options) {
 
 func (i *inspector) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machine) (_ *raft.Node, err error) {
 	i.applied = state.AppliedIndex()
-	if i.cluster, err = state.Cluster(); err != nil {
+	i.cluster, err = state.Cluster()
+	if err != nil {
 		return nil, err
 	}
 	c.Network, c.Address = nil, ""
@@ -287,7 +291,8 @@ func (m *machine) inspect() (*inspector, error) {
 func (m *machine) startWith(i *inspector) error {
 	return m.runToEnd("start", func(p *host.Process) error {
 		o, err := m.options(p)
-		if o.Probe, o.Logger = i, slog.New(slog.DiscardHandler); err == nil {
+		o.Probe, o.Logger = i, slog.New(slog.DiscardHandler)
+		if err == nil {
 			_, err = daemon.Open(context.Background(), o)
 		}
 		return err

@@ -25,7 +25,8 @@ func (j *job) recoverKept() (check func()) {
 	}
 	dir := filepath.Join("data/kept", filepath.Base(kept[len(kept)-1]))
 	j.recoverUntil(dir, 30+j.IntN(30))
-	if j.PowerOff(); !raft.IsRecovering(j.path(dir + "/raft")) {
+	j.PowerOff()
+	if !raft.IsRecovering(j.path(dir + "/raft")) {
 		return nothing
 	}
 	return func() {
@@ -41,7 +42,8 @@ func (m *machine) recoverUntil(dir string, write int) {
 	_ = m.runToEnd("the recovery of "+dir, func(p *host.Process) error { // any fault may hit it
 		o, err := m.options(p)
 		o.Config.DataDir = filepath.Join(p.Dir, dir)
-		if o.Probe, o.Logger = (&inspector{memtable: 1 << 20}), slog.New(slog.DiscardHandler); err == nil {
+		o.Probe, o.Logger = (&inspector{memtable: 1 << 20}), slog.New(slog.DiscardHandler)
+		if err == nil {
 			_, err = daemon.Recover(o)
 		}
 		return err

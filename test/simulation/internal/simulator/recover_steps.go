@@ -54,7 +54,8 @@ func (m *machine) stepNames(temporary bool) (names []string) {
 func (m *machine) readLogEnd() (end raft.LogEnd, err error) {
 	err = m.runToEnd("the end of the log", func(p *host.Process) error {
 		o, err := m.options(p)
-		if o.Logger = slog.New(slog.DiscardHandler); err == nil {
+		o.Logger = slog.New(slog.DiscardHandler)
+		if err == nil {
 			end, err = daemon.ReadLogEnd(o)
 		}
 		return err

@@ -113,7 +113,8 @@ func corruptForRepair(i *injection) func() {
 			if j.isCorrupted() {
 				lost := pick(j.dice, []string{"raft"}, []string{"raft", "state"}, []string{"raft/stable.db"}, []string{"raft/wal", "raft/log.db"})
 				r.unproven, r.stopped = !j.has("data/repair"), true
-				if j.removeData(lost); !j.has("data/state") { // nothing is left to keep
+				j.removeData(lost)
+				if !j.has("data/state") { // nothing is left to keep
 					r.unproven, j.fleet.former = false, 0
 				}
 			}
@@ -160,11 +161,13 @@ func (j *job) awaitRepair(cluster uint64) {
 	}
 	j.latent = false
 	j.awaitHealth(cluster)
-	if j.fleet.repairs++; j.fleet.repairs > limit {
+	j.fleet.repairs++
+	if j.fleet.repairs > limit {
 		c.failf(ruleRepairLimit, "%s was repaired %d times", j.machine, j.fleet.repairs)
 	}
 	c.reach(stateRepaired)
-	if r.active = false; r.noticed > 0 && !r.stopped {
+	r.active = false
+	if r.noticed > 0 && !r.stopped {
 		c.reach(stateRepairedServing)
 	}
 	if r.noticed > 0 && c.leadership().term > r.term {

@@ -69,7 +69,8 @@ func (p *plan) idleCheck() time.Duration {
 // awaitNotice allows a member that writes no log to miss a change of its disk for a while.
 func (m *machine) awaitNotice() {
 	s, r := &m.space, m.running()
-	if s.noticed = host.Now(); r == nil {
+	s.noticed = host.Now()
+	if r == nil {
 		return
 	}
 	idle, written := m.cluster.plan.idleCheck(), r.node.LogWritten()

@@ -74,7 +74,8 @@ func (c *cluster) leaveGarbage(m *machine, d dice) (written int) {
 			return err
 		})
 	}
-	if written = c.workload.BulkBytes(); len(c.members()) > 1 {
+	written = c.workload.BulkBytes()
+	if len(c.members()) > 1 {
 		m.ShiftClock(-ahead)
 		return written
 	}

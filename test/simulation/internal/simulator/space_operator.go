@@ -50,7 +50,8 @@ func (c *cluster) checkSpace() {
 	}
 	steps := []func(){c.restartMember, c.deletePart, pick(p.dice, c.restartMember, c.deletePart), c.repeatFailedDelete, c.squeezeAnother}
 	for _, step := range shuffled(p.dice, steps) {
-		if step(); p.leaves != aboveReserve {
+		step()
+		if p.leaves != aboveReserve {
 			c.squeezeAgain()
 			time.Sleep(inFlight)
 		}
@@ -388,7 +389,8 @@ func (c *cluster) rejoinOnFullDisk() {
 			c.failf(ruleRejoinFits, "%s does not refuse it with %d bytes of data and %d free", m, data, free)
 		}
 		m.releaseSpace()
-		if m.start(); refused {
+		m.start()
+		if refused {
 			c.reach(stateNoRejoin)
 		}
 		j.awaitHealth(cluster)
@@ -403,7 +405,8 @@ func (c *cluster) rejoinOnFullDisk() {
 func (c *cluster) freeSpace() {
 	refused := slices.ContainsFunc(c.members(), (*machine).short)
 	for _, m := range c.members() {
-		if m.space.squeezed = false; m.space.starved || m.space.takes > 0 && c.pressure.leaves != aboveReserve {
+		m.space.squeezed = false
+		if m.space.starved || m.space.takes > 0 && c.pressure.leaves != aboveReserve {
 			m.releaseSpace()
 			m.start()
 		}

@@ -162,7 +162,8 @@ func (c *cluster) beginLag(b workload.Bulk) {
 // when they have released ballast.
 func (c *cluster) fillAndSqueeze(b workload.Bulk) {
 	p := &c.pressure
-	if p.machines = c.resolveVictims(); p.leaves == noRoom {
+	p.machines = c.resolveVictims()
+	if p.leaves == noRoom {
 		c.fillWithInterruptions(b)
 	} else {
 		c.fill(b, p.Uint64())

@@ -104,7 +104,8 @@ func (c *cluster) deleteAll() {
 	process, room := m.process, m.room()
 	cost := 4 * int64(p.keyBytes) * c.workload.DeleteBulk(context.Background(), p.Uint64())
 	sole := len(c.members()) == 1 && m.process == process
-	if room = max(room, m.room()); sole && cost > max(room, smallDelete) {
+	room = max(room, m.room())
+	if sole && cost > max(room, smallDelete) {
 		c.failf(ruleNoRoom, "%s accepts a delete that costs %d bytes with at most %d free", m, cost, room)
 	}
 }

@@ -81,7 +81,8 @@ func crashLoop(i *injection) func() {
 			i.liveAlone()
 		}
 	}
-	if m.awaitExit(); resizes && m.holds == 0 && (i.cluster.plan.voters > 1 || !i.oneIn(3)) {
+	m.awaitExit()
+	if resizes && m.holds == 0 && (i.cluster.plan.voters > 1 || !i.oneIn(3)) {
 		i.failOpenings()
 	}
 	m.start()
@@ -211,12 +212,14 @@ func (i *injection) liveAlone() {
 	m := i.machine
 	defer cut(i.across(0, true))()
 	for n := range 1 + i.IntN(2) + i.IntN(2) {
-		if m.start(); !m.awaitReady() {
+		m.start()
+		if !m.awaitReady() {
 			return
 		}
 		w := m.newWriter(i.dice)
 		m.checkServed(w.ClientConn, i.oneIn(4))
-		if w.close(); n == 0 && !i.oneIn(3) {
+		w.close()
+		if n == 0 && !i.oneIn(3) {
 			m.checkSnapshot()
 		}
 		m.end(pick(i.dice, byStop, byStop, byStop, byKill, byPowerLoss))

@@ -75,7 +75,8 @@ func damageFiles(i *injection) func() {
 	}
 	i.machine, m.fleet.job, m.fleet.corruption = m, &job{machine: m}, corruption{member: m.member.id}
 	for _, how := range shuffled(i.dice, []string{byKill, byStop}) {
-		if m.start(); m.awaitReady() {
+		m.start()
+		if m.awaitReady() {
 			i.damageAfter(how)
 		}
 	}
@@ -94,7 +95,8 @@ func (i *injection) damageAfter(how string) {
 		_ = w.put(i.noise(size)) // any state will do
 	}
 	w.close()
-	if m.end(how); how == byStop && m.fleet.stoppedCleanly != m.process {
+	m.end(how)
+	if how == byStop && m.fleet.stoppedCleanly != m.process {
 		return
 	}
 	defer cut(i.across(0, true))()
@@ -156,7 +158,8 @@ func (t *trial) try(damage func() (path string)) {
 	defer t.allowRefusal()()
 	path := damage()
 	before, starts := t.evidence(path), t.fleet.starts
-	if t.start(); t.awaitReady() {
+	t.start()
+	if t.awaitReady() {
 		t.readEverything()
 	}
 	if t.refused != nil {
@@ -166,7 +169,8 @@ func (t *trial) try(damage func() (path string)) {
 		}
 	}
 	if cause := t.refused; cause != nil && t.fleet.starts > starts { // the start alone has not found it
-		if t.start(); t.awaitReady() {
+		t.start()
+		if t.awaitReady() {
 			t.cluster.failf(ruleStaysDown, "%s is ready after: %v", t.machine, cause)
 		}
 	}
@@ -212,7 +216,8 @@ func (t *trial) evidence(damaged string) files {
 	}
 	for _, path := range paths {
 		content, _ := os.ReadFile(path) // it may be missing
-		if content = bytes.TrimRight(content, "\x00"); len(content) > 0 && (isSegment(path) || !strings.Contains(path, "data/state")) {
+		content = bytes.TrimRight(content, "\x00")
+		if len(content) > 0 && (isSegment(path) || !strings.Contains(path, "data/state")) {
 			found[path] = content
 		}
 	}
@@ -274,7 +279,8 @@ func rotOldEntry(i *injection) func() {
 	if leads.snapshotIndex() >= index {
 		undo = leads.Disk.RotWithin(value, isSegment)
 	}
-	if restart(); undo == nil {
+	restart()
+	if undo == nil {
 		return nothing
 	}
 	leads.fleet.corruption = corruption{member: r.id}

@@ -72,7 +72,8 @@ func (i *injection) crashInCompaction() {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	disarm := m.Disk.BeforeSync(syncs, func(path string) bool { return strings.Contains(path, "MANIFEST") }, func() {
-		if cancel(); how != byStop {
+		cancel()
+		if how != byStop {
 			m.end(how)
 		}
 	})

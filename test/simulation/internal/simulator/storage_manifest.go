@@ -84,7 +84,8 @@ func (t *trial) requireRefusal(path string, content []byte) {
 	t.logf("%s is corrupt, and has %d of %d bytes", path, len(content), len(t.image[path]))
 	t.Disk.WriteFile("data/"+path, string(content))
 	before := readFiles(t.path("data/state"))
-	if t.start(); t.awaitReady() || t.refused == nil {
+	t.start()
+	if t.awaitReady() || t.refused == nil {
 		t.cluster.failf(ruleManifest, "%s accepts %s", t.machine, path)
 	} else if !maps.EqualFunc(before, readFiles(t.path("data/state")), bytes.Equal) {
 		t.cluster.failf(ruleUntouched, "%s has changed its store after damage to %s: %v", t.machine, path, t.refused)

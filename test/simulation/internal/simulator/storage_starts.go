@@ -117,7 +117,8 @@ func (i *injection) failEachCreation() {
 func (i *injection) failStartsInCompactions() {
 	const pebble = "github.com/cockroachdb/pebble/v2"
 	m := i.machine
-	if m.start(); !m.awaitReady() {
+	m.start()
+	if !m.awaitReady() {
 		return
 	}
 	end := m.process.Delay(host.Delays{OneIn: 1, Chance: 1, Longest: time.Hour, Packages: []string{pebble + ".(*DB).compact."}})
@@ -169,7 +170,8 @@ func (i *injection) failFirstStarts() {
 		m.logf("the disk breaks: %+v", f)
 		heal := m.Disk.Inject(f)
 		err := m.startAlone()
-		if heal(); err == nil {
+		heal()
+		if err == nil {
 			return
 		}
 		if !isRestartable(err, f.Fails) {

@@ -37,7 +37,8 @@ func (m *machine) watchManifest(fs vfs.FS) vfs.FS {
 func (f *manifestFS) Unwrap() vfs.FS { return f.FS }
 
 func (f *manifestFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	if f.created = true; category == "pebble-compaction" {
+	f.created = true
+	if category == "pebble-compaction" {
 		host.Outside(func() { f.beginCompaction(name) })
 	}
 	return f.FS.Create(name, category)

@@ -217,7 +217,8 @@ func (r *rounds) minority(machines []*machine) []*machine {
 	spare := (r.cluster.plan.voters - 1) / 2
 	for n, m := range machines {
 		if m.role == voter {
-			if spare--; spare < 0 {
+			spare--
+			if spare < 0 {
 				return machines[:n]
 			}
 		}

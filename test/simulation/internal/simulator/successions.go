@@ -26,7 +26,8 @@ type succession struct {
 func checkSuccession(replace func(*succession)) func(*cluster, dice) {
 	return func(c *cluster, d dice) {
 		s := &succession{rounds: rounds{dice: d, cluster: c, pace: 4 * time.Millisecond}, old: c.newestLeader()}
-		if s.next = s.candidate([]*machine{s.old}); s.old == nil || s.next == nil || c.plan.voters < 3 {
+		s.next = s.candidate([]*machine{s.old})
+		if s.old == nil || s.next == nil || c.plan.voters < 3 {
 			return
 		}
 		s.behind = pick(d, allBut(c.members(), s.old, s.next)...)

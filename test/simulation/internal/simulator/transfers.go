@@ -26,7 +26,8 @@ func (c *cluster) checkTransfers(d dice) {
 			// A leader whose disk was slow may hand over on its own at the same time.
 			ctx, cancel := context.WithTimeout(context.Background(), 5*c.plan.timeout)
 			err := eventually(ctx, 5*c.plan.timeout, func(context.Context) error { return asked.transferTo(to, 5*c.plan.timeout) })
-			if cancel(); err != nil {
+			cancel()
+			if err != nil {
 				c.failf(ruleTransfers, "%s does not move the leadership to %s: %v", asked, to, err)
 			}
 			time.Sleep(d.duration(10*time.Millisecond, 50*time.Millisecond))

@@ -59,7 +59,8 @@ func (p *plan) drawTuning() {
 	if has("little memory", 2) {
 		t.memory = 128 << 20 // the least
 	}
-	if t.agentSocket = pick(d, unused, forRoot, forTenant); p.wants("tenants") {
+	t.agentSocket = pick(d, unused, forRoot, forTenant)
+	if p.wants("tenants") {
 		t.agentSocket, p.agents = forTenant, max(p.agents, 1)
 	}
 }

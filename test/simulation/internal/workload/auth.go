@@ -217,13 +217,15 @@ func (c *client) withToken(t *target, token string) *client {
 // and when a member that lags may have caught up.
 func (c *client) changePassword() {
 	var old []string
-	if c.w.locked(func() { old, c.w.tokens = c.w.tokens, nil }); len(old) == 0 ||
+	c.w.locked(func() { old, c.w.tokens = c.w.tokens, nil })
+	if len(old) == 0 ||
 		c.asRoot().administer(&pb.AuthUserChangePasswordRequest{Name: passwordUser, HashedPassword: pick(c.Rand, hashes...)}) != nil {
 		return
 	}
 	for _, t := range c.w.targets {
 		c.withToken(t, old[0]).spawn(func(c *client) {
-			if c.useRevokedToken(); c.sleep(c.upTo(time.Second)) {
+			c.useRevokedToken()
+			if c.sleep(c.upTo(time.Second)) {
 				c.useRevokedToken()
 			}
 		})

@@ -32,7 +32,8 @@ func (c *client) reread() {
 // warmCache polls a new range at an agent until that has a copy, while others write to it.
 // The range is small, so that it fits into any cache.
 func (c *client) warmCache() {
-	if c = c.asRoot(); !c.target.Agent {
+	c = c.asRoot()
+	if !c.target.Agent {
 		c = c.fork().asRoot()
 	}
 	if !c.target.Agent || c.prefix != "" {

@@ -187,7 +187,8 @@ func (c *client) reauthenticateLocked(err error, since int) bool {
 func differ(got response, want proto.Message) string {
 	m := want.ProtoReflect()
 	header := m.Descriptor().Fields().ByName("header")
-	if m.Clear(header); got.GetHeader() != nil {
+	m.Clear(header)
+	if got.GetHeader() != nil {
 		m.Set(header, got.ProtoReflect().Get(header))
 	}
 	if proto.Equal(got, want) {

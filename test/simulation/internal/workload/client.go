@@ -168,7 +168,8 @@ func (c *client) burst() {
 		}
 		running.Go(func() {
 			for n := 1 + f.IntN(8); n > 0 && !f.failed && f.ctx.Err() == nil; n-- {
-				if f.timeout = requestTimeout; f.chance(2) {
+				f.timeout = requestTimeout
+				if f.chance(2) {
 					f.timeout = f.upTo(10 * time.Millisecond)
 				}
 				pickKind(f.Rand, kinds).run(f)

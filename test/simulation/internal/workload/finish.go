@@ -65,7 +65,8 @@ func (c *client) eventually(check func() string) {
 	w := c.w
 	for end := w.config.Now() + finishTimeout; ; {
 		var violated bool
-		if w.locked(func() { violated = w.violated }); violated {
+		w.locked(func() { violated = w.violated })
+		if violated {
 			return
 		}
 		problem := check()
@@ -135,7 +136,8 @@ func (c *client) compareState() error {
 			want = append(want, g.id)
 		}
 	})
-	if slices.Sort(want); err == nil && !slices.Equal(got, want) {
+	slices.Sort(want)
+	if err == nil && !slices.Equal(got, want) {
 		return fmt.Errorf("it has the leases %x; want %x", got, want)
 	}
 	for _, id := range got[:min(len(got), 10)] {

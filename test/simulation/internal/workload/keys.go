@@ -164,7 +164,8 @@ func (c *client) compare() *pb.Compare {
 func (c *client) guard() *pb.Compare {
 	for {
 		r, holds := c.compare(), false
-		if c.w.locked(func() { holds = c.w.holds(r, c.w.revision()) }); holds && (len(r.RangeEnd) > 0 || c.chance(20)) {
+		c.w.locked(func() { holds = c.w.holds(r, c.w.revision()) })
+		if holds && (len(r.RangeEnd) > 0 || c.chance(20)) {
 			return r
 		}
 	}
@@ -203,7 +204,8 @@ func (c *client) branch(depth int, readOnly bool, taken *writeSet) (ops []*pb.Re
 			continue
 		case n < 4 || readOnly:
 			r := c.rangeRequest()
-			if r.Serializable = r.Serializable || serializable; c.chance(60) {
+			r.Serializable = r.Serializable || serializable
+			if c.chance(60) {
 				r.Revision = 0
 			}
 			ops = append(ops, rangeOp(r))
@@ -257,7 +259,8 @@ func (c *client) poll() {
 		if c.chance(40) {
 			r = c.rangeRequest()
 		}
-		if r.Key, r.RangeEnd, r.Serializable = s.key, s.end, true; s.contains(fillerKey(1)) {
+		r.Key, r.RangeEnd, r.Serializable = s.key, s.end, true
+		if s.contains(fillerKey(1)) {
 			r.Key, r.Limit = pick(c.Rand, s.key, fillerKey(c.IntN(30))), 10 // pages
 		}
 		_, _ = c.get(r)

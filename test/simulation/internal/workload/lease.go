@@ -36,7 +36,8 @@ func (c *client) lease() int64 {
 
 // watchedLease is like lease, but often returns that of keepLease.
 func (c *client) watchedLease() (id int64) {
-	if c.w.locked(func() { id = c.w.kept }); id == 0 || c.chance(50) {
+	c.w.locked(func() { id = c.w.kept })
+	if id == 0 || c.chance(50) {
 		return c.lease()
 	}
 	return id
@@ -87,7 +88,8 @@ func (c *client) revoke(id int64) {
 
 func (c *client) revokeLease() {
 	id := c.lease()
-	if c.revoke(id); c.chance(30) {
+	c.revoke(id)
+	if c.chance(30) {
 		c.renew(id)
 	}
 }
@@ -120,7 +122,8 @@ func (c *client) renewOn(ctx context.Context, stream pb.Lease_LeaseKeepAliveClie
 	}
 	var err error
 	if stream == nil {
-		if stream, err = pb.NewLeaseClient(c.conn).LeaseKeepAlive(ctx); err != nil {
+		stream, err = pb.NewLeaseClient(c.conn).LeaseKeepAlive(ctx)
+		if err != nil {
 			_ = c.noteError(calls[0], err)
 			return nil
 		}
@@ -198,7 +201,8 @@ func (w *Workload) ageLeasesLocked(k *call) {
 		if sent, known := w.renewals[g.id]; known && now-sent < maxRenewalDelay*time.Second {
 			g.age = 0
 		}
-		if g.age++; g.ttl <= maxShortTTL && time.Duration(g.age-maxLateness)*time.Second > w.slowest(time.Duration(g.ttl)*time.Second) {
+		g.age++
+		if g.ttl <= maxShortTTL && time.Duration(g.age-maxLateness)*time.Second > w.slowest(time.Duration(g.ttl)*time.Second) {
 			w.failf(ruleLease, "lease %x with TTL %d still exists at %v, after %d seconds without a renewal under one leader", g.id, g.ttl, now, g.age)
 		}
 	}
@@ -258,7 +262,8 @@ func (c *client) timeToLive(id int64) {
 			return fmt.Sprintf("gets {%s}, but there is no such lease", text(got))
 		}
 		spent, gap := w.fastest(time.Duration(got.GrantedTTL-got.TTL-1)*time.Second), lives[0].longestGap(k.sent, now)
-		if lives = slices.DeleteFunc(lives, func(g *grant) bool { return spent > g.longestGap(k.sent, now) }); len(lives) == 0 {
+		lives = slices.DeleteFunc(lives, func(g *grant) bool { return spent > g.longestGap(k.sent, now) })
+		if len(lives) == 0 {
 			return fmt.Sprintf("gets {%s}, although renewals were at most %v apart", text(got), gap)
 		}
 		return unless(w.since(k.from, func(at int) bool {

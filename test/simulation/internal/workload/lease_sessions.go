@@ -63,7 +63,8 @@ func (c *client) shareLease() {
 			}
 		})
 	}
-	if c.fork().atGrant(id, (*client).renewOne); c.fork().grant(id, 2) != nil && c.chance(50) && c.sleep(c.upTo(pace)) {
+	c.fork().atGrant(id, (*client).renewOne)
+	if c.fork().grant(id, 2) != nil && c.chance(50) && c.sleep(c.upTo(pace)) {
 		c.fork().revoke(id)
 		c.renew(id)
 	}

@@ -20,7 +20,8 @@ func (c *client) lifecycle() {
 	for range 2 + c.IntN(2) {
 		put := putOp(&pb.PutRequest{Key: key, Value: c.bytes(pick(c.Rand, 20, compressedSize, compressedSize)), Lease: pick(c.Rand, 0, c.liveLease())})
 		c.txn(pick(c.Rand, txnOf(put), txnOf(deleteOp(remove), put)))
-		if _, _ = c.get(read); c.failed {
+		_, _ = c.get(read)
+		if c.failed {
 			return
 		}
 	}

@@ -217,7 +217,8 @@ func (w *Workload) decodeRequest(command, body []byte, request proto.Message) (e
 		case put.Value[0] == plainTag:
 			put.Value = put.Value[1:]
 		default:
-			if put.Value, err = s2.Decode(nil, put.Value[compressedHeader:]); err != nil {
+			put.Value, err = s2.Decode(nil, put.Value[compressedHeader:])
+			if err != nil {
 				return err
 			}
 		}
@@ -345,7 +346,8 @@ func (w *Workload) expireLocked(body []byte) {
 		before := w.now()
 		_ = w.revoke(g.id) // it exists
 		w.addPoint(before, change{expired: true})
-		if g.expired = w.config.Now(); w.early(g, g.renewed) {
+		g.expired = w.config.Now()
+		if w.early(g, g.renewed) {
 			w.failf(ruleLease, "lease %x with TTL %d expired at %v, but was granted or renewed after %v", g.id, g.ttl, g.expired, g.renewed)
 		}
 		if w.revision() > before.revision {

@@ -114,7 +114,8 @@ func (k *keyspace) read(r *pb.RangeRequest, revision int64) *pb.RangeResponse {
 		revision = r.Revision
 	}
 	kvs := k.list(span{r.Key, r.RangeEnd}, revision)
-	if out.Count = int64(len(kvs)); r.CountOnly {
+	out.Count = int64(len(kvs))
+	if r.CountOnly {
 		return out
 	}
 	within := func(n, low, high int64) bool { return n >= low && (high == 0 || n <= high) }

@@ -88,7 +88,8 @@ func (r *rules) may(who caller, s span, access authpb.Permission_Type) error {
 		if i < 0 {
 			return rpctypes.ErrGRPCPermissionDenied
 		}
-		if next = granted[i].end; len(next) == 0 {
+		next = granted[i].end
+		if len(next) == 0 {
 			next = append(slices.Clone(granted[i].key), 0)
 		}
 		if granted[i].open() || !s.contains(next) {
@@ -111,7 +112,8 @@ func (r *rules) change(request proto.Message) (*rules, error) {
 		next.enabled, next.revision = true, r.revision
 		return next, nil
 	case *pb.AuthDisableRequest:
-		if next.enabled = false; !r.enabled {
+		next.enabled = false
+		if !r.enabled {
 			return r, nil
 		}
 		return next, nil

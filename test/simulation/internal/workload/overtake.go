@@ -83,7 +83,8 @@ func (c *client) overtakeInspection() {
 // leader may propose the expiry behind both.
 func (c *client) overtakeExpiry() {
 	id := c.newLeaseID()
-	if c = c.onMember(); c.grant(id, 2) == nil {
+	c = c.onMember()
+	if c.grant(id, 2) == nil {
 		return
 	}
 	if c.sleep(c.w.untilExpiry(id) - c.upTo(pick(c.Rand, time.Millisecond, 2*time.Millisecond))) {
@@ -96,7 +97,8 @@ func (c *client) overtakeExpiry() {
 // renewLate renews a lease while the leader commits its expiry.
 func (c *client) renewLate() {
 	id := c.newLeaseID()
-	if c = c.onMember(); c.grant(id, 2) != nil && c.sleep(c.w.untilExpiry(id)-200*time.Microsecond+c.upTo(500*time.Microsecond)) {
+	c = c.onMember()
+	if c.grant(id, 2) != nil && c.sleep(c.w.untilExpiry(id)-200*time.Microsecond+c.upTo(500*time.Microsecond)) {
 		c.renew(id)
 	}
 }
@@ -126,7 +128,8 @@ func (w *Workload) untilExpiry(id int64) time.Duration {
 // the new lease, all are asked about it.
 func (c *client) replaceLease() {
 	id := c.newLeaseID()
-	if c = c.onMember(); c.grant(id, 6) == nil {
+	c = c.onMember()
+	if c.grant(id, 6) == nil {
 		return
 	}
 	for _, t := range c.w.targets {

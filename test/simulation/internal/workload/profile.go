@@ -153,7 +153,8 @@ func pickKind(r *rand.Rand, kinds []kind) kind {
 		total += k.weight
 	}
 	for i, n := 0, r.IntN(total); ; i++ {
-		if n -= kinds[i].weight; n < 0 {
+		n -= kinds[i].weight
+		if n < 0 {
 			return kinds[i]
 		}
 	}

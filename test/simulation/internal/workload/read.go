@@ -27,7 +27,8 @@ func (c *client) getStream(r *pb.RangeRequest) {
 	k, out, chunks := c.newCall(pb.KV_RangeStream_FullMethodName, r), new(pb.RangeResponse), 0
 	err := receive(c, k, func(chunk *pb.RangeStreamResponse) {
 		proto.Merge(out, chunk.RangeResponse)
-		if chunks++; chunks == 2 {
+		chunks++
+		if chunks == 2 {
 			c.w.config.Reach(reachChunks)
 		}
 	})

@@ -49,7 +49,8 @@ func (w *Workload) Locate(s Snapshot) (first, last int, err error) {
 		if w.points[at].rules.revision != s.AuthRevision || !slices.Equal(leases, s.Leases) {
 			continue
 		}
-		if last = at; first < 0 {
+		last = at
+		if first < 0 {
 			first = at
 		}
 	}

@@ -90,7 +90,8 @@ func (c *client) inspectAsTenant(id int64, mayLookExpired bool) {
 func (c *client) useChosenLease() {
 	c = c.asRoot()
 	w, l := c.w, c.grant(1+sharedLeases+c.Int64N(1<<62), 2+c.Int64N(4))
-	if c.mayFail = true; l == nil {
+	c.mayFail = true
+	if l == nil {
 		return
 	}
 	put, done := &pb.PutRequest{Key: c.key(), Value: c.bytes(16), Lease: l.ID}, new(pb.PutResponse)

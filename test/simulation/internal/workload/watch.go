@@ -66,7 +66,8 @@ func (c *client) runWatches(slot int) {
 			s.live()
 		})
 		c.w.locked(func() {
-			if c.w.streams[slot] = nil; s.stream != nil {
+			c.w.streams[slot] = nil
+			if s.stream != nil {
 				resumed = s.leftLocked()
 			}
 		})
@@ -89,7 +90,8 @@ func (s *watchStream) run(send func()) {
 	ctx, cancel := context.WithCancel(s.context())
 	defer cancel()
 	var err error
-	if s.stream, err = pb.NewWatchClient(s.conn).Watch(ctx); err != nil {
+	s.stream, err = pb.NewWatchClient(s.conn).Watch(ctx)
+	if err != nil {
 		return
 	}
 	s.ctx = ctx
@@ -189,7 +191,8 @@ func (s *watchStream) step() {
 	var count int
 	var spent []int64
 	s.w.locked(func() {
-		if count = len(s.watchers) + len(s.creating); len(s.watchers) > 0 {
+		count = len(s.watchers) + len(s.creating)
+		if len(s.watchers) > 0 {
 			some = pick(s.Rand, s.watchers...)
 		}
 		spent, s.spent = s.spent, nil
@@ -234,7 +237,8 @@ func (s *watchStream) watchRequest() *pb.WatchCreateRequest {
 		p := pick(s.Rand, granted...)
 		keys = span{p.Key, p.RangeEnd}
 	}
-	if r.Key, r.RangeEnd = keys.key, keys.end; s.chance(20) {
+	r.Key, r.RangeEnd = keys.key, keys.end
+	if s.chance(20) {
 		r.WatchId = 1000 + s.Int64N(1<<40)
 	}
 	return r
@@ -267,12 +271,14 @@ func (s *watchStream) neighbour() *pb.WatchCreateRequest {
 			if o == nil || o.target != s.target || o.prefix != s.prefix {
 				continue
 			}
-			if all = append(all, o.watchers...); o.stall > 0 {
+			all = append(all, o.watchers...)
+			if o.stall > 0 {
 				stalled = append(stalled, o.watchers...)
 			}
 		}
 	})
-	if all = append(all, slices.Repeat(stalled, 4)...); len(all) == 0 {
+	all = append(all, slices.Repeat(stalled, 4)...)
+	if len(all) == 0 {
 		return nil
 	}
 	return pick(s.Rand, all...).create
@@ -327,7 +333,8 @@ func (s *watchStream) receive() {
 			return
 		}
 		var stall time.Duration
-		if s.w.locked(func() { stall = s.stall }); stall > 0 {
+		s.w.locked(func() { stall = s.stall })
+		if stall > 0 {
 			s.pause(stall, nil)
 			s.w.locked(func() { s.stall = 0 })
 		}

@@ -102,7 +102,8 @@ func (s *watchStream) createdLocked(v *watcher, r *pb.WatchResponse) string {
 	case !w.permitted(v, w.floorOf(v.call, r.Header), true):
 		return "is created without permission"
 	default:
-		if v.id = r.WatchId; v.next == 0 {
+		v.id = r.WatchId
+		if v.next == 0 {
 			v.next = revision + 1
 		}
 		s.watchers, s.usedIDs = append(s.watchers, v), append(s.usedIDs, v.id)

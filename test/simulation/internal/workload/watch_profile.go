@@ -21,7 +21,8 @@ func shapeWatches(p *profile, r *rand.Rand, round uint64) {
 	}
 	p.kinds = nil
 	for _, k := range allKinds() {
-		if k.weight = weights[k.name]; k.weight > 0 {
+		k.weight = weights[k.name]
+		if k.weight > 0 {
 			p.kinds = append(p.kinds, k)
 		}
 	}

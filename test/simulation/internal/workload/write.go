@@ -50,7 +50,8 @@ func (w *Workload) noteCommandLocked(request proto.Message, o *outcome) {
 	if o.err != nil {
 		return
 	}
-	if same.applied++; same.abandoned == same.calls {
+	same.applied++
+	if same.abandoned == same.calls {
 		w.config.Reach(reachLateWrite)
 	}
 	w.checkCountLocked(same)
@@ -71,7 +72,8 @@ func (same *equalWrites) claim(k *call, mismatch func(*outcome) string) (*outcom
 		if o.calls < k.id || o.who.name != k.user && !(k.user == passwordUser && o.who.name == root && o.who.revision == 0) { // without authentication, a token names nobody
 			continue
 		}
-		if problem = mismatch(o); problem == "" {
+		problem = mismatch(o)
+		if problem == "" {
 			same.unclaimed = append(same.unclaimed[:i], same.unclaimed[i+1:]...)
 			return o, ""
 		}
