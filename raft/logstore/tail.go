@@ -29,11 +29,19 @@ func (t *tail) Append(entries []types.LogEntry) error {
 func (t *tail) Sealed() (sealed bool, indexStart uint64, err error) {
 	sealed, indexStart, err = t.writer.Sealed() // without mu: only this goroutine replaces writer
 	if sealed && err == nil {
-		t.files.rotation.begin()
 		t.releaseWriter(indexStart)
 	}
 	return sealed, indexStart, err
 }
+
+// ForceSeal is called before the end of the log is cut off. It writes nothing, and returns
+// the offset 0, which marks a segment without an index; openTruncated reads such a segment.
+//
+// raft-wal's writer would append a batch with only the index, before the list of segments
+// is updated. After a crash between the two, the last segment would be sealed although it
+// is not full, and raft-wal would refuse every write. Released versions of cleat, to which
+// a member may be downgraded, also take a batch without entries for corruption.
+func (t *tail) ForceSeal() (indexStart uint64, err error) { return 0, nil }
 
 func (t *tail) releaseWriter(indexStart uint64) {
 	info, writer := t.info, t.writer
@@ -74,4 +82,5 @@ type fullSegment struct {
 
 func (s fullSegment) Append([]types.LogEntry) error { return types.ErrSealed }
 func (s fullSegment) Sealed() (bool, uint64, error) { return true, s.info.IndexStart, nil }
+func (s fullSegment) ForceSeal() (uint64, error)    { return s.info.IndexStart, nil }
 func (s fullSegment) LastIndex() uint64             { return s.info.MaxIndex }

@@ -20,8 +20,7 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// walStore closes what raft-wal leaves open: the bolt file with its metadata,
-// whose lock would keep out the next to open it in this process.
+// walStore is a log in raft-wal, with the corrections that docs/internals/raft-wal.md lists.
 type walStore struct {
 	*wal.WAL
 	meta     types.MetaStore
@@ -70,13 +69,9 @@ func (w *walStore) StoreLogs(logs []*hraft.Log) error {
 	return err
 }
 
-// DeleteRange waits for a rotation, which raft-wal's does not: if the end of the
-// log were cut off first, the rotation would seal the new, empty segment, and the
-// log could never be opened again.
 func (w *walStore) DeleteRange(first, last uint64) error {
 	w.closing.RLock()
 	defer w.closing.RUnlock()
-	w.rotation.await()
 	return w.WAL.DeleteRange(first, last)
 }
 
@@ -101,9 +96,7 @@ func (w *walStore) GetLog(index uint64, l *hraft.Log) error {
 func (w *walStore) Close() error {
 	w.closing.Lock()
 	defer w.closing.Unlock()
-	err := w.WAL.Close()
-	w.rotation.end() // raft-wal does not finish it
-	return errors.Join(err, w.meta.Close())
+	return w.WAL.Close()
 }
 
 // rotation is raft-wal's change from a full segment to the next. raft-wal makes
@@ -112,9 +105,6 @@ func (w *walStore) Close() error {
 // not say more.
 type rotation struct {
 	failure atomic.Pointer[error] // of the last one that failed
-
-	mu   sync.Mutex
-	done chan struct{} // nil unless a rotation is due or in progress; closed by end
 }
 
 func (r *rotation) note(err error) error {
@@ -122,34 +112,6 @@ func (r *rotation) note(err error) error {
 		r.failure.Store(&err)
 	}
 	return err
-}
-
-func (r *rotation) begin() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.done == nil {
-		r.done = make(chan struct{})
-	}
-}
-
-func (r *rotation) end() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.done != nil {
-		close(r.done)
-		r.done = nil
-	}
-}
-
-// await returns when no rotation is due. raft-wal may still hold its lock, for
-// which its next operation waits.
-func (r *rotation) await() {
-	r.mu.Lock()
-	done := r.done
-	r.mu.Unlock()
-	if done != nil {
-		<-done
-	}
 }
 
 // segmentFiles puts the file's name into raft-wal's errors.
@@ -163,7 +125,6 @@ type segmentFiles struct {
 
 // Create makes the next segment, which is a rotation's last step.
 func (s segmentFiles) Create(info types.SegmentInfo) (types.SegmentWriter, error) {
-	defer s.rotation.end()
 	w, err := s.Filer.Create(info)
 	if err != nil {
 		return nil, s.rotation.note(s.named(info, err))
@@ -181,9 +142,8 @@ func (s segmentFiles) Open(info types.SegmentInfo) (types.SegmentReader, error) 
 }
 
 // openTruncated opens a segment whose end was cut off when another leader's
-// entries replaced it. raft-wal marks such a segment as sealed without writing
-// the index that it needs to read one, so its entries are found by reading all
-// of it, as in the segment that is still written to.
+// entries replaced it. Such a segment is sealed without an index (see tail.ForceSeal),
+// so its entries are found by reading all of it, as in the segment that is still written to.
 func (s segmentFiles) openTruncated(info types.SegmentInfo) (types.SegmentReader, error) {
 	w, err := segment.NewFiler(s.path, s.disk).RecoverTail(info) // not as a tail: its last entry is known
 	if err != nil {
@@ -248,7 +208,6 @@ func (m metaStore) CommitState(state types.PersistentState) error {
 	if err == nil {
 		return nil
 	}
-	defer m.files.rotation.end()
 	return m.files.rotation.note(fmt.Errorf("write %s: %w", filepath.Join(m.path, metadb.FileName), err))
 }
 

@@ -9,12 +9,14 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	hraft "github.com/hashicorp/raft"
 	"github.com/hashicorp/raft-wal/metadb"
+	"github.com/hashicorp/raft-wal/types"
 
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
@@ -42,8 +44,7 @@ func entry(index uint64, data string) *hraft.Log {
 }
 
 // Another leader's entries replace the end of a log, again and again, and the
-// member restarts in between. raft-wal cannot read the rest of the segment that
-// was truncated.
+// member restarts in between. The truncated segment has no index.
 func TestOpen_ReadsALogWhoseEndWasReplaced(t *testing.T) {
 	for _, kind := range []string{WAL, BoltDB} {
 		t.Run(kind, func(t *testing.T) {
@@ -211,6 +212,45 @@ func TestRotation_IsFinishedBeforeEntriesAreDeleted(t *testing.T) {
 			}
 		})
 	}
+}
+
+// frozenDisk refuses to change the list of segments once frozen is set.
+type frozenDisk struct {
+	OS
+	frozen bool
+}
+
+type frozenList struct {
+	types.MetaStore
+	disk *frozenDisk
+}
+
+func (d *frozenDisk) NewMetaStore() types.MetaStore { return frozenList{d.OS.NewMetaStore(), d} }
+
+func (l frozenList) CommitState(state types.PersistentState) error {
+	if l.disk.frozen {
+		return syscall.EIO
+	}
+	return l.MetaStore.CommitState(state)
+}
+
+// The member stops after it has begun to cut off the end of its log, and before the list of
+// segments says so.
+func TestTruncation_MayBeInterrupted(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "wal")
+	disk := new(frozenDisk)
+	log, err := Open(Options{Kind: WAL, Path: path, SegmentSize: segmentSize, Disk: disk, Logger: hclog.NewNullLogger()})
+	must(t, err)
+	must(t, log.StoreLogs([]*hraft.Log{entry(1, "kept"), entry(2, "replaced")}))
+	disk.frozen = true
+	if err := log.DeleteRange(2, 2); !errors.Is(err, syscall.EIO) {
+		t.Fatalf("the truncation returns %v, want the error of the list", err)
+	}
+	closeStore(t, log)
+
+	log = open(t, WAL, path)
+	defer closeStore(t, log)
+	must(t, log.StoreLog(entry(3, "next")))
 }
 
 func TestClose_BesideReads(t *testing.T) {
