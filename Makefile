@@ -98,6 +98,11 @@ check: toolchain ## gofmt, vet and staticcheck
 	.build/tools/staticcheck -tags $(TAGS),integration,mutant ./...
 	cd packaging/tools && go vet ./... && ../../.build/tools/staticcheck ./...
 
+# The result changes with the database, not only with the code, so test-all does not include it.
+.PHONY: govulncheck
+govulncheck: toolchain ## report known vulnerabilities that the programs can reach; asks vuln.go.dev, or VULNDB
+	go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 -tags $(TAGS) $(if $(VULNDB),-db '$(VULNDB)') ./cmd/...
+
 .PHONY: elsewhere
 elsewhere: toolchain ## compile cleatctl for Windows and macOS
 	GOOS=windows GOARCH=amd64 go build -o /dev/null ./cmd/cleatctl
