@@ -59,6 +59,21 @@ func TestAPI_IsCompatibleWithReleases(t *testing.T) {
 	}
 }
 
+// Every exported name of an importable package stays forever. So -add does not extend
+// testdata/packages.txt: a package that is meant for users is added there by hand.
+func TestAPI_HasNoNewImportablePackage(t *testing.T) {
+	allowed, err := readList("testdata/packages.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, path := range importablePaths(t, module+"/...") {
+		dir := strings.TrimPrefix(path, module+"/")
+		if _, listed := allowed[dir]; !listed {
+			t.Errorf("other modules can import %s: move it below an internal directory", dir)
+		}
+	}
+}
+
 func TestAPI_FollowsAliasesIntoInternalPackages(t *testing.T) {
 	const released = `type Key struct{ ID int }; func (*Key) Seal(any) {}; func New() *Key { return nil }`
 	const moved = `import "` + module + `/p/internal/q"; type Key = q.Secret; func New() *Key { return nil }`
@@ -117,12 +132,7 @@ func typeCheck(t *testing.T, from types.Importer, path, source string) *types.Pa
 // an importer for them and their dependencies, and those that other modules can import.
 func compiled(t *testing.T, pattern string) (from types.Importer, importable []*types.Package) {
 	t.Helper()
-	var paths []string
-	for _, path := range goList(t, "-f", `{{if and .GoFiles (ne .Name "main")}}{{.ImportPath}}{{end}}`, pattern) {
-		if !isInternal(path) {
-			paths = append(paths, path)
-		}
-	}
+	paths := importablePaths(t, pattern)
 	files := map[string]string{}
 	for _, line := range goList(t, append([]string{"-export", "-deps", "-f", "{{.ImportPath}}\t{{.Export}}\t{{.Dir}}"}, paths...)...) {
 		fields := strings.Split(line, "\t")
@@ -140,6 +150,12 @@ func compiled(t *testing.T, pattern string) (from types.Importer, importable []*
 		importable = append(importable, imported)
 	}
 	return from, importable
+}
+
+func importablePaths(t *testing.T, pattern string) []string {
+	t.Helper()
+	libraries := goList(t, "-f", `{{if and .GoFiles (ne .Name "main")}}{{.ImportPath}}{{end}}`, pattern)
+	return slices.DeleteFunc(libraries, isInternal)
 }
 
 // goList returns the lines of go list. It passes -race on, so that it finds the
