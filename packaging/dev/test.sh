@@ -41,6 +41,8 @@ quick_programs() { run -parallel $((2 * $(nproc))) -run "$core" ./test/compat; }
 # The search starts a seed on each processor at once, and each keeps its disks in /dev/shm.
 quick_computations() { run -run KeepsAllRules ./test/simulation -runs 4 -processors 2; }
 
+# This repeats the tests of quick_packages, for the race detector. make test needs only Go,
+# so it cannot use the detector, which needs a C compiler.
 rest_packages() {
 	local code=0 cgo=0 race overlay package name names='' packages=''
 	race=$(sh packaging/dev/setup.sh race)
@@ -64,11 +66,12 @@ rest_packages() {
 	return $code
 }
 
-# The race detector cannot check the built programs that these test.
+# The race detector cannot check the built programs that these test. What make test has
+# run is left out: the core of compat, released and mutants.
 rest_programs() {
 	local code=0
 	run -parallel $((2 * $(nproc))) -skip "$core" ./test/compat || code=1
-	run ./test/session ./test/crash ./test/ui $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|ui|simulation|model)$') || code=1
+	run ./test/session ./test/crash ./test/ui $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|ui|simulation|model|released|mutants)$') || code=1
 	go test -C packaging/tools -vet=off ./... || code=1
 	# The test of memory overloads the machine by itself, so only make lab runs it.
 	[ "$(id -u)" != 0 ] || sh packaging/dev/lab.sh "$tags" -skip '^TestMemory_' || code=1
@@ -79,7 +82,8 @@ rest_computations() {
 	local code=0
 	make --no-print-directory --keep-going check elsewhere || code=1
 	# The skipped tests need flags; docs/internals/simulation.md has their commands.
-	run -skip '^(TestReplay|TestMutants_AreCaught|TestSimulation_CoversTheCore)$' ./test/simulation ./test/model || code=1
+	run -skip '^(TestReplay|TestMutants_AreCaught|TestSimulation_CoversTheCore)$|KeepsAllRules' ./test/simulation ./test/model || code=1
+	run -run KeepsAllRules ./test/simulation -seed 5 -runs 16 || code=1 # make test has run the first four
 	return $code
 }
 
