@@ -3,7 +3,6 @@
 package salvage
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -21,64 +20,70 @@ type Summary struct {
 	Ledger   state.LedgerCopy
 }
 
-// Inspect applies the log to a directory's store as Run does, but reads no keys. The caller has
-// locked the directory. The scratch directory is created and deleted.
+// Inspect applies the log to a directory's store as [Run] does, but does not check the keys. The
+// caller has locked the directory. The scratch directory is created and deleted.
 //
 // With an error, it returns what was readable.
-func Inspect(ctx context.Context, dir, scratch string) (s Summary, err error) {
-	if err := cmp.Or(os.RemoveAll(scratch), os.Mkdir(scratch, 0o700)); err != nil {
-		return s, err
+func Inspect(ctx context.Context, dir, scratch string) (Summary, error) {
+	if err := os.RemoveAll(scratch); err != nil {
+		return Summary{}, err
+	}
+	if err := os.Mkdir(scratch, 0o700); err != nil {
+		return Summary{}, err
 	}
 	defer os.RemoveAll(scratch) // or else the next process that locks the directory does
-	type result struct {
-		Summary
-		err error
-	}
-	done := make(chan result, 1)
-	finish := func(s Summary, err error) {
-		select {
-		case done <- result{s, err}:
-		default:
-		}
-	}
-	go func() {
-		finish(inspect(ctx, dir, kv.Options{Dir: scratch, Fatal: func(err error) { finish(Summary{}, err) }}))
-	}()
-	r := <-done
-	return r.Summary, r.err
+	return untilFatal(func(fatal func(error)) (Summary, error) {
+		return inspectVersions(ctx, dir, kv.Options{Dir: scratch, Fatal: fatal})
+	})
 }
 
 var errIncomplete = errors.New("a part of its store or of its raft log is missing or corrupt")
 
-// inspect tries older versions of the store until one is whole with the log. An item of a newer
-// version overrides that of an older one.
-func inspect(ctx context.Context, dir string, o kv.Options) (Summary, error) {
+// inspectVersions tries ever older versions of the store, until one is readable and the log can be
+// applied to it.
+//
+// Unlike Run, it does not choose one version, but combines what is readable in all that it tries. A
+// restore must know every revocation and the highest revision, and needs no consistent state.
+func inspectVersions(ctx context.Context, dir string, o kv.Options) (Summary, error) {
 	s := Summary{Ledger: state.LedgerCopy{}}
-	var committed uint64
-	for store, unplaced := range kv.Salvage(filepath.Join(dir, "state"), o) {
+	var committed uint64 // the highest index that a version had applied
+	for store, openErr := range kv.Salvage(filepath.Join(dir, "state"), o) {
 		if store == nil {
-			return s, unplaced
+			return s, openErr
 		}
-		a := &attempt{store: store, applied: store.AppliedIndex()}
-		committed = max(committed, a.applied)
-		err := cmp.Or(unplaced, state.CheckFormat(store, state.Format))
+		a := newAttempt(store, openErr)
+		committed = max(committed, a.storedIndex)
+		err := openErr
 		if err == nil {
-			err = a.replay(ctx, filepath.Join(dir, "raft"), committed, nil)
+			err = state.CheckFormat(store, state.Format)
 		}
-		err = cmp.Or(err, s.add(store))
+		if err == nil {
+			a.replay(ctx, dir, committed)
+			err = a.stopped
+		}
+		addErr := s.add(store) // even after an error, a part may be readable
+		if err == nil {
+			err = addErr
+		}
 		a.close()
+
 		switch {
-		case ctx.Err() != nil, errors.Is(err, state.ErrFormat):
-			return s, cmp.Or(ctx.Err(), err)
-		case err == nil && (a.LogCut || a.Index < committed):
+		case ctx.Err() != nil:
+			return s, ctx.Err()
+		case errors.Is(err, state.ErrFormat):
+			return s, err
+		case err != nil:
+			continue // this version is corrupt, but an older one may not be
+		case a.LogCut || a.Index < committed:
 			return s, errIncomplete // an older version needs even more of the log
-		case err == nil:
-			return s, nil
 		}
+		return s, nil
 	}
 	return s, errIncomplete
 }
 
+// add merges a version of the store into s. The newer versions were added before, so an item of the
+// ledger that s has already is kept.
 func (s *Summary) add(store *kv.Store) error {
 	s.Revision = max(s.Revision, store.Revision())
 	keys, err := store.View()
@@ -86,10 +91,10 @@ func (s *Summary) add(store *kv.Store) error {
 		return err
 	}
 	defer keys.Close() // it is only read
-	view := state.View{View: keys}
 	if changed := state.LastChangeTime(store); changed.After(s.Changed) {
 		s.Changed = changed
 	}
+	view := state.View{View: keys}
 	return view.Ledger(func(key, value []byte) error {
 		if s.Ledger[string(key)] != nil {
 			return nil

@@ -21,7 +21,8 @@ func TestKeys_CoverAllWithFewRanges(t *testing.T) {
 			t.Errorf("%s is not covered", key(i))
 		}
 	}
-	if text := k.String(); k.Contains([]byte("/b/")) || strings.Count(text, "\n") != maxRanges || !strings.Contains(text, "other keys") {
+	text := k.String()
+	if k.Contains([]byte("/b/")) || strings.Count(text, "\n") != maxRanges || !strings.Contains(text, "other keys") {
 		t.Error(text)
 	}
 }
@@ -30,7 +31,12 @@ func TestReport_QuotesKeysAndPaths(t *testing.T) {
 	r := Report{File: "-it's $(here)", Compacted: true}
 	r.Lost.add(kv.Range{Key: []byte("a\x1b\n")})
 	r.Lost.add(kv.Range{Key: []byte("b\x00"), End: []byte("c")})
-	for _, want := range []string{`cleatd restore './-it'\''s $(here)' --bump-revision`, `"a\x1b\n"`, `after "b" and before "c"`} {
+	quoted := []string{
+		`cleatd restore './-it'\''s $(here)' --bump-revision`,
+		`"a\x1b\n"`,
+		`after "b" and before "c"`,
+	}
+	for _, want := range quoted {
 		if !strings.Contains(r.String(), want) {
 			t.Errorf("no %s in:\n%s", want, &r)
 		}
