@@ -32,11 +32,13 @@ func ledgerWith(issuer string, revoked ...string) state.LedgerCopy {
 
 func saveLedger(t *testing.T, dir string, cluster uint64, revision int64, items state.LedgerCopy) string {
 	t.Helper()
-	f, err := os.Create(filepath.Join(dir, archive.Backup{Cluster: cluster, Revision: revision, Time: timeOf(revision)}.Name()))
+	f, err := os.Create(filepath.Join(dir, archive.Backup{Cluster: cluster, Revision: revision,
+		Time: timeOf(revision)}.Name()))
 	must(t, err)
 	defer f.Close()
 	w := file.NewWriter(f)
-	must(t, errors.Join(w.Bucket(file.Key), w.Put(file.AppendRevision(nil, revision, 0, false), nil), w.Bucket(file.Meta), w.Bucket(file.Ledger), items.Walk(w.Put)))
+	must(t, errors.Join(w.Bucket(file.Key), w.Put(file.AppendRevision(nil, revision, 0, false), nil),
+		w.Bucket(file.Meta), w.Bucket(file.Ledger), items.Walk(w.Put)))
 	size, err := w.Close()
 	sum := sha256.New()
 	_, copyErr := io.Copy(sum, f)
@@ -56,7 +58,8 @@ func TestWrite_HasTheRevocationsOfAllHistoriesWithItsCA(t *testing.T) {
 	renamed := filepath.Join(dir, "mine.db")
 	must(t, errors.Join(err, os.WriteFile(renamed, content, 0o600), os.Truncate(corrupt, 100)))
 	for _, r := range []Request{{Name: named}, {Name: named, At: Moment{Revision: 2}}, {Name: renamed}} {
-		r.Member.ledgers = []*ledger{newLedger("directory", ledgerWith("A", "5")), newLedger("kept", ledgerWith("B", "6"))}
+		r.Member.ledgers = []*ledger{newLedger("directory", ledgerWith("A", "5")),
+			newLedger("kept", ledgerWith("B", "6"))}
 		w, err := write(t, r)
 		must(t, err)
 		if w.ledger != "A1235" || w.Revision != 2 || len(w.Warnings) != 1 || !strings.Contains(w.Warnings[0], corrupt) {
@@ -89,22 +92,41 @@ func TestChooseCA_OnlyOfASuccessor(t *testing.T) {
 		spans  []span
 		want   string
 	}{
-		"a drill":                     {Member{}, []span{drill}, "1"},
-		"the directory of a drill":    {Member{Cluster: 2, ledgers: rotated}, []span{drill}, "1"},
-		"one that saved no backup":    {Member{Cluster: 9, began: minute(50), active: minute(110), ledgers: rotated}, nil, "1"},
-		"a drill of an idle cluster":  {Member{Cluster: 1, active: minute(130)}, []span{successor}, "1"},
-		"a successor":                 {Member{}, []span{drill, successor}, "3"},
-		"a drill of the successor":    {Member{}, []span{successor, beside}, "3"},
-		"its directory":               {Member{Cluster: 4, Ancestors: state.Lineage{1: 15, 3: 3e9}, began: minute(150), ledgers: rotated}, []span{successor, beside}, "3"},
-		"the successor's directory":   {Member{Cluster: 3, began: minute(120), ledgers: rotated}, []span{successor}, "9"},
-		"a successor without backups": {Member{Cluster: 9, began: minute(101), ledgers: rotated}, []span{drill}, "9"},
+		"a drill": {
+			Member{}, []span{drill}, "1",
+		},
+		"the directory of a drill": {
+			Member{Cluster: 2, ledgers: rotated}, []span{drill}, "1",
+		},
+		"one that saved no backup": {
+			Member{Cluster: 9, began: minute(50), active: minute(110), ledgers: rotated}, nil, "1",
+		},
+		"a drill of an idle cluster": {
+			Member{Cluster: 1, active: minute(130)}, []span{successor}, "1",
+		},
+		"a successor": {
+			Member{}, []span{drill, successor}, "3",
+		},
+		"a drill of the successor": {
+			Member{}, []span{successor, beside}, "3",
+		},
+		"its directory": {
+			Member{Cluster: 4, Ancestors: state.Lineage{1: 15, 3: 3e9}, began: minute(150), ledgers: rotated},
+			[]span{successor, beside}, "3",
+		},
+		"the successor's directory": {
+			Member{Cluster: 3, began: minute(120), ledgers: rotated}, []span{successor}, "9",
+		},
+		"a successor without backups": {
+			Member{Cluster: 9, began: minute(101), ledgers: rotated}, []span{drill}, "9",
+		},
 	} {
-		p := placeOf(Request{Member: c.member}, append(c.spans, production)...)
-		for _, b := range p.all {
+		r := restoreOf(Request{Member: c.member}, append(c.spans, production)...)
+		for _, b := range r.backups {
 			b.ledger = newLedger(fmt.Sprint(b.cluster), generation(int(b.cluster)))
 		}
-		p.family = p.historyOf(&candidate{cluster: 1}).backups
-		if l, err := p.chooseCA(t.Context(), p.family[1]); err != nil || l.name != c.want {
+		r.chosenHistory = r.historyOf(&candidate{cluster: 1}).backups
+		if l, err := r.chooseCA(t.Context(), r.chosenHistory[1]); err != nil || l.name != c.want {
 			t.Errorf("%s: the CA of cluster %s, want %s: %v", name, l.name, c.want, err)
 		}
 	}
@@ -112,24 +134,28 @@ func TestChooseCA_OnlyOfASuccessor(t *testing.T) {
 
 // A recovery from a lagging member lacks the last revocations of its parent.
 func TestMergeRevocations_WarnsOfAnUnreadableAncestor(t *testing.T) {
-	p := placeOf(Request{}, span{1, 10, 0, 100, nil}, span{2, 2e9, 120, 200, state.Lineage{1: 15}})
-	parent, chosen := p.historyOf(&candidate{cluster: 1}).newest(), p.historyOf(&candidate{cluster: 2}).newest()
+	r := restoreOf(Request{}, span{1, 10, 0, 100, nil}, span{2, 2e9, 120, 200, state.Lineage{1: 15}})
+	parent := newest(r.historyOf(&candidate{cluster: 1}).backups)
+	chosen := newest(r.historyOf(&candidate{cluster: 2}).backups)
 	parent.ledger.partial, parent.ledger.err = true, fs.ErrPermission
-	p.mergeRevocations(t.Context(), chosen.ledger, chosen)
-	if !strings.Contains(fmt.Sprint(p.warnings), parent.name) {
-		t.Errorf("the warnings are %q", p.warnings)
+	r.mergeRevocations(t.Context(), chosen.ledger, chosen)
+	if !strings.Contains(fmt.Sprint(r.warnings), parent.name) {
+		t.Errorf("the warnings are %q", r.warnings)
 	}
 }
 
 func TestWrite_KeepsARotationThatOnlyTheReplacedMemberHas(t *testing.T) {
 	own := newLedger("directory", generation(2))
-	r := Request{Name: saveLedger(t, t.TempDir(), 1, 2, generation(1)), Member: Member{Cluster: 1, ledgers: []*ledger{own}}}
+	r := Request{Name: saveLedger(t, t.TempDir(), 1, 2, generation(1)),
+		Member: Member{Cluster: 1, ledgers: []*ledger{own}}}
 	r.Opens = func(*pki.Backup) bool { return true }
-	if w, err := write(t, r); err != nil || own.ca.RotatedSince(w.CA) || !strings.Contains(fmt.Sprint(w.Warnings), "are those of directory") {
+	w, err := write(t, r)
+	if err != nil || own.ca.RotatedSince(w.CA) || !strings.Contains(fmt.Sprint(w.Warnings), "are those of directory") {
 		t.Errorf("%+v, %v", w.Result, err)
 	}
 	r.Opens = func(ca *pki.Backup) bool { return ca != own.ca }
-	if w, err := write(t, r); err != nil || !own.ca.RotatedSince(w.CA) || !strings.Contains(fmt.Sprint(w.Warnings), "rotate the CA again") {
+	w, err = write(t, r)
+	if err != nil || !own.ca.RotatedSince(w.CA) || !strings.Contains(fmt.Sprint(w.Warnings), "rotate the CA again") {
 		t.Errorf("with only the old cluster key: %+v, %v", w.Result, err)
 	}
 }
@@ -138,7 +164,8 @@ func TestWrite_ANamedSnapshotKeepsItsCAIfTheKeyIsUnknown(t *testing.T) {
 	dir := t.TempDir()
 	named := saveLedger(t, dir, 1, 2, generation(1))
 	saveLedger(t, dir, 1, 3, generation(2))
-	if w, err := write(t, Request{Name: named}); err != nil || !newLedger("", generation(2)).ca.RotatedSince(w.CA) || w.Warnings == nil {
+	w, err := write(t, Request{Name: named})
+	if err != nil || !newLedger("", generation(2)).ca.RotatedSince(w.CA) || w.Warnings == nil {
 		t.Errorf("%+v, %v", w.Result, err)
 	}
 }

@@ -3,9 +3,7 @@
 package source
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -21,201 +19,271 @@ import (
 	"github.com/cleatd/cleat/internal/objects"
 )
 
-// ErrWhich means that it is not clear what to restore.
-var ErrWhich = errors.New("which backup to restore")
+// standardInput is the name of the source that is read from standard input.
+const standardInput = "-"
 
-// place is the directory or the bucket's prefix that has the source.
-type place struct {
-	Request
-	dir    string     // empty, or with a slash at its end
-	bucket *s3.Bucket // nil for a directory
-	named  *candidate // nil if the source is the whole place
+// candidate is a snapshot or a chain, as its names describe it. If the user has given a snapshot
+// another name, only that name is known.
+type candidate struct {
+	name    string
+	cluster uint64 // zero if the name does not tell
+	end     Moment // of a chain, the latest that any object names, even if it cannot be restored
+	size    int64  // of a chain, from its last base on
 
-	all    []*candidate // the oldest first
-	family []*candidate // those that share the chosen one's history
+	// diverged marks a snapshot after which its cluster was at a lower revision, as after a start
+	// from an old disk image. It may have changes that the cluster has lost.
+	diverged bool
 
-	datedLater string
-	warnings   []string
+	chain  *chain.Chain // nil for a snapshot
+	ledger *ledger      // at the end of the backup; nil until it is read
 }
 
-// candidate is a snapshot or a chain. Of a snapshot with a name of the user's choice, only
-// the name is known.
-type candidate struct {
-	name     string
-	cluster  uint64
-	end      Moment
-	size     int64 // of a chain, from its last base on
-	diverged bool
-	chain    *chain.Chain
-	ledger   *ledger // nil until it is read
+func snapshotCandidate(b archive.Backup) *candidate {
+	return &candidate{
+		name:     b.Name(),
+		cluster:  b.Cluster,
+		end:      Moment{Revision: b.Revision, Time: b.Time},
+		size:     b.Size,
+		diverged: b.Diverged,
+	}
+}
+
+func chainCandidate(c *chain.Chain) *candidate {
+	found := &candidate{
+		name:    c.ID.String(),
+		cluster: c.Cluster,
+		end:     c.End(),
+		chain:   c,
+	}
+	base, piecesSize := c.Newest().LastBase()
+	if base != nil {
+		found.size = base.Size + piecesSize
+	}
+	return found
 }
 
 func (c *candidate) isChain() bool { return c.chain != nil }
 
-func snapshotCandidate(b archive.Backup) *candidate {
-	return &candidate{name: b.Name(), cluster: b.Cluster, end: Moment{Revision: b.Revision, Time: b.Time}, size: b.Size, diverged: b.Diverged}
+func (c *candidate) hasKnownCluster() bool { return c.cluster != 0 }
+
+// start returns the first moment that the names of a backup show. A snapshot usually has earlier
+// revisions than its name, but how many is not known without reading it.
+func (c *candidate) start() Moment {
+	if c.isChain() {
+		if oldest := c.chain.Oldest(); oldest != nil {
+			return oldest.Moment
+		}
+	}
+	return c.end
 }
 
-// insert keeps candidates in the order of their revisions, and then of their times.
-func insert(all []*candidate, c *candidate) []*candidate {
-	i := len(all)
-	for i > 0 && cmp.Or(cmp.Compare(all[i-1].end.Revision, c.end.Revision), all[i-1].end.Time.Compare(c.end.Time)) > 0 {
+// covers reports whether c is a chain with a moment inside one of its ranges, and not in a gap.
+func (c *candidate) covers(at Moment) bool {
+	if !c.isChain() {
+		return false
+	}
+	for _, r := range c.chain.Ranges() {
+		beginsInTime := at.Revision >= r.First.Revision || !at.Time.Before(r.First.Time)
+		if beginsInTime && !isBefore(r.Last, at) {
+			return true
+		}
+	}
+	return false
+}
+
+// endsAfter orders backups by revision, and then by time. The revision comes first because it does
+// not depend on a clock: a backup that a wrong clock has dated in the future would otherwise hide
+// all that were saved after it.
+func (c *candidate) endsAfter(other *candidate) bool {
+	if c.end.Revision != other.end.Revision {
+		return c.end.Revision > other.end.Revision
+	}
+	return c.end.Time.After(other.end.Time)
+}
+
+// insert adds c to ordered backups, after those with the same end.
+func insert(ordered []*candidate, c *candidate) []*candidate {
+	i := len(ordered)
+	for i > 0 && ordered[i-1].endsAfter(c) {
 		i--
 	}
-	return slices.Insert(all, i, c)
+	return slices.Insert(ordered, i, c)
 }
 
-func openPlace(ctx context.Context, r Request) (*place, error) {
-	p := &place{Request: r}
-	name, err := p.split()
+// newest returns the last of ordered backups, which has the highest revision.
+func newest(ordered []*candidate) *candidate { return ordered[len(ordered)-1] }
+
+// latestDated returns the backup with the latest time.
+func latestDated(all []*candidate) *candidate {
+	return slices.MaxFunc(all, func(a, b *candidate) int { return a.end.Time.Compare(b.end.Time) })
+}
+
+// filter returns a new list of the backups for which keep is true.
+func filter(all []*candidate, keep func(*candidate) bool) (kept []*candidate) {
+	for _, c := range all {
+		if keep(c) {
+			kept = append(kept, c)
+		}
+	}
+	return kept
+}
+
+func countChains(all []*candidate) int { return len(filter(all, (*candidate).isChain)) }
+
+func (r *restore) path(c *candidate) string { return r.dir + c.name }
+
+// listBackups is step 1. It sets r.backups, and r.named if the source is a single backup.
+func (r *restore) listBackups(ctx context.Context) error {
+	name, err := r.splitSource()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if name == "" {
-		return p, p.list(ctx)
+		return r.listDirectory(ctx)
 	}
-	b, isBackup := archive.ParseName(name)
-	p.named = (&candidate{name: name})
-	if isBackup {
-		p.named = snapshotCandidate(b)
+	if _, isChain := chain.ParseID(name); isChain {
+		return r.findNamedChain(ctx, name)
 	}
-	_, isChain := chain.ParseID(name)
-	if isChain || isBackup && r.At != (Moment{}) || name != "-" && !r.KeysOnly {
-		err = p.list(ctx)
-	}
-	switch i := slices.IndexFunc(p.all, func(c *candidate) bool { return c.name == name }); {
-	case err == nil && i >= 0:
-		p.named = p.all[i]
-	case isChain:
-		return nil, cmp.Or(err, fmt.Errorf("%w: %s is missing or empty; name the folder above it", ErrWhich, p.Name))
-	case err != nil && isBackup && !r.KeysOnly:
-		p.warn("cannot look for newer backups, so repeat the revocations since this one: %v", err)
-	}
-	return p, nil
+	r.findNamedSnapshot(ctx, name)
+	return nil
 }
 
-// split sets p.dir and p.bucket, and returns the name of the snapshot or the chain, if the
-// source is one.
-func (p *place) split() (name string, err error) {
-	if p.Name == "-" {
-		return p.Name, nil
+func (r *restore) findNamedChain(ctx context.Context, name string) error {
+	if err := r.listDirectory(ctx); err != nil {
+		return err
 	}
-	p.dir, name = filepath.Split(strings.TrimRight(p.Name, "/"))
-	_, isChain := chain.ParseID(name)
-	isPlace := !isChain
-	if s3.IsURL(p.Name) {
-		at, err := s3.ParseURL(p.Name)
-		if err != nil {
-			return "", fmt.Errorf("%w: %v", settings.ErrConfig, err)
+	r.named = r.listed(name)
+	if r.named == nil {
+		return fmt.Errorf("%w: %s is missing or empty; name the folder above it", ErrWhich, r.Name)
+	}
+	return nil
+}
+
+// findNamedSnapshot also lists the backups beside the snapshot, since they may have later
+// revocations and higher revisions. It tolerates a failure of that listing: a user who may read
+// only this one file must still be able to restore it.
+func (r *restore) findNamedSnapshot(ctx context.Context, name string) {
+	r.named = &candidate{name: name}
+	parsed, hasBackupName := archive.ParseName(name)
+	if hasBackupName {
+		r.named = snapshotCandidate(parsed)
+	}
+	needsRevisions := hasBackupName && r.hasMoment()
+	needsRevocations := name != standardInput && !r.KeysOnly
+	if !needsRevisions && !needsRevocations {
+		return
+	}
+	if err := r.listDirectory(ctx); err != nil {
+		if hasBackupName && !r.KeysOnly {
+			r.warn("cannot look for newer backups, so repeat the revocations since this one: %v", err)
 		}
-		folder, snapshot := at.SplitFile()
-		isPlace = at.Prefix == "" || isPlace && snapshot == ""
-		if !isPlace {
-			folder.Prefix = strings.TrimSuffix(strings.TrimSuffix(at.Prefix, name), "/")
+		return
+	}
+	if listed := r.listed(name); listed != nil {
+		r.named = listed
+	}
+}
+
+// listed returns the backup with a name, or nil.
+func (r *restore) listed(name string) *candidate {
+	for _, c := range r.backups {
+		if c.name == name {
+			return c
 		}
-		p.bucket, err = backups.OpenBucket(p.Config, folder, 0)
-		if err != nil {
-			return "", err
-		}
-	} else if info, err := os.Stat(p.Name); err != nil {
+	}
+	return nil
+}
+
+// splitSource sets r.dir and r.bucket. It returns the name of the snapshot or the chain if the
+// source is one, and "" if it is a directory of backups.
+func (r *restore) splitSource() (name string, err error) {
+	if r.Name == standardInput {
+		return standardInput, nil
+	}
+	trimmed := strings.TrimRight(r.Name, "/")
+	r.dir, name = filepath.Split(trimmed)
+	var isOneBackup bool
+	if s3.IsURL(r.Name) {
+		isOneBackup, err = r.openBucket(name)
+	} else {
+		isOneBackup, err = isLocalBackup(r.Name, name)
+	}
+	if err != nil {
 		return "", err
-	} else if !info.IsDir() {
-		isPlace = false
 	}
-	if isPlace {
-		p.dir, name = strings.TrimRight(p.Name, "/")+"/", ""
+	if isOneBackup {
+		return name, nil
 	}
-	return name, nil
+	r.dir = trimmed + "/"
+	return "", nil
 }
 
-func (p *place) path(c *candidate) string { return p.dir + c.name }
-
-func (p *place) warn(format string, args ...any) {
-	if text := fmt.Sprintf(format, args...); !slices.Contains(p.warnings, text) {
-		p.warnings = append(p.warnings, text)
+// isLocalBackup reports whether a path, whose last element is name, is a file or a chain.
+func isLocalBackup(path, name string) (bool, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return false, err
 	}
+	_, isChain := chain.ParseID(name)
+	return isChain || !info.IsDir(), nil
 }
 
-func (p *place) list(ctx context.Context) error {
-	var store interface {
-		List(context.Context) ([]archive.Backup, error)
-		Objects() objects.Store
-	} = archive.Folder{Path: p.dir + "."}
-	if p.bucket != nil {
-		store = p.bucket
+// openBucket sets r.bucket to the prefix that has the backups. It reports whether the source's URL,
+// whose last element is name, is that of a snapshot or a chain below this prefix.
+func (r *restore) openBucket(name string) (isOneBackup bool, err error) {
+	url, err := s3.ParseURL(r.Name)
+	if err != nil {
+		return false, fmt.Errorf("%w: %v", settings.ErrConfig, err)
 	}
-	snapshots, err := store.List(ctx)
+	dir, snapshotName := url.SplitFile()
+	_, isChain := chain.ParseID(name)
+	isWholeBucket := url.Prefix == "" // name is then the bucket's
+	isOneBackup = !isWholeBucket && (isChain || snapshotName != "")
+	if isOneBackup {
+		dir.Prefix = strings.TrimSuffix(strings.TrimSuffix(url.Prefix, name), "/")
+	}
+	r.bucket, err = backups.OpenBucket(r.Config, dir, 0)
+	return isOneBackup, err
+}
+
+// directory is a local directory or a bucket's prefix.
+type directory interface {
+	List(context.Context) ([]archive.Backup, error)
+	Objects() objects.Store
+}
+
+// listDirectory adds the snapshots and the chains in r.dir to r.backups. It reads only names.
+func (r *restore) listDirectory(ctx context.Context) error {
+	var dir directory = archive.Folder{Path: r.dir + "."}
+	if r.bucket != nil {
+		dir = r.bucket
+	}
+	snapshots, err := dir.List(ctx)
 	if err != nil {
 		return err
 	}
 	archive.SortAt(snapshots, time.Now())
 	for _, b := range snapshots {
-		p.all = append(p.all, snapshotCandidate(b))
+		r.backups = append(r.backups, snapshotCandidate(b))
 	}
-	return p.listChains(ctx, store.Objects())
+	return r.listChains(ctx, dir.Objects())
 }
 
-// choose returns the backup that has the moment, or else the closest one, and sets p.family.
-func (p *place) choose(ctx context.Context) (*candidate, error) {
-	if p.named != nil {
-		p.findFamily()
-		return p.named, nil
+func (r *restore) listChains(ctx context.Context, store objects.Store) error {
+	const allClusters = 0
+	ids, err := chain.List(ctx, store, allClusters)
+	if err != nil {
+		return err
 	}
-	family, why := p.chooseHistory(ctx)
-	if err := p.refuseMixture(ctx, family, why); err != nil {
-		return nil, err
-	}
-	p.family = family
-	chosen := family[len(family)-1]
-	if p.At == (Moment{}) {
-		if latest := latestDated(family); !latest.isChain() && !chosen.isChain() && latest.end.Time.After(chosen.end.Time) {
-			p.datedLater = latest.name
+	for _, id := range ids {
+		c, err := chain.Open(ctx, callerStore{store}, id)
+		if err != nil {
+			return err
 		}
-		return chosen, nil
-	}
-	if i := slices.IndexFunc(family, func(c *candidate) bool { return c.covers(p.At) }); i >= 0 {
-		return family[i], nil
-	}
-	for _, c := range slices.Backward(family) { // the first snapshot after the moment is the least compacted
-		if before(c.end, p.At) {
-			break
-		}
-		if !c.isChain() {
-			chosen = c
+		isEmpty := c.Tip() == nil
+		if !isEmpty {
+			r.backups = insert(r.backups, chainCandidate(c))
 		}
 	}
-	return chosen, nil
-}
-
-// before compares m with a request.
-func before(m, at Moment) bool { return m.Revision < at.Revision || m.Time.Before(at.Time) }
-
-func latestDated(all []*candidate) *candidate {
-	return slices.MaxFunc(all, func(a, b *candidate) int { return a.end.Time.Compare(b.end.Time) })
-}
-
-// findFamily looks for the named backup's history beside it.
-func (p *place) findFamily() {
-	p.family = slices.DeleteFunc(slices.Clone(p.all), func(c *candidate) bool { return c.cluster != p.named.cluster })
-	if !slices.Contains(p.family, p.named) || isMixed(p.family) {
-		p.family = []*candidate{p.named}
-	}
-}
-
-// alternatives continues the error about a moment that the chosen backup lacks.
-func (p *place) alternatives(chosen *candidate) (text string) {
-	earlier := ""
-	for _, c := range p.family {
-		if c != chosen && c.isChain() {
-			text += fmt.Sprintf("; %s has %v", c.name, c.chain.Ranges())
-		} else if c != chosen && before(c.end, p.At) {
-			earlier = fmt.Sprintf("; the closest earlier snapshot, %s, has revision %d", c.name, c.end.Revision)
-		}
-	}
-	for _, h := range p.histories() {
-		if h.cluster != chosen.cluster && p.Member.continues(h.cluster) {
-			earlier += fmt.Sprintf("; %s, of the same lineage, ends at %s", h.newest().name, h.newest().end)
-		}
-	}
-	return text + earlier
+	return nil
 }

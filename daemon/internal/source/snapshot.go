@@ -21,7 +21,19 @@ import (
 	"github.com/cleatd/cleat/internal/durable"
 )
 
+const (
+	// resultReads is how often the snapshot of a result is read in full: once to check it, and once
+	// to load or copy it. Such counts serve only to estimate Request.Total.
+	resultReads = 2
+
+	// headSize is how many bytes are enough to recognize an encrypted file.
+	headSize = 32
+)
+
 // snapshot is an open snapshot, or none.
+//
+// What is downloaded, decrypted or converted goes to an unlinked file, so that the kernel deletes
+// the plaintext however the process exits.
 type snapshot struct {
 	*file.Reader
 	file *os.File
@@ -30,125 +42,38 @@ type snapshot struct {
 // Close frees the disk space of an unlinked file. It cannot lose data.
 func (s snapshot) Close() { _ = s.file.Close() }
 
-// open opens a snapshot that will be read so many times after its checksum. Unless it is a
-// plain local file, it is first copied to an unlinked one.
-func (p *place) open(ctx context.Context, c *candidate, reads int64) (_ snapshot, err error) {
-	if !p.SkipHashCheck {
+// openSnapshot opens a snapshot and verifies its checksum. The caller will then read it in full so
+// many times. Unless it is a plain local file, it is first copied to an unlinked one.
+func (r *restore) openSnapshot(ctx context.Context, c *candidate, reads int64) (_ snapshot, err error) {
+	if !r.SkipHashCheck {
 		reads++
 	}
 	var f *os.File
-	name := p.path(c)
+	name := r.path(c)
 	switch {
-	case p.Name == "-":
+	case r.Name == standardInput:
 		name = "standard input"
-		f, err = p.spool(os.Stdin, name)
-	case p.bucket != nil:
-		f, err = p.fetch(ctx, c, reads)
-		reads = 0
+		f, err = r.spool(os.Stdin, name)
+	case r.bucket != nil:
+		f, err = r.download(ctx, c, reads)
+		reads = 0 // download has counted them
 	default:
-		f, err = p.openLocal(name)
+		f, err = r.openLocal(name)
 	}
 	if err != nil {
 		return snapshot{}, err
 	}
-	return p.read(f, name, p.SkipHashCheck, reads)
-}
-
-// read closes f after an error.
-func (r *Request) read(f *os.File, name string, skipHash bool, reads int64) (snapshot, error) {
-	if info, err := f.Stat(); err == nil {
-		r.Total.Add(reads * info.Size())
-	}
-	s, err := file.FromFile(f, name, skipHash, r.Done)
+	r.expectReads(f, reads)
+	opened, err := file.FromFile(f, name, r.SkipHashCheck, r.Done) // it closes f after an error
 	if err != nil {
 		return snapshot{}, err
 	}
-	return snapshot{s.Reader, f}, nil
+	return snapshot{opened.Reader, f}, nil
 }
 
-func (r *Request) openLocal(path string) (f *os.File, err error) {
-	err = packaged.AsCaller(func() error {
-		f, err = os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // opening a pipe would otherwise block
-		return err
-	})
-	head := make([]byte, 32)
-	_, _ = f.ReadAt(head, 0)
-	if !agefile.IsEncrypted(head) { // the next read reports an error
-		return f, err
-	}
-	defer f.Close()
-	return r.spool(f, path)
-}
-
-// fetch adds the download and the later reads to the total.
-func (p *place) fetch(ctx context.Context, c *candidate, reads int64) (f *os.File, err error) {
-	if _, err := p.Scratch(); err != nil {
-		return nil, err
-	}
-	err = packaged.AsCaller(func() error {
-		size, err := p.bucket.Size(ctx, c.name)
-		if err != nil {
-			return err
-		}
-		p.Total.Add((1 + reads) * size)
-		from, to := io.Pipe()
-		fetched := make(chan error, 1)
-		go func() {
-			err := p.bucket.Objects().Get(ctx, c.name, io.MultiWriter(to, counter{p.Done}))
-			fetched <- err
-			_ = to.CloseWithError(err) // always nil
-		}()
-		f, err = p.spool(from, p.path(c))
-		_ = from.Close() // always nil
-		if cause := <-fetched; cause != nil && !errors.Is(cause, io.ErrClosedPipe) {
-			return cause
-		}
-		return err
-	})
-	return f, err
-}
-
-// spool copies a snapshot to an unlinked file, and decrypts it if necessary.
-func (r *Request) spool(from io.Reader, name string) (f *os.File, err error) {
-	buffered := bufio.NewReaderSize(from, archive.BlockSize)
-	head, _ := buffered.Peek(32) // a short file is refused later
-	encrypted := agefile.IsEncrypted(head)
-	from = buffered
-	if encrypted {
-		from, err = agefile.Decrypt(from, r.Identities)
-	}
-	if err == nil {
-		f, err = r.createUnlinked()
-		if err != nil {
-			return nil, err
-		}
-		if _, err = io.Copy(f, from); err == nil {
-			return f, nil
-		}
-		_ = f.Close() // it is unlinked
-	}
-	if _, disk := errors.AsType[*fs.PathError](err); encrypted && !disk && !errors.Is(err, agefile.ErrIdentity) {
-		err = fmt.Errorf("%w: %w", file.ErrDamaged, err)
-	}
-	return nil, fmt.Errorf("%s: %w", name, err)
-}
-
-func (r *Request) createUnlinked() (*os.File, error) {
-	scratch, err := r.Scratch()
-	if err != nil {
-		return nil, err
-	}
-	return durable.CreateUnlinked(parent(scratch))
-}
-
-// parent differs from filepath.Dir, which would misplace link/../file.
-func parent(path string) string {
-	dir, _ := filepath.Split(path)
-	return dir + "."
-}
-
-// build returns a snapshot without a checksum, which fill writes.
-func (r *Request) build(reads int64, fill func(*os.File) error) (snapshot, error) {
+// buildSnapshot returns the snapshot that fill writes to an unlinked file, without a checksum. The
+// caller will read it in full so many times.
+func (r *Request) buildSnapshot(reads int64, fill func(*os.File) error) (snapshot, error) {
 	f, err := r.createUnlinked()
 	if err != nil {
 		return snapshot{}, err
@@ -156,9 +81,123 @@ func (r *Request) build(reads int64, fill func(*os.File) error) (snapshot, error
 	if err := fill(f); err != nil {
 		return snapshot{}, errors.Join(err, f.Close())
 	}
-	return r.read(f, "the converted backup", true, reads)
+	r.expectReads(f, reads)
+	const skipHashCheck = true
+	built, err := file.FromFile(f, "the converted backup", skipHashCheck, r.Done) // it closes f after an error
+	if err != nil {
+		return snapshot{}, err
+	}
+	return snapshot{built.Reader, f}, nil
 }
 
+// expectReads adds so many reads of a file to the total of the progress.
+func (r *Request) expectReads(f *os.File, reads int64) {
+	if info, err := f.Stat(); err == nil {
+		r.Total.Add(reads * info.Size())
+	}
+}
+
+// openLocal opens a file as the caller of sudo. Of an encrypted file, it returns a decrypted copy.
+func (r *Request) openLocal(path string) (f *os.File, err error) {
+	err = packaged.AsCaller(func() (err error) {
+		f, err = os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // opening a pipe would otherwise block
+		return err
+	})
+	head := make([]byte, headSize)
+	_, _ = f.ReadAt(head, 0) // the next read reports an error; f is nil if the open has failed
+	if !agefile.IsEncrypted(head) {
+		return f, err
+	}
+	defer f.Close()
+	return r.spool(f, path)
+}
+
+// download copies a snapshot from the bucket to an unlinked file. It adds the download and so many
+// later reads to the total of the progress.
+func (r *restore) download(ctx context.Context, c *candidate, reads int64) (f *os.File, err error) {
+	// The first call of Scratch may create the data directory, which must not belong to the caller.
+	if _, err := r.Scratch(); err != nil {
+		return nil, err
+	}
+	err = packaged.AsCaller(func() error {
+		size, err := r.bucket.Size(ctx, c.name)
+		if err != nil {
+			return err
+		}
+		r.Total.Add((1 + reads) * size)
+		from, to := io.Pipe()
+		downloaded := make(chan error, 1)
+		go func() {
+			err := r.bucket.Objects().Get(ctx, c.name, io.MultiWriter(to, counter{r.Done}))
+			downloaded <- err
+			_ = to.CloseWithError(err) // always nil
+		}()
+		f, err = r.spool(from, r.path(c))
+		_ = from.Close() // always nil
+		// A failed download makes spool fail too, perhaps as if the file were corrupt. So the
+		// download's error comes first, unless spool has caused it by giving up.
+		downloadErr := <-downloaded
+		if downloadErr != nil && !errors.Is(downloadErr, io.ErrClosedPipe) {
+			return downloadErr
+		}
+		return err
+	})
+	return f, err
+}
+
+// spool copies a snapshot to an unlinked file, and decrypts it if necessary.
+func (r *Request) spool(from io.Reader, name string) (*os.File, error) {
+	buffered := bufio.NewReaderSize(from, archive.BlockSize)
+	head, _ := buffered.Peek(headSize) // a short file is refused later
+	encrypted := agefile.IsEncrypted(head)
+	describe := func(err error) error {
+		if encrypted && isCorruptCiphertext(err) {
+			return fmt.Errorf("%s: %w: %w", name, file.ErrDamaged, err)
+		}
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	var plaintext io.Reader = buffered
+	if encrypted {
+		var err error
+		plaintext, err = agefile.Decrypt(buffered, r.Identities)
+		if err != nil {
+			return nil, describe(err)
+		}
+	}
+	f, err := r.createUnlinked()
+	if err != nil {
+		return nil, err
+	}
+	_, err = io.Copy(f, plaintext)
+	if err != nil {
+		_ = f.Close() // it is unlinked
+		return nil, describe(err)
+	}
+	return f, nil
+}
+
+// isCorruptCiphertext reports whether neither a disk nor the identity explains a failed decryption.
+func isCorruptCiphertext(err error) bool {
+	_, isDiskError := errors.AsType[*fs.PathError](err)
+	return !isDiskError && !errors.Is(err, agefile.ErrIdentity)
+}
+
+func (r *Request) createUnlinked() (*os.File, error) {
+	scratch, err := r.Scratch()
+	if err != nil {
+		return nil, err
+	}
+	return durable.CreateUnlinked(parentDir(scratch))
+}
+
+// parentDir returns the directory that has a path. filepath.Dir would shorten link/../file, and so
+// name another directory than the kernel uses.
+func parentDir(path string) string {
+	dir, _ := filepath.Split(path)
+	return dir + "."
+}
+
+// counter adds the bytes that are written to it to the progress.
 type counter struct{ *atomic.Int64 }
 
 func (c counter) Write(b []byte) (int, error) {

@@ -48,13 +48,22 @@ func saveHistory(t *testing.T, dir string, first, last int64, timed bool) string
 	w := file.NewWriter(f)
 	must(t, w.Bucket(file.Key))
 	for n := first; n <= last; n++ {
-		record, err := proto.Marshal(&mvccpb.KeyValue{Key: fmt.Append(nil, n%2), CreateRevision: 2, ModRevision: n, Version: 1, Lease: n})
+		record, err := proto.Marshal(&mvccpb.KeyValue{
+			Key:            fmt.Append(nil, n%2),
+			CreateRevision: 2,
+			ModRevision:    n,
+			Version:        1,
+			Lease:          n,
+		})
 		must(t, errors.Join(err, w.Put(file.AppendRevision(nil, n, 0, false), record)))
 	}
-	must(t, errors.Join(w.Bucket(file.Lease), w.Bucket(file.Meta), w.Put([]byte(file.FinishedCompaction), file.AppendRevision(nil, first, 0, false))))
-	must(t, errors.Join(w.Bucket(file.Ledger), w.Put(fmt.Append(nil, "b\x00", last), []byte{1, 0}), w.Bucket(file.Origins)))
+	must(t, errors.Join(w.Bucket(file.Lease), w.Bucket(file.Meta),
+		w.Put([]byte(file.FinishedCompaction), file.AppendRevision(nil, first, 0, false))))
+	must(t, errors.Join(w.Bucket(file.Ledger), w.Put(fmt.Append(nil, "b\x00", last), []byte{1, 0}),
+		w.Bucket(file.Origins)))
 	for n := first; timed && n <= last; n += 2 {
-		must(t, w.Put(binary.BigEndian.AppendUint64([]byte{timeTable(t)}, uint64(n)), binary.AppendUvarint([]byte{1}, uint64(timeOf(n).UnixMilli()))))
+		must(t, w.Put(binary.BigEndian.AppendUint64([]byte{timeTable(t)}, uint64(n)),
+			binary.AppendUvarint([]byte{1}, uint64(timeOf(n).UnixMilli()))))
 	}
 	size, err := w.Close()
 	sum := sha256.New()
@@ -96,7 +105,11 @@ func write(t *testing.T, r Request) (w written, err error) {
 	must(t, err)
 	defer s.Close()
 	w.Contents, err = backup.Check(s.Reader, 0)
-	must(t, errors.Join(err, backup.WalkLedger(s.Reader, func(i state.LedgerItem) error { w.ledger += string(i.Key); return nil })))
+	must(t, err)
+	must(t, backup.WalkLedger(s.Reader, func(i state.LedgerItem) error {
+		w.ledger += string(i.Key)
+		return nil
+	}))
 	return w, nil
 }
 
@@ -131,14 +144,16 @@ func TestWrite_MomentOfSnapshots(t *testing.T) {
 			continue
 		}
 		must(t, err)
-		if says := strings.Join(w.Warnings, ""); w.Reached != c.want || w.Revision != c.want.Revision || w.ledger != "20" || w.Cluster != 7 ||
+		says := strings.Join(w.Warnings, "")
+		if w.Reached != c.want || w.Revision != c.want.Revision || w.ledger != "20" || w.Cluster != 7 ||
 			!strings.Contains(says, c.says) || (says == "") != (c.says == "") {
-			t.Errorf("at %v: %+v at revision %d with ledger %s, want %v and %q", c.at, w.Result, w.Revision, w.ledger, c.want, c.says)
+			t.Errorf("at %v: %+v at revision %d with ledger %s, want %v and %q", c.at, w.Result, w.Revision, w.ledger,
+				c.want, c.says)
 		}
 	}
 }
 
-// A restored cluster may have written to the same place, and its revisions are used, too.
+// A restored cluster may have written to the same directory, and its revisions are used, too.
 func TestWrite_ConsidersTheNeighboursOfANamedSnapshot(t *testing.T) {
 	dir := t.TempDir()
 	named, other := saveHistory(t, dir, 2, 4, true), archive.Backup{Cluster: 8, Revision: 5000, Time: timeOf(9)}.Name()
@@ -146,17 +161,20 @@ func TestWrite_ConsidersTheNeighboursOfANamedSnapshot(t *testing.T) {
 	if _, err := write(t, Request{Name: dir, At: Moment{Revision: 3}}); !errors.Is(err, ErrWhich) {
 		t.Errorf("of two clusters: %v", err)
 	}
-	if w, err := write(t, Request{Name: named, At: Moment{Revision: 3}}); err != nil || w.Start <= 5000+minStep || !strings.Contains(fmt.Sprint(w.Warnings), other) {
+	w, err := write(t, Request{Name: named, At: Moment{Revision: 3}})
+	if err != nil || w.Start <= 5000+minStep || !strings.Contains(fmt.Sprint(w.Warnings), other) {
 		t.Errorf("%+v, %v", w.Result, err)
 	}
-	if w, err := write(t, Request{Name: named, At: Moment{Revision: 3}, KeysOnly: true}); err != nil || w.Warnings != nil {
+	w, err = write(t, Request{Name: named, At: Moment{Revision: 3}, KeysOnly: true})
+	if err != nil || w.Warnings != nil {
 		t.Errorf("only the keys: %+v, %v", w.Result, err)
 	}
 }
 
 func TestWrite_RevivesTheLeasesOfLiveKeys(t *testing.T) {
 	w, err := write(t, Request{Name: saveHistory(t, t.TempDir(), 2, 300, false), At: Moment{Revision: 200}})
-	if err != nil || len(w.Leases) != 2 || w.Leases[0].ID != 199 || w.Leases[1].ID != 200 || w.Leases[0].TTL != revivedTTL {
+	if err != nil || len(w.Leases) != 2 || w.Leases[0].ID != 199 || w.Leases[1].ID != 200 ||
+		w.Leases[0].TTL != revivedTTL {
 		t.Errorf("%+v, %v", w.Leases, err)
 	}
 }
@@ -183,7 +201,12 @@ func TestWrite_LedgerOfAnEncryptedOrCorruptSnapshot(t *testing.T) {
 	encrypted, err := io.ReadAll(from)
 	newest := filepath.Join(dir, archive.Backup{Cluster: 7, Revision: 8, Time: timeOf(8), Encrypted: true}.Name())
 	must(t, errors.Join(err, os.WriteFile(newest, encrypted, 0o600)))
-	for _, r := range []Request{{Name: dir}, {Name: dir, At: Moment{Revision: 3}}, {Name: newest, Identities: []age.Identity{wrong}}} {
+	requests := []Request{
+		{Name: dir},
+		{Name: dir, At: Moment{Revision: 3}},
+		{Name: newest, Identities: []age.Identity{wrong}},
+	}
+	for _, r := range requests {
 		if _, err := write(t, r); !errors.Is(err, settings.ErrConfig) || !strings.Contains(err.Error(), "--identity") {
 			t.Errorf("%+v: %v", r, err)
 		}
@@ -192,10 +215,12 @@ func TestWrite_LedgerOfAnEncryptedOrCorruptSnapshot(t *testing.T) {
 	if !strings.HasSuffix(err.Error(), strconv.Quote(oldest)) {
 		t.Errorf("no advice for a lost identity: %v", err)
 	}
-	if w, err := write(t, Request{Name: oldest, At: Moment{Revision: 3}}); err != nil || w.ledger != "6" || !strings.Contains(fmt.Sprint(w.Warnings), "--identity") {
+	w, err := write(t, Request{Name: oldest, At: Moment{Revision: 3}})
+	if err != nil || w.ledger != "6" || !strings.Contains(fmt.Sprint(w.Warnings), "--identity") {
 		t.Errorf("a named snapshot without the identity: %+v with ledger %s, %v", w.Result, w.ledger, err)
 	}
-	if w, err := write(t, Request{Name: dir, At: Moment{Revision: 3}, KeysOnly: true}); err != nil || w.ledger != "4" || w.Warnings != nil {
+	w, err = write(t, Request{Name: dir, At: Moment{Revision: 3}, KeysOnly: true})
+	if err != nil || w.ledger != "4" || w.Warnings != nil {
 		t.Errorf("only the keys: %+v with ledger %s, %v", w.Result, w.ledger, err)
 	}
 	r := Request{Name: dir, At: Moment{Revision: 3}, Identities: []age.Identity{right}}
@@ -204,7 +229,9 @@ func TestWrite_LedgerOfAnEncryptedOrCorruptSnapshot(t *testing.T) {
 	}
 	encrypted[len(encrypted)/2]++
 	must(t, os.WriteFile(newest, encrypted, 0o600))
-	if w, err := write(t, r); err != nil || w.ledger != "6" || w.Start <= minStep || !strings.Contains(fmt.Sprint(w.Warnings), filepath.Base(newest)) {
+	w, err = write(t, r)
+	if err != nil || w.ledger != "6" || w.Start <= minStep ||
+		!strings.Contains(fmt.Sprint(w.Warnings), filepath.Base(newest)) {
 		t.Errorf("with a corrupt newest snapshot: %+v with ledger %s, %v", w.Result, w.ledger, err)
 	}
 }

@@ -3,7 +3,6 @@
 package source
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -22,87 +21,97 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// cut returns a snapshot without the changes after the moment. Users, roles and leases have
-// no history, and stay as they were saved.
-func (p *place) cut(whole snapshot, c *candidate) (_ snapshot, reached Moment, err error) {
-	found, err := backup.Check(whole.Reader, 0)
-	if err == nil {
-		reached, err = locate(whole.Reader, found, p.At)
-	}
+// truncate returns a copy of the snapshot of c without the revisions after the requested moment.
+// Users, roles and leases have no revisions, and stay as they were saved.
+//
+// It also corrects c.end by the contents of the snapshot, for step 9.
+func (r *restore) truncate(saved snapshot, c *candidate) (_ snapshot, reached Moment, err error) {
+	contents, err := backup.Check(saved.Reader, 0)
 	if err != nil {
-		return snapshot{}, reached, fmt.Errorf("%s: %w", p.path(c), err)
+		return snapshot{}, reached, fmt.Errorf("%s: %w", r.path(c), err)
 	}
-	c.end.Revision = found.Revision
-	if c.cluster == 0 { // its name has no time
-		c.end, _ = locate(whole.Reader, found, Moment{}) // it has just been read
+	reached, err = findMoment(saved.Reader, contents, r.At)
+	if err != nil {
+		return snapshot{}, reached, fmt.Errorf("%s: %w", r.path(c), err)
 	}
-	s, err := p.build(2, func(f *os.File) error { return writeCut(file.NewWriter(f), whole.Reader, reached.Revision) })
-	return s, reached, err
+	c.end.Revision = contents.Revision
+	if !c.hasKnownCluster() { // its name has no time
+		c.end, _ = findMoment(saved.Reader, contents, Moment{}) // the same records have just been read
+	}
+	truncated, err := r.buildSnapshot(resultReads, func(f *os.File) error {
+		w := file.NewWriter(f)
+		err := writeTruncated(w, saved.Reader, reached.Revision)
+		_, closeErr := w.Close()
+		return cmp.Or(err, closeErr)
+	})
+	return truncated, reached, err
 }
 
-// locate finds a moment in a checked snapshot. A time means the last revision that is
-// recorded as current by then, as in [state.Machine.RevisionAt].
-func locate(s *file.Reader, found backup.Contents, at Moment) (reached Moment, err error) {
-	first, last := Moment{Revision: max(found.Compacted, 1)}, Moment{Revision: found.Revision}
-	if at.Time.IsZero() {
+// findMoment completes a requested moment from a checked snapshot, or returns the snapshot's end if
+// none is requested. It fails with [chain.ErrOutOfRange] if the snapshot lacks the moment.
+//
+// A snapshot records the times of only some revisions. A requested time means the last revision
+// that is recorded as current by then, as in [state.Machine.RevisionAt]. A requested revision gets
+// the time of its own record, or else of the next one.
+func findMoment(s *file.Reader, contents backup.Contents, at Moment) (reached Moment, err error) {
+	first := Moment{Revision: max(contents.Compacted, 1)}
+	last := Moment{Revision: contents.Revision}
+	byTime := !at.Time.IsZero()
+	if !byTime {
 		reached.Revision = cmp.Or(at.Revision, last.Revision)
 	}
-	previous := int64(math.MaxInt64) // revisions before the first record have no time
+	previous := int64(math.MaxInt64) // so that revisions before the first record get no time
 	err = s.Walk(file.Origins, func(key, value []byte) error {
-		revision, when, ok := state.OriginTime(key, value)
-		if !ok {
+		revision, when, isTimeRecord := state.OriginTime(key, value)
+		if !isTimeRecord {
 			return nil
 		}
-		switch {
-		case !at.Time.IsZero() && !when.After(at.Time):
-			reached = Moment{Revision: min(revision, last.Revision), Time: when}
-		case at.Time.IsZero() && (revision == reached.Revision || previous < reached.Revision && reached.Revision < revision):
-			reached.Time = when
+		if byTime {
+			if !when.After(at.Time) {
+				reached = Moment{Revision: min(revision, last.Revision), Time: when}
+			}
+		} else {
+			isNextRecord := previous < reached.Revision && reached.Revision < revision
+			if revision == reached.Revision || isNextRecord {
+				reached.Time = when
+			}
 		}
-		previous, last.Time = revision, when
 		if first.Time.IsZero() && revision >= first.Revision {
 			first.Time = when
 		}
+		last.Time = when
+		previous = revision
 		return nil
 	})
-	switch {
-	case err != nil, reached.Revision >= first.Revision && reached.Revision <= last.Revision:
+	if err != nil {
 		return reached, err
-	case !at.Time.IsZero() && last.Time.IsZero():
-		return reached, fmt.Errorf("%w: the snapshot has no times, as etcd records none; give --at a revision from %d to %d", chain.ErrOutOfRange, first.Revision, last.Revision)
+	}
+	if first.Revision <= reached.Revision && reached.Revision <= last.Revision {
+		return reached, nil
+	}
+	if byTime && last.Time.IsZero() {
+		return reached, fmt.Errorf(
+			"%w: the snapshot has no times, as etcd records none; give --at a revision from %d to %d",
+			chain.ErrOutOfRange, first.Revision, last.Revision)
 	}
 	return reached, fmt.Errorf("%w: give --at one from %s to %s", chain.ErrOutOfRange, Describe(first), Describe(last))
 }
 
-var errPastCut = errors.New("past the cut")
-
-func writeCut(w *file.Writer, s *file.Reader, revision int64) error {
-	leased := map[string]int64{}
-	var record mvccpb.KeyValue
-	_ = w.Bucket(file.Key) // the writer keeps its first error, here and below
-	err := s.Walk(file.Key, func(key, value []byte) error {
-		if main, _, _, _ := file.ParseRevision(key); main > revision { // backup.Check has parsed key and value
-			return errPastCut
-		}
-		_ = proto.Unmarshal(value, &record)
-		if record.Lease != 0 {
-			leased[string(record.Key)] = record.Lease
-		} else {
-			delete(leased, string(record.Key))
-		}
-		return w.Put(key, value)
-	})
-	if errors.Is(err, errPastCut) {
-		err = nil
+// writeTruncated copies the buckets of a checked snapshot, without what is after a revision. Errors
+// of w are ignored in this file where w keeps its first one and returns it from Close.
+func writeTruncated(w *file.Writer, s *file.Reader, revision int64) error {
+	leaseOfKey, err := writeKeys(w, s, revision)
+	if err != nil {
+		return err
 	}
 	for _, name := range s.Buckets() {
-		if err != nil || name == file.Key {
+		if name == file.Key {
 			continue
 		}
-		_ = w.Bucket(name)
+		_ = w.Bucket(name) // w keeps the error
 		switch name {
 		case file.Lease:
-			err = writeLeases(w, s, leased)
+			err = writeLeases(w, s, leaseOfKey)
 		case file.Lineage:
 			err = writeLineage(w, s, revision)
 		case file.Origins:
@@ -110,11 +119,42 @@ func writeCut(w *file.Writer, s *file.Reader, revision int64) error {
 		default:
 			err = s.Walk(name, w.Put)
 		}
+		if err != nil {
+			return err
+		}
 	}
-	_, closeErr := w.Close()
-	return cmp.Or(err, closeErr)
+	return nil
 }
 
+// errStopWalk stops a walk early, and is no failure.
+var errStopWalk = errors.New("stop the walk")
+
+// writeKeys copies the changes up to a revision. It returns the leases that keys had then.
+func writeKeys(w *file.Writer, s *file.Reader, revision int64) (leaseOfKey map[string]int64, err error) {
+	leaseOfKey = map[string]int64{}
+	var record mvccpb.KeyValue
+	_ = w.Bucket(file.Key) // w keeps the error
+	err = s.Walk(file.Key, func(key, value []byte) error {
+		changedAt, _, _, _ := file.ParseRevision(key) // backup.Check has parsed it
+		if changedAt > revision {
+			return errStopWalk // the bucket is ordered by revision
+		}
+		_ = proto.Unmarshal(value, &record) // backup.Check has parsed it
+		if record.Lease != 0 {
+			leaseOfKey[string(record.Key)] = record.Lease
+		} else {
+			delete(leaseOfKey, string(record.Key))
+		}
+		return w.Put(key, value)
+	})
+	if errors.Is(err, errStopWalk) {
+		return leaseOfKey, nil
+	}
+	return leaseOfKey, err
+}
+
+// writeLineage limits the lineage to a revision. If it claimed later ones, a client that has seen
+// them would resume in the restored cluster, and never notice that their changes are gone.
 func writeLineage(w *file.Writer, s *file.Reader, revision int64) error {
 	lineage, err := backup.ReadLineage(s, revision)
 	if err != nil {
@@ -123,45 +163,37 @@ func writeLineage(w *file.Writer, s *file.Reader, revision int64) error {
 	return lineage.Encode(w.Put)
 }
 
-// revivedTTL is the TTL in seconds of a lease that was gone when the snapshot was saved. Its
-// own is unknown, and without a lease its keys would never expire.
+// revivedTTL is the TTL in seconds of a lease that had keys at the moment, but was gone when the
+// snapshot was saved. Its own TTL is unknown, and without a lease its keys would never expire.
 const revivedTTL = 60
 
-func writeLeases(w *file.Writer, s *file.Reader, leased map[string]int64) error {
+// writeLeases copies the snapshot's leases, and revives those of leaseOfKey that it lacks.
+func writeLeases(w *file.Writer, s *file.Reader, leaseOfKey map[string]int64) error {
 	leases := map[string][]byte{}
-	for _, id := range leased {
-		const idTag, ttlTag = 1 << 3, 2 << 3 // of leasepb.Lease
-		leases[string(binary.BigEndian.AppendUint64(nil, uint64(id)))] = append(binary.AppendUvarint([]byte{idTag}, uint64(id)), ttlTag, revivedTTL)
+	for _, id := range leaseOfKey {
+		key := binary.BigEndian.AppendUint64(nil, uint64(id))
+		leases[string(key)] = encodeRevivedLease(id)
 	}
 	err := s.Walk(file.Lease, func(key, value []byte) error {
-		leases[string(key)] = slices.Clone(value)
+		leases[string(key)] = slices.Clone(value) // the saved lease overrides a revived one
 		return nil
 	})
-	for _, key := range slices.Sorted(maps.Keys(leases)) {
-		_ = w.Put([]byte(key), leases[key]) // the writer keeps its first error
-	}
-	return err
-}
-
-// storeLedger replaces the snapshot of a result by one that has its Ledger, unless it has that already.
-func (r *Request) storeLedger(result *Result) error {
-	old := result.snapshot
-	stored := state.LedgerCopy{}
-	if err := old.Walk(file.Ledger, stored.Put); err != nil || maps.EqualFunc(stored, result.Ledger, bytes.Equal) {
+	if err != nil {
 		return err
 	}
-	defer old.Close()
-	var err error
-	result.snapshot, err = r.build(0, func(f *os.File) (err error) {
-		w := file.NewWriter(f)
-		for _, name := range old.Buckets() {
-			if name != file.Ledger {
-				err = cmp.Or(err, w.Bucket(name), old.Walk(name, w.Put))
-			}
-		}
-		err = cmp.Or(err, w.Bucket(file.Ledger), result.Ledger.Walk(w.Put))
-		_, closeErr := w.Close()
-		return cmp.Or(err, closeErr)
-	})
-	return err
+	for _, key := range slices.Sorted(maps.Keys(leases)) {
+		_ = w.Put([]byte(key), leases[key]) // w keeps the error
+	}
+	return nil
+}
+
+// encodeRevivedLease returns etcd's protobuf message leasepb.Lease.
+func encodeRevivedLease(id int64) []byte {
+	const (
+		idTag  = 1 << 3 // field 1, a varint
+		ttlTag = 2 << 3 // field 2, a varint
+	)
+	message := binary.AppendUvarint([]byte{idTag}, uint64(id))
+	message = append(message, ttlTag)
+	return binary.AppendUvarint(message, revivedTTL)
 }

@@ -1,0 +1,132 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package source
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/state"
+)
+
+// mergeRevocations is step 8. It returns a copy of withCA, the ledger of step 7, with the
+// revocations and the certificates of the other ledgers, and how many revocations it has added.
+//
+// A certificate that was revoked after the moment must stay revoked, or the restore would let
+// whoever stole it back in. No single ledger is sure to have all revocations: the member may have
+// some that no backup has yet, and a cluster that was recovered from a lagging member lacks the
+// last ones of its parent. So the result is the union of all, which does not depend on the choice
+// of a history. The price is that a certificate that was revoked in a drill stays revoked, too.
+//
+// The records of issued certificates are merged so that each one that still works can be listed
+// and revoked. [pki.Backup.Lacks] decides which items count. From a ledger with another CA, those
+// are only the revocations of outside certificates.
+func (r *restore) mergeRevocations(ctx context.Context, withCA *ledger, chosen *candidate) (_ *ledger, added int) {
+	merged := newLedger(withCA.name, maps.Clone(withCA.items))
+	warnedOfRotation := false
+	merge := func(other *ledger) {
+		if !warnedOfRotation && other.ca.RotatedSince(merged.ca) {
+			warnedOfRotation = true
+			r.warn("%s has rotated the CA, but the restored cluster has an earlier one, and accepts its "+
+				"certificates: if that was no drill, rotate the CA again", other.name)
+		}
+		added += merged.addMissing(other)
+	}
+	ancestors := withCA.items.Ancestors()
+	sources := append(r.backupsWithLastRevocations(ctx, chosen), chosen)
+	for _, c := range sources {
+		other := r.readLedger(ctx, c)
+		if other.err != nil {
+			r.warn("the CA may lack the last changes in %s, so repeat recent revocations: %v", other.name, other.err)
+		}
+		// A stranger that shares the directory must not revoke this cluster's outside certificates.
+		if other.ca.SameCA(merged.ca) || areRelated(c.cluster, other.items.Ancestors(), chosen.cluster, ancestors) {
+			merge(other)
+		}
+	}
+	for _, other := range r.Member.ledgers {
+		merge(other)
+	}
+	return merged, added
+}
+
+// addMissing copies the revocations and the certificates that l lacks from another ledger. It
+// returns the number of revocations among them.
+func (l *ledger) addMissing(other *ledger) (revocations int) {
+	// All items are selected before any is added. A certificate has items in two buckets, and once
+	// l has the first, Lacks would deny that it needs the second.
+	var missing []state.LedgerItem
+	for item := range other.items.Items {
+		if l.ca.Lacks(other.ca, item.Bucket, item.Key, item.Value) {
+			missing = append(missing, item)
+		}
+	}
+	for _, item := range missing {
+		l.items.Set(item)
+		l.ca.Scan(item.Bucket, item.Key, item.Value, time.Now())
+		if pki.IsRevocation(item.Bucket) {
+			revocations++
+		}
+	}
+	return revocations
+}
+
+// backupsWithLastRevocations returns the backups at the end of each branch of each history. Earlier
+// ones need not be read, because a cluster keeps a revocation while the certificate is valid. A
+// backup may be in the list more than once.
+func (r *restore) backupsWithLastRevocations(ctx context.Context, chosen *candidate) (last []*candidate) {
+	isFromEtcd := !chosen.hasKnownCluster() && len(chosen.ledger.items) == 0
+	if isFromEtcd {
+		return nil
+	}
+	for _, h := range r.histories() {
+		chains := filter(h.backups, (*candidate).isChain)
+		snapshots := filter(h.backups, func(c *candidate) bool { return !c.isChain() && !c.diverged })
+		diverged := filter(h.backups, func(c *candidate) bool { return !c.isChain() && c.diverged })
+		snapshots = r.withoutThoseBeforeChain(ctx, snapshots, chains)
+
+		last = append(last, chains...)
+		last = append(last, r.lastSnapshots(ctx, snapshots)...)
+		last = append(last, r.lastSnapshots(ctx, diverged)...)
+	}
+	return last
+}
+
+// withoutThoseBeforeChain omits the snapshots that the history's chain makes redundant: those that
+// are before its end by both revision and time. It omits none if the chain's ledger is partial, or
+// if there are several chains, since a snapshot may then be of another branch.
+func (r *restore) withoutThoseBeforeChain(ctx context.Context, snapshots, chains []*candidate) []*candidate {
+	if len(chains) != 1 {
+		return snapshots
+	}
+	l := r.readLedger(ctx, chains[0])
+	if l.partial {
+		return snapshots
+	}
+	end := chains[0].end
+	return filter(snapshots, func(c *candidate) bool {
+		isRedundant := c.end.Revision < end.Revision && c.end.Time.Before(end.Time)
+		return !isRedundant
+	})
+}
+
+// lastSnapshots returns those of the ordered snapshots of one branch that may have its last
+// revocations. A revocation does not raise the revision, and a clock may be wrong, so neither order
+// is certain: it returns both the snapshot with the highest revision and that with the latest time.
+//
+// If the former is unreadable, it stays in the list, so that the caller warns of it. The newest
+// readable snapshot is then added, with any other readable one that an earlier step has read.
+func (r *restore) lastSnapshots(ctx context.Context, ordered []*candidate) []*candidate {
+	if len(ordered) == 0 {
+		return nil
+	}
+	last := []*candidate{newest(ordered), latestDated(ordered)}
+	newestComplete := r.newestCompleteLedger(ctx, ordered)
+	if newestComplete == newest(ordered).ledger {
+		return last // the newest is readable, or it is the only one
+	}
+	readable := filter(ordered, func(c *candidate) bool { return c.ledger != nil && !c.ledger.partial })
+	return append(last, readable...)
+}
