@@ -8,8 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -105,29 +103,6 @@ func (s *Service) checkIdentity(ctx context.Context, m raft.Member, nonce uint64
 	return false, &Response{Reason: fmt.Sprintf("the leader cannot reach this member at %s, where another copy of it may be restarting", m.Address), Advice: nothingToDo}
 }
 
-// checkHistory reports whether this leader's log has the member's position, and so all of
-// its history. It refuses a member that may have the only copy of committed entries.
-func (s *Service) checkHistory(r Request) (found bool, refusal *Response) {
-	end, err := s.Node.LogEnd()
-	if err != nil {
-		return false, new(waitf("the leader cannot read its log: %v", err))
-	}
-	at := r.Position
-	if at.Term == 0 {
-		return false, nil
-	}
-	// If the log begins later but in the same term, one leader has written both entries.
-	index := max(at.Index, s.Node.Status().First)
-	term := s.Node.TermAt(index)
-	differs := at.Index > end.Index || term != 0 && (term < at.Term || term > at.Term && index == at.Index)
-	if at.Compare(end) > 0 || r.Committed && differs {
-		return false, &Response{Verdict: Outdated,
-			Reason: fmt.Sprintf("the leader lacks entry %d of term %d, so this member may have the only copy of committed entries", at.Index, at.Term),
-			Advice: "save its data with cleatd salvage (man cleatd-salvage)"}
-	}
-	return term == at.Term, nil
-}
-
 // checkLimit counts by name, which outlasts the member's ID.
 func (s *Service) checkLimit(r Request) *Response {
 	name := s.MemberName(r.Member)
@@ -153,63 +128,6 @@ func checkSuccessor(r Request) *Response {
 			Advice: fmt.Sprintf("run cleatctl ca unlock if it still serves; otherwise run cleatctl member remove %s and cleatctl invite on another member, and join again", hexid.Padded(r.Member))}
 	}
 	return nil
-}
-
-// checkMajority requires that a majority of the voters that remain has verified its files. A
-// corrupt one cannot send the successor a checkpoint, and stops when a request needs the block,
-// which may take the quorum. The removal itself then checks that they can commit.
-func (s *Service) checkMajority(ctx context.Context, r Request) *Response {
-	voters := s.votersWithout(r.Member)
-	if len(voters) < 2 {
-		return &tooFewVoters
-	}
-	for _, p := range []Probe{{}, {Pass: r.Member}} { // the cheap round first
-		if unfit := s.survey(ctx, voters, p, true); len(voters)-len(unfit) <= len(voters)/2 {
-			return &Response{Reason: "the other voters are no healthy majority: " + strings.Join(unfit, ", "),
-				Advice: "the repair continues once they run and have verified their files; if one is corrupt too, make a healthy one the leader with cleatctl move-leader, then add a member with cleatctl invite"}
-		}
-	}
-	return nil
-}
-
-var (
-	onlyVoter    = Response{Reason: "it is the only voter", Advice: "stop cleatd, save what is readable with cleatd salvage, then restore that file or a backup with cleatd restore"}
-	tooFewVoters = Response{Reason: "a repair needs three voters, and this cluster has fewer",
-		Advice: "make the other voter the leader with cleatctl move-leader, then add a member with cleatctl invite: the repair then continues"}
-)
-
-func (s *Service) votersWithout(id uint64) []raft.Member {
-	return slices.DeleteFunc(s.Node.Members(), func(m raft.Member) bool { return m.Learner || m.ID == id })
-}
-
-// survey describes the members that are not healthy. One of an older version cannot tell.
-func (s *Service) survey(ctx context.Context, members []raft.Member, p Probe, trustOlder bool) (unfit []string) {
-	unfit = make([]string, len(members))
-	var probes sync.WaitGroup
-	for i, m := range members {
-		probes.Go(func() {
-			switch health, err := s.probe(ctx, m, p); {
-			case health.Corrupt:
-				unfit[i] = s.MemberName(m.ID) + " is corrupt"
-			case err == nil, trustOlder && status.Code(err) == codes.Unimplemented:
-			case p.Pass != 0:
-				unfit[i] = s.MemberName(m.ID) + " has not verified its files yet"
-			default:
-				unfit[i] = s.MemberName(m.ID) + " does not respond"
-			}
-		})
-	}
-	probes.Wait()
-	return slices.DeleteFunc(unfit, func(text string) bool { return text == "" })
-}
-
-func (s *Service) probe(ctx context.Context, m raft.Member, p Probe) (Health, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*cluster.StatusTimeout) // longer than a dial; a pass goes on after it
-	defer cancel()
-	if m.ID == s.Self {
-		return s.Probe(ctx, p)
-	}
-	return invoke[Health](ctx, s.Peers, m, "Probe", p)
 }
 
 // grant records the repair. It removes a member that has stored the recorded token, and
@@ -249,23 +167,6 @@ func (s *Service) grant(ctx context.Context, r Request, m raft.Member, proven bo
 	}
 	if !removed {
 		return waitf("the other voters cannot commit without this member"), nil
-	}
-	return Response{Verdict: Done}, nil
-}
-
-// release lets a successor delete the kept data before it has a copy. Every voter must have
-// verified all of its files since the removal.
-func (s *Service) release(ctx context.Context, r Request) (Response, error) {
-	for _, p := range []Probe{{}, {Pass: ^r.Member}} { // the cheap round first; the removal's pass does not count
-		if unfit := s.survey(ctx, s.votersWithout(0), p, false); len(unfit) > 0 {
-			return waitf("%s", strings.Join(unfit, ", ")), nil
-		}
-		if err := s.Node.AwaitReadIndex(ctx); err != nil {
-			return Response{}, err
-		}
-		if !s.hasHistory(r.Member, r.Token) {
-			return waitf("the cluster has no proof that it has all of that data"), nil
-		}
 	}
 	return Response{Verdict: Done}, nil
 }

@@ -1,25 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package repair replaces a corrupt member by a new one on the same machine.
-//
-//	corrupt member                          leader
-//	│  Request                                │ checks; records the repair
-//	│◄─────────────────────────────── a token ┤
-//	│  stores the token                       │
-//	│  Request, with the token's ID           │ repeats all checks; removes the member
-//	│◄─────────────────────────────── removed ┤
-//	│  joins with the token, which moves its data to kept/
-//	│  catches up, is promoted, and is compared with the others
-//	│  deletes the kept data if the leader had its whole history
-//
-// Each step is idempotent. The leader alone decides, because the corrupt member's view of the
-// cluster may be stale. A member that can still run does so until its removal; package daemon
-// has the role of one that cannot.
-//
-// The invariant: a repair removes a member only while a majority of the other voters is
-// healthy and has verified its files, and deletes data only with proof that the cluster has it.
-//
-// Package membership removes and admits, and package datadir has the note of a repair.
 package repair
 
 import (
@@ -31,7 +11,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
@@ -157,41 +136,6 @@ func invoke[A any](ctx context.Context, peers *peer.Transport, at raft.Member, n
 // Send sends a request to whichever member is at address.
 func Send(ctx context.Context, peers *peer.Transport, address string, r Request) (Response, error) {
 	return invoke[Response](ctx, peers, raft.Member{Address: address}, "Request", r)
-}
-
-// Ask requests the removal of the directory's member, and stores the successor's token
-// first. The error is one of the disk.
-func Ask(dir *datadir.Dir, r Request, send func(Request) Response) (Response, error) {
-	if kept := keptRepairs(dir); int64(len(kept)) >= 2*r.Limit {
-		return Response{
-			Reason: fmt.Sprintf("this machine keeps the data of %d earlier repairs, which is twice repairs-per-day", len(kept)),
-			Advice: "if nothing in the oldest is needed, run cleatctl kept delete " + kept[0],
-		}, nil
-	}
-	note, err := dir.ReadRepair()
-	if err != nil {
-		return Response{}, err
-	}
-	r.Token, r.Time = tokenID(note.Token), time.Now()
-	response := send(r)
-	if response.Verdict != Invited {
-		return response, nil
-	}
-	note.Cause, note.Token = r.Cause, response.Token
-	if err := dir.NoteRepair(note); err != nil {
-		return Response{}, err
-	}
-	r.Token = tokenID(note.Token)
-	return send(r), nil
-}
-
-func keptRepairs(dir *datadir.Dir) (names []string) {
-	for _, name := range dir.KeptNames() {
-		if _, token := dir.KeptRepair(name); token != "" {
-			names = append(names, name)
-		}
-	}
-	return names
 }
 
 func tokenID(text string) string {
