@@ -1,23 +1,59 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package repair replaces a corrupt member by a new one on the same machine.
+// Package repair replaces a corrupt member by a new one on the same machine, without an operator.
+//
+// A repair fixes no file. The cluster removes the corrupt member, and the machine joins again under
+// a new member ID. The new member is the successor, and gets its data from the cluster like any
+// other. The corrupt member's data directory moves to kept/, and is then called the kept directory.
 //
 //	corrupt member                          leader
-//	│  Request                                │ checks; records the repair
-//	│◄─────────────────────────────── a token ┤
+//	│  Request                                │
+//	├────────────────────────────────────────►│ checks; records the repair
+//	│◄───────────────── Invited, a join token ┤
 //	│  stores the token                       │
-//	│  Request, with the token's ID           │ repeats all checks; removes the member
-//	│◄─────────────────────────────── removed ┤
-//	│  joins with the token, which moves its data to kept/
-//	│  catches up, is promoted, and is compared with the others
-//	│  deletes the kept data if the leader had its whole history
+//	│  Request, with the token's ID           │
+//	├────────────────────────────────────────►│ repeats all checks; removes the member
+//	│◄────────────────────────────────── Done ┤
+//	│  joins with the token, and moves the old data to kept/
+//	successor
+//	│  catches up, is promoted, and is compared with the other members
+//	│  deletes the kept directory, if it is proved that the cluster has its data
 //
-// Each step is idempotent. The leader alone decides, because the corrupt member's view of the
-// cluster may be stale. A member that can still run does so until its removal; package daemon
-// has the role of one that cannot.
+// The leader alone decides, because the corrupt member's view of the cluster may be stale. Each
+// step is idempotent, so the repair continues after a crash of either side or a change of leader.
 //
-// The invariant: a repair removes a member only while a majority of the other voters is
-// healthy and has verified its files, and deletes data only with proof that the cluster has it.
+// # Invariants
 //
-// Package membership removes and admits, and package datadir has the note of a repair.
+// Two steps cannot be undone. Each has a file that begins with its safety argument.
+//
+//   - Deleting the old data loses no acknowledged write. Read deletion.go for why a repair may
+//     delete the kept directory, and when it keeps it.
+//   - Removing the corrupt member does not cost the quorum. Read quorum.go for why.
+//
+// # Steps, and where their code is
+//
+//  1. The member finds corruption: in the background (packages scrub and kv), in a read that a
+//     request needs, or at its start. Only in the first case does it keep running. Package daemon
+//     decides whether a member that cannot run is repaired; [datadir.Dir.MayRepair] has the
+//     conditions on its directory.
+//  2. It asks for its repair with [Ask]. A member that runs does so in [Service.Run] (request.go).
+//     One that cannot run takes this package's repair role, which opens neither the store nor
+//     raft, and reaches the leader through another member's [Service.Forward].
+//  3. The leader checks the request (leader.go): that it comes from the member and not from a
+//     clone, that the member has no history that the cluster lacks (history.go), that the machine
+//     is within its limit and can join again, and that the other voters are healthy (quorum.go).
+//  4. The leader creates the successor's join token (grant.go, package pki), and records the repair
+//     in the ledger, the replicated table that also has the tokens (records.go).
+//  5. The member stores the token on its disk ([datadir.Repair]), and asks again. The token comes
+//     first because the removal revokes the member's certificate, its only other credential.
+//  6. The leader repeats step 3, and removes the member ([membership.Service.RemoveAsLeader]). A
+//     member that still runs then stops ([membership.Departure]), and takes the repair role.
+//  7. The repair role joins with the token (package join). Package datadir moves the old data to
+//     kept/, and package daemon starts the successor.
+//  8. The successor catches up as a learner, and the leader promotes it (package membership),
+//     unless it replaces a permanent learner. Package divergence compares it with the others.
+//  9. The successor deletes the kept directory, or leaves it to an administrator (deletion.go).
+//
+// The messages are in protocol.go, and their gRPC service in rpc.go. What operators see is in
+// status.go. A leader that cannot read its own files steps down (stepdown.go).
 package repair

@@ -3,170 +3,165 @@
 package repair
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/peer"
-	"github.com/cleatd/cleat/pki"
-	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/raft"
 )
 
-// Forward passes the request of a member without a raft log to the leader.
-func (s *Service) Forward(ctx context.Context, r Request) (_ Response, err error) {
-	r.Member, err = peer.MemberOf(ctx)
-	if err != nil {
-		return Response{}, err
-	}
-	brief, cancel := context.WithTimeout(ctx, cluster.StatusTimeout)
-	defer cancel()
-	switch {
-	case s.Node.AwaitReadIndex(brief) == nil:
-		return s.askLeader(ctx, r), nil
-	case len(s.votersWithout(r.Member)) == 0 && len(s.votersWithout(0)) == 1:
-		return onlyVoter, nil
-	case len(s.votersWithout(r.Member)) == 1 && len(s.votersWithout(0)) == 2:
-		return Response{Reason: tooFewVoters.Reason,
-			Advice: "on the other voter, run cleatctl recover --force-new-cluster and cleatctl invite, and the printed command here with --discard"}, nil
-	}
-	return waitf("the other members have no leader"), nil
-}
-
-// Handle serves cluster.RequestRepair, as the leader.
+// Handle serves cluster.RequestRepair, as the leader. It fails with raft.ErrNoLeader if the caller
+// should ask the next leader. A refusal is a Response, not an error.
 func (s *Service) Handle(ctx context.Context, request []byte) ([]byte, error) {
-	return serveJSON(ctx, request, s.decide)
+	return serveJSON(ctx, request, func(ctx context.Context, r Request) (Response, error) {
+		if r.Release {
+			return s.release(ctx, r)
+		}
+		return s.decide(ctx, r)
+	})
 }
 
+// decide checks a corrupt member's request, and grants the next step of its repair. No check relies
+// on the result for an earlier request, which another leader may have handled long ago.
 func (s *Service) decide(ctx context.Context, r Request) (Response, error) {
-	if r.Release {
-		return s.release(ctx, r)
-	}
 	s.deciding.Lock()
 	defer s.deciding.Unlock()
 	if err := s.Node.AwaitReadIndex(ctx); err != nil {
 		return Response{}, err
 	}
 	if s.Node.Status().Leader != s.Self {
-		return Response{}, raft.ErrNoLeader // the caller asks the next leader
+		return Response{}, raft.ErrNoLeader
 	}
 	member, listed := cluster.FindMember(s.Node.Members(), r.Member)
 	switch {
-	case s.Machine.Removed(r.Member):
+	case s.Machine.Removed(r.Member): // the member has missed the response to an earlier request
 		return Response{Verdict: Done}, nil
 	case !listed:
 		return waitf("member %s is not in raft's configuration", hexid.Padded(r.Member)), nil
 	case cluster.IsCorrupt(s.Machine):
 		return waitf("a CORRUPT alarm is raised, so the data of the other members may be wrong"), nil
 	}
-	present, refusal := s.checkIdentity(ctx, member, r.Nonce)
+	p, refusal := s.checkRequest(ctx, r, member)
 	if refusal != nil {
 		return *refusal, nil
 	}
-	found, refusal := s.checkHistory(r)
-	if refusal == nil {
-		refusal = cmp.Or(s.checkLimit(r), checkSuccessor(r))
-	}
-	if refusal == nil && !member.Learner {
-		refusal = s.checkMajority(ctx, r)
-	}
-	if refusal != nil {
-		return *refusal, nil
-	}
-	// A majority on old disk images can reach the member's position again with other entries.
-	// It has restarted then, and has not run together with the member.
-	return s.grant(ctx, r, member, present && found && len(s.Incarnations.Of(r.Member)) > 0)
+	return s.grant(ctx, r, member, p)
 }
 
-// checkIdentity keeps a clone from evicting its original. present is false for a member that
-// has another address now, which it cannot announce without its log.
-func (s *Service) checkIdentity(ctx context.Context, m raft.Member, nonce uint64) (present bool, refusal *Response) {
+// checkRequest returns the first reason not to remove the member. If there is none, it returns what
+// the checks have proved about the member's data. A proof that does not hold is no reason to
+// refuse: the repair proceeds, and the old data stays.
+func (s *Service) checkRequest(ctx context.Context, r Request, member raft.Member) (proof, *Response) {
+	atOwnAddress, refusal := s.checkIdentity(ctx, member, r.Nonce)
+	if refusal != nil {
+		return proof{}, refusal
+	}
+	logHasPosition, refusal := s.checkHistory(r)
+	if refusal != nil {
+		return proof{}, refusal
+	}
+	if refusal := s.checkLimit(r); refusal != nil {
+		return proof{}, refusal
+	}
+	if refusal := checkSuccessor(r); refusal != nil {
+		return proof{}, refusal
+	}
+	if !member.Learner {
+		if refusal := s.checkMajority(ctx, r); refusal != nil {
+			return proof{}, refusal
+		}
+	}
+	return proof{
+		logHasPosition: logHasPosition,
+		ranTogether:    len(s.Incarnations.Of(r.Member)) > 0,
+		atOwnAddress:   atOwnAddress,
+	}, nil
+}
+
+// checkIdentity keeps a clone from evicting its original. A copy of a data directory has the
+// member's certificate, and a copy of a running member's files may well look corrupt. Starting it
+// would otherwise remove a healthy member.
+//
+// So the leader probes the member's address in raft's configuration, and compares the nonce of the
+// process there with that of the request. If nothing is at that address, the member may have moved,
+// which it cannot announce without its log. But its original may also be restarting, so the request
+// passes only after a silence that is longer than a restart, and atOwnAddress is false.
+func (s *Service) checkIdentity(
+	ctx context.Context, m raft.Member, nonce uint64,
+) (atOwnAddress bool, refusal *Response) {
 	health, err := s.probe(ctx, m, Probe{})
-	switch {
-	case err == nil && health.Nonce == nonce:
+	if err == nil && health.Nonce == nonce {
 		return true, nil
-	case err == nil, status.Code(err) == codes.Unimplemented:
-		return false, &Response{Verdict: Outdated, Reason: fmt.Sprintf("member %s already runs at %s, so this data directory is a copy", hexid.Padded(m.ID), m.Address),
-			Advice: "run cleatd join with the arguments that cleatctl invite prints on a member"}
-	case errors.Is(err, raft.ErrUnreachable) && s.Incarnations.Silence(m.ID) >= membership.LostAfter*s.Settings.Config().ElectionTimeout:
+	}
+	// The process that asks has this service, so one that lacks it is another process too.
+	anotherProcessRuns := err == nil || predatesRepairs(err)
+	if anotherProcessRuns {
+		return false, &Response{
+			Verdict: Outdated,
+			Reason: fmt.Sprintf("member %s already runs at %s, so this data directory is a copy",
+				hexid.Padded(m.ID), m.Address),
+			Advice: "run cleatd join with the arguments that cleatctl invite prints on a member",
+		}
+	}
+	longerThanRestart := membership.LostAfter * s.Settings.Config().ElectionTimeout
+	hasMoved := errors.Is(err, raft.ErrUnreachable) && s.Incarnations.Silence(m.ID) >= longerThanRestart
+	if hasMoved {
 		return false, nil
 	}
-	return false, &Response{Reason: fmt.Sprintf("the leader cannot reach this member at %s, where another copy of it may be restarting", m.Address), Advice: nothingToDo}
+	return false, &Response{
+		Reason: fmt.Sprintf("the leader cannot reach this member at %s, where another copy of it may be restarting",
+			m.Address),
+		Advice: nothingToDo,
+	}
 }
 
-// checkLimit counts by name, which outlasts the member's ID.
+// checkLimit refuses a machine that was repaired too often, so that failing hardware gets an
+// operator's attention. It counts by name, because each repair changes the member's ID.
 func (s *Service) checkLimit(r Request) *Response {
 	name := s.MemberName(r.Member)
-	earlier := slices.DeleteFunc(s.records(), func(e record) bool { return e.Name != name || !s.isRecent(e) })
-	if int64(len(earlier)) < r.Limit {
+	var recent int64
+	for _, rec := range s.records() {
+		if rec.Name == name && s.isRecent(rec) {
+			recent++
+		}
+	}
+	if recent < r.Limit {
 		return nil
 	}
-	return &Response{Verdict: Exhausted, Reason: fmt.Sprintf("%s has reached repairs-per-day = %d, so its disk or its memory is probably failing", name, r.Limit),
-		Advice: fmt.Sprintf("run cleatctl member remove %s on another member, and replace the hardware before the machine joins again", hexid.Padded(r.Member))}
+	return &Response{
+		Verdict: Exhausted,
+		Reason: fmt.Sprintf("%s has reached repairs-per-day = %d, so its disk or its memory is probably failing",
+			name, r.Limit),
+		Advice: fmt.Sprintf("run cleatctl member remove %s on another member, "+
+			"and replace the hardware before the machine joins again", hexid.Padded(r.Member)),
+	}
 }
 
-// maxSkew is below the five minutes that an admission tolerates.
+// maxSkew is the greatest difference between the clocks of the member and the leader. It is below
+// the five minutes that an admission tolerates.
 const maxSkew = 4 * time.Minute
 
-// checkSuccessor refuses a member whose successor could not join, or would get the cluster key
-// that an administrator has taken from the machine.
+// checkSuccessor refuses a member whose successor could not join, which would leave the cluster a
+// member short. It also refuses one whose CA is locked: an administrator has taken the cluster key
+// from that machine, and the successor's join would store it there again.
 func checkSuccessor(r Request) *Response {
-	switch {
-	case time.Since(r.Time).Abs() > maxSkew:
-		return &Response{Reason: fmt.Sprintf("its clock and the leader's differ by more than %v, so it could not join again", maxSkew), Advice: "set the clocks"}
-	case r.Locked:
-		return &Response{Reason: "its CA is locked, and a repair would store the cluster key on this machine",
-			Advice: fmt.Sprintf("run cleatctl ca unlock if it still serves; otherwise run cleatctl member remove %s and cleatctl invite on another member, and join again", hexid.Padded(r.Member))}
+	if time.Since(r.Time).Abs() > maxSkew {
+		return &Response{
+			Reason: fmt.Sprintf("its clock and the leader's differ by more than %v, so it could not join again",
+				maxSkew),
+			Advice: "set the clocks",
+		}
+	}
+	if r.Locked {
+		return &Response{
+			Reason: "its CA is locked, and a repair would store the cluster key on this machine",
+			Advice: fmt.Sprintf("run cleatctl ca unlock if it still serves; otherwise run cleatctl member remove %s "+
+				"and cleatctl invite on another member, and join again", hexid.Padded(r.Member)),
+		}
 	}
 	return nil
-}
-
-// grant records the repair. It removes a member that has stored the recorded token, and
-// gives any other a new one.
-func (s *Service) grant(ctx context.Context, r Request, m raft.Member, proven bool) (Response, error) {
-	e := s.recordOf(r.Member)
-	former := e.Token
-	registered, _ := s.Machine.Member(m.ID)
-	var invitation Response
-	if e.Token == "" || e.Token != r.Token || e.Closed || time.Since(e.Time) > maxTokenAge {
-		request := pki.TokenRequest{Role: pki.RoleMember, TTL: tokenTTL, Member: cluster.NewID(), By: "repair"}
-		if registered.Learner {
-			request.Role = pki.RoleLearner
-		}
-		token, _, err := s.Authority.CreateToken(ctx, request)
-		if err != nil {
-			return waitf("the leader cannot create a join token: %v", err), nil
-		}
-		e.Token, e.Successor, e.Closed, e.Time = token.ID(), request.Member, false, time.Now().UTC()
-		invitation = Response{Verdict: Invited, Token: token.Text()}
-	}
-	e.Member, e.Name, e.Cause, e.Proven = m.ID, s.MemberName(m.ID), r.Cause, proven
-	e.Uptime, e.Format = s.Machine.Uptime(), registered.Format
-	if err := s.store(ctx, e); err != nil {
-		return Response{}, err
-	}
-	if former != "" && former != e.Token { // only now: the recorded token must always be valid
-		_, _ = s.Authority.RevokeToken(ctx, former) // it expires otherwise
-	}
-	if invitation.Verdict == Invited { // not after the removal, which the next leader may finish
-		s.Authority.Audit(ctx, audit.Event{Kind: audit.Invite, Message: "repair of a corrupt member granted", By: "repair", Name: e.Name, Subject: e.Member, Detail: e.Cause})
-		return invitation, nil
-	}
-	removed, err := s.Members.RemoveAsLeader(ctx, m)
-	if err != nil {
-		return Response{}, err
-	}
-	if !removed {
-		return waitf("the other voters cannot commit without this member"), nil
-	}
-	return Response{Verdict: Done}, nil
 }

@@ -3,38 +3,49 @@
 package repair
 
 import (
-	"context"
-	"encoding/json"
 	"fmt"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/protobuf/types/known/wrapperspb"
-
-	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
 )
 
-// Request asks the leader for the next step of a repair.
+// Request asks the leader for the next step of a repair. Like all messages here it travels as
+// JSON, whose field names are part of the protocol between versions.
 type Request struct {
-	Member uint64 `json:"member"`          // the corrupt one; whoever forwards the request sets it
-	Token  string `json:"token,omitempty"` // the ID of the token that it has stored
-	Cause  string `json:"cause,omitempty"`
-	Nonce  uint64 `json:"nonce,omitempty"` // of the process that asks; see Health
-	Limit  int64  `json:"limit,omitempty"` // its setting repairs-per-day
+	// Member is the ID of the corrupt member. A member that forwards the request sets it from the
+	// caller's certificate, so that no machine can request the removal of another.
+	Member uint64 `json:"member"`
 
-	// The member's removal is refused if its successor would not be admitted, or would undo a lock.
-	Time   time.Time `json:"time,omitzero"`
-	Locked bool      `json:"locked,omitempty"` // its CA is locked, or it lacks the cluster key
+	// Token is the ID of the successor's join token, once the member has stored one.
+	Token string `json:"token,omitempty"`
 
-	// Position is where the member's history ends; zero if that is unknown. Unless it is
-	// Committed, it is the end of a log, which a later leader may have overwritten.
-	Position  raft.LogEnd `json:"position,omitzero"`
-	Committed bool        `json:"committed,omitempty"`
+	// Cause describes the corruption, for the status and the audit log.
+	Cause string `json:"cause,omitempty"`
 
-	// Release comes from the successor, which has no room for both copies. It asks whether
-	// it may delete the data of Member now.
+	// Nonce identifies the process that asks; see Health.
+	Nonce uint64 `json:"nonce,omitempty"`
+
+	// Limit is the member's setting repairs-per-day.
+	Limit int64 `json:"limit,omitempty"`
+
+	// Time is the member's time of day.
+	Time time.Time `json:"time,omitzero"`
+
+	// Locked is set if the member's CA is locked, or if it lacks the cluster key.
+	Locked bool `json:"locked,omitempty"`
+
+	// Position is the entry at which the member's history ends, or zero if that is unknown.
+	// Condition 1 in deletion.go says which entry that is.
+	Position raft.LogEnd `json:"position,omitzero"`
+
+	// Committed is set if a member that cannot run has applied the entry at Position. Otherwise
+	// the leader allows for an uncommitted entry, which a later leader may have overwritten.
+	Committed bool `json:"committed,omitempty"`
+
+	// Release makes this a request of the successor, whose disk has no room for both copies of
+	// the data. It asks whether it may delete the kept directory of Member now. Of the other
+	// fields, only Token is set.
 	Release bool `json:"release,omitempty"`
 }
 
@@ -53,9 +64,9 @@ const (
 // Response is the response to a Request.
 type Response struct {
 	Verdict Verdict `json:"verdict,omitempty"`
-	Token   string  `json:"token,omitempty"`
+	Token   string  `json:"token,omitempty"`  // with Invited: the join token, including its secret
 	Reason  string  `json:"reason,omitempty"` // why the repair does not proceed
-	Advice  string  `json:"advice,omitempty"` // the next step
+	Advice  string  `json:"advice,omitempty"` // the operator's next step
 }
 
 // AskOthers is the advice for a repair that depends on other members.
@@ -65,79 +76,33 @@ const AskOthers = "run cleatctl status on another member, and fix what it report
 const JoinAgain = "run cleatctl invite on a member, and the printed command on this machine with --discard, " +
 	"which moves the corrupt data aside"
 
+// nothingToDo is the advice for a repair that needs no operator.
+const nothingToDo = "nothing is to be done: the repair continues by itself"
+
+// waitf returns the verdict Wait, with a reason that lies with other members.
 func waitf(format string, args ...any) Response {
-	return Response{Reason: fmt.Sprintf(format, args...), Advice: AskOthers}
+	return Response{Verdict: Wait, Reason: fmt.Sprintf(format, args...), Advice: AskOthers}
 }
 
-// Health is what a process says of itself when the leader probes it.
-type Health struct {
-	Nonce   uint64 `json:"nonce"` // random; it tells a member from its clone
-	Corrupt bool   `json:"corrupt,omitempty"`
-}
-
-// Probe asks a member for its Health.
+// Probe is the leader's request for a member's Health.
 type Probe struct {
-	// Pass, unless it is zero, asks to scrub all files first. That may take several probes:
-	// those with the same value share one pass.
+	// Pass, unless it is zero, asks the member to verify all its files before it responds, and
+	// is the ID of that pass of the scrub. A pass may outlast a probe. Probes with the same ID
+	// share one pass, whose result counts for an hour.
 	Pass uint64 `json:"pass,omitempty"`
 }
 
-// Server is a process that takes part in repairs.
-type Server interface {
-	Forward(context.Context, Request) (Response, error) // to the leader
-	Probe(context.Context, Probe) (Health, error)
+// Health is the response to a Probe.
+type Health struct {
+	// Nonce is random, and differs for each start. It tells a member from its clone, which has
+	// the same member ID and the same certificate.
+	Nonce uint64 `json:"nonce"`
+
+	// Corrupt is set if the member knows that it has a corrupt file.
+	Corrupt bool `json:"corrupt,omitempty"`
 }
 
-// Only members call the service, so it is no part of package admin. Its messages are JSON.
-const service = "cleat.repair.v1.Repair"
-
-// Register adds the service to the peer listener.
-func Register(r grpc.ServiceRegistrar, s Server) {
-	r.RegisterService(&grpc.ServiceDesc{
-		ServiceName: service, HandlerType: (*Server)(nil),
-		Methods: []grpc.MethodDesc{method("Request", s.Forward), method("Probe", s.Probe)},
-	}, s)
-}
-
-func method[Q, A any](name string, serve func(context.Context, Q) (A, error)) grpc.MethodDesc {
-	return grpc.MethodDesc{MethodName: name, Handler: func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
-		request := new(wrapperspb.BytesValue)
-		if err := decode(request); err != nil {
-			return nil, err
-		}
-		response, err := serveJSON(ctx, request.Value, serve)
-		return wrapperspb.Bytes(response), err
-	}}
-}
-
-func serveJSON[Q, A any](ctx context.Context, raw []byte, serve func(context.Context, Q) (A, error)) ([]byte, error) {
-	var request Q
-	if err := json.Unmarshal(raw, &request); err != nil {
-		return nil, err
-	}
-	response, err := serve(ctx, request)
-	return encode(response), err
-}
-
-func encode(v any) []byte {
-	raw, _ := json.Marshal(v) // cannot fail: it has only text and numbers
-	return raw
-}
-
-func invoke[A any](ctx context.Context, peers *peer.Transport, at raft.Member, name string, request any) (response A, err error) {
-	raw := new(wrapperspb.BytesValue)
-	if err := peers.Invoke(ctx, at.ID, at.Address, "/"+service+"/"+name, wrapperspb.Bytes(encode(request)), raw); err != nil {
-		return response, err
-	}
-	err = json.Unmarshal(raw.Value, &response)
-	return response, err
-}
-
-// Send sends a request to whichever member is at address.
-func Send(ctx context.Context, peers *peer.Transport, address string, r Request) (Response, error) {
-	return invoke[Response](ctx, peers, raft.Member{Address: address}, "Request", r)
-}
-
+// tokenID returns the ID of a join token, or "" if text is no token.
 func tokenID(text string) string {
 	token, err := pki.ParseToken(text)
 	if err != nil {

@@ -4,70 +4,120 @@ package repair
 
 import (
 	"context"
-	"slices"
 	"strings"
-	"sync"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
-	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/raft"
 )
 
-// checkMajority requires that a majority of the voters that remain has verified its files. A
-// corrupt one cannot send the successor a checkpoint, and stops when a request needs the block,
-// which may take the quorum. The removal itself then checks that they can commit.
+// Why the removal of the corrupt member does not cost the quorum
+//
+// A corrupt voter that still runs is useful: it votes and stores entries. Its removal leaves the
+// cluster one voter short until the successor has caught up, and the successor needs a working
+// cluster to do so. So the leader removes a voter only if this claim holds:
+//
+//	The remaining voters can commit now, and a majority of them can also read all their data.
+//
+// The leader checks three conditions. If one fails, the member waits and asks again, and keeps
+// serving and voting if it can. The examples have the voters A and B, and the corrupt voter C.
+//
+//  1. At least two voters remain (checkMajority, at each request).
+//
+//     Without it, a cluster of A and C would shrink to A. Until the successor has caught up, every
+//     write would be acknowledged with a single copy, and be lost with A's disk.
+//
+//  2. A majority of the remaining voters responds, knows of no corruption, and has verified all
+//     its files for this repair (checkMajority, at each request).
+//
+//     That they run is not enough, because corruption in a block that nobody reads goes unnoticed
+//     until the daily scrub. Suppose B has such a block. C is removed, and the quorum now needs
+//     both A and B. A request reads the block, and B stops. Without a quorum, A can neither admit
+//     C's successor nor grant B's repair, and an operator has to recover the cluster. With C still
+//     running as a voter, A and C would have been a quorum. Even while B runs, it cannot send the
+//     successor a checkpoint, because that reads all data.
+//
+//  3. A majority of the remaining voters can commit now (raft.Node.Remove, which checks this for
+//     every removal, just before it proposes the new configuration).
+//
+//     Suppose B is healthy but far behind, or has stopped since its probe, and A commits with C.
+//     Raft uses a new configuration as soon as it is in the log. So not even the removal itself
+//     could be committed without B.
+//
+// The leader decides one request at a time (Service.deciding), so each decision sees the
+// configuration that the previous one has left. If the leader itself is corrupt, it transfers its
+// leadership instead of removing itself, and the next leader repeats all checks. A learner is not
+// part of any quorum, so conditions 1 and 2 do not apply to it.
+//
+// What is not covered:
+//
+//   - A voter that fails after the checks. A cluster of three tolerates no further failure until
+//     the successor is promoted.
+//   - A file that becomes corrupt after its verification, whose result counts for an hour.
+//   - Voters of a version without repairs. They cannot verify their files on request, and count as
+//     healthy if they respond, so that a repair also works during an upgrade.
+
+// The responses for clusters that are too small for a repair.
+var (
+	onlyVoter = Response{
+		Reason: "it is the only voter",
+		Advice: "stop cleatd, save what is readable with cleatd salvage, " +
+			"then restore that file or a backup with cleatd restore",
+	}
+	tooFewVoters = Response{
+		Reason: "a repair needs three voters, and this cluster has fewer",
+		Advice: "make the other voter the leader with cleatctl move-leader, " +
+			"then add a member with cleatctl invite: the repair then continues",
+	}
+)
+
+// minRemainingVoters is condition 1.
+const minRemainingVoters = 2
+
+// checkMajority checks conditions 1 and 2 for the removal of a voter.
 func (s *Service) checkMajority(ctx context.Context, r Request) *Response {
-	voters := s.votersWithout(r.Member)
-	if len(voters) < 2 {
+	remaining := withoutMember(votersOf(s.Node.Members()), r.Member)
+	if len(remaining) < minRemainingVoters {
 		return &tooFewVoters
 	}
-	for _, p := range []Probe{{}, {Pass: r.Member}} { // the cheap round first
-		if unfit := s.survey(ctx, voters, p, true); len(voters)-len(unfit) <= len(voters)/2 {
-			return &Response{Reason: "the other voters are no healthy majority: " + strings.Join(unfit, ", "),
-				Advice: "the repair continues once they run and have verified their files; if one is corrupt too, make a healthy one the leader with cleatctl move-leader, then add a member with cleatctl invite"}
+	// The first survey reads no files. It spares the voters a pass if the repair must wait anyway.
+	surveys := []survey{
+		{trustsOlderVersions: true},
+		{trustsOlderVersions: true, pass: passBeforeRemoval(r.Member)},
+	}
+	for _, q := range surveys {
+		unhealthy := s.runSurvey(ctx, q, remaining)
+		healthy := len(remaining) - len(unhealthy)
+		if !isMajority(healthy, len(remaining)) {
+			return &Response{
+				Reason: "the other voters are no healthy majority: " + strings.Join(unhealthy, ", "),
+				Advice: "the repair continues once they run and have verified their files; " +
+					"if one is corrupt too, make a healthy one the leader with cleatctl move-leader, " +
+					"then add a member with cleatctl invite",
+			}
 		}
 	}
 	return nil
 }
 
-var (
-	onlyVoter    = Response{Reason: "it is the only voter", Advice: "stop cleatd, save what is readable with cleatd salvage, then restore that file or a backup with cleatd restore"}
-	tooFewVoters = Response{Reason: "a repair needs three voters, and this cluster has fewer",
-		Advice: "make the other voter the leader with cleatctl move-leader, then add a member with cleatctl invite: the repair then continues"}
-)
+func isMajority(some, all int) bool { return some > all/2 }
 
-func (s *Service) votersWithout(id uint64) []raft.Member {
-	return slices.DeleteFunc(s.Node.Members(), func(m raft.Member) bool { return m.Learner || m.ID == id })
+// votersOf returns the members that are no learners.
+func votersOf(members []raft.Member) []raft.Member {
+	var voters []raft.Member
+	for _, m := range members {
+		if !m.Learner {
+			voters = append(voters, m)
+		}
+	}
+	return voters
 }
 
-// survey describes the members that are not healthy. One of an older version cannot tell.
-func (s *Service) survey(ctx context.Context, members []raft.Member, p Probe, trustOlder bool) (unfit []string) {
-	unfit = make([]string, len(members))
-	var probes sync.WaitGroup
-	for i, m := range members {
-		probes.Go(func() {
-			switch health, err := s.probe(ctx, m, p); {
-			case health.Corrupt:
-				unfit[i] = s.MemberName(m.ID) + " is corrupt"
-			case err == nil, trustOlder && status.Code(err) == codes.Unimplemented:
-			case p.Pass != 0:
-				unfit[i] = s.MemberName(m.ID) + " has not verified its files yet"
-			default:
-				unfit[i] = s.MemberName(m.ID) + " does not respond"
-			}
-		})
+// withoutMember returns the members other than the one with the given ID.
+func withoutMember(members []raft.Member, id uint64) []raft.Member {
+	var others []raft.Member
+	for _, m := range members {
+		if m.ID != id {
+			others = append(others, m)
+		}
 	}
-	probes.Wait()
-	return slices.DeleteFunc(unfit, func(text string) bool { return text == "" })
-}
-
-func (s *Service) probe(ctx context.Context, m raft.Member, p Probe) (Health, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*cluster.StatusTimeout) // longer than a dial; a pass goes on after it
-	defer cancel()
-	if m.ID == s.Self {
-		return s.Probe(ctx, p)
-	}
-	return invoke[Health](ctx, s.Peers, m, "Probe", p)
+	return others
 }

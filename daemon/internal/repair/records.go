@@ -14,103 +14,140 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-const (
-	bucket   = "members/repairs" // of the ledger, by the ID of the corrupt member
-	day      = 24 * time.Hour
-	tokenTTL = 30 * day // the longest that a token may have: after the removal it is the only credential
+// bucket is the ledger's bucket of records. The key is the ID of the corrupt member.
+const bucket = "members/repairs"
 
-	// maxTokenAge is the age at which a token is replaced before the removal. An older one may
-	// have expired, or name a root that was rotated since.
-	maxTokenAge = 10 * time.Minute
-)
+const day = 24 * time.Hour
 
-// record is one repair. It has begun once its member is removed.
+// record is one repair in the ledger, as JSON. The leader stores it with the invitation, but the
+// repair has begun only once the member is removed.
 type record struct {
-	Member    uint64        `json:"member"`
-	Successor uint64        `json:"successor"` // the ID that the token reserves
-	Token     string        `json:"token"`     // its ID
-	Name      string        `json:"name"`
-	Cause     string        `json:"cause"`
+	Member    uint64        `json:"member"`           // the ID of the corrupt member
+	Successor uint64        `json:"successor"`        // the member ID that the token reserves
+	Token     string        `json:"token"`            // the ID of the successor's join token
+	Name      string        `json:"name"`             // of the corrupt member
+	Cause     string        `json:"cause"`            // describes the corruption
 	Time      time.Time     `json:"time"`             // when the token was created
-	Uptime    time.Duration `json:"uptime"`           // of the cluster, by which the record ages
-	Proven    bool          `json:"proven,omitempty"` // the leader had the member's whole history
-	Closed    bool          `json:"closed,omitempty"` // an administrator has retired the machine
+	Uptime    time.Duration `json:"uptime"`           // of the cluster; the record ages by it, not by clocks
+	Proven    bool          `json:"proven,omitempty"` // conditions 1 to 3 in deletion.go held
+	Closed    bool          `json:"closed,omitempty"` // an administrator has canceled the repair; see Retire
 	Format    uint32        `json:"format,omitempty"` // the newest that the member supports; 0 from an older leader
 
-	raw []byte // as it was read
+	raw []byte // the value as it was read; nil if the ledger has no such record
 }
 
 // records reads this member's copy of the ledger.
 func (s *Service) records() []record { return readRecords(s.Machine) }
 
+// readRecords skips a record that it cannot decode. Nothing is deleted without a record.
 func readRecords(machine *state.Machine) (all []record) {
 	items, _ := machine.LedgerList(time.Time{}, bucket, nil) // a failed read stops the member
 	for _, item := range items {
-		if e := (record{raw: item.Value}); json.Unmarshal(item.Value, &e) == nil {
-			all = append(all, e)
+		rec := record{raw: item.Value}
+		if err := json.Unmarshal(item.Value, &rec); err != nil {
+			continue
 		}
+		all = append(all, rec)
 	}
 	return all
 }
 
+// recordOf returns the record of a corrupt member, or the zero value if there is none.
 func (s *Service) recordOf(member uint64) record {
-	for _, e := range s.records() {
-		if e.Member == member {
-			return e
+	for _, rec := range s.records() {
+		if rec.Member == member {
+			return rec
 		}
 	}
 	return record{}
 }
 
-func (s *Service) store(ctx context.Context, e record) error {
-	op := pki.Op{Bucket: bucket, Key: []byte(hexid.Padded(e.Member)), Value: encode(e), Expires: e.Time.Add(tokenTTL + day), If: pki.Equals, Old: e.raw}
-	if e.raw == nil {
+// store commits a record, unless the ledger's has changed since it was read. So a leader cannot
+// overwrite an administrator's Retire that it has not seen. The record outlasts its token by a day.
+func (s *Service) store(ctx context.Context, rec record) error {
+	op := pki.Op{
+		Bucket:  bucket,
+		Key:     []byte(hexid.Padded(rec.Member)),
+		Value:   encode(rec),
+		Expires: rec.Time.Add(tokenTTL + day),
+		If:      pki.Equals,
+		Old:     rec.raw,
+	}
+	if rec.raw == nil {
 		op.If = pki.Absent
 	}
 	done, err := s.Ledger.Commit(ctx, []pki.Op{op})
-	if err == nil && !done {
+	if err != nil {
+		return err
+	}
+	if !done {
 		return errors.New("the record of a repair has changed meanwhile: try again")
 	}
-	return err
+	return nil
 }
 
-func (s *Service) isRecent(e record) bool {
-	return s.Machine.Removed(e.Member) && s.Machine.Uptime()-e.Uptime < day
+// isRecent reports whether the repair began within the last day of the cluster's uptime.
+func (s *Service) isRecent(rec record) bool {
+	return s.Machine.Removed(rec.Member) && s.Machine.Uptime()-rec.Uptime < day
 }
 
-// isUnfinished reports whether the cluster lacks the member that the repair has removed.
-// Another machine may have taken its name, or the same one may have joined with another token.
-func (s *Service) isUnfinished(e record) bool {
-	replaces := func(id uint64) bool {
-		return (id == e.Successor || s.MemberName(id) == e.Name) && s.Members.HasRole(id)
+// expectsSuccessor reports whether the repair has begun, and no administrator has canceled it or
+// removed its successor since.
+func (rec record) expectsSuccessor(machine *state.Machine) bool {
+	return machine.Removed(rec.Member) && !rec.Closed && !machine.Removed(rec.Successor)
+}
+
+// isReplacedBy reports whether a member takes the corrupt one's place. Any member with its name
+// does: that may be another machine, or the same one after a join with another token.
+func (rec record) isReplacedBy(id uint64, name string) bool {
+	return id == rec.Successor || name == rec.Name
+}
+
+// isUnfinished reports whether the cluster is still a member short because of the repair. It is so
+// until a replacement has caught up and has its final role.
+func (s *Service) isUnfinished(rec record) bool {
+	if !rec.expectsSuccessor(s.Machine) {
+		return false
 	}
-	return s.Machine.Removed(e.Member) && !e.Closed && !s.Machine.Removed(e.Successor) && !slices.ContainsFunc(s.MemberIDs(), replaces)
+	for _, id := range s.MemberIDs() {
+		if rec.isReplacedBy(id, s.MemberName(id)) && s.Members.HasRole(id) {
+			return false
+		}
+	}
+	return true
 }
 
-// Absent returns the ID, name and format of the members that were removed for a repair, and
-// whose successors have no record yet.
+// Absent returns the ID, name and format of the members that were removed for a repair, and whose
+// replacements are not in the member registry yet. The cluster must not raise its data format
+// above theirs, or their machines could not join again.
 func Absent(machine *state.Machine) (absent []state.Member) {
 	members := machine.Members()
-	for _, e := range readRecords(machine) {
-		replaces := func(m state.Member) bool { return !m.Unstarted && (m.ID == e.Successor || m.Name == e.Name) }
-		expected := machine.Removed(e.Member) && !e.Closed && !machine.Removed(e.Successor)
-		if expected && !slices.ContainsFunc(members, replaces) {
-			absent = append(absent, state.Member{ID: e.Member, Name: e.Name, Format: e.Format})
+	for _, rec := range readRecords(machine) {
+		replaced := slices.ContainsFunc(members, func(m state.Member) bool {
+			return !m.Unstarted && rec.isReplacedBy(m.ID, m.Name)
+		})
+		if rec.expectsSuccessor(machine) && !replaced {
+			absent = append(absent, state.Member{ID: rec.Member, Name: rec.Name, Format: rec.Format})
 		}
 	}
 	return absent
 }
 
-// Retire cancels the repair of a member that an administrator removes, so that its machine
-// does not come back. It reports whether there was one. The caller has awaited a read index.
+// Retire cancels the repair of a member that an administrator removes, so that its machine does not
+// come back. It reports whether there was one. The caller has awaited a read index.
 func (s *Service) Retire(ctx context.Context, member uint64) (bool, error) {
-	e := s.recordOf(member)
-	if e.Token == "" || e.Closed || s.Machine.Removed(member) && !s.isUnfinished(e) {
+	rec := s.recordOf(member)
+	if rec.Token == "" || rec.Closed {
 		return false, nil
 	}
-	if _, err := s.Authority.RevokeToken(ctx, e.Token); err != nil && !errors.Is(err, pki.ErrTokenUnknown) {
+	finished := s.Machine.Removed(member) && !s.isUnfinished(rec)
+	if finished {
+		return false, nil
+	}
+	_, err := s.Authority.RevokeToken(ctx, rec.Token)
+	if err != nil && !errors.Is(err, pki.ErrTokenUnknown) {
 		return false, err
 	}
-	e.Closed = true
-	return true, s.store(ctx, e)
+	rec.Closed = true
+	return true, s.store(ctx, rec)
 }
