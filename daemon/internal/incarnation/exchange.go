@@ -21,8 +21,8 @@ import (
 	"github.com/cleatd/cleat/raft"
 )
 
-// Interval is how often two members exchange what they know of each other's
-// incarnations. One of them calls, and both learn the same.
+// Interval is how often two members exchange what they know of each other's incarnations. One of
+// them calls, and both learn the same.
 const Interval = time.Second
 
 // Exchange keeps a Table current, and stops the member if it may not run. It is safe for
@@ -34,10 +34,10 @@ type Exchange struct {
 	fail  func(error) // stops the member
 	log   *slog.Logger
 
-	strangers chan stranger // holds one
+	strangers chan stranger // from Identify to CheckStrangers; holds one, and is never closed
 }
 
-// stranger is a caller that is not in the member list.
+// stranger is a caller that this member knows neither as a present nor as a former member.
 type stranger struct {
 	id      uint64
 	address string
@@ -45,18 +45,27 @@ type stranger struct {
 
 // NewExchange returns an exchange that calls fail to stop the member.
 func NewExchange(v cluster.View, table *Table, dir *datadir.Dir, fail func(error), log *slog.Logger) *Exchange {
-	return &Exchange{View: v, table: table, dir: dir, fail: fail, log: log, strangers: make(chan stranger, 1)}
+	return &Exchange{
+		View:      v,
+		table:     table,
+		dir:       dir,
+		fail:      fail,
+		log:       log,
+		strangers: make(chan stranger, 1),
+	}
 }
 
-// Run exchanges incarnations with the other members, until this one stops. If
-// it stops because it may not run, it tells them so.
+// Run exchanges incarnations with the other members until ctx is done. If this member stops because
+// it may not run, it tells them so, and they forget it. Run never fails.
 func (e *Exchange) Run(ctx context.Context) error {
 	if e.Peers == nil {
 		return nil
 	}
 	e.table.confirm(e.Self, e.Node.Members())
-	// Members of older versions that this one cannot reach never tell anything.
-	defer time.AfterFunc(cluster.StartTimeout, e.table.allowVotes).Stop()
+	// The wait for a majority is bounded. A member of an older version never calls, so if this one
+	// cannot reach it, a majority might never be heard.
+	giveUpWaiting := time.AfterFunc(cluster.StartTimeout, e.table.allowVotes)
+	defer giveUpWaiting.Stop()
 	tick := time.NewTicker(Interval)
 	defer tick.Stop()
 	for {
@@ -72,31 +81,33 @@ func (e *Exchange) Run(ctx context.Context) error {
 	}
 }
 
+// identifyToAll makes an exchange with each member that has not just made one itself.
 func (e *Exchange) identifyToAll(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, Interval)
 	defer cancel()
 	var calls sync.WaitGroup
 	for _, m := range e.Node.Members() {
-		if m.ID != e.Self && !e.table.calledWithin(m.ID, Interval) {
+		if m.ID != e.Self && e.table.mustCall(m.ID) {
 			calls.Go(func() { e.identifyTo(ctx, m) })
 		}
 	}
 	calls.Wait()
 }
 
+// identifyTo makes one exchange, as the caller. If the call fails, the next round repeats it.
 func (e *Exchange) identifyTo(ctx context.Context, m raft.Member) {
 	request := &admin.IdentifyRequest{Caller: e.table.Describe(e.Node.Status()), Called: e.table.Of(m.ID)}
-	reply := new(admin.IdentifyResponse)
-	err := e.Peers.Invoke(ctx, m.ID, m.Address, admin.Peer_Identify_FullMethodName, request, reply)
+	response := new(admin.IdentifyResponse)
+	err := e.Peers.Invoke(ctx, m.ID, m.Address, admin.Peer_Identify_FullMethodName, request, response)
 	switch {
-	case err == nil && reply.Called != nil:
-		e.learnIncarnations(m.ID, reply.Called, reply.Caller)
+	case err == nil && response.Called != nil:
+		e.learn(m.ID, response.Called, response.Caller)
 	case status.Code(err) == codes.Unimplemented: // it runs an older version, and knows nothing
 		e.table.confirm(m.ID, e.Node.Members())
 	}
 }
 
-// Identify serves another member's identifyTo.
+// Identify serves another member's exchange.
 func (e *Exchange) Identify(ctx context.Context, r *admin.IdentifyRequest) (*admin.IdentifyResponse, error) {
 	id, err := peer.MemberOf(ctx)
 	if err != nil {
@@ -105,7 +116,7 @@ func (e *Exchange) Identify(ctx context.Context, r *admin.IdentifyRequest) (*adm
 	if r.Caller == nil {
 		return nil, status.Error(codes.InvalidArgument, "the caller does not describe itself")
 	}
-	e.learnIncarnations(id, r.Caller, r.Called)
+	e.learn(id, r.Caller, r.Called)
 	e.table.noteCall(id)
 	if !e.KnowsMember(id) {
 		select {
@@ -116,29 +127,44 @@ func (e *Exchange) Identify(ctx context.Context, r *admin.IdentifyRequest) (*adm
 	return &admin.IdentifyResponse{Called: e.table.Describe(e.Node.Status()), Caller: e.table.Of(id)}, nil
 }
 
-// learnIncarnations handles what another member has told: its own incarnation, and
-// those that it knows of this member.
-func (e *Exchange) learnIncarnations(from uint64, its *admin.Incarnation, own []*admin.Incarnation) {
+// learn handles what another member has told in an exchange: theirs is its own incarnation, and
+// ours are the incarnations of this member that it knows.
+func (e *Exchange) learn(from uint64, theirs *admin.Incarnation, ours []*admin.Incarnation) {
 	members := e.Node.Members()
-	if m, listed := cluster.FindMember(members, from); !listed || m.Learner {
-		its.Term, its.Applied = 0, 0 // a learner may forget: nobody counts on its entries
+	sender, listed := cluster.FindMember(members, from)
+	isVoter := listed && !sender.Learner
+	if !isVoter {
+		// Nobody counts on a learner's entries, so it may forget them. No later incarnation is
+		// behind a report of zero.
+		theirs.Term = 0
+		theirs.Applied = 0
 	}
-	if e.table.remember(from, its) {
+	newlyRefused := e.table.remember(from, theirs)
+	if newlyRefused {
 		e.log.Warn("a second process of a member, or one with outdated data, was started and has exited",
-			"member", hexid.Padded(from), "name", e.MemberName(from), "address", its.Address, "reason", its.Refused)
+			"member", hexid.Padded(from), "name", e.MemberName(from),
+			"address", theirs.Address, "reason", theirs.Refused)
 	}
-	reason, older := e.table.judge(own, e.Node.Status())
+	reason, witness := e.table.judge(ours, e.Node.Status())
 	if reason != "" {
-		e.stop(reason, older)
+		e.stop(reason, witness)
 		return
 	}
 	e.table.confirm(from, members)
 }
 
-// CheckStrangers handles calls of members that this cluster has never heard of. A member
-// calls only those of its raft configuration, which it gets after its cluster has recorded
-// it. So one side runs on old copies, even if all that knew so have restarted. A sole voter
-// takes it to be itself and stops. A majority does not, and reports a second cluster.
+// CheckStrangers handles calls of members that this cluster has never heard of, until ctx is done.
+// It calls report for each, which returns true if that is news. It never fails.
+//
+// A member calls only the members in its raft configuration, and it gets a configuration only after
+// its cluster has recorded it. So if this cluster has no record of the caller even after a read
+// index, there are two histories with one cluster ID: one side runs on old copies of the disks.
+// Unlike the rules in judge.go, this needs no memory, so it also works after all have restarted.
+//
+// The call does not say which side is the old one. A sole voter takes it to be itself, and stops.
+// The usual cause is a founder that returns from an image made while it was alone: it needs nobody's
+// vote, and would accept writes beside its real cluster. A member with other voters only reports the
+// stranger. Otherwise one call from a copied cluster could stop the majority that has the data.
 func (e *Exchange) CheckStrangers(ctx context.Context, report func(member uint64, address string) (news bool)) error {
 	for {
 		var s stranger
@@ -147,12 +173,16 @@ func (e *Exchange) CheckStrangers(ctx context.Context, report func(member uint64
 			return nil
 		case s = <-e.strangers:
 		}
-		if e.Node.AwaitReadIndex(ctx) != nil || e.KnowsMember(s.id) {
-			continue
+		if err := e.Node.AwaitReadIndex(ctx); err != nil {
+			continue // the stranger calls again
 		}
-		if report(s.id, s.address) {
-			e.log.Error("a member calls that has this cluster's ID, but was never in it: one side runs on old copies of the disks",
-				"member", hexid.Padded(s.id), "address", s.address)
+		if e.KnowsMember(s.id) {
+			continue // this member was only lagging
+		}
+		news := report(s.id, s.address)
+		if news {
+			e.log.Error("a member calls that has this cluster's ID, but was never in it: "+
+				"one side runs on old copies of the disks", "member", hexid.Padded(s.id), "address", s.address)
 		}
 		if !e.HasOtherVoters() {
 			e.stop(Outdated, nil)
@@ -161,36 +191,52 @@ func (e *Exchange) CheckStrangers(ctx context.Context, report func(member uint64
 	}
 }
 
-const joinAgain = "run cleatd join with the arguments that cleatctl invite prints on a member"
-
-// stop stops this member, and makes its next starts fail. Older is the
-// incarnation that is the reason, if one is known.
-func (e *Exchange) stop(reason string, older *admin.Incarnation) {
-	id := hexid.Padded(e.Self)
-	if reason == Outdated && older != nil && e.respondsAt(older.Address) {
-		reason = Duplicate
+// stop stops this member, and leaves a note that makes its next starts fail. By then the others may
+// have forgotten why it must not run. witness is the incarnation that shows the reason. It is nil
+// if a stranger does, and the reason is then Outdated.
+func (e *Exchange) stop(reason string, witness *admin.Incarnation) {
+	// A copy of a running member often finds that it is behind before its original has heard of
+	// it. The operator must then not be told to remove the member.
+	if reason == Outdated && witness != nil {
+		originalRuns := e.anotherRespondsAt(witness.Address)
+		if originalRuns {
+			reason = Duplicate
+		}
 	}
-	why := fmt.Sprintf("data directory %[1]s lacks entries that member %[2]s has confirmed, because it was restored from a backup or a snapshot, or is an old copy: "+
-		"remove the member unless it runs elsewhere (cleatctl member remove %[2]s), then "+joinAgain, e.dir.Path(), id)
-	if older == nil {
-		why += "; if it has the right data after all, stop the member that the log names, and run cleatd recover --force-new-cluster"
-	}
-	if reason == Duplicate {
-		why = fmt.Sprintf("member %s already runs, at %s since %s, so data directory %s is a copy: "+joinAgain,
-			id, older.Address, time.Unix(0, older.Started).Format(time.RFC3339), e.dir.Path())
-	}
+	why := e.explain(reason, witness)
 	if err := e.dir.WriteNote(datadir.OutdatedNote, why); err != nil {
-		e.log.Warn("cannot record that the data directory is outdated; the others refuse it again at the next start", "cause", err)
+		e.log.Warn("cannot record that the data directory is outdated; the others refuse it again at the next start",
+			"cause", err)
 	}
 	e.table.refuse(reason)
 	e.fail(lifecycle.Outdated.Errorf("%s", why))
 }
 
-// respondsAt reports whether another process responds as this member.
-func (e *Exchange) respondsAt(address string) bool {
+// explain tells the operator why this member stops, and what to do.
+func (e *Exchange) explain(reason string, witness *admin.Incarnation) string {
+	const joinAgain = "run cleatd join with the arguments that cleatctl invite prints on a member"
+	id := hexid.Padded(e.Self)
+	if reason == Duplicate {
+		since := time.Unix(0, witness.Started).Format(time.RFC3339)
+		return fmt.Sprintf("member %s already runs, at %s since %s, so data directory %s is a copy: "+joinAgain,
+			id, witness.Address, since, e.dir.Path())
+	}
+	why := fmt.Sprintf("data directory %[1]s lacks entries that member %[2]s has confirmed, "+
+		"because it was restored from a backup or a snapshot, or is an old copy: "+
+		"remove the member unless it runs elsewhere (cleatctl member remove %[2]s), then "+joinAgain, e.dir.Path(), id)
+	if witness == nil {
+		why += "; if it has the right data after all, stop the member that the log names, " +
+			"and run cleatd recover --force-new-cluster"
+	}
+	return why
+}
+
+// anotherRespondsAt reports whether another process responds as this member at address.
+func (e *Exchange) anotherRespondsAt(address string) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), Interval)
 	defer cancel()
-	own, reply := e.table.Describe(e.Node.Status()), new(admin.IdentifyResponse)
-	err := e.Peers.Invoke(ctx, e.Self, address, admin.Peer_Identify_FullMethodName, &admin.IdentifyRequest{Caller: own}, reply)
-	return err == nil && reply.Called.GetId() != own.Id
+	request := &admin.IdentifyRequest{Caller: e.table.Describe(e.Node.Status())}
+	response := new(admin.IdentifyResponse)
+	err := e.Peers.Invoke(ctx, e.Self, address, admin.Peer_Identify_FullMethodName, request, response)
+	return err == nil && response.Called.GetId() != e.table.ID()
 }

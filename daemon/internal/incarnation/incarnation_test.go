@@ -20,7 +20,7 @@ type run struct {
 	*Table
 	disk
 	applied uint64
-	reason  string // why it had to end
+	reason  string // why it had to stop
 	by      *admin.Incarnation
 }
 
@@ -53,7 +53,7 @@ func (r *run) hear(known []*admin.Incarnation) {
 type simulation struct {
 	dice   *rand.Rand
 	others []*Table
-	late   []func() // requests that are still on their way
+	late   []func() // requests that are still in flight
 }
 
 func newSimulation(seed uint64) *simulation {
@@ -65,12 +65,12 @@ func newSimulation(seed uint64) *simulation {
 }
 
 // exchange has a run talk with another member, in either direction. The request may
-// arrive much later, when nobody waits for the reply.
+// arrive much later, when nobody waits for the response.
 func (s *simulation) exchange(r *run) {
 	other := s.others[s.dice.IntN(len(s.others))]
 	its := r.Describe(r.status())
 	switch s.dice.IntN(4) {
-	case 0: // the other one calls, and gets the description with the reply
+	case 0: // the other one calls, and gets the description with the response
 		r.hear(other.Of(1))
 		other.remember(1, r.Describe(r.status()))
 	case 1:
@@ -193,6 +193,36 @@ func TestIncarnations_FindOutdatedData(t *testing.T) {
 	}
 }
 
+func TestFindConflict_AppliesEachRule(t *testing.T) {
+	own := &admin.Incarnation{Id: 7, Started: 20, StartTerm: 5, StartIndex: 100}
+	now := raft.Status{Term: 6, Applied: 150}
+	heardOfOwn := []uint64{own.Id}
+	for name, c := range map[string]struct {
+		known *admin.Incarnation
+		want  string
+	}{
+		"an older one stopped at its start": {&admin.Incarnation{Id: 1, Started: 10, Term: 5, Applied: 100}, ""},
+		"an older one has heard of it":      {&admin.Incarnation{Id: 1, Started: 10, Knows: heardOfOwn}, Duplicate},
+		"a younger one has heard of it":     {&admin.Incarnation{Id: 1, Started: 30, Knows: heardOfOwn}, ""},
+		"the lower ID wins a tie":           {&admin.Incarnation{Id: 1, Started: 20, Knows: heardOfOwn}, Duplicate},
+		"the higher ID loses a tie":         {&admin.Incarnation{Id: 9, Started: 20, Knows: heardOfOwn}, ""},
+		"one without a place is not older":  {&admin.Incarnation{Id: 1, Term: 9}, ""},
+		"an older one had a later term":     {&admin.Incarnation{Id: 1, Started: 10, Term: 6}, Outdated},
+		"an older one had applied more":     {&admin.Incarnation{Id: 1, Started: 10, Term: 5, Applied: 101}, Outdated},
+		"a younger one has applied more":    {&admin.Incarnation{Id: 1, Started: 30, Term: 5, Applied: 101}, ""},
+		"it is where it has reported":       {&admin.Incarnation{Id: 7, Started: 20, Term: 6, Applied: 150}, ""},
+		"it is behind its own report":       {&admin.Incarnation{Id: 7, Started: 20, Term: 6, Applied: 151}, Outdated},
+		"both rules apply": {
+			&admin.Incarnation{Id: 1, Started: 10, Term: 6, Knows: heardOfOwn}, Duplicate,
+		},
+	} {
+		got, _ := findConflict(own, now, []*admin.Incarnation{c.known})
+		if got != c.want {
+			t.Errorf("%s: the reason is %q, want %q", name, got, c.want)
+		}
+	}
+}
+
 // The log position of a refused incarnation must not keep the member from starting.
 func TestIncarnations_ForgetRefusedOnes(t *testing.T) {
 	other, copied := NewTable(""), newRun(disk{5, 100}, 2)
@@ -256,17 +286,17 @@ func TestIncarnations_RememberCalls(t *testing.T) {
 		i := NewTable("")
 		check := func(want bool) {
 			t.Helper()
-			if got := i.calledWithin(2, Interval); got != want {
-				t.Errorf("member 2 has called: %t, want %t", got, want)
+			if got := i.mustCall(2); got != want {
+				t.Errorf("member 2 must be called: %t, want %t", got, want)
 			}
 		}
-		check(false)
-		i.noteCall(2)
 		check(true)
-		time.Sleep(Interval)
-		check(false)
 		i.noteCall(2)
-		i.judged = true // the others must learn why it ends
 		check(false)
+		time.Sleep(Interval)
+		check(true)
+		i.noteCall(2)
+		i.refuse(Outdated) // the others must learn why it stops
+		check(true)
 	})
 }

@@ -9,120 +9,217 @@ import (
 	"github.com/cleatd/cleat/raft"
 )
 
+// When an incarnation must stop, and why a normal restart never has to
+//
+// The examples have the voters A, B and C, and an acknowledged write W. What an incarnation learns
+// about the others of its own member is always second hand: it comes from the Table of another
+// member, in an exchange.
+//
+// The incarnations of a member are ordered, so that of two that conflict, the younger stops and the
+// older continues. Clocks do not decide this order, because a machine that was reset often has a
+// wrong one. At its first exchange, an incarnation places itself after all that it is told of
+// (takePlaceLocked). It then applies two rules in every exchange (findConflict).
+//
+//  1. It is a duplicate if an older incarnation has heard of it (ranAfterStartOf). The older one
+//     was then still running after this one had started.
+//
+//     Without this rule: A and its copy A' both run. In one term, A votes for B, and A' votes for
+//     C. Each candidate counts two of three votes, so the term has two leaders. They can
+//     acknowledge different writes at the same index, and one of these is lost.
+//
+//  2. It is outdated if it started behind an older incarnation (startedBehind): with an earlier
+//     term, or in the same term with a log that ends before an entry that the older one had applied.
+//     It is also outdated if it is now behind what it has reported itself (wentBack), which happens
+//     when a machine is resumed from a snapshot with its memory.
+//
+//     Without this rule: A and B store W, and C lags. A is reset to an image from before W. C
+//     stands for election and gets A's vote, which A's real log would have refused. C becomes the
+//     leader without W, and overwrites it on B.
+//
+// A verdict would come too late after such a vote. So a new incarnation neither votes nor stands
+// for election until a majority of the voters, counting itself, has told it what they know
+// (Table.confirm). It does receive entries.
+//
+// Neither rule stops a member that has merely restarted, however late a message arrives:
+//
+//   - The older incarnation exited before the new one chose its random ID, so it has not heard of
+//     it.
+//   - Raft stores a term before it uses it, and an entry before it applies it. A term never falls,
+//     and an applied entry is never truncated. So the disk has at least what the older incarnation
+//     ever reported. That is why it reports its last applied entry: its last stored one may be
+//     uncommitted, and a leader may rightly truncate it.
+//
+// Tables are kept in memory only. Members that restart together bring each other up to date, and
+// then no longer depend on what a third one has forgotten.
+//
+// What is not covered:
+//
+//   - A past that no reachable member remembers: the others have restarted too, or the member has
+//     had more than maxIncarnations since. In particular, a majority that is reset to old images
+//     is a valid cluster. Exchange.CheckStrangers finds some of these cases, and so does package
+//     splitbrain.
+//   - Terms and entries that an incarnation got after its last exchange, and entries that it had
+//     stored but not applied.
+//   - A directory with a later term than the older incarnation's. Its log is not compared.
+//   - A member that cannot reach a majority votes after cluster.StartTimeout anyway. A member of a
+//     version without incarnations counts toward the majority, although it knows nothing.
+//   - An outdated learner. Nobody counts on its votes or its entries, so it just catches up again.
+
 // The reasons why an incarnation must stop. They are part of the protocol.
 const (
 	Duplicate = "duplicate"
 	Outdated  = "outdated"
 )
 
-// MayVote returns a channel that is closed once this member may vote.
-func (i *Table) MayVote() <-chan struct{} { return i.mayVote }
-
-// judge learns what another member knows of this one's incarnations. If this one
-// must stop, it returns the reason and the older incarnation, the first time only.
-// The caller has read now after it received the message.
-func (i *Table) judge(known []*admin.Incarnation, now raft.Status) (reason string, older *admin.Incarnation) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	if i.judged {
+// judge learns what another member knows of this member's incarnations. If this one must stop, it
+// returns the reason and the incarnation that shows it, the first time only.
+//
+// The caller must have read now after it received known. Otherwise known might have a later report
+// of this incarnation than now, and it would seem to have gone back.
+func (t *Table) judge(known []*admin.Incarnation, now raft.Status) (reason string, witness *admin.Incarnation) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.stopping {
 		return "", nil
 	}
-	i.orderLocked(known)
-	reason, older = i.reasonLocked(known, now)
-	i.judged = reason != ""
-	return reason, older
+	t.takePlaceLocked(known)
+	t.noteOthersLocked(known)
+	reason, witness = findConflict(t.own, now, known)
+	t.stopping = reason != ""
+	return reason, witness
 }
 
-// refuse sets the reason that the other members are told.
-func (i *Table) refuse(reason string) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.own.Refused, i.judged = reason, true
-}
-
-// orderLocked makes this incarnation younger than all that are known at the first
-// exchange, because its clock may be wrong. Later its place must not change.
-func (i *Table) orderLocked(known []*admin.Incarnation) {
-	if i.own.Started == 0 {
-		i.own.Started = i.clock
-		for _, k := range known {
-			i.own.Started = max(i.own.Started, k.Started+1)
-		}
+// takePlaceLocked makes this incarnation younger than all that are known at its first exchange.
+// Later its place must not change, or two duplicates could each take itself for the younger one.
+func (t *Table) takePlaceLocked(known []*admin.Incarnation) {
+	if t.own.Started != 0 {
+		return
 	}
+	t.own.Started = t.clock
 	for _, k := range known {
-		if k.Id != i.own.Id && !slices.Contains(i.own.Knows, k.Id) {
-			i.own.Knows = append(i.own.Knows, k.Id)
-		}
+		t.own.Started = max(t.own.Started, k.Started+1)
 	}
 }
 
-func (i *Table) reasonLocked(known []*admin.Incarnation, now raft.Status) (string, *admin.Incarnation) {
+// noteOthersLocked records which other incarnations of its member this one has heard of. A younger
+// one that finds itself in that list stops by rule 1.
+func (t *Table) noteOthersLocked(known []*admin.Incarnation) {
 	for _, k := range known {
-		if olderThan(k, i.own) && slices.Contains(k.Knows, i.own.Id) {
+		if k.Id != t.own.Id && !slices.Contains(t.own.Knows, k.Id) {
+			t.own.Knows = append(t.own.Knows, k.Id)
+		}
+	}
+}
+
+// findConflict applies both rules to own, whose raft status is now. The reason is "" if own may
+// continue. Rule 1 comes first, because a duplicate has usually also started behind its original.
+func findConflict(
+	own *admin.Incarnation, now raft.Status, known []*admin.Incarnation,
+) (reason string, witness *admin.Incarnation) {
+	for _, k := range known {
+		if olderThan(k, own) && ranAfterStartOf(k, own) {
 			return Duplicate, k
 		}
 	}
 	for _, k := range known {
-		if olderThan(k, i.own) && behind(i.own.StartTerm, i.own.StartIndex, k) ||
-			k.Id == i.own.Id && behind(now.Term, now.Applied, k) { // the machine's memory was restored, too
+		if olderThan(k, own) && startedBehind(own, k) {
+			return Outdated, k
+		}
+		if k.Id == own.Id && wentBack(now, k) {
 			return Outdated, k
 		}
 	}
 	return "", nil
 }
 
-// olderThan orders the incarnations of a member in the same way everywhere. One
-// that has not exchanged anything yet is older than none.
+// olderThan orders the incarnations of a member in the same way everywhere. One that has not taken
+// its place yet is older than none.
 func olderThan(a, b *admin.Incarnation) bool {
-	return a.Started != 0 && (a.Started < b.Started || a.Started == b.Started && a.Id < b.Id)
+	if a.Started == 0 {
+		return false
+	}
+	if a.Started == b.Started {
+		return a.Id < b.Id
+	}
+	return a.Started < b.Started
 }
 
-// behind reports whether a term and an entry come before those that an incarnation
-// has had.
-func behind(term, index uint64, than *admin.Incarnation) bool {
-	return term < than.Term || term == than.Term && index < than.Applied
+// ranAfterStartOf reports whether a has heard of b, which it can only have after b's start.
+func ranAfterStartOf(a, b *admin.Incarnation) bool { return slices.Contains(a.Knows, b.Id) }
+
+// startedBehind reports whether own's disk, at its start, lacked what older has reported.
+func startedBehind(own, older *admin.Incarnation) bool {
+	return behind(own.StartTerm, own.StartIndex, older)
 }
 
-// confirm notes that a member has told what it knows, and that this one may go on.
-// Once a majority of the voters has, this member may vote.
-func (i *Table) confirm(by uint64, members []raft.Member) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.informed[by] = true
-	voters, informed := 0, 0
+// wentBack reports whether an incarnation now lacks what it has reported itself.
+func wentBack(now raft.Status, reported *admin.Incarnation) bool {
+	return behind(now.Term, now.Applied, reported)
+}
+
+// behind reports whether a term and an index come before the term and the last applied entry that
+// an incarnation has reported.
+func behind(term, index uint64, reported *admin.Incarnation) bool {
+	if term == reported.Term {
+		return index < reported.Applied
+	}
+	return term < reported.Term
+}
+
+// refuse sets the reason why this incarnation stops, which the other members are then told.
+func (t *Table) refuse(reason string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.own.Refused = reason
+	t.stopping = true
+}
+
+// mustStop reports whether this incarnation was found to be a duplicate or outdated.
+func (t *Table) mustStop() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.stopping
+}
+
+// MayVote returns a channel that is closed once this member may vote.
+func (t *Table) MayVote() <-chan struct{} { return t.mayVote }
+
+// confirm notes that a member has told what it knows, and that none of it stops this incarnation.
+// Once a majority of the voters among members has, this member may vote.
+func (t *Table) confirm(by uint64, members []raft.Member) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.confirmedBy[by] = true
+	var voters, confirmations int
 	for _, m := range members {
 		if m.Learner {
 			continue
 		}
 		voters++
-		if i.informed[m.ID] {
-			informed++
+		if t.confirmedBy[m.ID] {
+			confirmations++
 		}
 	}
-	if informed > voters/2 || voters == 0 {
-		i.allowVotesLocked()
+	hasJustJoined := voters == 0 // it has no configuration yet, and so nobody to ask
+	if hasJustJoined || confirmations > voters/2 {
+		t.allowVotesLocked()
 	}
 }
 
-func (i *Table) allowVotes() {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.allowVotesLocked()
+// allowVotes lets this member vote, unless it must stop. It is idempotent.
+func (t *Table) allowVotes() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.allowVotesLocked()
 }
 
-func (i *Table) allowVotesLocked() {
-	if i.judged {
+func (t *Table) allowVotesLocked() {
+	if t.stopping {
 		return
 	}
 	select {
-	case <-i.mayVote:
+	case <-t.mayVote: // closed already
 	default:
-		close(i.mayVote)
+		close(t.mayVote)
 	}
-}
-
-func (i *Table) mustStop() bool {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	return i.judged
 }

@@ -15,127 +15,163 @@ import (
 	"github.com/cleatd/cleat/raft"
 )
 
-// Table is what an incarnation knows of itself and of the others. It is safe for
-// concurrent use.
-type Table struct {
-	mayVote chan struct{} // closed once a majority has told what it knows of this member
-
-	mu       sync.Mutex
-	own      *admin.Incarnation              // without its present term and entry
-	clock    int64                           // when this one started; own.Started is set at the first exchange
-	judged   bool                            // this one must stop
-	known    map[uint64][]*admin.Incarnation // by member; the one heard of last is at the end
-	informed map[uint64]bool                 // members that have told what they know of this one
-	calls    map[uint64]time.Time            // when other members last told what they know
-	heard    map[uint64]time.Time            // when they last called or responded
-	opened   time.Time
-	refused  []*admin.RefusedIncarnation // oldest first
-}
-
 const (
 	// maxIncarnations limits the incarnations that are remembered per member.
 	maxIncarnations = 8
+
 	// KeepRefused is how long the status shows a refused incarnation.
 	KeepRefused = 24 * time.Hour
 )
 
+// Table is what an incarnation knows of itself and of the other members' incarnations. An
+// incarnation is refused if it has found that it must stop. A Table is safe for concurrent use.
+type Table struct {
+	mayVote chan struct{} // closed, under mu, once this member may vote
+	opened  time.Time     // when this incarnation started, for measuring durations
+	clock   int64         // the same in Unix nanoseconds; the least value of own.Started
+
+	mu sync.Mutex // guards the fields below
+
+	// About this incarnation.
+	own         *admin.Incarnation // without its present term and entry, which Describe adds
+	stopping    bool               // it is a duplicate or outdated
+	confirmedBy map[uint64]bool    // the members whose knowledge has not stopped it
+
+	// About the other members, by their IDs.
+	known     map[uint64][]*admin.Incarnation // the one heard from last is at the end
+	lastCall  map[uint64]time.Time            // when the member last called this one
+	lastHeard map[uint64]time.Time            // when it last called or responded
+	refused   []*admin.RefusedIncarnation     // of all members, oldest first
+}
+
 // NewTable begins an incarnation that others reach at address.
 func NewTable(address string) *Table {
+	now := time.Now()
 	return &Table{
-		mayVote: make(chan struct{}),
-		own:     &admin.Incarnation{Id: cluster.NewID(), Address: address},
-		clock:   time.Now().UnixNano(),
-		known:   map[uint64][]*admin.Incarnation{}, informed: map[uint64]bool{}, calls: map[uint64]time.Time{},
-		heard: map[uint64]time.Time{}, opened: time.Now(),
+		mayVote:     make(chan struct{}),
+		opened:      now,
+		clock:       now.UnixNano(),
+		own:         &admin.Incarnation{Id: cluster.NewID(), Address: address},
+		confirmedBy: map[uint64]bool{},
+		known:       map[uint64][]*admin.Incarnation{},
+		lastCall:    map[uint64]time.Time{},
+		lastHeard:   map[uint64]time.Time{},
 	}
 }
 
-// StartAt sets what this member had on its disk when it started.
-func (i *Table) StartAt(s raft.Status) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.own.StartTerm, i.own.StartIndex = s.Term, s.Last
-}
-
-// Describe returns this incarnation as the others should know it.
-func (i *Table) Describe(now raft.Status) *admin.Incarnation {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	own := proto.CloneOf(i.own)
-	own.Term, own.Applied = now.Term, now.Applied
-	return own
+// StartAt sets what this member had on its disk when it started. It must be called before the
+// member receives entries, which would hide that the disk was outdated.
+func (t *Table) StartAt(s raft.Status) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.own.StartTerm = s.Term
+	t.own.StartIndex = s.Last
 }
 
 // ID returns the ID of this incarnation.
-func (i *Table) ID() uint64 { return i.own.Id } // it never changes
+func (t *Table) ID() uint64 { return t.own.Id } // it never changes, so it needs no lock
 
-// Of returns the known incarnations of a member.
-func (i *Table) Of(member uint64) []*admin.Incarnation {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	return slices.Clone(i.known[member])
+// Describe returns this incarnation as the others should know it.
+func (t *Table) Describe(now raft.Status) *admin.Incarnation {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	own := proto.CloneOf(t.own)
+	own.Term = now.Term
+	own.Applied = now.Applied
+	return own
 }
 
-// remember replaces what is known of another member's incarnation. It returns true
-// if the incarnation says for the first time that it must stop.
-func (i *Table) remember(member uint64, heard *admin.Incarnation) (refused bool) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.heard[member] = time.Now()
-	others := slices.DeleteFunc(slices.Clone(i.known[member]), func(k *admin.Incarnation) bool { return k.Id == heard.Id })
-	if heard.Refused == "" {
-		others = append(others, heard)
-		i.known[member] = others[max(0, len(others)-maxIncarnations):]
-		return false
+// Of returns the incarnations of another member that this one has heard from itself, except those
+// that were refused. The caller must not change them.
+func (t *Table) Of(member uint64) []*admin.Incarnation {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Clone(t.known[member])
+}
+
+// remember replaces what is known of another member's incarnation by its latest report. It returns
+// true if the incarnation says for the first time that it is refused.
+func (t *Table) remember(member uint64, report *admin.Incarnation) (newlyRefused bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lastHeard[member] = time.Now()
+	var known []*admin.Incarnation
+	for _, k := range t.known[member] {
+		if k.Id != report.Id {
+			known = append(known, k)
+		}
 	}
-	i.known[member] = others // it does not count for later ones
-	if slices.ContainsFunc(i.refused, func(r *admin.RefusedIncarnation) bool { return r.Incarnation == heard.Id }) {
-		return false
+	if report.Refused != "" {
+		// A refused copy is forgotten. It may have received entries that the original lacks, and
+		// would make the original look outdated at its next start.
+		t.known[member] = known
+		return t.noteRefusalLocked(member, report)
 	}
-	i.refused = append(i.refused, &admin.RefusedIncarnation{
-		Member: member, Incarnation: heard.Id, Address: heard.Address, Reason: heard.Refused, Time: timestamppb.Now(),
+	known = append(known, report)
+	excess := max(0, len(known)-maxIncarnations)
+	t.known[member] = known[excess:]
+	return false
+}
+
+// noteRefusalLocked adds a refused incarnation to the status, and reports whether it was new there.
+func (t *Table) noteRefusalLocked(member uint64, report *admin.Incarnation) (added bool) {
+	for _, r := range t.refused {
+		if r.Incarnation == report.Id {
+			return false
+		}
+	}
+	t.refused = append(t.refused, &admin.RefusedIncarnation{
+		Member:      member,
+		Incarnation: report.Id,
+		Address:     report.Address,
+		Reason:      report.Refused,
+		Time:        timestamppb.Now(),
 	})
 	return true
 }
 
-// RecentlyRefused returns the incarnations that the status shows.
-func (i *Table) RecentlyRefused() []*admin.RefusedIncarnation {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.refused = slices.DeleteFunc(i.refused, func(r *admin.RefusedIncarnation) bool { return time.Since(r.Time.AsTime()) > KeepRefused })
-	return slices.Clone(i.refused)
+// RecentlyRefused returns the incarnations that were refused within KeepRefused, oldest first.
+func (t *Table) RecentlyRefused() []*admin.RefusedIncarnation {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.refused = slices.DeleteFunc(t.refused, func(r *admin.RefusedIncarnation) bool {
+		return time.Since(r.Time.AsTime()) > KeepRefused
+	})
+	return slices.Clone(t.refused)
 }
 
 // noteCall notes that another member has called, and so exchanged what both know.
-func (i *Table) noteCall(by uint64) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.calls[by] = time.Now()
+func (t *Table) noteCall(by uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lastCall[by] = time.Now()
 }
 
-// calledWithin reports whether a member has called in the last interval. One that must
-// stop calls all the same, to tell why.
-func (i *Table) calledWithin(by uint64, interval time.Duration) bool {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	called, ok := i.calls[by]
-	return ok && !i.judged && time.Since(called) < interval
+// mustCall reports whether this incarnation should begin an exchange with a member. It need not if
+// that member has called within the last Interval. One that must stop always calls, to say why.
+func (t *Table) mustCall(member uint64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	last, hasCalled := t.lastCall[member]
+	calledRecently := hasCalled && time.Since(last) < Interval
+	return t.stopping || !calledRecently
 }
 
 // HeardWithin reports whether a member has called or responded in the last interval.
-func (i *Table) HeardWithin(member uint64, interval time.Duration) bool {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	heard, ok := i.heard[member]
-	return ok && time.Since(heard) < interval
+func (t *Table) HeardWithin(member uint64, interval time.Duration) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	last, heard := t.lastHeard[member]
+	return heard && time.Since(last) < interval
 }
 
-// Silence returns for how long this incarnation has not heard from a member.
-func (i *Table) Silence(member uint64) time.Duration {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	if heard, ok := i.heard[member]; ok {
-		return time.Since(heard)
+// Silence returns for how long this incarnation has not heard from a member. If it never has, that
+// is the time since its own start.
+func (t *Table) Silence(member uint64) time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if last, heard := t.lastHeard[member]; heard {
+		return time.Since(last)
 	}
-	return time.Since(i.opened)
+	return time.Since(t.opened)
 }
