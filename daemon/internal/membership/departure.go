@@ -15,45 +15,67 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// Departure stops a member that its cluster has removed. It exists before the raft log
-// is open, because raft may report the removal at once.
+// Departure stops a member that its cluster has removed. It exists before the raft log is open,
+// because raft may report the removal at once. It is safe for concurrent use.
+//
+// A member can be asked to remove itself. Its client should then get a response, so the member
+// stops only after the calls of Service.Remove that are in flight have returned.
 type Departure struct {
 	dir      *datadir.Dir
 	machine  *state.Machine
 	settings *live.Settings
-	fail     func(error)
+	fail     func(error) // stops the member
 	log      *slog.Logger
 
-	calls    sync.RWMutex    // read-locked by calls that remove a member
-	removed  atomic.Bool     // the cluster has removed this member
-	ended    context.Context // is canceled a little later, and with it the calls
-	endCalls context.CancelFunc
+	removed atomic.Bool // the cluster has removed this member
+
+	calls       sync.RWMutex    // read-locked by each call of Service.Remove
+	callContext context.Context // is canceled soon after the removal, and cancels those calls
+	cancelCalls context.CancelFunc
 }
 
 // NewDeparture returns a Departure that calls fail to stop the member.
-func NewDeparture(dir *datadir.Dir, machine *state.Machine, s *live.Settings, fail func(error), log *slog.Logger) *Departure {
-	d := &Departure{dir: dir, machine: machine, settings: s, fail: fail, log: log}
-	d.ended, d.endCalls = context.WithCancel(context.Background())
+func NewDeparture(
+	dir *datadir.Dir, machine *state.Machine, s *live.Settings, fail func(error), log *slog.Logger,
+) *Departure {
+	d := &Departure{
+		dir:      dir,
+		machine:  machine,
+		settings: s,
+		fail:     fail,
+		log:      log,
+	}
+	d.callContext, d.cancelCalls = context.WithCancel(context.Background())
 	return d
 }
 
-// Begin stops this member after the cluster has removed it. It may be called
-// more than once. The call that removed the member returns first. Without a
-// receipt from its leader, it uses the one that it has applied, if any.
+// Begin notes in the data directory that the cluster has removed this member, and then stops the
+// member in the background. Only the first call has an effect.
+//
+// The note has the receipt, which later permits deleting this member's data; see kept.go. So the
+// caller passes only a receipt from the leader that this member follows. If it passes nil, Begin
+// uses the receipt that this member has applied, if any.
 func (d *Departure) Begin(receipt []byte) {
-	if !d.removed.Swap(true) {
-		if receipt == nil {
-			receipt = receiptOf(d.machine, d.dir.MemberID())
-		}
-		if err := d.dir.NoteRemoval(datadir.Removal{Addresses: d.OtherAddresses(), Receipt: receipt}); err != nil {
-			d.log.Warn("cannot record that this member was removed; it asks the others again at the next start", "cause", err)
-		}
-		go d.stopAfterRemoval()
+	begunBefore := d.removed.Swap(true)
+	if begunBefore {
+		return
 	}
+	if receipt == nil {
+		receipt = receiptOf(d.machine, d.dir.MemberID())
+	}
+	removal := datadir.Removal{Addresses: d.OtherAddresses(), Receipt: receipt}
+	if err := d.dir.NoteRemoval(removal); err != nil {
+		d.log.Warn("cannot record that this member was removed; it asks the others again at the next start",
+			"cause", err)
+	}
+	go d.stopAfterRemoval()
 }
 
+// stopAfterRemoval waits for the calls in flight, and stops the member. No leader responds to a
+// removed member, so it cancels the calls that have not returned after two election timeouts.
 func (d *Departure) stopAfterRemoval() {
-	defer time.AfterFunc(2*d.settings.Config().ElectionTimeout, d.endCalls).Stop() // no leader responds to them any more
+	grace := time.AfterFunc(2*d.settings.Config().ElectionTimeout, d.cancelCalls)
+	defer grace.Stop()
 	d.calls.Lock()
 	defer d.calls.Unlock()
 	d.fail(d.dir.RemovedError())
@@ -63,7 +85,8 @@ func (d *Departure) stopAfterRemoval() {
 func (d *Departure) OtherAddresses() []string {
 	var addresses []string
 	for _, m := range d.machine.Members() {
-		if address, err := cluster.PeerHost(m.PeerURLs); err == nil && m.ID != d.dir.MemberID() {
+		address, err := cluster.PeerHost(m.PeerURLs)
+		if err == nil && m.ID != d.dir.MemberID() {
 			addresses = append(addresses, address)
 		}
 	}

@@ -3,7 +3,7 @@
 package membership
 
 import (
-	"cmp"
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -22,79 +22,239 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// errOnlyVoter has the code that etcd's server sends, which differs from that of
-// the error in etcd's client library.
+// How a member is removed
+//
+// Any member accepts the request (Remove), and passes it to the leader. The leader makes one
+// removal at a time (RemoveAsLeader), in these steps:
+//
+//  1. It marks the member's record in the registry as leaving.
+//  2. It commits a receipt, which may later permit deleting the member's data; see kept.go.
+//  3. It removes the member from raft's configuration. Raft refuses that unless a majority of the
+//     remaining voters can commit now. The mark is then taken back.
+//  4. It dismisses the member, that is, tells it to stop; see Departure.
+//  5. It deletes the record, which makes the member's ID removed forever.
+//  6. It revokes the member's certificates.
+//
+// If the leader stops after step 3, the next one finds a marked record whose member is not in the
+// configuration, and deletes it (finishRemovals).
+//
+// The invariant: a member is dismissed only after its removal from the configuration is committed.
+// A dismissed member does not start again. If raft still counted it as a voter, a cluster of two
+// would have lost its quorum for good.
+
+// The leader's response to cluster.RequestRemoval is one of these bytes. The request has the
+// member's ID in idBytes bytes, big-endian, and then its address.
+const (
+	removalDone       byte = iota
+	removalLastQuorum      // the remaining voters would have no quorum
+)
+
+const idBytes = 8
+
+// removalTimeout bounds steps 4 to 6. The next leader finishes what is left.
+const removalTimeout = 10 * time.Second
+
+// errOnlyVoter has the code that etcd's server sends, which differs from that of the error in
+// etcd's client library.
 var errOnlyVoter = status.Error(codes.Unknown, rpctypes.ErrorDesc(rpctypes.ErrGRPCMemberNotEnoughStarted))
 
-// Remove removes a member permanently. The leader does it, because a member that
-// removes itself loses its connections before the removal is complete.
+// Remove removes a member permanently, and cancels its repair if it has one. The leader does the
+// removal, because a member that removes itself loses its connections before that is complete.
 func (s *Service) Remove(ctx context.Context, id uint64) error {
 	s.Departure.calls.RLock()
 	defer s.Departure.calls.RUnlock()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(s.Departure.ended, cancel)()
+	unlink := context.AfterFunc(s.Departure.callContext, cancel)
+	defer unlink()
 	err := s.requestRemoval(ctx, id)
-	switch {
-	case id == s.Self && s.Departure.removed.Load():
-		return nil // the leader's response cannot reach it any more
-	case errors.Is(err, raft.ErrWrongMember): // this member, or the one that it asked, has just been removed
+	removedItself := id == s.Self && s.Departure.removed.Load()
+	if removedItself {
+		return nil // whatever err is: the leader's response cannot reach this member any more
+	}
+	if errors.Is(err, raft.ErrWrongMember) { // this member, or the one that it asked, has just been removed
 		return fmt.Errorf("%w: %v", raft.ErrNoLeader, err)
 	}
 	return err
 }
 
+// requestRemoval handles the removals that leave raft's configuration as it is, and passes the
+// others to the leader.
 func (s *Service) requestRemoval(ctx context.Context, id uint64) error {
 	if err := s.Node.AwaitReadIndex(ctx); err != nil {
 		return err
 	}
-	retired, err := s.Retire(ctx, id)
+	repairCanceled, err := s.Retire(ctx, id)
 	if err != nil {
 		return err
 	}
-	_, known := s.Machine.Member(id)
-	servers := s.Node.Members()
-	at, listed := cluster.FindMember(servers, id)
+	_, registered := s.Machine.Member(id)
+	members := s.Node.Members()
+	m, listed := cluster.FindMember(members, id)
 	switch {
-	case !known && !listed && retired:
-		return nil
-	case !known && !listed:
-		return rpctypes.ErrGRPCMemberNotFound
-	case !listed: // it has not joined yet
-		return s.propose(ctx, state.MemberRemoveCommand(cluster.Root, id))
-	case len(servers) == 1:
+	case listed && len(members) == 1:
 		return errOnlyVoter
+	case listed:
+		return s.askLeaderToRemove(ctx, m)
+	case registered: // it has not joined yet
+		return s.propose(ctx, state.MemberRemoveCommand(cluster.Root, id))
+	case repairCanceled: // its repair has removed it already
+		return nil
 	}
-	if id == s.Node.Status().Leader && id != s.Self { // a leader of an older version would not
+	return rpctypes.ErrGRPCMemberNotFound
+}
+
+// askLeaderToRemove sends the request that the leader's HandleRemoval serves.
+func (s *Service) askLeaderToRemove(ctx context.Context, m raft.Member) error {
+	// A leader of an older version does not transfer its leadership before its own removal.
+	removesRemoteLeader := m.ID == s.Node.Status().Leader && m.ID != s.Self
+	if removesRemoteLeader {
 		err := s.Node.TransferLeadership(ctx, 0)
-		if errors.Is(err, raft.ErrWrongMember) || errors.Is(err, raft.ErrLearnerNotReady) {
-			return rpctypes.ErrGRPCUnhealthy // no other member can lead
+		if noOtherCanLead(err) {
+			return rpctypes.ErrGRPCUnhealthy
 		}
 		if err != nil {
 			return err
 		}
 	}
-	response, err := s.Node.Request(ctx, 0, append(binary.BigEndian.AppendUint64([]byte{cluster.RequestRemoval}, id), at.Address...))
+	request := binary.BigEndian.AppendUint64([]byte{cluster.RequestRemoval}, m.ID)
+	request = append(request, m.Address...)
+	response, err := s.Node.Request(ctx, 0, request) // 0 stands for the leader
 	switch {
 	case err != nil:
 		return err
-	case len(response) == 1 && response[0] == removalDone:
+	case bytes.Equal(response, []byte{removalDone}):
 		return nil
-	case len(response) == 1 && response[0] == removalLastQuorum:
+	case bytes.Equal(response, []byte{removalLastQuorum}):
 		return rpctypes.ErrGRPCUnhealthy
 	}
 	return fmt.Errorf("daemon: malformed response of %d bytes to a removal request", len(response))
 }
 
-// The responses of the leader to a request for a removal.
-const (
-	removalDone byte = iota
-	removalLastQuorum
-)
+// HandleRemoval serves cluster.RequestRemoval, as the leader.
+func (s *Service) HandleRemoval(ctx context.Context, request []byte) ([]byte, error) {
+	if len(request) < idBytes {
+		return nil, fmt.Errorf("daemon: malformed removal request of %d bytes", len(request))
+	}
+	m := raft.Member{ID: binary.BigEndian.Uint64(request), Address: string(request[idBytes:])}
+	removed, err := s.RemoveAsLeader(ctx, m)
+	if err != nil {
+		return nil, err
+	}
+	if !removed {
+		return []byte{removalLastQuorum}, nil
+	}
+	return []byte{removalDone}, nil
+}
 
-// removalTimeout bounds what follows the removal of a member from raft's
-// configuration. The next leader finishes what is left.
-const removalTimeout = 10 * time.Second
+// RemoveAsLeader takes the steps of a removal. It returns false if the other voters would have no
+// quorum, and raft.ErrNoLeader if another member has to do it. It is idempotent.
+func (s *Service) RemoveAsLeader(ctx context.Context, m raft.Member) (removed bool, err error) {
+	unlock := s.LockRemovals()
+	defer unlock()
+	if s.Node.Status().Leader != s.Self {
+		return false, raft.ErrNoLeader
+	}
+	if m.ID == s.Self {
+		return false, s.handOverOwnRemoval(ctx)
+	}
+	if err := s.markLeaving(ctx, m.ID); err != nil {
+		return false, err
+	}
+	receipt := s.storeReceipt(ctx, m.ID)
+	err = s.Node.Remove(ctx, m.ID)
+
+	// The remaining steps outlive the request. If it came from the removed member, that member
+	// now closes the connection, which cancels the request's context.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), removalTimeout)
+	defer cancel()
+	unlink := context.AfterFunc(s.removals, cancel)
+	defer unlink()
+	switch {
+	case errors.Is(err, raft.ErrQuorumLoss):
+		return false, s.unmarkLeaving(ctx, m.ID)
+	case errors.Is(err, raft.ErrWrongMember):
+		// Either the member was removed before, or this one has lost its leadership and was
+		// removed itself. In the second case the member may still be a voter.
+		unlisted := s.confirmUnlisted(ctx, m.ID)
+		if !unlisted {
+			return false, fmt.Errorf("%w: %v", raft.ErrNoLeader, err)
+		}
+	case err != nil:
+		return false, err
+	}
+	s.dismiss(ctx, m, receipt)
+	_, err = cluster.Committed(s.Node.Propose(ctx, state.MemberRemoveCommand(cluster.Root, m.ID)))
+	if err != nil {
+		return false, err
+	}
+	if err := s.Revoke(ctx, m.ID); err != nil {
+		s.Logger.Warn("cannot revoke the certificates of the removed member; retrying",
+			"member", hexid.Padded(m.ID), "cause", err)
+	}
+	return true, nil
+}
+
+// handOverOwnRemoval transfers the leadership, and returns raft.ErrNoLeader so that the request goes
+// to the next leader. It returns nil if no other member can lead, which refuses the removal.
+//
+// The caller holds removalLock: this member must not leave in the middle of another removal.
+func (s *Service) handOverOwnRemoval(ctx context.Context) error {
+	err := s.Node.TransferLeadership(ctx, 0)
+	if noOtherCanLead(err) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return raft.ErrNoLeader
+}
+
+// noOtherCanLead reports whether a leadership transfer has failed for lack of a suitable voter.
+func noOtherCanLead(err error) bool {
+	return errors.Is(err, raft.ErrWrongMember) || errors.Is(err, raft.ErrLearnerNotReady)
+}
+
+// confirmUnlisted reports whether a member is missing from raft's configuration after a read index.
+func (s *Service) confirmUnlisted(ctx context.Context, id uint64) bool {
+	if err := s.Node.AwaitReadIndex(ctx); err != nil {
+		return false
+	}
+	return !slices.Contains(s.MemberIDs(), id)
+}
+
+// dismiss tells a removed member to stop, while its certificate is still valid. A member that is
+// down learns of its removal when the others refuse its connections.
+func (s *Service) dismiss(ctx context.Context, m raft.Member, receipt []byte) {
+	ctx, cancel := context.WithTimeout(ctx, s.Settings.Config().ElectionTimeout)
+	defer cancel()
+	request := &admin.DismissRequest{Receipt: receipt}
+	err := s.Peers.Invoke(ctx, m.ID, m.Address, admin.Peer_Dismiss_FullMethodName, request, new(admin.DismissResponse))
+	if err != nil {
+		s.Logger.Info("cannot inform the removed member", "member", hexid.Padded(m.ID), "cause", err)
+	}
+}
+
+// markLeaving records that a member's removal has begun.
+func (s *Service) markLeaving(ctx context.Context, id uint64) error {
+	const leaving = true
+	return s.proposeMark(ctx, state.MemberLeaveCommand(cluster.Root, id, leaving))
+}
+
+// unmarkLeaving records that a member's removal was refused.
+func (s *Service) unmarkLeaving(ctx context.Context, id uint64) error {
+	const leaving = false
+	return s.proposeMark(ctx, state.MemberLeaveCommand(cluster.Root, id, leaving))
+}
+
+// proposeMark commits a change of the mark. A member without a record needs none.
+func (s *Service) proposeMark(ctx context.Context, command []byte) error {
+	_, err := cluster.Committed(s.Node.Propose(ctx, command))
+	if errors.Is(err, state.ErrMemberNotFound) || errors.Is(err, state.ErrMemberRemoved) {
+		return nil
+	}
+	return err
+}
 
 // LockRemovals keeps this member from beginning or finishing a removal until unlock.
 func (s *Service) LockRemovals() (unlock func()) {
@@ -102,87 +262,6 @@ func (s *Service) LockRemovals() (unlock func()) {
 	return s.removalLock.Unlock
 }
 
-// CancelRemovals cancels the part of a removal that outlives its request, so that this
-// member can stop without a quorum.
+// CancelRemovals cancels the steps of a removal that outlive its request, so that this member can
+// stop without a quorum.
 func (s *Service) CancelRemovals() { s.cancelRemovals() }
-
-// HandleRemoval removes a member, as the leader. It first marks the member's
-// record, so that the next leader can finish the removal if this one stops in
-// the middle.
-func (s *Service) HandleRemoval(ctx context.Context, request []byte) ([]byte, error) {
-	if len(request) < 8 {
-		return nil, fmt.Errorf("daemon: malformed removal request of %d bytes", len(request))
-	}
-	return s.removeHere(ctx, binary.BigEndian.Uint64(request), string(request[8:]))
-}
-
-// RemoveAsLeader removes a member for its repair. It returns false if the other voters would
-// have no quorum, and raft.ErrNoLeader if another member has to do it.
-func (s *Service) RemoveAsLeader(ctx context.Context, m raft.Member) (removed bool, err error) {
-	response, err := s.removeHere(ctx, m.ID, m.Address)
-	return err == nil && response[0] == removalDone, err
-}
-
-func (s *Service) removeHere(ctx context.Context, id uint64, address string) ([]byte, error) {
-	defer s.LockRemovals()()
-	if s.Node.Status().Leader != s.Self {
-		return nil, raft.ErrNoLeader // the caller asks the next leader
-	}
-	if id == s.Self {
-		return s.handOverOwnRemoval(ctx)
-	}
-	if err := s.markLeaving(ctx, id, true); err != nil {
-		return nil, err
-	}
-	receipt := s.storeReceipt(ctx, id)
-	err := s.Node.Remove(ctx, id)
-	// A member that removes itself now closes the connection of this request.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), removalTimeout)
-	defer cancel()
-	defer context.AfterFunc(s.removals, cancel)()
-	if errors.Is(err, raft.ErrQuorumLoss) {
-		return []byte{removalLastQuorum}, s.markLeaving(ctx, id, false)
-	}
-	if errors.Is(err, raft.ErrWrongMember) { // either it was removed before, or this member was
-		if s.Node.AwaitReadIndex(ctx) != nil || slices.Contains(s.MemberIDs(), id) {
-			return nil, fmt.Errorf("%w: %v", raft.ErrNoLeader, err)
-		}
-	} else if err != nil {
-		return nil, err
-	}
-	// Inform the member while its certificate is still valid. A member that is down
-	// is refused when it reconnects.
-	attempt, end := context.WithTimeout(ctx, s.Settings.Config().ElectionTimeout)
-	err = s.Peers.Invoke(attempt, id, address, admin.Peer_Dismiss_FullMethodName, &admin.DismissRequest{Receipt: receipt}, new(admin.DismissResponse))
-	end()
-	if err != nil {
-		s.Logger.Info("cannot inform the removed member", "member", hexid.Padded(id), "cause", err)
-	}
-	if _, err := cluster.Committed(s.Node.Propose(ctx, state.MemberRemoveCommand(cluster.Root, id))); err != nil {
-		return nil, err
-	}
-	if err := s.Revoke(ctx, id); err != nil {
-		s.Logger.Warn("cannot revoke the certificates of the removed member; retrying", "member", hexid.Padded(id), "cause", err)
-	}
-	return []byte{removalDone}, nil
-}
-
-// handOverOwnRemoval transfers leadership, so that the caller asks the next leader. The
-// caller holds removalLock: this member must not leave in the middle of another removal.
-func (s *Service) handOverOwnRemoval(ctx context.Context) ([]byte, error) {
-	err := s.Node.TransferLeadership(ctx, 0)
-	if errors.Is(err, raft.ErrWrongMember) || errors.Is(err, raft.ErrLearnerNotReady) {
-		return []byte{removalLastQuorum}, nil // no other member can lead
-	}
-	return nil, cmp.Or(err, raft.ErrNoLeader)
-}
-
-// markLeaving records that a member's removal has begun, or that it was refused.
-// Members without a record need no mark.
-func (s *Service) markLeaving(ctx context.Context, id uint64, leaving bool) error {
-	_, err := cluster.Committed(s.Node.Propose(ctx, state.MemberLeaveCommand(cluster.Root, id, leaving)))
-	if errors.Is(err, state.ErrMemberNotFound) || errors.Is(err, state.ErrMemberRemoved) {
-		return nil
-	}
-	return err
-}
