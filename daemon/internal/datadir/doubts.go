@@ -2,19 +2,29 @@
 
 package datadir
 
-// Doubts returns the reasons for which a member would not trust the intact data in a
-// directory. It takes no lock, changes nothing, and ignores files that it cannot read.
-// knowsMember is state.Machine.KnowsMember of that data; nil if it is unknown.
+// Doubts returns the reasons, as sentences for an operator, why the data in a directory may not be
+// the cluster's even if every file is intact. A salvage warns of them, because its snapshot would
+// otherwise pass for a complete copy.
+//
+// knowsMember is state.Machine.KnowsMember of that data, or nil if that is not available. Doubts
+// takes no lock, changes nothing, and ignores files that it cannot read.
 func Doubts(path string, knowsMember func(id uint64) bool) (reasons []string) {
 	d := &Dir{path: path}
-	if err := d.readMember(); err != nil && d.member.Format > dirFormat {
+	err := d.readMember()
+	formatTooNew := err != nil && d.member.Format > dirFormat
+	if formatTooNew {
 		reasons = append(reasons, err.Error())
 	}
-	if d.Joined() != nil && knowsMember != nil && !knowsMember(d.MemberID()) {
-		reasons = append(reasons, "the member had joined and had not caught up yet, so it lacks acknowledged keys, users and revocations")
+	// A member that has joined begins with an empty state, and has caught up with the cluster as
+	// it was then only once that state knows the member itself.
+	joined := d.Joined() != nil
+	if joined && knowsMember != nil && !knowsMember(d.MemberID()) {
+		reasons = append(reasons,
+			"the member had joined and had not caught up yet, so it lacks acknowledged keys, users and revocations")
 	}
 	for _, name := range []string{OutdatedNote, SupersededNote, WipedNote} {
-		if text, found, _ := d.ReadNote(name); found {
+		text, found, _ := d.ReadNote(name) // an unreadable note is ignored
+		if found {
 			reasons = append(reasons, "the member is "+name+": "+text)
 		}
 	}
@@ -25,9 +35,9 @@ func Doubts(path string, knowsMember func(id uint64) bool) (reasons []string) {
 // whether the member knows that another cluster has replaced it. It takes no lock.
 func ClusterOf(path string) (cluster uint64, superseded bool) {
 	d := &Dir{path: path}
-	if d.readMember() != nil {
+	if err := d.readMember(); err != nil {
 		return 0, false
 	}
-	_, superseded, _ = d.ReadNote(SupersededNote) // a restore then decides by the times
+	_, superseded, _ = d.ReadNote(SupersededNote) // if it is unreadable, a restore decides by the times
 	return d.ClusterID(), superseded
 }

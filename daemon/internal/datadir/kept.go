@@ -15,28 +15,44 @@ import (
 	"github.com/cleatd/cleat/internal/durable"
 )
 
-// When a machine joins a cluster or becomes an agent, the data of its former member may
-// be the last copy. It is moved, first to movingDir and from there to keptDir:
+// When a machine joins a cluster or becomes an agent, the data of its former member may be the last
+// copy of acknowledged writes. So it is not deleted, but becomes a kept directory:
 //
-//	kept/20261226T101500Z/   a complete data directory, which cleatd recover accepts
+//	kept.new/                         collects the member's files, one rename at a time
+//	kept/20261226T101500Z/            a complete data directory, which cleatd recover accepts
+//	kept/20261226T101500Z.deleting/   one that is being deleted
+//
+// The invariant: a directory with a plain name in kept/ is complete. It gets that name by one rename
+// after its last file has arrived, and loses it by one rename before its first file is deleted.
+// Otherwise a crash could leave a directory that lacks files, and an operator could take it for a
+// copy of the data.
+//
+// This package deletes a former member's data on its own only if the member never stored anything
+// (see SetUnused). Everything else needs a call of DeleteKept: by an administrator, or with the
+// proof that kept.go of package membership or deletion.go of package repair describes.
 const (
 	keptDir        = "kept"
 	movingDir      = "kept.new"
-	deletingSuffix = ".deleting" // of a directory in keptDir that is no longer complete
+	deletingSuffix = ".deleting"
 )
 
 // BallastFile holds reserved disk space; see package disk. It is never kept.
 const BallastFile = "raft/ballast"
 
+// exists also reports true if it cannot tell, so that an error is never taken for missing data.
 func exists(path string) bool {
 	_, err := os.Lstat(path)
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// moveAside moves the member to keptDir. It can be interrupted anywhere: member.json goes
-// last, so the next call continues before that, and finishMoveAside after it.
+// moveAside moves the member to keptDir. It can be interrupted anywhere, because member.json moves
+// last. While that file is in its place, the next call continues to move the member's files. Once
+// it is gone, movingDir is complete, and finishMoveAside gives it its name. If member.json moved
+// first, a crash would leave the identity in one place and the data in another, and a recovery
+// would accept neither.
 func (d *Dir) moveAside() error {
-	if err := os.Remove(filepath.Join(d.path, BallastFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	err := os.Remove(filepath.Join(d.path, BallastFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	parts := slices.Concat([]string{"state", "raft"}, notes)
@@ -59,29 +75,44 @@ func (d *Dir) moveAside() error {
 
 // finishMoveAside gives a complete movingDir its name, or deletes it if it has no data.
 func (d *Dir) finishMoveAside() error {
-	moving, unused := filepath.Join(d.path, movingDir), d.unused
-	if !exists(moving) || d.hasMember() {
+	moving := filepath.Join(d.path, movingDir)
+	complete := exists(moving) && !d.hasMember()
+	if !complete {
 		return nil
 	}
+	// The declaration is about the member that moves, and must not apply to the next one. It is
+	// in memory only, so after a crash even an unused member is kept.
+	neverStoredAnything := d.unused
 	d.unused = false
-	if !exists(filepath.Join(moving, "state")) && !exists(filepath.Join(moving, "raft")) {
-		return errors.Join(os.RemoveAll(moving), durable.SyncDir(d.path))
+	hasData := exists(filepath.Join(moving, "state")) || exists(filepath.Join(moving, "raft"))
+	if !hasData {
+		err := os.RemoveAll(moving)
+		return errors.Join(err, durable.SyncDir(d.path))
 	}
 	if err := durable.MkdirAll(d.KeptPath("")); err != nil {
 		return err
 	}
+	name := d.newKeptName()
+	if err := d.move(movingDir, filepath.Join(keptDir, name)); err != nil {
+		return err
+	}
+	if neverStoredAnything {
+		return d.DeleteKept(name)
+	}
+	return nil
+}
+
+// newKeptName returns the present time as a name, with a number if that name is taken.
+func (d *Dir) newKeptName() string {
 	now := time.Now().UTC().Format("20060102T150405Z")
 	name := now
 	for n := 2; exists(d.KeptPath(name)) || exists(d.KeptPath(name+deletingSuffix)); n++ {
 		name = fmt.Sprintf("%s-%d", now, n)
 	}
-	if err := d.move(movingDir, filepath.Join(keptDir, name)); err != nil || !unused {
-		return err
-	}
-	return d.DeleteKept(name)
+	return name
 }
 
-// move renames durably between two folders of the data directory.
+// move renames durably between two directories of the data directory.
 func (d *Dir) move(from, to string) error {
 	if err := durable.Rename(filepath.Join(d.path, from), filepath.Join(d.path, to)); err != nil {
 		return err
@@ -92,7 +123,8 @@ func (d *Dir) move(from, to string) error {
 // KeptPath returns the path of a directory of KeptNames, or with "" that of their parent.
 func (d *Dir) KeptPath(name string) string { return filepath.Join(d.path, keptDir, name) }
 
-// KeptBytes measures a kept directory once, because members poll each other's status.
+// KeptBytes estimates the size of a kept directory. It measures each only once, because members
+// poll each other's status.
 func (d *Dir) KeptBytes(name string) int64 {
 	bytes, known := d.keptSizes.Load(name)
 	if !known {
@@ -121,7 +153,8 @@ func treeBytes(path string) (bytes int64) {
 	return bytes
 }
 
-// KeptNames returns the complete directories in keptDir.
+// KeptNames returns the names of the complete directories in keptDir, sorted, and so by the time
+// of day at which they were moved there.
 func (d *Dir) KeptNames() []string {
 	entries, _ := os.ReadDir(d.KeptPath("")) // usually it does not exist
 	var names []string
@@ -133,10 +166,13 @@ func (d *Dir) KeptNames() []string {
 	return names
 }
 
-// DeleteKept deletes a directory of KeptNames, unless a process uses it.
+// DeleteKept deletes a directory of KeptNames. The caller is responsible for the data being
+// dispensable. It fails with ErrInUse if a process, such as a recovery, has locked the directory.
 func (d *Dir) DeleteKept(name string) error {
 	path := d.KeptPath(name)
-	if exists(filepath.Join(path, "LOCK")) { // otherwise nobody has opened it, and the disk may be full
+	// Without a LOCK file, nobody has opened the directory. Creating one could fail on a full disk,
+	// where the deletion is needed most.
+	if exists(filepath.Join(path, "LOCK")) {
 		lock, err := lockFile(filepath.Join(path, "LOCK"))
 		if err != nil {
 			return err
@@ -149,7 +185,7 @@ func (d *Dir) DeleteKept(name string) error {
 	return d.FinishDeletions()
 }
 
-// FinishDeletions deletes what DeleteKept has renamed.
+// FinishDeletions deletes what DeleteKept has renamed, also before a crash.
 func (d *Dir) FinishDeletions() error {
 	entries, _ := os.ReadDir(d.KeptPath("")) // usually it does not exist
 	for _, e := range entries {
@@ -164,23 +200,36 @@ func (d *Dir) FinishDeletions() error {
 	return nil
 }
 
-// KeptReceipt returns the member of a kept directory and the receipt of its removal, if
-// it was removed from the cluster that this directory belongs to.
+// KeptReceipt returns the member of a kept directory and the receipt of its removal. The receipt is
+// nil if the member has none, or if keptRemoval says that the directory must stay.
 func (d *Dir) KeptReceipt(name string) (member uint64, receipt []byte) {
-	if kept, removal := d.keptRemoval(name); removal != nil {
-		return kept.MemberID(), removal.Receipt
+	kept, removal := d.keptRemoval(name)
+	if removal == nil {
+		return 0, nil
 	}
-	return 0, nil
+	return kept.MemberID(), removal.Receipt
 }
 
-// keptRemoval returns no removal for a kept directory that must stay.
+// keptRemoval opens a kept directory without locking it, and returns it with the note of its
+// removal. Every deletion by proof begins here. It returns nil, nil for a directory that must stay
+// whatever the cluster says, which includes one whose member.json or note cannot be read.
 func (d *Dir) keptRemoval(name string) (*Dir, *Removal) {
+	if d.isAgent {
+		return nil, nil // an agent has no state in which to look for a proof
+	}
 	kept := &Dir{path: d.KeptPath(name)}
-	if d.isAgent || kept.readMember() != nil || kept.member.Cluster != d.member.Cluster {
+	if err := kept.readMember(); err != nil {
 		return nil, nil
 	}
-	if r, _ := kept.ReadRemoval(); r != nil && !r.Recovering {
-		return kept, r
+	if kept.member.Cluster != d.member.Cluster {
+		return nil, nil // this cluster may lack its writes, even if it was recovered from that one
 	}
-	return nil, nil
+	removal, _ := kept.ReadRemoval() // nil if it is unreadable
+	if removal == nil {
+		return nil, nil // the member was replaced without knowing of a removal
+	}
+	if removal.Recovering {
+		return nil, nil // an operator has taken it for the last copy, and begun a recovery
+	}
+	return kept, removal
 }
