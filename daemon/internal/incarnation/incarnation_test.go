@@ -240,8 +240,11 @@ func TestIncarnations_ForgetRefusedOnes(t *testing.T) {
 		t.Errorf("the original is refused as %s", original.reason)
 	}
 	refused := other.RecentlyRefused()
-	if len(refused) != 1 || refused[0].Member != 1 || refused[0].Incarnation != copied.own.Id || refused[0].Reason != Duplicate {
-		t.Errorf("the status shows %v", refused)
+	if len(refused) != 1 {
+		t.Fatalf("the status shows %v", refused)
+	}
+	if r := refused[0]; r.Member != 1 || r.Incarnation != copied.own.Id || r.Reason != Duplicate {
+		t.Errorf("the status shows %v", r)
 	}
 	refused[0].Time.Seconds -= int64(KeepRefused/time.Second) + 1
 	if refused := other.RecentlyRefused(); len(refused) != 0 {
