@@ -30,8 +30,8 @@ func passBeforeRemoval(member uint64) uint64 { return member }
 
 // passBeforeRelease returns the ID of the pass in which the voters verify their files before a
 // removed member's data is released. It must differ from passBeforeRemoval, or they would respond
-// with the result of that earlier pass. Member IDs have their highest bit clear (cluster.NewID), so
-// the complement of one is neither zero nor the ID of a pass before any removal.
+// with the result of that earlier pass. The bitwise complement of the member's ID never equals that
+// ID. Since member IDs are random, it is in practice neither zero nor the ID of another member.
 func passBeforeRelease(member uint64) uint64 { return ^member }
 
 // runSurvey probes the members concurrently. It returns one phrase, such as "two is corrupt", for

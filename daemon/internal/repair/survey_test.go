@@ -37,7 +37,7 @@ func TestSurvey_CountsOnlyMembersThatShowTheirHealth(t *testing.T) {
 }
 
 func TestSurvey_HasAnotherPassForTheRelease(t *testing.T) {
-	for _, member := range []uint64{1, 1<<63 - 1, cluster.NewID()} {
+	for _, member := range []uint64{1, 1 << 63, cluster.NewID()} {
 		removal := passBeforeRemoval(member)
 		release := passBeforeRelease(member)
 		if removal == 0 || release == 0 || removal == release {
