@@ -84,7 +84,8 @@ import (
 //     its checkpoint, and the two outvote B. The operator replaces B and disarms the alarm. Only
 //     C's directory has the right value. That is why a disarmed alarm still counts.
 //
-// Conditions 1 to 5 are about which entries the cluster has applied. The last is about its files.
+// Conditions 1 to 5 rely on what the cluster has recorded. The last requires that it has also read
+// its data. The successor waits for this one first, and then checks 4 and 5.
 //
 //  6. The cluster's copy of the data has been verified since the removal, in one of two ways.
 //
