@@ -145,17 +145,3 @@ func (a *archiver) gapBefore(base chain.Object) string {
 	}
 	return a.lost
 }
-
-// prune measures the window by the cluster's uptime, which no clock can advance.
-func (a *archiver) prune(id chain.ID) func(context.Context) error {
-	return func(ctx context.Context) error {
-		c, err := chain.Open(ctx, a.store, id)
-		if err == nil {
-			_, err = c.Prune(ctx, a.Machine.Uptime()-a.config.ContinuousBackupKeep, a.newPause(ctx))
-		}
-		if _, broken := errors.AsType[*chain.BrokenError](err); broken {
-			return fmt.Errorf("%w; delete that base", err)
-		}
-		return err
-	}
-}

@@ -5,11 +5,9 @@ package chain
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"sort"
 	"strings"
-	"time"
 
 	"github.com/cleatd/cleat/internal/objects"
 )
@@ -105,21 +103,6 @@ func (c *Chain) search(index uint64) int {
 	return sort.Search(len(c.objects), func(i int) bool { return c.objects[i].To.Index >= index })
 }
 
-// link chooses the predecessor that leads furthest back, and of those a base.
-func (o *Object) link(candidates []*Object) {
-	if o.Base {
-		o.first = o
-	}
-	for _, p := range candidates {
-		if p.To.Index > o.From.Index {
-			break
-		}
-		if p.To == o.From && p.first != nil && (o.first == nil || p.first.To.Index <= o.first.To.Index) {
-			o.previous, o.first = p, p.first
-		}
-	}
-}
-
 // Tip returns the object with the highest index, or nil.
 func (c *Chain) Tip() *Object {
 	if len(c.objects) == 0 {
@@ -144,94 +127,4 @@ func (c *Chain) Newest() *Object {
 		}
 	}
 	return nil
-}
-
-// LastBase returns the base from which a restore of o begins, and the size of the pieces
-// after it. It returns nil if there is none.
-func (o *Object) LastBase() (base *Object, pieces int64) {
-	for ; o != nil && !o.Base; o = o.previous {
-		pieces += o.Size
-	}
-	return o, pieces
-}
-
-// paths returns the objects of each range, the oldest first. Each begins with a base.
-func (c *Chain) paths() (paths [][]*Object) {
-	for _, last := range slices.Backward(c.objects) {
-		if last.first == nil || len(paths) > 0 && last.first.To.Index >= paths[0][0].To.Index {
-			continue
-		}
-		var path []*Object
-		for o := last; o != nil; o = o.previous {
-			path = append(path, o)
-		}
-		slices.Reverse(path)
-		paths = slices.Insert(paths, 0, path)
-	}
-	return paths
-}
-
-// Range is a time in which each moment can be restored.
-type Range struct {
-	First, Last   Moment
-	Bases, Pieces int
-	Bytes         int64
-	Encrypted     bool // all of it
-}
-
-func (r Range) String() string { return fmt.Sprintf("%v to %v", r.First, r.Last) }
-
-// Ranges returns what can be restored if no object is corrupt, the oldest first.
-func (c *Chain) Ranges() (ranges []Range) {
-	for _, path := range c.paths() {
-		r := Range{First: path[0].Moment, Last: path[len(path)-1].Moment, Encrypted: true}
-		for _, o := range path {
-			if o.Base {
-				r.Bases++
-			}
-			r.Bytes, r.Encrypted = r.Bytes+o.Size, r.Encrypted && o.Encrypted
-		}
-		r.Pieces = len(path) - r.Bases
-		ranges = append(ranges, r)
-	}
-	return ranges
-}
-
-// Prune deletes what is not needed to restore the moments from an uptime of the cluster on.
-// First it checks the hash of the base that will be the oldest. The listing must be from Open.
-func (c *Chain) Prune(ctx context.Context, since time.Duration, pause func() error) (deleted int, err error) {
-	var oldest, newest *Object
-	for _, o := range slices.Concat(c.paths()...) {
-		if !o.Base {
-			continue
-		}
-		newest = o
-		if o.Uptime < since {
-			oldest = o
-		}
-	}
-	var surplus []string
-	for _, name := range c.orphans {
-		if newest != nil && name < indexText(newest.To.Index) {
-			surplus = append(surplus, name)
-		}
-	}
-	if oldest != nil && c.objects[0].To.Index < oldest.To.Index {
-		if err := c.fetch(ctx, oldest, Options{Pause: pause}, nil); err != nil {
-			return 0, fmt.Errorf("older objects are kept: %w", err)
-		}
-		for _, o := range c.objects[:c.search(oldest.To.Index+1)] {
-			if !o.Base {
-				surplus = append(surplus, o.Name())
-			} else if o.To.Index < oldest.To.Index {
-				surplus = append(surplus, o.marker(), o.Name())
-			}
-		}
-	}
-	for i, name := range surplus {
-		if err := c.store.Remove(ctx, c.path(name)); err != nil {
-			return i, err
-		}
-	}
-	return len(surplus), nil
 }

@@ -3,7 +3,6 @@
 package chain
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -397,38 +396,6 @@ func TestVerify_DecryptsWhatItCan(t *testing.T) {
 	s.corrupt(first)
 	_, err := s.open().Verify(t.Context(), s.options())
 	s.wantBroken(err, first.Name(), 3)
-}
-
-func TestPrune_KeepsTheWindow(t *testing.T) {
-	s := newSource(t)
-	var bases []*Object
-	for range 4 {
-		bases = append(bases, s.base())
-		s.piece(10)
-	}
-	abandoned := filepath.Join(filepath.Dir(s.file(bases[0])), bases[0].To.String()+"-0000000000000001.base.zst")
-	stray := s.file(bases[0]) + ".copy"
-	must(t, os.WriteFile(abandoned, nil, 0o600), os.WriteFile(stray, nil, 0o600))
-	prune := func(since time.Duration) error {
-		_, err := s.open().Prune(context.Background(), since, nil)
-		return err
-	}
-	for _, step := range [][2]int64{{-100, 1}, {11, 1}, {20, 11}} {
-		must(t, prune(time.Duration(step[0])*time.Second))
-		s.wantRanges(step[1], 41)
-	}
-	if _, err := os.Stat(abandoned); err == nil {
-		t.Error("an incomplete base is left")
-	}
-	must(t, os.Remove(stray))
-	s.corrupt(bases[2])
-	s.wantBroken(prune(25*time.Second), bases[2].Name(), 0)
-	s.wantRanges(11, 41)
-	must(t, prune(time.Hour))
-	s.wantRanges(31, 41)
-	if left, err := os.ReadDir(filepath.Dir(abandoned)); len(left) != 3 {
-		t.Errorf("left are %v, %v, want a base, its marker and a piece", left, err)
-	}
 }
 
 func FuzzParseName(f *testing.F) {
