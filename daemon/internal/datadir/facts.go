@@ -37,7 +37,9 @@ func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
 	if err != nil {
 		return f, err
 	}
-	f.Superseded, _, err = d.ReadNote(SupersededNote)
+	supersession, err := d.readSupersession()
+	f.Superseded = supersession.Message
+	f.Yielded = supersession.Cause == ByRestore
 	if err != nil || raft.HasFiles(log) { // raft checks those files
 		return f, err
 	}

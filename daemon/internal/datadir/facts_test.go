@@ -182,7 +182,7 @@ func samples() map[lifecycle.State]files {
 		lifecycle.Recovering:          member(files{"raft/recovering": "", SupersededNote: why}),
 		lifecycle.Salvaging:           member(files{"state/SALVAGE": ""}),
 		lifecycle.LogMissing:          {"member.json": founderJSON, "state/": "", StartedNote: ownNote},
-		lifecycle.Yielded:             member(files{SupersededNote: ownNote + "yield"}),
+		lifecycle.Yielded:             member(files{SupersededNote: why + "\ncause: restore"}),
 		lifecycle.Superseded:          member(files{SupersededNote: why}),
 		lifecycle.Wiped:               member(files{WipedNote: why}),
 		lifecycle.SupersededAlone:     member(files{SupersededNote: why}),
@@ -204,7 +204,6 @@ func stateOf(t *testing.T, path string) lifecycle.State {
 		t.Fatal(err)
 	}
 	facts.Salvage = exists(filepath.Join(path, "state/SALVAGE"))
-	facts.Yielded = facts.Superseded == "yield"
 	switch s := facts.State(); {
 	case s.Refuses(), s.Salvages(), s == lifecycle.Repairing:
 	case exists(filepath.Join(path, "state/CORRUPT")):
@@ -243,11 +242,11 @@ func cause(t *testing.T, path string, from, to lifecycle.State) error {
 	case lifecycle.Outdated:
 		return d.WriteNote(OutdatedNote, "why")
 	case lifecycle.Superseded:
-		return d.WriteNote(SupersededNote, "why")
+		return d.NoteSupersession(Supersession{Cause: ByRecovery, Message: "why"})
 	case lifecycle.Wiped:
 		return d.WriteNote(WipedNote, "why")
 	case lifecycle.Yielded:
-		return d.WriteNote(SupersededNote, "yield")
+		return d.NoteSupersession(Supersession{Cause: ByRestore, Message: "why"})
 	case lifecycle.Corrupt:
 		files{"state/CORRUPT": ""}.writeTo(t, path)
 	case lifecycle.Salvaging:

@@ -25,7 +25,7 @@ const (
 	StartedNote    = "started"    // it has had a raft log; see NotePeers
 	RemovedNote    = "removed"    // the cluster has removed it; see Removal
 	OutdatedNote   = "outdated"   // it has newer data elsewhere, or has diverged; the text says why
-	SupersededNote = "superseded" // another member was recovered without it; the text says which
+	SupersededNote = "superseded" // another cluster has taken the place of its own; see Supersession
 	WipedNote      = "wiped"      // it is a new founder, and another cluster expects a member here; the text says which
 	FoundingNote   = "founding"   // it has founded its cluster, and was unused at the uptime that is the text
 	RecoveredNote  = "recovered"  // it has been recovered; see Recovery
@@ -36,7 +36,8 @@ const (
 )
 
 var notes = []string{
-	StartedNote, RemovedNote, OutdatedNote, SupersededNote, WipedNote, FoundingNote, RecoveredNote, NamesakeNote, AwaitedNote, RepairNote, TrialNote,
+	StartedNote, RemovedNote, OutdatedNote, SupersededNote, WipedNote, FoundingNote,
+	RecoveredNote, NamesakeNote, AwaitedNote, RepairNote, TrialNote,
 }
 
 func (d *Dir) noteHeading(name string) string {
@@ -63,8 +64,18 @@ func (d *Dir) RemoveNote(name string) error {
 	return durable.Remove(filepath.Join(d.path, name))
 }
 
-// ReadNote returns the text of a note, if there is one about this member.
+// ReadNote returns the text of a note, if there is one about this member. Of SupersededNote it
+// returns only the message, without the line that has the cause.
 func (d *Dir) ReadNote(name string) (text string, found bool, err error) {
+	text, found, err = d.readWholeNote(name)
+	if name == SupersededNote {
+		text = parseSupersession(text).Message
+	}
+	return text, found, err
+}
+
+// readWholeNote returns all that follows the heading of a note.
+func (d *Dir) readWholeNote(name string) (text string, found bool, err error) {
 	raw, err := os.ReadFile(filepath.Join(d.path, name))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", false, dataDirError(err)
@@ -74,6 +85,65 @@ func (d *Dir) ReadNote(name string) (text string, found bool, err error) {
 		return "", false, nil
 	}
 	return strings.TrimSpace(text), true, nil
+}
+
+// Supersession is the content of SupersededNote. After its heading, the file has the message and
+// then a line with the cause:
+//
+//	a backup of the same cluster was also restored at two:2380, which serves as cluster …
+//	cause: restore
+//
+// The note is not JSON, because older versions must read it after a downgrade. They show all that
+// follows the heading to the operator, and they derive the state from its first words.
+type Supersession struct {
+	Cause   Cause
+	Message string // for the operator; it names the other cluster and the ways out
+}
+
+// Cause says how the cluster arose that has superseded a member. The values are stored.
+//
+// A cause that this version does not know counts like [ByRecovery]. That is the stricter state:
+// a member that is the only voter does not start in it.
+type Cause string
+
+const (
+	// ByRecovery means that a member of this cluster was recovered as a new cluster.
+	ByRecovery Cause = "recovery"
+
+	// ByRestore means that this member was restored, and has yielded to another restore of the
+	// same cluster. The message must satisfy [IsOldYieldMessage], for older versions.
+	ByRestore Cause = "restore"
+)
+
+// causeField separates the message of SupersededNote from its cause.
+const causeField = "\ncause: "
+
+// NoteSupersession records that another cluster has taken the place of this member's.
+func (d *Dir) NoteSupersession(s Supersession) error {
+	return d.WriteNote(SupersededNote, s.Message+causeField+string(s.Cause))
+}
+
+// readSupersession returns an empty message if the member is not superseded.
+func (d *Dir) readSupersession() (Supersession, error) {
+	text, _, err := d.readWholeNote(SupersededNote)
+	return parseSupersession(text), err
+}
+
+// parseSupersession also reads the notes of older versions, which have only a message.
+func parseSupersession(text string) Supersession {
+	if at := strings.LastIndex(text, causeField); at >= 0 {
+		return Supersession{Cause: Cause(text[at+len(causeField):]), Message: text[:at]}
+	}
+	if IsOldYieldMessage(text) {
+		return Supersession{Cause: ByRestore, Message: text}
+	}
+	return Supersession{Cause: ByRecovery, Message: text}
+}
+
+// IsOldYieldMessage is the test by which older versions, which store no cause, recognize the
+// SupersededNote of a member that has yielded. The phrase must never change.
+func IsOldYieldMessage(text string) bool {
+	return strings.HasPrefix(text, "a backup of the same cluster was also restored at ")
 }
 
 // Removal is the text of RemovedNote, in JSON. Older versions wrote none.
@@ -125,7 +195,8 @@ func (d *Dir) SuspendRemoval() error {
 
 // RemovedError returns the error with which a removed member exits.
 func (d *Dir) RemovedError() error {
-	return lifecycle.Removed.Errorf("member %s was removed from cluster %s; to join again, run cleatctl invite on a member, and cleatd join with the printed arguments here",
+	return lifecycle.Removed.Errorf("member %s was removed from cluster %s; "+
+		"to join again, run cleatctl invite on a member, and cleatd join with the printed arguments here",
 		hexid.Padded(d.MemberID()), hexid.Padded(d.ClusterID()))
 }
 

@@ -65,13 +65,13 @@ type Facts struct {
 	Outdated         bool
 	WhyOutdated      string
 	LogMissing       bool
-	Superseded       string // names the recovered member; empty: there is none
+	Superseded       string // names the cluster that has taken this one's place; empty: there is none
+	Yielded          bool   // that cluster is another restore of the same one, and no recovery
 	Wiped            string // names the cluster that expects its member here; empty: there is none
 
 	// Salvage is known once the store is open. Package kv alone decides whether its
 	// marker file still applies.
 	Salvage bool
-	Yielded bool // Superseded names another restore of the same cluster; package splitbrain knows that text
 }
 
 // State returns the first state in [Table] whose condition holds. It never returns one

@@ -154,7 +154,7 @@ func (d *Detector) Decide(ctx context.Context, setWaiting func(string)) (yielded
 			return false, context.Cause(ctx)
 		}
 		if at := slices.IndexFunc(found, sibling.serves); at >= 0 {
-			return true, d.config.Dir.WriteNote(datadir.SupersededNote, yieldNote(found[at]))
+			return true, d.config.Dir.NoteSupersession(yieldNote(found[at]))
 		}
 		defers := slices.ContainsFunc(found, func(s sibling) bool { return s.cluster < d.ClusterID })
 		contested := slices.ContainsFunc(found, func(s sibling) bool { return s.Phase == claiming })
@@ -167,16 +167,22 @@ func (d *Detector) Decide(ctx context.Context, setWaiting func(string)) (yielded
 	}
 }
 
-const yieldPrefix = "a backup of the same cluster was also restored at "
-
-func yieldNote(to sibling) string {
-	return fmt.Sprintf(yieldPrefix+"%s, which serves as cluster %s, so this member accepts no writes and no clients from the network. "+
+// yieldNote returns the note of a member that yields to a sibling.
+//
+// This version takes the state from the cause. The message must still begin as it does, up to the
+// address, because older versions take the state from those words after a downgrade.
+func yieldNote(to sibling) datadir.Supersession {
+	message := fmt.Sprintf("a backup of the same cluster was also restored at %s, which serves as cluster %s, "+
+		"so this member accepts no writes and no clients from the network. "+
 		"To join that cluster, run cleatctl invite there, and its command here with --discard. "+
-		"If this machine has the better backup, stop cleatd there and here, and restore it again here", to.address, hexid.Padded(to.cluster))
+		"If this machine has the better backup, stop cleatd there and here, and restore it again here",
+		to.address, hexid.Padded(to.cluster))
+	return datadir.Supersession{Cause: datadir.ByRestore, Message: message}
 }
 
-// IsYield reports whether the text of datadir.SupersededNote comes from Decide.
-func IsYield(note string) bool { return strings.HasPrefix(note, yieldPrefix) }
+// IsYield reports whether the message of datadir.SupersededNote comes from Decide. New callers
+// use lifecycle.Facts.Yielded, which does not depend on the wording.
+func IsYield(message string) bool { return datadir.IsOldYieldMessage(message) }
 
 // rivalsRestore reports whether another cluster at one of siblingAddresses is a fault. Once
 // this cluster has grown, an unrelated one is taken for a new use of the address.

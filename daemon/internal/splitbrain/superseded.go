@@ -48,7 +48,8 @@ func (d *Detector) yieldToRecovery(cluster, member uint64, address string) {
 		"To go on with this cluster instead, stop cleatd at %[2]s and on the member with the newest log, run cleatd recover --force-new-cluster on that one, and let the others join it",
 		d.MemberName(member), address, hexid.Padded(cluster))
 	d.config.Logger.Error(why)
-	if err := d.config.Dir.WriteNote(datadir.SupersededNote, why); err != nil {
+	note := datadir.Supersession{Cause: datadir.ByRecovery, Message: why}
+	if err := d.config.Dir.NoteSupersession(note); err != nil {
 		d.config.Fail(settings.Refusef("%s: %w", why, err))
 		return
 	}
