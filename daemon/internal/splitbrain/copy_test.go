@@ -16,7 +16,7 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// A reload starts the next probe at once, while a removed member has yet to end.
+// A reload starts the next probe at once, while a removed member has yet to exit.
 func TestOtherClusters_TwoProbesAtOnceProveNoCopy(t *testing.T) {
 	const removed = 2
 	store, err := kv.Open(kv.Options{Dir: t.TempDir()})
@@ -29,7 +29,8 @@ func TestOtherClusters_TwoProbesAtOnceProveNoCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	machine := state.New(state.Config{Store: store, Leases: leases, Logger: slog.New(slog.DiscardHandler)})
-	machine.Apply([]state.Entry{{Index: 1, Term: 1, Commands: [][]byte{state.MemberRemoveCommand(cluster.Root, removed)}}})
+	removal := state.MemberRemoveCommand(cluster.Root, removed)
+	machine.Apply([]state.Entry{{Index: 1, Term: 1, Commands: [][]byte{removal}}})
 	p := &prober{Detector: New(cluster.View{Machine: machine}, Config{})}
 	synctest.Test(t, func(t *testing.T) {
 		isCopy := func() bool { return p.servesAsCopy(t.Context(), removed, "two:2380") }

@@ -3,25 +3,28 @@
 package splitbrain
 
 import (
-	"cmp"
 	"context"
-	"net"
+	"slices"
 	"sync"
-
-	"github.com/cleatd/cleat/daemon/internal/credential"
-	"github.com/cleatd/cleat/daemon/internal/listen"
 )
 
+// A machine that has lost its data directory looks like a new one, and may found an empty cluster
+// where clients expect the old one. Such a founder yields, unless it is established: another member
+// has joined it, an operator has recovered it, or it has been in use for some minutes. It keeps the
+// writes that it has accepted. Package daemon makes that decision in wiped.go, and this file looks
+// for one of its two signs.
+
 // EstablishedInJoin returns an address in the setting join at which an established member of
-// another cluster responds, or "". Two founders that are not established thus ignore each other.
-// An older version does not say what it is, and is no evidence: it may be an empty member
-// that waits for the same bootstrap.
+// another cluster responds, or "".
+//
+// Only an established member counts. Otherwise two new founders that name each other would both
+// yield, and nobody would serve. An older version does not say whether it is established, and does
+// not count either: it may be an empty member that waits for the same bootstrap.
 func (d *Detector) EstablishedInJoin(ctx context.Context) string {
-	join, _ := credential.JoinAddresses(d.config.Settings.Config()) // a member that has run needs none
-	addresses := listen.ResolveAll(ctx, join, net.DefaultResolver.LookupHost)
+	addresses := resolve(ctx, d.joinAddresses()...)
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	found := make([]string, len(addresses))
+	established := make([]bool, len(addresses))
 	var calls sync.WaitGroup
 	for i, address := range addresses {
 		if address == d.config.Listeners.PeerAddress() {
@@ -29,11 +32,13 @@ func (d *Detector) EstablishedInJoin(ctx context.Context) string {
 		}
 		calls.Go(func() {
 			s, err := d.askSibling(ctx, address)
-			if err == nil && s.cluster != 0 && s.cluster != d.ClusterID && s.Established {
-				found[i] = address
-			}
+			inOtherCluster := s.cluster != 0 && s.cluster != d.ClusterID
+			established[i] = err == nil && inOtherCluster && s.Established
 		})
 	}
 	calls.Wait()
-	return cmp.Or(found...)
+	if first := slices.Index(established, true); first >= 0 {
+		return addresses[first]
+	}
+	return ""
 }

@@ -12,55 +12,67 @@ import (
 	"github.com/cleatd/cleat/admin"
 )
 
+// otherClusters holds the members of other clusters that the status reports. This member learns
+// of one by probing its address, or because it calls.
 type otherClusters struct {
-	mu      sync.Mutex
-	running map[string]*admin.OtherCluster // by address, as of the last probe
-	callers map[uint64]otherCaller         // by member
+	mu      sync.Mutex                     // guards the fields below
+	probed  map[string]*admin.OtherCluster // by address; each stays until a probe finds otherwise
+	callers map[uint64]otherCaller         // by member ID; each expires unless it calls again
 }
 
 type otherCaller struct {
-	member *admin.OtherCluster
-	until  time.Time
+	member  *admin.OtherCluster
+	expires time.Time
 }
 
-// set stores the result of a probe, nil for none, and reports whether it is news.
-func (o *otherClusters) set(address string, found *admin.OtherCluster) bool {
+// noteProbed stores what a probe has found. It reports whether the previous probe of that address
+// found no cluster or a different one.
+func (o *otherClusters) noteProbed(found *admin.OtherCluster) (isNew bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	before := o.running[address]
-	delete(o.running, address)
-	if found == nil {
-		return false
-	}
-	o.running[address] = found
+	before := o.probed[found.Address]
+	o.probed[found.Address] = found
 	return before.GetClusterId() != found.ClusterId
 }
 
+// forget records that a probe has found nothing to report at an address.
+func (o *otherClusters) forget(address string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	delete(o.probed, address)
+}
+
 // retain forgets the addresses that are no longer probed.
-func (o *otherClusters) retain(addresses map[string]string) {
+func (o *otherClusters) retain(relations map[string]string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	maps.DeleteFunc(o.running, func(address string, _ *admin.OtherCluster) bool { return addresses[address] == "" })
+	maps.DeleteFunc(o.probed, func(address string, _ *admin.OtherCluster) bool {
+		return relations[address] == unrelated
+	})
 }
 
-// noteCaller remembers for some time a member of another cluster that has called, and
-// reports whether it is news.
-func (o *otherClusters) noteCaller(m *admin.OtherCluster, keep time.Duration) bool {
+// noteCaller remembers for some time a member of another cluster that has called. The call
+// replaces what earlier probes have found of that member. It reports whether the member was not
+// remembered as a caller.
+func (o *otherClusters) noteCaller(caller *admin.OtherCluster, keep time.Duration) (isNew bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	before := o.callers[m.MemberId]
-	o.callers[m.MemberId] = otherCaller{m, time.Now().Add(keep)}
-	maps.DeleteFunc(o.running, func(_ string, r *admin.OtherCluster) bool { return r.MemberId == m.MemberId })
-	return time.Now().After(before.until)
+	before := o.callers[caller.MemberId]
+	o.callers[caller.MemberId] = otherCaller{member: caller, expires: time.Now().Add(keep)}
+	maps.DeleteFunc(o.probed, func(_ string, found *admin.OtherCluster) bool {
+		return found.MemberId == caller.MemberId
+	})
+	return time.Now().After(before.expires)
 }
 
+// list returns what is known now, sorted by address.
 func (o *otherClusters) list() []*admin.OtherCluster {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	all := slices.Collect(maps.Values(o.running))
-	for _, s := range o.callers {
-		if time.Now().Before(s.until) {
-			all = append(all, s.member)
+	all := slices.Collect(maps.Values(o.probed))
+	for _, caller := range o.callers {
+		if time.Now().Before(caller.expires) {
+			all = append(all, caller.member)
 		}
 	}
 	slices.SortFunc(all, func(a, b *admin.OtherCluster) int { return cmp.Compare(a.Address, b.Address) })

@@ -5,7 +5,6 @@ package splitbrain
 import (
 	"context"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -13,40 +12,50 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
-	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/incarnation"
-	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
 )
 
-// Run probes the addresses where another cluster would matter.
+// A probe is a TLS handshake with a peer address. The certificate there names a cluster and a
+// member. The probe does not verify it, because another cluster may have another CA. What a probe
+// finds therefore only goes into the status. Before a member yields to a recovered cluster, it
+// authenticates that cluster; see wasRecovered.
+
+// Run probes the addresses where another cluster would matter, in rounds, until ctx is done.
 func (d *Detector) Run(ctx context.Context, authority *pki.Authority) error {
-	recovered, err := d.config.Dir.ReadRecovery()
+	recovery, err := d.config.Dir.ReadRecovery()
 	if err != nil {
 		return err
 	}
-	p := &prober{Detector: d, authority: authority, former: recovered.Addresses, seen: map[string]bool{}}
-	pause := backoff.Delay{Min: probeInterval, Max: maxProbeInterval}
+	p := &prober{
+		Detector:       d,
+		authority:      authority,
+		beforeRecovery: recovery.Addresses,
+		seen:           map[string]bool{},
+	}
+	delay := backoff.Delay{Min: probeInterval, Max: maxProbeInterval}
 	for {
 		config := d.config.Settings.Current()
-		addresses, silent := p.addresses(ctx)
-		d.others.retain(addresses)
+		relations, anySilent := p.addresses(ctx)
+		d.others.retain(relations)
 		var probes sync.WaitGroup
-		for address, relation := range addresses {
+		for address, relation := range relations {
 			probes.Go(func() { p.probe(ctx, address, relation) })
 		}
 		probes.Wait()
-		if silent {
-			pause.Reset()
+
+		if anySilent { // it may be in the course of a recovery
+			delay.Reset()
 		}
+		nextRound := time.After(delay.Next())
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-config.Replaced():
-		case <-time.After(pause.Next()):
+		case <-nextRound:
 		}
 	}
 }
@@ -54,95 +63,161 @@ func (d *Detector) Run(ctx context.Context, authority *pki.Authority) error {
 // prober is the state of Run.
 type prober struct {
 	*Detector
-	authority *pki.Authority
-	former    []string        // addresses from before a recovery
-	seen      map[string]bool // addresses that members have had since the start
-	strange   sync.Map        // by address, the sighting of the last probe
-	yielding  sync.Once
+	authority      *pki.Authority
+	beforeRecovery []string        // the addresses of the members before this one was recovered
+	seen           map[string]bool // the addresses that members have had since Run began; only Run uses it
+
+	sightings sync.Map  // from an address to its sighting; see servesAsCopy
+	yielding  sync.Once // several probes may find a recovered member
 }
 
-// addresses returns addresses and their relation to this cluster, and whether a member is
-// silent. It omits those at which members respond.
-func (p *prober) addresses(ctx context.Context) (addresses map[string]string, silent bool) {
-	addresses = map[string]string{}
+// addresses returns the addresses for one round of probes. Each has the relation that another
+// cluster there would presumably have. If an address is probed for several reasons, the later one
+// in this function counts. anySilent reports whether some member is silent.
+func (p *prober) addresses(ctx context.Context) (relations map[string]string, anySilent bool) {
 	members := p.Node.Members()
-	responds := func(m raft.Member) bool {
-		return m.ID == p.Self || p.config.Incarnations.HeardWithin(m.ID, 2*incarnation.Interval)
+	p.rememberAddresses(members)
+	anySilent = slices.ContainsFunc(members, p.isSilent)
+
+	relations = map[string]string{}
+	for _, address := range p.siblingAddresses(ctx) {
+		relations[address] = inSnapshot
+	}
+	for _, address := range p.beforeRecovery {
+		relations[address] = formerMember
+	}
+	if anySilent { // the silent member may run at an address that another one had
+		for address := range p.seen {
+			relations[address] = formerMember
+		}
+	}
+	for _, address := range resolve(ctx, p.joinAddressesExcept(members)...) {
+		relations[address] = inJoin
 	}
 	for _, m := range members {
-		p.seen[m.Address], silent = true, silent || !responds(m)
-		if record, _ := p.Machine.Member(m.ID); len(record.PeerURLs) > 0 {
+		if p.isSilent(m) {
+			relations[m.Address] = atMemberAddress
+		} else {
+			delete(relations, m.Address)
+		}
+	}
+	maps.DeleteFunc(relations, func(address, _ string) bool {
+		return address == p.config.Listeners.PeerAddress() || isDisplaced(address)
+	})
+	return relations, anySilent
+}
+
+// rememberAddresses adds to p.seen both the address that raft uses for each member, and the one in
+// its replicated record.
+func (p *prober) rememberAddresses(members []raft.Member) {
+	for _, m := range members {
+		p.seen[m.Address] = true
+		record, _ := p.Machine.Member(m.ID) // a member without a record has no URLs
+		if len(record.PeerURLs) > 0 {
 			p.seen[strings.TrimPrefix(record.PeerURLs[0], "https://")] = true
 		}
 	}
-	for _, address := range p.siblingAddresses(ctx) {
-		addresses[address] = inSnapshot
-	}
-	earlier := p.former
-	if silent { // it may have taken the address of another one
-		earlier = slices.AppendSeq(slices.Clone(earlier), maps.Keys(p.seen))
-	}
-	for _, address := range earlier {
-		addresses[address] = formerMember
-	}
-	join, _ := credential.JoinAddresses(p.config.Settings.Config()) // a member that has run needs none
-	join = slices.DeleteFunc(slices.Clone(join), func(address string) bool {
-		return slices.ContainsFunc(members, func(m raft.Member) bool { return m.Address == address })
-	})
-	for _, address := range listen.ResolveAll(ctx, join, net.DefaultResolver.LookupHost) {
-		addresses[address] = inJoin
-	}
-	for _, m := range members {
-		addresses[m.Address] = atMemberAddress
-		if responds(m) {
-			delete(addresses, m.Address)
+}
+
+// isSilent reports whether m is another member that has missed two exchanges of incarnations.
+func (p *prober) isSilent(m raft.Member) bool {
+	return m.ID != p.Self && !p.config.Incarnations.HeardWithin(m.ID, 2*incarnation.Interval)
+}
+
+// joinAddressesExcept returns the addresses in the setting join that none of the members has.
+func (p *prober) joinAddressesExcept(members []raft.Member) (addresses []string) {
+	for _, address := range p.joinAddresses() {
+		hasAddress := func(m raft.Member) bool { return m.Address == address }
+		if !slices.ContainsFunc(members, hasAddress) {
+			addresses = append(addresses, address)
 		}
 	}
-	maps.DeleteFunc(addresses, func(address, _ string) bool {
-		return address == p.config.Listeners.PeerAddress() || isDisplaced(address)
-	})
-	return addresses, silent
+	return addresses
 }
 
-// isDisplaced reports whether an address is that of a member which has none.
-func isDisplaced(address string) bool {
-	host, _, err := net.SplitHostPort(address)
-	return err != nil || strings.HasSuffix(host, ".invalid")
+// claim is what the certificate at an address says.
+type claim struct {
+	address  string
+	cluster  uint64 // zero if nobody responds, or the machine is in no cluster
+	member   uint64
+	isMember bool // this cluster's configuration has that member ID
 }
 
-// probe finds out which cluster runs at an address.
-func (p *prober) probe(ctx context.Context, address, relation string) {
+// probe finds out which cluster runs at an address, and records the result. If it finds a member
+// that was recovered out of this cluster, this member yields.
+func (p *prober) probe(ctx context.Context, address, presumed string) {
 	attempt, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	cluster, member, _ := adminserver.Probe(attempt, address) // zeros if nobody responds
-	isMember := slices.Contains(p.MemberIDs(), member)
-	switch {
-	case cluster == p.ClusterID && p.servesAsCopy(attempt, member, address):
-		relation = copiedMember
-	case cluster == 0, cluster == p.ClusterID:
-		relation = ""
-	case isMember, p.Machine.Removed(member):
-		relation = formerMember
-	case relation == inSnapshot, relation == formerMember && slices.Contains(p.siblingAddresses(attempt), address):
-		relation = inSnapshot
-		if !p.rivalsRestore(attempt, member, address) {
-			relation = ""
+	c := claim{address: address}
+	c.cluster, c.member, _ = adminserver.Probe(attempt, address) // a failure gives zeros
+	c.isMember = slices.Contains(p.MemberIDs(), c.member)
+
+	relation := p.relate(attempt, c, presumed)
+	if relation == unrelated {
+		p.others.forget(address)
+		return
+	}
+	found := &admin.OtherCluster{Address: address, ClusterId: c.cluster, MemberId: c.member, Relation: relation}
+
+	// A member that waits for its repair still shows the certificate of the cluster from before
+	// this one's recovery or restore. It serves nothing, so it is no second cluster.
+	mayBeLeftBehind := (relation == formerMember && !c.isMember) || relation == inSnapshot
+	if mayBeLeftBehind && p.isCorrupt(attempt, address) {
+		found.Relation = corruptMember
+		p.others.noteProbed(found)
+		return
+	}
+
+	isNew := p.others.noteProbed(found)
+	if isNew {
+		p.config.Logger.Error("a second cluster runs where this one is expected; see cleatctl status",
+			"address", address, "cluster", hexid.Padded(c.cluster))
+	}
+
+	claimsRecovery := relation == formerMember && c.isMember
+	if !claimsRecovery {
+		return
+	}
+	recovered := p.wasRecovered(ctx, p.authority, c.member, address)
+	if recovered {
+		p.yielding.Do(func() { p.yieldToRecovery(c.cluster, c.member, address) })
+	}
+}
+
+// relate decides how the machine that makes a claim is related to this cluster. presumed is the
+// relation that follows from its address alone.
+func (p *prober) relate(ctx context.Context, c claim, presumed string) string {
+	if c.cluster == p.ClusterID {
+		isCopy := p.servesAsCopy(ctx, c.member, c.address)
+		if isCopy {
+			return copiedMember
 		}
-	case relation == formerMember: // the address has a new use
-		relation = ""
+		return unrelated
 	}
-	if relation == "" {
-		p.others.set(address, nil)
-		return
+	if c.cluster == 0 {
+		return unrelated
 	}
-	if (relation == formerMember && !isMember || relation == inSnapshot) && p.isCorrupt(attempt, address) {
-		p.others.set(address, &admin.OtherCluster{Address: address, ClusterId: cluster, MemberId: member, Relation: corruptMember})
-		return
+
+	// Member IDs are random, and a recovery changes the cluster ID but not the member's. So if
+	// another cluster has an ID that this one knows, a recovery has divided the two.
+	if c.isMember || p.Machine.Removed(c.member) {
+		return formerMember
 	}
-	if p.others.set(address, &admin.OtherCluster{Address: address, ClusterId: cluster, MemberId: member, Relation: relation}) {
-		p.config.Logger.Error("a second cluster runs where this one is expected; see cleatctl status", "address", address, "cluster", hexid.Padded(cluster))
+
+	// The member is a stranger, so only its address can relate it to this cluster. In addresses,
+	// formerMember may have replaced inSnapshot.
+	atSiblingAddress := presumed == inSnapshot
+	if presumed == formerMember {
+		atSiblingAddress = slices.Contains(p.siblingAddresses(ctx), c.address)
 	}
-	if relation == formerMember && isMember && p.wasRecovered(ctx, p.authority, member, address) {
-		p.yielding.Do(func() { p.yieldToRecovery(cluster, member, address) })
+	if atSiblingAddress {
+		if p.rivalsRestore(ctx, c.member, c.address) {
+			return inSnapshot
+		}
+		return unrelated
 	}
+	if presumed == formerMember { // no member has the address any more, and it has a new use
+		return unrelated
+	}
+	return presumed
 }

@@ -7,7 +7,6 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"errors"
-	"maps"
 	"net"
 	"slices"
 	"syscall"
@@ -22,9 +21,10 @@ import (
 	"github.com/cleatd/cleat/raft"
 )
 
-// Siblings call one method, with JSON in both directions, over a connection with
-// pki.JoinProtocol. A caller that knows no member ID of the snapshot learns only whether
-// the machine waits for a repair, and whether it is established.
+// siblingService is how a member asks a machine of another cluster about itself; restored.go
+// defines siblings. It has one method, with JSON in both directions, over a connection with
+// pki.JoinProtocol. Neither side is authenticated. A caller that knows no member ID of the snapshot
+// learns only whether the machine waits for a repair, and whether it is established.
 const siblingService = "cleat.restore.v1.Sibling"
 
 type siblingRequest struct {
@@ -32,15 +32,16 @@ type siblingRequest struct {
 	Address string   `json:"address"` // of the caller's peer listener
 }
 
-// sibling is the response, with what the connection shows.
+// sibling is the response. It is named after its main use, but every member gives one.
 type sibling struct {
-	Phase       phase `json:"phase,omitempty"`       // empty: it is no sibling
+	Phase       phase `json:"phase,omitempty"`       // notSibling, unless the two snapshots share a member
 	HasCaller   bool  `json:"has_caller,omitempty"`  // one of its members has the caller's address
 	Corrupt     bool  `json:"corrupt,omitempty"`     // it serves nothing, and waits for a repair
 	Established bool  `json:"established,omitempty"` // see EstablishedInJoin
 
+	// The caller adds these. They are not sent.
 	address string
-	cluster uint64
+	cluster uint64 // what the certificate claims
 }
 
 func (s sibling) serves() bool { return s.Phase == serving }
@@ -57,15 +58,18 @@ func (d *Detector) Register(r grpc.ServiceRegistrar, established func(context.Co
 // RegisterCorrupt is Register for a member that waits for its repair. It shows its cluster's
 // certificate, and would be taken for a second cluster after a recovery or a restore.
 func RegisterCorrupt(r grpc.ServiceRegistrar) {
-	register(r, func(context.Context, siblingRequest) sibling { return sibling{Corrupt: true, Established: true} })
+	register(r, func(context.Context, siblingRequest) sibling {
+		return sibling{Corrupt: true, Established: true}
+	})
 }
 
 func register(r grpc.ServiceRegistrar, describe func(context.Context, siblingRequest) sibling) {
 	handle := func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
-		raw, request := new(wrapperspb.BytesValue), siblingRequest{}
+		raw := new(wrapperspb.BytesValue)
 		if err := decode(raw); err != nil {
 			return nil, err
 		}
+		var request siblingRequest
 		if err := json.Unmarshal(raw.Value, &request); err != nil {
 			return nil, status.Error(codes.InvalidArgument, err.Error())
 		}
@@ -73,17 +77,22 @@ func register(r grpc.ServiceRegistrar, describe func(context.Context, siblingReq
 		return wrapperspb.Bytes(text), err
 	}
 	r.RegisterService(&grpc.ServiceDesc{
-		ServiceName: siblingService, HandlerType: (*any)(nil), Methods: []grpc.MethodDesc{{MethodName: "Describe", Handler: handle}},
+		ServiceName: siblingService,
+		HandlerType: (*any)(nil),
+		Methods:     []grpc.MethodDesc{{MethodName: "Describe", Handler: handle}},
 	}, describe)
 }
 
+// describe returns this member's phase, if the caller is its sibling.
 func (d *Detector) describe(r siblingRequest) sibling {
+	isSibling := overlap(d.originIDs(), r.Origin)
 	switch {
-	case !overlap(slices.Collect(maps.Keys(d.origin())), r.Origin):
-		return sibling{}
+	case !isSibling:
+		return sibling{Phase: notSibling}
 	case !d.Undecided():
-		return sibling{Phase: serving, HasCaller: slices.ContainsFunc(d.Node.Members(), func(m raft.Member) bool { return m.Address == r.Address })}
-	case d.defers.Load():
+		isCaller := func(m raft.Member) bool { return m.Address == r.Address }
+		return sibling{Phase: serving, HasCaller: slices.ContainsFunc(d.Node.Members(), isCaller)}
+	case d.waiting.Load():
 		return sibling{Phase: waiting}
 	}
 	return sibling{Phase: claiming}
@@ -91,28 +100,31 @@ func (d *Detector) describe(r siblingRequest) sibling {
 
 // askSibling calls the machine at an address. A version without the service is no sibling.
 func (d *Detector) askSibling(ctx context.Context, address string) (sibling, error) {
-	conn, err := (&tls.Dialer{Config: pki.DiscoveryDialTLS()}).DialContext(ctx, "tcp", address)
+	dialer := &tls.Dialer{Config: pki.DiscoveryDialTLS()}
+	conn, err := dialer.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return sibling{}, err
 	}
 	defer conn.Close()
 	s := sibling{address: address}
 	s.cluster, _ = pki.ClaimedMember(conn.(*tls.Conn).ConnectionState())
-	calls, err := grpc.NewClient("passthrough:///sibling", grpc.WithTransportCredentials(insecure.NewCredentials()), // the connection is TLS already
+	calls, err := grpc.NewClient("passthrough:///sibling",
+		grpc.WithTransportCredentials(insecure.NewCredentials()), // the connection is TLS already
 		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return conn, nil }))
 	if err != nil {
 		return s, err
 	}
 	defer calls.Close()
-	request, err := json.Marshal(siblingRequest{slices.Collect(maps.Keys(d.origin())), d.config.Listeners.PeerAddress()})
+	request, err := json.Marshal(siblingRequest{Origin: d.originIDs(), Address: d.config.Listeners.PeerAddress()})
 	if err != nil {
 		return s, err
 	}
 	response := new(wrapperspb.BytesValue)
-	switch err := calls.Invoke(ctx, "/"+siblingService+"/Describe", wrapperspb.Bytes(request), response); {
-	case status.Code(err) == codes.Unimplemented:
+	err = calls.Invoke(ctx, "/"+siblingService+"/Describe", wrapperspb.Bytes(request), response)
+	if status.Code(err) == codes.Unimplemented {
 		return s, nil
-	case err != nil:
+	}
+	if err != nil {
 		return s, err
 	}
 	err = json.Unmarshal(response.Value, &s)
@@ -128,5 +140,6 @@ func (d *Detector) isCorrupt(ctx context.Context, address string) bool {
 // unreachable reports whether a dial has failed without showing that nothing listens there.
 func unreachable(err error) bool {
 	var op *net.OpError
-	return errors.As(err, &op) && op.Op == "dial" && !errors.Is(err, syscall.ECONNREFUSED)
+	dialFailed := errors.As(err, &op) && op.Op == "dial"
+	return dialFailed && !errors.Is(err, syscall.ECONNREFUSED)
 }

@@ -1,26 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package splitbrain finds a second cluster where this one is expected.
-//
-// Clients may take another cluster for this one: machines were used before they got the
-// setting join, a backup was restored beside the old members, or the majority has returned
-// after a recovery. So a member reads the certificates at the addresses where it expects
-// its own cluster, and its status reports a fault if one names another.
-//
-// Two cases are resolved without an administrator. The members of a cluster that was
-// declared lost yield to the one recovered out of it (superseded.go). If a backup is restored
-// on several machines, all but one yield before they serve (restored.go).
-// Package incarnation handles copies of a single member.
 package splitbrain
 
 import (
+	"context"
 	"log/slog"
-	"slices"
+	"net"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/incarnation"
 	"github.com/cleatd/cleat/daemon/internal/listen"
@@ -28,21 +20,24 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/membership"
 )
 
-// How another cluster is related to this one; see admin.OtherCluster.
+// A relation says how another cluster is related to this one. The values are those of
+// admin.OtherCluster.Relation, which cleatctl interprets.
 const (
-	inJoin          = "join"
-	atMemberAddress = "member"
-	formerMember    = "former"
-	stoppedMember   = "superseded"
-	corruptMember   = "corrupt"
-	copiedMember    = "copy"
-	inSnapshot      = "snapshot"
+	unrelated       = ""           // there is nothing to report
+	inJoin          = "join"       // it runs at an address in the setting join
+	atMemberAddress = "member"     // it runs at the address of a member of this cluster
+	formerMember    = "former"     // its member is or was one of this cluster; a recovery has divided them
+	stoppedMember   = "superseded" // it is the cluster before this one's recovery, and was told to stop
+	corruptMember   = "corrupt"    // its member serves nothing, and waits for a repair
+	copiedMember    = "copy"       // it runs on copies of this cluster's disks, with the same IDs
+	inSnapshot      = "snapshot"   // it runs where this restored cluster looks for its siblings
 )
 
 const (
 	probeTimeout = 2 * time.Second
-	// probeInterval applies while a member is silent. Otherwise it doubles up to
-	// maxProbeInterval.
+
+	// probeInterval is the delay between two rounds of probes while a member is silent.
+	// Otherwise the delay doubles up to maxProbeInterval.
 	probeInterval    = time.Second
 	maxProbeInterval = 8 * time.Second
 )
@@ -64,26 +59,53 @@ type Detector struct {
 	cluster.View
 	config Config
 	others otherClusters
-	defers atomic.Bool // this member is undecided, and waits for a sibling
+
+	// waiting is set while this member is undecided and in the phase waiting; see restored.go.
+	// Decide writes it, and the handler of the siblings' requests reads it.
+	waiting atomic.Bool
 }
 
 // New returns a detector that has found nothing yet.
 func New(v cluster.View, c Config) *Detector {
-	return &Detector{View: v, config: c, others: otherClusters{running: map[string]*admin.OtherCluster{}, callers: map[uint64]otherCaller{}}}
+	return &Detector{
+		View:   v,
+		config: c,
+		others: otherClusters{
+			probed:  map[string]*admin.OtherCluster{},
+			callers: map[uint64]otherCaller{},
+		},
+	}
 }
 
-// List returns the other clusters, for the status.
+// List returns the members of other clusters that were found, for the status.
 func (d *Detector) List() []*admin.OtherCluster { return d.others.list() }
 
 // Running counts those of List that may accept writes.
 func (d *Detector) Running() int {
-	refusesWrites := func(o *admin.OtherCluster) bool { return o.Relation == stoppedMember || o.Relation == corruptMember }
-	return len(slices.DeleteFunc(d.List(), refusesWrites))
+	running := 0
+	for _, other := range d.List() {
+		refusesWrites := other.Relation == stoppedMember || other.Relation == corruptMember
+		if !refusesWrites {
+			running++
+		}
+	}
+	return running
 }
 
-// NoteCopy records a caller that has this cluster's ID but was never in it. It reports
-// whether that is news.
-func (d *Detector) NoteCopy(member uint64, address string) bool {
-	caller := &admin.OtherCluster{Address: address, ClusterId: d.ClusterID, MemberId: member, Relation: copiedMember}
-	return d.others.noteCaller(caller, maxProbeInterval)
+// joinAddresses returns the addresses in the setting join. It ignores an invalid setting: a
+// member that has run or was restored does not depend on it.
+func (d *Detector) joinAddresses() []string {
+	addresses, _ := credential.JoinAddresses(d.config.Settings.Config())
+	return addresses
+}
+
+// resolve looks up the host names in addresses.
+func resolve(ctx context.Context, addresses ...string) []string {
+	return listen.ResolveAll(ctx, addresses, net.DefaultResolver.LookupHost)
+}
+
+// isDisplaced reports whether an address is the placeholder of a member that has none.
+func isDisplaced(address string) bool {
+	host, _, err := net.SplitHostPort(address)
+	return err != nil || strings.HasSuffix(host, ".invalid")
 }

@@ -1,0 +1,58 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package splitbrain finds a second cluster where this one is expected, and stops one of the two
+// where it is certain which one must stop.
+//
+// Raft keeps one cluster consistent, but it cannot keep a second one from arising outside the
+// protocol. Clients that reach both take them for one, and their writes are divided between two
+// histories that nobody can merge. A second cluster arises in these ways:
+//
+//	How it arises                  How it is detected               Who yields
+//
+//	1 A member is recovered, and   An old member finds it at its    The old cluster.
+//	  the old majority returns.    address with a new cluster ID.
+//
+//	2 A backup is restored on      Each restored member asks the    All but one, before
+//	  several machines.            others before it first serves.   they serve.
+//
+//	3 A machine that has lost      The old cluster dials it, or     The founder, unless
+//	  its data founds a cluster.   responds at an address in join.  it is established.
+//
+//	4 Machines were used before    Each finds another cluster at    Nobody.
+//	  they got the setting join.   an address in join.
+//
+//	5 A backup is restored while   The restored member finds one    Nobody.
+//	  the old members still run.   at an address from its snapshot.
+//
+//	6 Copies of the disks run as   A leader is known to a process   Nobody.
+//	  a cluster with the same ID.  that this cluster does not know.
+//
+// Case 1 is in superseded.go, case 2 in restored.go, case 3 in founder.go, and case 6 in copy.go.
+// The periodic probe in probe.go finds cases 4 and 5, and starts the checks for cases 1 and 6.
+//
+// # Who yields
+//
+// A member yields when it stops accepting writes in favor of another cluster. It writes a note
+// into its data directory and restarts, so the decision outlasts both the process and the other
+// cluster. It yields only where the choice is already made or costs little: in case 1 an operator
+// has declared the old cluster lost, in case 2 the member has accepted no write, and in case 3 its
+// cluster is unused or only minutes old. In the other cases both clusters may have writes that
+// matter, and most of the evidence is not authenticated. To act on it would let anybody who
+// controls an address stop a healthy cluster, so the member only reports a fault in its status.
+//
+// The invariant: yielding deletes nothing. The member keeps its store and its log, from which an
+// operator can still save its writes. Unless it has stored nothing, it joins the other cluster only
+// when an operator says so, and its data then moves to kept/.
+//
+// # Limits
+//
+// A member looks only at addresses that it knows. Two clusters that cannot reach each other there
+// both accept writes, and neither reports the other. Detection also takes some seconds, in which
+// both accept writes. Those writes are kept, but they are never merged.
+//
+// # Neighbours
+//
+// Package datadir stores the notes, and package lifecycle derives the states from them. Package
+// incarnation handles copies of a single member. Package daemon runs the [Detector], and decides
+// case 3.
+package splitbrain
