@@ -5,7 +5,8 @@
 //
 // A backup is a snapshot in etcd's format. It counts only after it was read back and had
 // the right hash, and older backups are deleted only after that. Clocks may be wrong,
-// so the newest backup is the one with the highest revision.
+// so the newest backup is the one with the highest revision. [Keep] is the retention policy,
+// and [PruneAfter] says why deleting by it is safe.
 //
 //	cleat-….db           a scheduled backup
 //	cleat-…-manual-….db  a backup that an administrator has requested
@@ -13,8 +14,8 @@
 //	cleat-….db.diverged  empty; the cluster has lost changes that the backup beside it has
 //
 // The name has the cluster, the time and the revision: several members may share the
-// place, and several clusters. Package daemon decides when to make a backup; package
-// backup above makes the snapshot.
+// place, and several clusters. Package daemon/internal/backups decides when to make a backup;
+// package backup above makes the snapshot.
 //
 // This is an implementation package. The supported Go API is client, cleattest
 // and the protocols.
@@ -68,18 +69,27 @@ func (b Backup) Truncated() bool { return !file.HasChecksum(b.Size) }
 
 // Name is the name of the file.
 func (b Backup) Name() string {
-	return backupname.Name{Cluster: b.Cluster, Time: b.Time, Revision: b.Revision, Manual: b.Manual, Encrypted: b.Encrypted}.String()
+	return backupname.Name{
+		Cluster:   b.Cluster,
+		Time:      b.Time,
+		Revision:  b.Revision,
+		Manual:    b.Manual,
+		Encrypted: b.Encrypted,
+	}.String()
 }
 
 // ParseName returns false for a file that is no backup.
 func ParseName(name string) (b Backup, ok bool) {
 	n, ok := backupname.Parse(name)
-	return Backup{Cluster: n.Cluster, Time: n.Time, Revision: n.Revision, Manual: n.Manual, Encrypted: n.Encrypted}, ok && n.String() == name
+	b = Backup{Cluster: n.Cluster, Time: n.Time, Revision: n.Revision, Manual: n.Manual, Encrypted: n.Encrypted}
+	return b, ok && n.String() == name
 }
 
 // Sort sorts backups, the oldest first: by revision, and then by time.
 func Sort(all []Backup) {
-	slices.SortFunc(all, func(a, b Backup) int { return cmp.Or(cmp.Compare(a.Revision, b.Revision), a.Time.Compare(b.Time)) })
+	slices.SortFunc(all, func(a, b Backup) int {
+		return cmp.Or(cmp.Compare(a.Revision, b.Revision), a.Time.Compare(b.Time))
+	})
 }
 
 // SortAt is Sort for a caller that knows the time. Users, roles and leases do not raise
@@ -122,7 +132,8 @@ func (c *checksummed) Read(to []byte) (int, error) {
 	n, err := c.from.Read(to)
 	c.sum.Write(to[:n])
 	if errors.Is(err, io.EOF) {
-		c.last, err = bytes.NewReader(c.sum.Sum(nil)), nil
+		c.last = bytes.NewReader(c.sum.Sum(nil))
+		return n, nil
 	}
 	return n, err
 }

@@ -70,7 +70,9 @@ func (s store) List(ctx context.Context) (found []Backup, _ error) {
 	}
 	for _, each := range all {
 		if b, ok := ParseName(each.Name); ok {
-			b.Size, b.Version, b.Diverged = each.Size, each.Version, names[each.Name+DivergedSuffix]
+			b.Size = each.Size
+			b.Version = each.Version
+			b.Diverged = names[each.Name+DivergedSuffix]
 			found = append(found, b)
 		}
 	}
@@ -88,7 +90,13 @@ func (s store) Save(ctx context.Context, b Backup, snapshot Snapshot, pause func
 		later.Time = b.Time.Add(time.Duration(attempt) * time.Second)
 		return later.Name()
 	}
-	added, err := s.target.Add(ctx, objects.Draft{Name: name, Prefix: s.prefix(), Content: snapshot, Size: snapshot.Size(), Pause: pause})
+	added, err := s.target.Add(ctx, objects.Draft{
+		Name:    name,
+		Prefix:  s.prefix(),
+		Content: snapshot,
+		Size:    snapshot.Size(),
+		Pause:   pause,
+	})
 	if err != nil {
 		return b, err
 	}
@@ -108,8 +116,12 @@ func (s store) MarkDiverged(ctx context.Context, b Backup) error {
 func (s store) Remove(ctx context.Context, b Backup) error {
 	if b.Version != "" {
 		now, err := s.target.List(ctx, b.Name(), "")
-		if err != nil || !slices.ContainsFunc(now, func(i objects.Info) bool { return i.Name == b.Name() && i.Version == b.Version }) {
+		if err != nil {
 			return err
+		}
+		isSame := func(i objects.Info) bool { return i.Name == b.Name() && i.Version == b.Version }
+		if !slices.ContainsFunc(now, isSame) { // it is gone, and a newer backup may have its name
+			return nil
 		}
 	}
 	return s.target.Remove(ctx, b.Name())
@@ -123,7 +135,7 @@ type Folder struct {
 
 func (f Folder) store() store { return store{objects.Directory(f.Path), f.Cluster} }
 
-// Objects returns the files in the folder and in its directories.
+// Objects returns the files in the directory and in its subdirectories.
 func (f Folder) Objects() objects.Store { return f.store().target }
 
 // List implements Store.
