@@ -38,8 +38,9 @@ import (
 //
 // These cases are not covered:
 //
-//   - A cluster that has lost changes passes the revision of their backup before any member can
-//     list the store. Nobody marks that backup then, and it expires like any other.
+//   - A cluster has lost changes, but no member sees it behind their backup. Either it reaches that
+//     revision again while the store is unreachable, or the changes did not raise the revision.
+//     Nobody marks that backup then, and it expires like any other.
 //   - The recipients have changed. The policy does not know who can decrypt a backup, so if nobody
 //     has an identity for the new ones, the readable backups still expire.
 //   - An older backup has become corrupt. It is not read again, and counts as kept.

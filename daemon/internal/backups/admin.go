@@ -59,7 +59,7 @@ func (s *Service) Admin() *adminserver.Backups {
 		},
 		Store: func() (archive.Store, error) { return s.backupStore(s.settings.Config()) },
 		Make: func(ctx context.Context, done, total *atomic.Int64) (archive.Backup, error) {
-			return s.makeBackup(ctx, s.settings.Config(), true, done, total)
+			return s.makeBackup(ctx, s.settings.Config(), manualBackup, done, total)
 		},
 		Fetch: s.fetchBackup,
 	}
@@ -79,12 +79,12 @@ func (s *Service) Register(r grpc.ServiceRegistrar) {
 
 // List returns the snapshots, the ranges of the chains, and the other histories.
 func (a *adminService) List(ctx context.Context, r *admin.ListBackupsRequest) (*admin.ListBackupsResponse, error) {
-	reply, err := a.Backups.List(ctx, r)
+	response, err := a.Backups.List(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	if a.service.settings.Config().BackupTo == "" { // no snapshots are scheduled
-		reply.Every, reply.Keep = nil, ""
+		response.Every, response.Keep = nil, ""
 	}
 	store, all, err := a.service.chains(ctx)
 	if err != nil {
@@ -98,18 +98,18 @@ func (a *adminService) List(ctx context.Context, r *admin.ListBackupsRequest) (*
 		var last chain.Moment
 		for _, r := range c.Ranges() {
 			last = r.Last
-			reply.Ranges = append(reply.Ranges, &admin.BackupRange{
+			response.Ranges = append(response.Ranges, &admin.BackupRange{
 				Chain: id.String(), FirstTime: timestamppb.New(r.First.Time), FirstRevision: r.First.Revision,
 				LastTime: timestamppb.New(last.Time), LastRevision: last.Revision, Bytes: r.Bytes, Encrypted: r.Encrypted,
 			})
 		}
 		if end := c.End(); end != last {
-			reply.Ranges = append(reply.Ranges, &admin.BackupRange{Chain: id.String(), LastTime: timestamppb.New(end.Time), LastRevision: end.Revision, Broken: true})
+			response.Ranges = append(response.Ranges, &admin.BackupRange{Chain: id.String(), LastTime: timestamppb.New(end.Time), LastRevision: end.Revision, Broken: true})
 		}
 	}
-	reply.Unused = a.service.hasStoredNothing(ctx)
-	reply.OtherHistories, err = a.service.otherHistories(ctx)
-	return reply, err
+	response.Unused = a.service.hasStoredNothing(ctx)
+	response.OtherHistories, err = a.service.otherHistories(ctx)
+	return response, err
 }
 
 // otherHistories surveys the targets now, which also updates the status.
@@ -146,21 +146,21 @@ func (s *Service) chains(ctx context.Context) (store objects.Store, all []chain.
 // Status is Schedule with the state of the continuous backup and of the identity, and the
 // foreign writers. It never waits for a target.
 func (s *Service) Status() *admin.BackupSchedule {
-	c, reply := s.settings.Config(), s.Schedule()
+	c, response := s.settings.Config(), s.Schedule()
 	if snapshotPlace(c) != "" {
-		reply.IdentityUnproven, reply.Recipients = s.isUnproven(c.BackupRecipients), describeRecipients(c.BackupRecipients)
+		response.IdentityUnproven, response.Recipients = s.isUnproven(c.BackupRecipients), describeRecipients(c.BackupRecipients)
 	}
-	if keep, err := archive.ParseKeep(c.BackupKeep); err == nil && reply.Every != nil {
-		reply.Keep = fmt.Sprintf("%d hourly, %d daily, %d weekly", keep.Hourly, keep.Daily, keep.Weekly)
+	if keep, err := archive.ParseKeep(c.BackupKeep); err == nil && response.Every != nil {
+		response.Keep = fmt.Sprintf("%d hourly, %d daily, %d weekly", keep.Hourly, keep.Daily, keep.Weekly)
 	}
-	reply.ForeignWriters = s.surveys.foreignWriters(targets(c), time.Now())
+	response.ForeignWriters = s.surveys.foreignWriters(targets(c), time.Now())
 	if now := s.ChainStatus(); now.To != "" {
-		reply.Continuous = &admin.ContinuousBackup{
+		response.Continuous = &admin.ContinuousBackup{
 			To: now.To, Every: durationpb.New(c.ContinuousBackupEvery), Exposure: durationpb.New(now.Exposure),
 			Revision: now.Newest.Revision, Failure: now.Failure, Gap: now.Gap, Keep: durationpb.New(c.ContinuousBackupKeep),
 		}
 	}
-	return reply
+	return response
 }
 
 // describeRecipients returns the same text for any order of the same recipients.

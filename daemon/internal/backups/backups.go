@@ -1,12 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package backups takes a member's snapshots, and saves and prunes backups on a schedule.
+// Package backups takes a member's snapshots, and saves and prunes its backups.
 //
-// A restore takes the latest backup, so one that may lack a write must never follow or
-// displace one that has it. A member therefore prunes only after a quorum has confirmed
-// that it is current.
+// A backup is one of two kinds, and a target is the directory or bucket that holds it:
 //
-// Package backup writes the snapshot format; backup/archive and backup/s3 store the files.
+//	                    when it is saved   how                    what is deleted
+//	snapshots           schedule.go        save.go                save.go, archive.PruneAfter
+//	continuous backup   archiver.go        archiver_history.go,   archiver_prune.go,
+//	                                       archiver_jobs.go       chain.Chain.Prune
+//
+// The invariant: a restore takes the latest backup, so one that may lack a write must never follow
+// or displace one that has it. A member therefore prunes only after a quorum has confirmed that it
+// is current (archiver_prune.go has one exception), and leaves alone what it finds to be ahead of
+// its cluster.
+//
+// A member deletes only backups that have its own cluster ID in their name. Every restore and
+// recovery gives a new ID, so the backups from which a cluster was restored, and those of a drill
+// in the same target, stay until an operator deletes them. histories.go only reports them.
+//
+// Package backup writes the snapshot format, and package chain that of a continuous backup.
+// Packages backup/archive and backup/s3 store the files.
 package backups
 
 import (
@@ -78,7 +91,7 @@ func (s *Service) Run(ctx context.Context, r prometheus.Registerer) error {
 		}
 		var store archive.MarkingStore
 		b := &schedule{
-			to: c.BackupTo, poll: folderPoll, every: c.BackupEvery, metrics: metrics, failed: s.noteBackupFailure, log: s.log,
+			to: c.BackupTo, poll: directoryPoll, every: c.BackupEvery, metrics: metrics, failed: s.noteBackupFailure, log: s.log,
 			leading: func() bool { return s.Node.Status().Leader == s.Self },
 			list: func(ctx context.Context) ([]archive.Backup, error) {
 				if store == nil { // the file of certificates may come later
@@ -123,12 +136,12 @@ func (s *Service) Schedule() *admin.BackupSchedule {
 	if c.BackupTo == "" {
 		return new(admin.BackupSchedule)
 	}
-	reply := &admin.BackupSchedule{To: c.BackupTo, Every: durationpb.New(c.BackupEvery)}
+	response := &admin.BackupSchedule{To: c.BackupTo, Every: durationpb.New(c.BackupEvery)}
 	var last dto.Metric
 	if m := s.metrics.Load(); m != nil && m.last.Write(&last) == nil && last.GetGauge().GetValue() > 0 {
-		reply.Newest = &timestamppb.Timestamp{Seconds: int64(last.GetGauge().GetValue())}
+		response.Newest = &timestamppb.Timestamp{Seconds: int64(last.GetGauge().GetValue())}
 	}
-	return reply
+	return response
 }
 
 func (s *Service) noteBackupFailure(err error) {
@@ -140,11 +153,11 @@ func (s *Service) noteBackupFailure(err error) {
 	s.failure.Store(&why)
 }
 
-// snapshotPlace returns the folder or bucket of snapshots. Without backup-to there are only
+// snapshotPlace returns the directory or bucket of snapshots. Without backup-to there are only
 // manual ones.
 func snapshotPlace(c *settings.Config) string { return cmp.Or(c.BackupTo, c.ContinuousBackupTo) }
 
-// backupStore returns this cluster's backups in a folder or a bucket. It does not connect.
+// backupStore returns this cluster's backups in a directory or a bucket. It does not connect.
 func (s *Service) backupStore(c *settings.Config) (archive.MarkingStore, error) {
 	if !s3.IsURL(snapshotPlace(c)) {
 		return archive.Folder{Path: snapshotPlace(c), Cluster: s.ClusterID}, nil

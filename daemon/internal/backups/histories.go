@@ -28,7 +28,7 @@ import (
 //
 // The names alone decide, so all members agree, also after a restart. The price is trust in the
 // writers' clocks: an error that exceeds the downtime of a restore makes a former cluster look
-// foreign. Nothing but a warning depends on it.
+// foreign. Nothing but a warning depends on it: no member deletes another history, foreign or not.
 
 const (
 	surveyBucketInterval = 5 * time.Minute // each request costs money
@@ -94,7 +94,7 @@ func (s *Service) RunSurveys(ctx context.Context) error {
 }
 
 func (s *Service) keepSurveying(ctx context.Context, c *settings.Config, target string) {
-	interval := folderPoll
+	interval := directoryPoll
 	if s3.IsURL(target) {
 		interval = surveyBucketInterval
 	}
@@ -137,7 +137,8 @@ func (last survey) next(ctx context.Context, store objects.Store, own chain.ID, 
 	}
 	found := survey{begun: last.begun, histories: snapshotHistories(snapshots, own.Cluster)}
 	for _, id := range chains {
-		if id.Cluster == own.Cluster && (own.Number == 0 || id.Number <= own.Number) {
+		isLater := own.Number != 0 && id.Number > own.Number
+		if id.Cluster == own.Cluster && !isLater {
 			continue
 		}
 		h := last.histories[id.String()]
@@ -153,10 +154,21 @@ func (last survey) next(ctx context.Context, store objects.Store, own chain.ID, 
 		}
 	}
 	for name, h := range found.histories {
-		h.foreign = !h.end.Time.IsZero() && (h.cluster == own.Cluster || !found.begun.IsZero() && h.end.Time.After(found.begun))
+		h.foreign = h.hasForeignWriter(own.Cluster, found.begun)
 		found.histories[name] = h
 	}
 	return found, ctx.Err()
+}
+
+// hasForeignWriter applies the rule at the top of this file. begun is the time of the first backup
+// of the cluster own, or zero.
+func (h history) hasForeignWriter(own uint64, begun time.Time) bool {
+	if h.end.Time.IsZero() {
+		return false
+	}
+	isLaterChainOfOwn := h.cluster == own // the survey omits the cluster's present and earlier chains
+	ranBesideOwn := !begun.IsZero() && h.end.Time.After(begun)
+	return isLaterChainOfOwn || ranBesideOwn
 }
 
 // next lists what was added to a chain. The longer one has been idle, the later it is due again.

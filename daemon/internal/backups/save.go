@@ -18,17 +18,36 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
+// backupKind says who has asked for a snapshot.
+type backupKind int
+
+const (
+	scheduledBackup backupKind = iota // it is pruned by the setting backup-keep
+	manualBackup                      // it stays until an operator deletes it, and prunes nothing
+)
+
 // Save makes a scheduled backup.
 func (s *Service) Save(ctx context.Context, c *settings.Config, done, total *atomic.Int64) (archive.Backup, error) {
-	return s.makeBackup(ctx, c, false, done, total)
+	return s.makeBackup(ctx, c, scheduledBackup, done, total)
 }
 
-// makeBackup makes a backup. If it is a scheduled one and a quorum confirms that it is
-// current, it then deletes those that are no longer kept. It counts the bytes that are
-// written and read back in done, and sets total.
-func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual bool, done, total *atomic.Int64) (_ archive.Backup, err error) {
+// makeBackup saves a snapshot, and then deletes those that are no longer kept. It counts the bytes
+// that are written and read back in done, and sets total.
+//
+// The order of the steps is what [archive.PruneAfter] relies on: list the backups, wait for a read
+// index, take the snapshot. Every listed backup has only entries that were committed before that
+// read index, so the snapshot has all that they have. If the listing came later, it could include
+// a backup that another member has saved meanwhile, with a user or a lease that this snapshot
+// lacks. The two could have the same revision, and this member would delete the better one.
+//
+// A member without a quorum gets no read index, and may be stale. It deletes nothing. It may still
+// save a backup, which can be the last chance to do so, but only one that is certainly the newest.
+func (s *Service) makeBackup(
+	ctx context.Context, c *settings.Config, kind backupKind, done, total *atomic.Int64,
+) (_ archive.Backup, err error) {
 	if s.State.Salvages() { // its state may have entries that were never committed
-		return archive.Backup{}, status.Error(codes.FailedPrecondition, "cleat: a member that is being salvaged saves no backups: use cleatctl snapshot save")
+		return archive.Backup{}, status.Error(codes.FailedPrecondition,
+			"cleat: a member that is being salvaged saves no backups: use cleatctl snapshot save")
 	}
 	keep, err := archive.ParseKeep(c.BackupKeep)
 	if err != nil {
@@ -38,12 +57,13 @@ func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual boo
 	if err != nil {
 		return archive.Backup{}, err
 	}
+
 	began := time.Now()
 	before, err := s.listAndMark(ctx, store)
 	if err != nil {
 		return archive.Backup{}, fmt.Errorf("list the backups: %w", err)
 	}
-	current := s.catchUp(ctx) // then the backup has all that was committed when it began
+	current := s.catchUp(ctx)
 	if !current {
 		if err := s.checkAheadOfBackups(before); err != nil {
 			return archive.Backup{}, err
@@ -54,56 +74,99 @@ func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual boo
 		return archive.Backup{}, err
 	}
 	defer func() { err = errors.Join(err, snapshot.Close()) }()
+
 	content, err := encrypt(snapshot.Stream, c.BackupRecipients)
 	if err != nil {
 		return archive.Backup{}, err
 	}
-	checkSpace, left := s.spaceCheck(ctx, store), content.Size() // not before Save, which deletes abandoned files
-	total.Store(2 * content.Size())
-	pause := func() error {
-		done.Add(archive.BlockSize)
-		left -= archive.BlockSize
-		return cmp.Or(snapshot.pause(), checkSpace(left))
+	draft := archive.Backup{
+		Time:      began,
+		Revision:  revision,
+		Manual:    kind == manualBackup,
+		Encrypted: len(c.BackupRecipients) > 0,
 	}
-	saved, err := store.Save(ctx, archive.Backup{Time: began, Revision: revision, Manual: manual, Encrypted: len(c.BackupRecipients) > 0}, content, pause)
+	pause := s.savePause(ctx, store, snapshot, content.Size(), done)
+	total.Store(2 * content.Size())
+	saved, err := store.Save(ctx, draft, content, pause)
 	if err != nil {
 		return saved, err
 	}
+
 	deleted := 0
 	if current {
 		deleted, err = archive.PruneAfter(ctx, store, keep, before, saved)
 	}
-	if errors.Is(err, archive.ErrUndeletable) {
-		if deleted > 0 {
-			s.log.Warn("cannot delete some old backups", "folder", snapshotPlace(c), "cause", err)
-		} else { // keys that cannot delete are a supported setup
-			s.log.Info("the keys may not delete old backups, so backup-keep has no effect; let a lifecycle rule expire them", "folder", snapshotPlace(c), "cause", err)
-		}
+	if errors.Is(err, archive.ErrUndeletable) { // the backup itself has succeeded
+		s.logUndeletable(c, deleted, err)
 		err = nil
 	}
-	s.log.Info("backup saved", "folder", snapshotPlace(c), "file", saved.Name(), "bytes", saved.Size, "took", time.Since(began).Round(time.Millisecond), "deleted", deleted)
+	s.log.Info("backup saved", "folder", snapshotPlace(c), "file", saved.Name(), "bytes", saved.Size,
+		"took", time.Since(began).Round(time.Millisecond), "deleted", deleted)
 	return saved, err
 }
 
-// listAndMark lists the backups, and marks those as diverged that are ahead of the
-// cluster. The listing precedes the read index, so a cluster that has lost nothing has at
-// least the revision of each backup.
+// savePause returns what a store calls after each block of a backup of that size. It counts the
+// block in done, throttles, and checks the free space. The space is not checked earlier, because
+// the store first deletes abandoned files.
+func (s *Service) savePause(
+	ctx context.Context, store archive.Store, snapshot *PacedSnapshot, size int64, done *atomic.Int64,
+) func() error {
+	checkSpace := s.spaceCheck(ctx, store)
+	left := size
+	return func() error {
+		done.Add(archive.BlockSize)
+		left -= archive.BlockSize
+		pauseErr := snapshot.pause()
+		spaceErr := checkSpace(left)
+		return cmp.Or(pauseErr, spaceErr)
+	}
+}
+
+// logUndeletable warns only if the store has permitted some deletions. Keys that may not delete
+// anything are a supported setup.
+func (s *Service) logUndeletable(c *settings.Config, deleted int, cause error) {
+	if deleted > 0 {
+		s.log.Warn("cannot delete some old backups", "folder", snapshotPlace(c), "cause", cause)
+		return
+	}
+	s.log.Info("the keys may not delete old backups, so backup-keep has no effect; let a lifecycle rule expire them",
+		"folder", snapshotPlace(c), "cause", cause)
+}
+
+// listAndMark lists the backups, and marks those as diverged that are ahead of the cluster.
+//
+// A cluster that starts from old disk images has lost changes, and a backup may be their last copy.
+// At first the backup's higher revision protects it from pruning. But the cluster reuses those
+// revisions for other changes, and would then seem to supersede it. The marker records the fact
+// while it is still visible, which is why the schedule also calls this at every poll.
+//
+// A backup is also ahead of a member that merely lags, and a wrong marker keeps a backup forever and
+// makes a restore refuse to choose. So the member marks only after a read index. The listing
+// precedes the read index, so a cluster that has lost nothing then has at least the revision of each
+// listed backup. A member that cannot get one marks nothing.
 func (s *Service) listAndMark(ctx context.Context, store archive.MarkingStore) ([]archive.Backup, error) {
 	all, err := store.List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	ahead := func(b archive.Backup) bool { return !b.Diverged && b.Revision > s.Store.Revision() }
-	if !slices.ContainsFunc(all, ahead) || s.State.Salvages() || !s.catchUp(ctx) {
+	seemsAhead := func(b archive.Backup) bool { return needsMarker(b, s.Store.Revision()) }
+	if !slices.ContainsFunc(all, seemsAhead) {
+		return all, nil
+	}
+	if s.State.Salvages() { // it has left its cluster, so its revision says nothing about that
+		return all, nil
+	}
+	current := s.catchUp(ctx)
+	if !current {
 		return all, nil
 	}
 	revision := s.Store.Revision()
 	for i, b := range all {
-		if b.Diverged || b.Revision <= revision {
+		if !needsMarker(b, revision) {
 			continue
 		}
-		s.log.Error("the cluster is behind one of its backups, as after a start from an old disk image; the backup is kept until you delete it; "+
-			"if only this member is outdated, delete the marker",
+		s.log.Error("the cluster is behind one of its backups, as after a start from an old disk image; "+
+			"the backup is kept until you delete it; if only this member is outdated, delete the marker",
 			"file", b.Name(), "marker", b.Name()+archive.DivergedSuffix, "revision", revision)
 		if err := store.MarkDiverged(ctx, b); err != nil {
 			return nil, fmt.Errorf("mark %s as diverged: %w", b.Name(), err)
@@ -113,9 +176,15 @@ func (s *Service) listAndMark(ctx context.Context, store archive.MarkingStore) (
 	return all, nil
 }
 
-// checkAheadOfBackups is for a member without a quorum. It refuses a backup that may
-// lack something that an existing one has, because a restore takes the latest. Only
-// a higher revision rules that out: users, roles and leases do not raise it.
+// needsMarker reports whether a backup is ahead of a cluster at that revision, and has no marker.
+func needsMarker(b archive.Backup, revision int64) bool { return b.Revision > revision && !b.Diverged }
+
+// checkAheadOfBackups is for a member without a quorum. It refuses a backup that may lack something
+// that an existing one has.
+//
+// Users, roles and leases do not raise the revision. So a stale member can be at the revision of
+// the newest backup, and still lack a user that the backup has. Its own backup would have the later
+// time, and a restore would take it. Only a higher revision proves that this member is ahead.
 func (s *Service) checkAheadOfBackups(all []archive.Backup) error {
 	if s.Node.Status().Replaying {
 		return s.errNotReplayed()
@@ -124,10 +193,12 @@ func (s *Service) checkAheadOfBackups(all []archive.Backup) error {
 		return nil
 	}
 	highest := slices.MaxFunc(all, func(a, b archive.Backup) int { return cmp.Compare(a.Revision, b.Revision) })
-	if revision := s.Store.Revision(); revision <= highest.Revision {
-		return status.Errorf(codes.FailedPrecondition,
-			"cleat: this member is at revision %d, may be behind the backup %s, and cannot catch up: "+
-				"use another member, or start those that are down; cleatctl snapshot save still saves this member's data", revision, highest.Name())
+	revision := s.Store.Revision()
+	if revision > highest.Revision {
+		return nil
 	}
-	return nil
+	return status.Errorf(codes.FailedPrecondition,
+		"cleat: this member is at revision %d, may be behind the backup %s, and cannot catch up: "+
+			"use another member, or start those that are down; cleatctl snapshot save still saves this member's data",
+		revision, highest.Name())
 }

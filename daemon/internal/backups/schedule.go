@@ -15,17 +15,17 @@ import (
 	"github.com/cleatd/cleat/internal/backoff"
 )
 
-// schedule makes a backup when the newest scheduled one in the folder or bucket is older
+// schedule makes a backup when the newest scheduled one in the directory or bucket is older
 // than the interval.
 //
-// The folder alone decides that. Members that share one therefore take turns without
+// The directory alone decides that. Members that share one therefore take turns without
 // talking to each other: the leader is first, and the others only save if it has not. A
-// member with a folder of its own finds no backups of others there, and saves its own.
+// member with a directory of its own finds no backups of others there, and saves its own.
 //
 // Clocks jump and differ between members, so the time in a backup's name is used only for
 // the first listing. From then on the monotonic clock measures the age of a backup.
 type schedule struct {
-	to      string        // the folder or bucket
+	to      string        // the directory or bucket
 	poll    time.Duration // until it is read again, because another member may share it
 	every   time.Duration
 	list    func(context.Context) ([]archive.Backup, error)
@@ -44,13 +44,14 @@ type schedule struct {
 var errReplayed = errors.New("the log was replayed")
 
 // errUnused: there is nothing to save yet, as during the first load of a second site. A machine
-// that has not joined its cluster would otherwise add the backups of a second one to a shared folder.
+// that has not joined its cluster would otherwise add the backups of a second one to a shared
+// directory.
 var errUnused = errors.New("the cluster has stored nothing")
 
 const (
-	folderPoll  = 5 * time.Second
-	bucketPoll  = time.Minute     // each request costs money
-	backupRetry = 5 * time.Minute // after a failure
+	directoryPoll = 5 * time.Second
+	bucketPoll    = time.Minute     // each request costs money
+	backupRetry   = 5 * time.Minute // after a failure
 )
 
 type backupMetrics struct{ last, failing prometheus.Gauge }

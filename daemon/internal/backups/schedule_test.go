@@ -20,7 +20,7 @@ import (
 	"github.com/cleatd/cleat/backup/archive"
 )
 
-// testBackups is a member that saves empty backups to a folder, every hour.
+// testBackups is a member that saves empty backups to a directory, every hour.
 type testBackups struct {
 	*schedule
 	leads, broken atomic.Bool
@@ -30,15 +30,15 @@ type testBackups struct {
 func startBackups(t *testing.T, ctx context.Context, dir string, leads bool) *testBackups {
 	m := new(testBackups)
 	m.leads.Store(leads)
-	folder := archive.Folder{Path: dir, Cluster: 1}
+	store := archive.Folder{Path: dir, Cluster: 1}
 	m.schedule = &schedule{
-		to: dir, list: folder.List, poll: folderPoll, every: time.Hour, leading: m.leads.Load, metrics: newBackupMetrics(prometheus.NewRegistry()), log: slog.New(slog.DiscardHandler),
+		to: dir, list: store.List, poll: directoryPoll, every: time.Hour, leading: m.leads.Load, metrics: newBackupMetrics(prometheus.NewRegistry()), log: slog.New(slog.DiscardHandler),
 		failed: func(error) {},
 		save: func(ctx context.Context) error {
 			if m.broken.Load() {
 				return errors.New("the disk is full")
 			}
-			_, err := folder.Save(ctx, archive.Backup{Time: time.Now(), Revision: 1}, bytes.NewReader(nil), func() error { return nil })
+			_, err := store.Save(ctx, archive.Backup{Time: time.Now(), Revision: 1}, bytes.NewReader(nil), func() error { return nil })
 			m.saved.Add(1)
 			return err
 		},
@@ -60,8 +60,8 @@ func (m *testBackups) failing(t *testing.T) bool {
 	return value.GetGauge().GetValue() == 1
 }
 
-// Of the members that share a folder, one saves: the leader, or another if that fails.
-func TestBackups_MembersShareAFolder(t *testing.T) {
+// Of the members that share a directory, one saves: the leader, or another if that fails.
+func TestBackups_MembersShareADirectory(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
@@ -130,13 +130,13 @@ func TestBackups_KeepTheirIntervalWithWrongClocks(t *testing.T) {
 }
 
 func TestBackups_ManualOnesDoNotDelayTheSchedule(t *testing.T) {
-	folder := archive.Folder{Path: t.TempDir(), Cluster: 1}
+	store := archive.Folder{Path: t.TempDir(), Cluster: 1}
 	synctest.Test(t, func(t *testing.T) {
-		m := startBackups(t, t.Context(), folder.Path, true)
+		m := startBackups(t, t.Context(), store.Path, true)
 		for range 5 {
 			time.Sleep(25 * time.Minute)
 			b := archive.Backup{Time: time.Now(), Revision: 1, Manual: true}
-			if _, err := folder.Save(t.Context(), b, bytes.NewReader(nil), func() error { return nil }); err != nil {
+			if _, err := store.Save(t.Context(), b, bytes.NewReader(nil), func() error { return nil }); err != nil {
 				t.Fatal(err)
 			}
 		}

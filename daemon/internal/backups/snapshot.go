@@ -129,8 +129,8 @@ func encrypt(snapshot archive.Snapshot, recipients []string) (archive.Snapshot, 
 // spaceCheck returns a function that fails if a backup, with that many bytes left to write,
 // would take the reserve of the data directory.
 func (s *Service) spaceCheck(ctx context.Context, store archive.Store) func(left int64) error {
-	folder, isFolder := store.(archive.Folder)
-	sharesDisk := isFolder && objects.Directory(folder.Path).SharesDisk(ctx, s.dir)
+	dir, isDirectory := store.(archive.Folder)
+	sharesDisk := isDirectory && objects.Directory(dir.Path).SharesDisk(ctx, s.dir)
 	return func(left int64) error {
 		if !sharesDisk || left <= 0 {
 			return nil
@@ -140,6 +140,6 @@ func (s *Service) spaceCheck(ctx context.Context, store archive.Store) func(left
 			return err
 		}
 		return fmt.Errorf("%w: the file needs %d MiB more than are available in %s: free disk space, or set backup-to to another disk",
-			backup.ErrNoSpace, (left-free)>>20+1, folder.Path)
+			backup.ErrNoSpace, (left-free)>>20+1, dir.Path)
 	}
 }
