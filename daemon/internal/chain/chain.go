@@ -16,20 +16,30 @@ import (
 func List(ctx context.Context, s objects.Store, cluster uint64) (ids []ID, err error) {
 	all, err := s.List(ctx, "", "")
 	for _, each := range all {
-		if id, ok := ParseID(strings.TrimSuffix(each.Name, "/")); ok && (cluster == 0 || id.Cluster == cluster) {
+		id, isChain := ParseID(strings.TrimSuffix(each.Name, "/"))
+		isWanted := cluster == 0 || id.Cluster == cluster
+		if isChain && isWanted {
 			ids = append(ids, id)
 		}
 	}
-	slices.SortFunc(ids, func(a, b ID) int { return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Number, b.Number)) })
+	slices.SortFunc(ids, func(a, b ID) int {
+		return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Number, b.Number))
+	})
 	return ids, err
 }
 
 // Chain is the listing of a chain. Only Refresh changes it, and writes do not.
 type Chain struct {
 	ID
-	store   objects.Store
-	objects []*Object // by To.Index, and there the bases last
-	orphans []string  // contents of bases without a marker, and the reverse
+	store objects.Store
+
+	// objects has the pieces and the complete bases, sorted by To.Index and then by From.Index.
+	// So the bases at an index follow the pieces that end there.
+	objects []*Object
+
+	// orphans has the names of half a base: its content without a marker, or the reverse. The
+	// base is still being written, or its writing or its deletion was interrupted.
+	orphans []string
 }
 
 // Open lists a chain, which need not exist yet.
@@ -40,34 +50,58 @@ func Open(ctx context.Context, s objects.Store, id ID) (*Chain, error) {
 
 func (c *Chain) path(name string) string { return c.ID.String() + "/" + name }
 
-// Refresh lists again from the newest object that can be restored, or everything if that is gone.
-// It includes what later objects build on, which a slower writer may have added meanwhile, and
-// the base that follows a change of recipients.
+// Refresh updates the listing. It lists only the end of the chain again, because a week has tens
+// of thousands of pieces, and so misses what was deleted before that. If the newest object that
+// could be restored is gone, it lists everything.
 func (c *Chain) Refresh(ctx context.Context) error {
-	var from uint64
 	newest := c.Newest()
-	if newest != nil {
-		from = newest.awaitedBase()
-		for _, o := range c.objects[c.search(newest.To.Index+1):] {
-			from = min(from, o.From.Index)
-		}
-	}
+	from := c.refreshIndex(newest)
 	listed, err := c.store.List(ctx, c.path(""), indexText(from))
 	if err != nil {
 		return err
 	}
-	if from > 0 && !slices.ContainsFunc(listed, func(i objects.Info) bool { return i.Name == newest.Name() }) {
+	isPartial := from > 0
+	isNewest := func(i objects.Info) bool { return i.Name == newest.Name() }
+	if isPartial && !slices.ContainsFunc(listed, isNewest) {
 		c.objects = nil
 		return c.Refresh(ctx)
 	}
-	contents := map[string]int64{}
+
+	found, orphans := parseListing(listed)
+	unchanged := c.search(from)
+	c.objects = append(c.objects[:unchanged], found...)
+	c.orphans = orphans
+	for i := unchanged; i < len(c.objects); i++ {
+		o := c.objects[i]
+		o.link(c.objects[c.search(o.From.Index):i])
+	}
+	return nil
+}
+
+// refreshIndex returns the index from which Refresh lists, given the result of Newest. That
+// includes two places before newest at which a slower writer may have added an object meanwhile:
+// the base that follows a change of recipients, and what the objects after newest build on.
+func (c *Chain) refreshIndex(newest *Object) uint64 {
+	if newest == nil {
+		return 0
+	}
+	from := newest.awaitedBase()
+	for _, o := range c.endingAfter(newest.To.Index) {
+		from = min(from, o.From.Index)
+	}
+	return from
+}
+
+// parseListing returns the values of the fields objects and orphans. The objects are not linked
+// yet. It ignores names that have the form of neither, so pruning never deletes those.
+func parseListing(listed []objects.Info) (found []*Object, orphans []string) {
+	unmarked := map[string]int64{} // the sizes of the contents of bases, until their marker is found
 	for _, each := range listed {
-		if strings.HasSuffix(strings.TrimSuffix(each.Name, ".age"), ".base.zst") {
-			contents[each.Name] = each.Size
+		if isBaseContent(each.Name) {
+			unmarked[each.Name] = each.Size
 		}
 	}
-	kept := c.search(from)
-	c.objects, c.orphans = c.objects[:kept], nil
+	// The names break ties, so that all members link the objects in the same way.
 	slices.SortFunc(listed, func(a, b objects.Info) int { return strings.Compare(a.Name, b.Name) })
 	for _, each := range listed {
 		o := parseName(each.Name)
@@ -75,33 +109,37 @@ func (c *Chain) Refresh(ctx context.Context) error {
 			continue
 		}
 		o.Size = each.Size
-		if o.Base {
-			size, exists := contents[o.Name()]
-			if !exists {
-				c.orphans = append(c.orphans, each.Name)
+		if o.Base { // the name is that of its marker
+			size, hasContent := unmarked[o.Name()]
+			if !hasContent {
+				orphans = append(orphans, each.Name)
 				continue
 			}
-			delete(contents, o.Name())
+			delete(unmarked, o.Name())
 			o.Size = size
 		}
-		c.objects = append(c.objects, o)
+		found = append(found, o)
 	}
-	for name := range contents {
-		c.orphans = append(c.orphans, name)
+	for name := range unmarked {
+		orphans = append(orphans, name)
 	}
-	slices.SortStableFunc(c.objects[kept:], func(a, b *Object) int {
+	slices.SortStableFunc(found, func(a, b *Object) int {
 		return cmp.Or(cmp.Compare(a.To.Index, b.To.Index), cmp.Compare(a.From.Index, b.From.Index))
 	})
-	for i := kept; i < len(c.objects); i++ {
-		c.objects[i].link(c.objects[c.search(c.objects[i].From.Index):i])
-	}
-	return nil
+	return found, orphans
+}
+
+func isBaseContent(name string) bool {
+	return strings.HasSuffix(strings.TrimSuffix(name, ".age"), ".base.zst")
 }
 
 // search returns the place of the first object that ends at an index or later.
 func (c *Chain) search(index uint64) int {
 	return sort.Search(len(c.objects), func(i int) bool { return c.objects[i].To.Index >= index })
 }
+
+// endingAfter returns the objects that end after an index.
+func (c *Chain) endingAfter(index uint64) []*Object { return c.objects[c.search(index+1):] }
 
 // Tip returns the object with the highest index, or nil.
 func (c *Chain) Tip() *Object {
@@ -122,7 +160,7 @@ func (c *Chain) End() Moment {
 // Newest returns the last object that can be restored, or nil.
 func (c *Chain) Newest() *Object {
 	for _, o := range slices.Backward(c.objects) {
-		if o.first != nil {
+		if o.isRestorable() {
 			return o
 		}
 	}

@@ -12,7 +12,10 @@
 // They also have a hash of the stored bytes or a random number, so two members may write at once,
 // and no object is ever overwritten. A piece that lost such a race leads nowhere, and is ignored.
 //
-// The invariant: what [Chain.Replay] builds has the digest that the cluster had there.
+// link.go says how the objects form ranges.
+//
+// The invariant: what [Chain.Replay] builds has the digest that the cluster had there, and
+// [Chain.Prune] deletes nothing that it needs for a moment of the window.
 //
 // Neighbours: daemon/internal/backups decides when to write; internal/objects stores.
 package chain

@@ -5,45 +5,115 @@ package chain
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 )
 
-// Prune deletes what is not needed to restore the moments from an uptime of the cluster on.
-// First it checks the hash of the base that will be the oldest. The listing must be from Open.
+// Prune deletes what is not needed to restore the moments of a window, and returns the number of
+// names that it has deleted. The window begins when the cluster had the uptime since, and reaches to
+// the chain's end. The listing must be from Open, because Refresh misses earlier changes.
+//
+// The anchor is the last base on a path that is older than the window. Prune deletes what precedes
+// the anchor, and nothing but orphans if there is none:
+//
+//	                                    window
+//	                              ┌───────────────────────────┐
+//	base ─ piece ─ base ─ piece ─ piece ─ base ─ piece ─ piece
+//	└─ deleted ─┘  anchor
+//
+// A restore of a moment needs a base at or before it on its path, and the pieces from there on. For
+// each moment of the window, the anchor or a later base is such a base. The first base inside the
+// window would not do as the anchor: the moments of the window before it need the one outside.
+// The anchor itself stays however old it is, so the chain of an idle cluster never becomes empty.
+//
+// This also holds in these cases:
+//
+//   - The anchor has become corrupt or is missing. The older objects are then the only way to the
+//     moments that follow it. So Prune reads the anchor and checks its hash before it deletes them.
+//     If that fails, it deletes nothing, and the error wraps a [BrokenError].
+//   - Two members have written at once. A base on a dead end is on no path, and so is never the
+//     anchor; see link.go. A piece is deleted by where it ends, so one that begins before the anchor
+//     and ends after it stays.
+//   - Two members prune at once, with different anchors. Each deletes only what precedes its own.
+//     The later anchor stays, with all that follows it, and its member has checked it. The shorter
+//     window thus wins.
+//   - A clock is wrong. Prune reads no time of day, neither its own nor those in the names.
+//   - Prune is interrupted. All that it deletes is surplus, so any part of that is, too.
+//
+// These cases are not covered:
+//
+//   - The recipients have changed. Members have no identity, so the hash is of the stored bytes, and
+//     the anchor may be for any recipients. Old recipients can restore their moments until those leave
+//     the window. After that their last base is deleted, even if nobody can decrypt the later ones.
+//     Only [Chain.Verify] with an identity shows that somebody can.
+//   - A piece after the anchor is corrupt. Prune does not read pieces. The older objects could not
+//     replace that piece, but earlier moments are all that is left up to the next base, and they expire.
 func (c *Chain) Prune(ctx context.Context, since time.Duration, pause func() error) (deleted int, err error) {
-	var oldest, newest *Object
-	for _, o := range slices.Concat(c.paths()...) {
-		if !o.Base {
-			continue
-		}
-		newest = o
-		if o.Uptime < since {
-			oldest = o
-		}
-	}
-	var surplus []string
-	for _, name := range c.orphans {
-		if newest != nil && name < indexText(newest.To.Index) {
-			surplus = append(surplus, name)
-		}
-	}
-	if oldest != nil && c.objects[0].To.Index < oldest.To.Index {
-		if err := c.fetch(ctx, oldest, Options{Pause: pause}, nil); err != nil {
+	surplus := c.abandonedOrphans()
+	anchor := c.anchor(since)
+	hasOlderObjects := anchor != nil && c.objects[0].To.Index < anchor.To.Index
+	if hasOlderObjects { // otherwise there is no reason to read the anchor, which may be large
+		if err := c.fetch(ctx, anchor, Options{Pause: pause}, nil); err != nil {
 			return 0, fmt.Errorf("older objects are kept: %w", err)
 		}
-		for _, o := range c.objects[:c.search(oldest.To.Index+1)] {
-			if !o.Base {
-				surplus = append(surplus, o.Name())
-			} else if o.To.Index < oldest.To.Index {
-				surplus = append(surplus, o.marker(), o.Name())
+		surplus = append(surplus, c.namesBefore(anchor)...)
+	}
+	for _, name := range surplus {
+		if err := c.store.Remove(ctx, c.path(name)); err != nil {
+			return deleted, err
+		}
+		deleted++
+	}
+	return deleted, nil
+}
+
+// anchor returns the last base on a path whose uptime is before since, or nil.
+func (c *Chain) anchor(since time.Duration) (anchor *Object) {
+	for _, path := range c.paths() {
+		for _, o := range path {
+			if o.Base && o.Uptime < since {
+				anchor = o
 			}
 		}
 	}
-	for i, name := range surplus {
-		if err := c.store.Remove(ctx, c.path(name)); err != nil {
-			return i, err
+	return anchor
+}
+
+// namesBefore returns the names of the objects that the anchor makes unnecessary, the oldest first.
+// Those are the pieces that end at its index or before, and the bases before its index. Another base
+// at the anchor's index stays: it may be for other recipients, or begin another path.
+//
+// A base's marker precedes its content, so that it stops counting before it becomes unreadable.
+func (c *Chain) namesBefore(anchor *Object) (names []string) {
+	for _, o := range c.objects {
+		switch {
+		case o.To.Index > anchor.To.Index:
+			return names
+		case !o.Base:
+			names = append(names, o.Name())
+		case o.To.Index < anchor.To.Index:
+			names = append(names, o.marker(), o.Name())
 		}
 	}
-	return len(surplus), nil
+	return names
+}
+
+// abandonedOrphans returns the orphans that precede the newest base.
+//
+// A base gets its marker only after it was read back, so an orphan may be a base that another
+// member is still writing, and the only one that later pieces can build on. Its age would prove
+// nothing, since a base may take an hour and clocks may be wrong. But once a later base is complete,
+// the chain's end does not depend on it. If its writer does finish after the deletion, the marker is
+// an orphan in turn, and the moments that only this base would have restored are lost.
+func (c *Chain) abandonedOrphans() (names []string) {
+	newestBase, _ := c.Newest().LastBase()
+	if newestBase == nil {
+		return nil
+	}
+	for _, name := range c.orphans {
+		hasLowerIndex := name < indexText(newestBase.To.Index) // a name begins with its index, padded with zeros
+		if hasLowerIndex {
+			names = append(names, name)
+		}
+	}
+	return names
 }
