@@ -210,10 +210,13 @@ func (a *archiver) write(ctx context.Context) (err error) {
 	if a.tip != nil && a.isBehind() {
 		err = a.writePieces(ctx)
 	}
-	if a.job != nil || time.Now().Before(a.jobAfter) || a.stopping && a.isRestorable() {
+	backsOff := time.Now().Before(a.jobAfter)
+	hasFinished := a.stopping && a.isRestorable()
+	if a.job != nil || backsOff || hasFinished {
 		return err
 	}
-	return cmp.Or(err, a.startJob(ctx))
+	jobErr := a.startJob(ctx) // also after a failure: pruning may make room for the pieces
+	return cmp.Or(err, jobErr)
 }
 
 // writePieces archives the log up to the present state.

@@ -35,7 +35,9 @@ func (a *archiver) stop(ctx context.Context) {
 	if !a.lacksChanges() || a.Node.Status().Replaying { // then it has acknowledged nothing
 		return
 	}
-	a.stopping, a.jobAfter, a.pruned = true, time.Time{}, time.Now()
+	a.stopping = true
+	a.jobAfter = time.Time{} // a base may begin at once
+	a.pruned = time.Now()    // and pruning is not due
 	err := a.step(ctx)
 	if a.job != nil {
 		err = cmp.Or(err, <-a.job)
