@@ -18,16 +18,32 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
+// Before each write, the archiver decides whether it continues a chain or begins a new one.
+//
+// A cluster that starts from old disk images keeps its ID, but has lost the end of its history, and
+// fills the same indexes and terms with other entries. Its chain may be the last copy of the lost
+// writes. If the cluster continued that chain, its own bases would push those writes out of the
+// window, and pruning would delete them. So the archiver compares the chain's end with its own
+// history, and leaves a chain that contradicts it untouched.
+
 // relation says how the end of a chain relates to this member's history.
 type relation int
 
 const (
-	foreign relation = iota // the cluster does not have it, as after a start from an old disk image
-	earlier                 // the log no longer reaches back to it, so it is presumed to be ours
+	// foreign means that the cluster does not have the chain's end. The archiver begins a new chain.
+	foreign relation = iota
+
+	// earlier means that the chain is empty, or that the log no longer reaches back to its end. The
+	// archiver cannot compare them, and continues the chain with a base, after a gap. This is the usual
+	// result of a long outage of the target. A new chain would be safer, but each such outage would
+	// then leave one behind that is never pruned, and a restore would refuse to choose among them.
+	earlier
+
+	// ours means that the cluster had the digest of the chain's end. The archiver appends pieces.
 	ours
 )
 
-// look lists the chain, and sets a.tip, a.newest and a.restorable.
+// look lists the chain, or chooses another one, and sets a.tip, a.newest and a.restorable.
 func (a *archiver) look(ctx context.Context) (err error) {
 	if a.store == nil { // the file of certificates may come later
 		a.store, err = OpenObjects(a.config, a.config.ContinuousBackupTo)
@@ -38,41 +54,82 @@ func (a *archiver) look(ctx context.Context) (err error) {
 	if err := a.loadSalt(ctx); err != nil {
 		return err
 	}
-	// An empty first chain is chosen again: a disk that was not mounted may have later ones.
-	related := foreign
-	if a.chain != nil && (a.chain.Tip() != nil || a.base != nil || a.chain.Number > 1) {
-		if time.Since(a.listed) > relistInterval || a.isBroken(a.chain.Newest()) {
-			err = a.relist(ctx)
-		} else {
-			err = a.chain.Refresh(ctx)
-		}
-		if err == nil {
-			related, err = a.relate(ctx, a.chain.Tip())
-		}
-	}
-	if err == nil && related == foreign {
-		related, err = a.chooseChain(ctx)
-	}
+	related, err := a.keepOrChooseChain(ctx)
 	if err != nil {
 		return err
 	}
+	a.checkVanished(ctx)
+
+	a.tip = a.chain.Tip()
+	a.newest = a.chain.Newest()
+	a.restorable = a.restorableEnd()
+	if related != ours { // no piece can follow
+		a.tip = nil
+	}
+	if a.base == nil {
+		return nil
+	}
+	// The listing lacks the base that is being written, but pieces may build on it already.
+	baseIsAhead := a.tip == nil || a.tip.To.Index < a.base.To.Index
+	if baseIsAhead {
+		a.tip = a.base
+	}
+	return nil
+}
+
+// keepOrChooseChain updates a.chain. The result is foreign only if that is a new, empty chain.
+func (a *archiver) keepOrChooseChain(ctx context.Context) (relation, error) {
+	if !a.hasSettledOnChain() {
+		return a.chooseChain(ctx)
+	}
+	if err := a.updateListing(ctx); err != nil {
+		return 0, err
+	}
+	related, err := a.relate(ctx, a.chain.Tip())
+	if err != nil {
+		return 0, err
+	}
+	if related == foreign { // a copy of this cluster has appended to it
+		return a.chooseChain(ctx)
+	}
+	return related, nil
+}
+
+// hasSettledOnChain is false while the archiver has no chain, or only the empty first one. That
+// choice is repeated, because the target may have been a disk that was not mounted yet.
+func (a *archiver) hasSettledOnChain() bool {
+	if a.chain == nil {
+		return false
+	}
+	isInUse := a.chain.Tip() != nil || a.base != nil
+	return isInUse || a.chain.Number > 1
+}
+
+// updateListing lists only the chain's end, unless the complete listing is old, or the chain waits
+// for a new base, which another member may complete at any index.
+func (a *archiver) updateListing(ctx context.Context) error {
+	if time.Since(a.listed) > relistInterval || a.isBroken(a.chain.Newest()) {
+		return a.relist(ctx)
+	}
+	return a.chain.Refresh(ctx)
+}
+
+// checkVanished sets a.lost if the chain had something to restore, and no longer has. It compares
+// the listing with the previous one, and with the ledger, which outlasts a restart.
+func (a *archiver) checkVanished(ctx context.Context) {
 	if a.chain.Newest() != nil {
 		a.lost = ""
 		if !a.stopping && !a.hadChain() {
 			a.recordTarget(ctx)
 		}
-	} else if a.newest != nil || a.lost == "" && a.hadChain() {
+		return
+	}
+	vanishedSinceLastLook := a.newest != nil
+	hasOtherReason := a.lost != ""
+	if vanishedSinceLastLook || (!hasOtherReason && a.hadChain()) {
 		a.lost = fmt.Sprintf("the continuous backup has a gap, because the objects of %v were missing: "+
 			"check that their disk is mounted, and that nothing else deletes them", a.chain.ID)
 	}
-	a.tip, a.newest, a.restorable = a.chain.Tip(), a.chain.Newest(), a.restorableEnd()
-	if related != ours {
-		a.tip = nil
-	}
-	if a.base != nil && (a.tip == nil || a.tip.To.Index < a.base.To.Index) {
-		a.tip = a.base
-	}
-	return nil
 }
 
 // restorableEnd returns the newest listed object that this member's recipients can restore, or nil.
@@ -83,100 +140,143 @@ func (a *archiver) restorableEnd() *chain.Object {
 	return nil
 }
 
-// relist also finds what was deleted, and the bases that others have completed.
+// relist lists the whole chain. Unlike a refresh, it finds what was deleted, and the earlier bases
+// that others have completed.
 func (a *archiver) relist(ctx context.Context) error {
 	whole, err := chain.Open(ctx, a.store, a.chain.ID)
-	if err == nil {
-		a.chain, a.listed = whole, time.Now()
+	if err != nil {
+		return err
 	}
-	return err
+	a.chain = whole
+	a.listed = time.Now()
+	return nil
 }
 
-// chooseChain takes the last chain that is ours. Otherwise it takes the last of all, or if that
-// is foreign, a new one. Several clusters that run from one disk image so keep to their own.
-func (a *archiver) chooseChain(ctx context.Context) (related relation, err error) {
+// chooseChain sets a.chain to the first of these that exists:
+//
+//  1. The last chain that is ours. So several clusters that run from copies of one disk image each
+//     keep to their own chain, instead of beginning a new one whenever another has.
+//  2. The last chain of all, if it is earlier. No other chain is taken on that presumption: it was
+//     already left once, and may have lost writes.
+//  3. A new chain with the next number. The result is foreign then.
+func (a *archiver) chooseChain(ctx context.Context) (relation, error) {
 	ids, err := chain.List(ctx, a.store, a.ClusterID)
 	if err != nil {
 		return 0, err
 	}
-	var chosen *chain.Chain
+	var presumed *chain.Chain
 	for i, id := range slices.Backward(ids) {
 		c, err := chain.Open(ctx, a.store, id)
 		if err != nil {
 			return 0, err
 		}
-		r, err := a.relate(ctx, c.Tip())
+		related, err := a.relate(ctx, c.Tip())
 		if err != nil {
 			return 0, err
 		}
-		if r == ours || i == len(ids)-1 {
-			chosen, related = c, r
+		if related == ours {
+			a.switchTo(c)
+			return ours, nil
 		}
-		if r == ours {
-			break
-		}
-	}
-	if related == foreign {
-		next := chain.ID{Cluster: a.ClusterID, Number: 1}
-		if chosen != nil {
-			next.Number += chosen.Number
-			a.lost = fmt.Sprintf("the cluster lacks changes that its continuous backup has, as after a start from an old disk image: "+
-				"it has begun %v, and the earlier chain is kept until you delete it", next)
-		}
-		chosen, err = chain.Open(ctx, a.store, next)
-		if err != nil {
-			return 0, err
+		isLast := i == len(ids)-1
+		if isLast && related == earlier {
+			presumed = c
 		}
 	}
-	a.chain, a.listed, a.base, a.newest, a.restorable = chosen, time.Now(), nil, nil, nil
-	return related, nil
-}
+	if presumed != nil {
+		a.switchTo(presumed)
+		return earlier, nil
+	}
 
-// relate compares digests: a member that starts from an old disk image repeats indexes and terms.
-// The listing precedes the read index, so a cluster that has lost nothing has reached the object.
-func (a *archiver) relate(ctx context.Context, o *chain.Object) (relation, error) {
-	if o == nil {
-		return earlier, nil
+	next := chain.ID{Cluster: a.ClusterID, Number: 1}
+	if len(ids) > 0 {
+		next.Number = ids[len(ids)-1].Number + 1
+		a.lost = fmt.Sprintf("the cluster lacks changes that its continuous backup has, "+
+			"as after a start from an old disk image: "+
+			"it has begun %v, and the earlier chain is kept until you delete it", next)
 	}
-	if a.tip != nil && a.tip.To == o.To {
-		return ours, nil
+	c, err := chain.Open(ctx, a.store, next)
+	if err != nil {
+		return 0, err
 	}
-	isAhead := func() bool { return o.To.Index > a.Node.Status().Applied || o.Revision > a.Store.Revision() }
-	if isAhead() && a.stopping {
-		return 0, errChainAhead
-	}
-	if isAhead() && !a.catchUp(ctx) {
-		return 0, errNoQuorum
-	}
-	if isAhead() {
-		return foreign, nil
-	}
-	digest := o.To.Digest ^ a.mask(o.To.Index)
-	have, known := a.Machine.DigestAt(o.To.Index)
-	if !known {
-		for e, err := range a.Node.AppliedEntries(o.To.Index) {
-			if errors.Is(err, raft.ErrTruncated) {
-				break
-			} else if err != nil {
-				return 0, err
-			}
-			digest = state.DigestAfter(digest, e.Commands)
-			have, known = a.Machine.DigestAt(e.Index)
-			if known {
-				break
-			}
-		}
-	}
-	switch {
-	case !known:
-		return earlier, nil
-	case have == digest:
-		return ours, nil
-	}
+	a.switchTo(c)
 	return foreign, nil
 }
 
-// loadSalt creates the salt if the cluster has none.
+// switchTo forgets what the archiver knew of the previous chain. c has just been listed.
+func (a *archiver) switchTo(c *chain.Chain) {
+	a.chain = c
+	a.listed = time.Now()
+	a.base = nil
+	a.newest = nil
+	a.restorable = nil
+}
+
+// relate compares the end of a chain, which may be nil, with this member's history.
+//
+// A chain is also ahead of a member that merely lags, which must not begin a new chain for that. So
+// it first waits for a read index. The listing precedes the read index, so a cluster that has lost
+// nothing has reached the chain's end by then. Without a quorum the member cannot tell, and fails.
+func (a *archiver) relate(ctx context.Context, end *chain.Object) (relation, error) {
+	if end == nil {
+		return earlier, nil
+	}
+	if a.tip != nil && a.tip.To == end.To { // this member has written or compared it before
+		return ours, nil
+	}
+	if a.isAhead(end) {
+		if a.stopping { // the chain has all that this member could add
+			return 0, errChainAhead
+		}
+		current := a.catchUp(ctx)
+		if !current {
+			return 0, errNoQuorum
+		}
+		if a.isAhead(end) {
+			return foreign, nil
+		}
+	}
+	return a.compareDigests(end.To)
+}
+
+// isAhead reports whether o has entries or revisions that this member has not applied.
+func (a *archiver) isAhead(o *chain.Object) bool {
+	return o.To.Index > a.Node.Status().Applied || o.Revision > a.Store.Revision()
+}
+
+// compareDigests relates a position that this member has passed. The index and the term cannot
+// decide, because a cluster repeats both after a start from old disk images.
+//
+// The machine remembers its digest only for recent entries. So this continues the chain's digest
+// with the member's own log up to such an entry. The two agree there if they did at the position.
+func (a *archiver) compareDigests(p chain.Position) (relation, error) {
+	digest := p.Digest ^ a.mask(p.Index) // this removes the mask
+	if own, known := a.Machine.DigestAt(p.Index); known {
+		return relationByDigests(own, digest), nil
+	}
+	for e, err := range a.Node.AppliedEntries(p.Index) {
+		if errors.Is(err, raft.ErrTruncated) {
+			break
+		}
+		if err != nil {
+			return 0, err
+		}
+		digest = state.DigestAfter(digest, e.Commands)
+		if own, known := a.Machine.DigestAt(e.Index); known {
+			return relationByDigests(own, digest), nil
+		}
+	}
+	return earlier, nil
+}
+
+func relationByDigests(own, ofChain uint32) relation {
+	if own == ofChain {
+		return ours
+	}
+	return foreign
+}
+
+// loadSalt reads the key of mask from the ledger, and creates it if the cluster has none.
 func (a *archiver) loadSalt(ctx context.Context) (err error) {
 	a.salt, err = a.Machine.LedgerGet(time.Time{}, ledgerBucket, []byte(saltKey))
 	if a.salt != nil || err != nil {
@@ -184,19 +284,19 @@ func (a *archiver) loadSalt(ctx context.Context) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
-	if a.Await(ctx, a.Machine.HasDigest) != nil {
+	if err := a.Await(ctx, a.Machine.HasDigest); err != nil {
 		return errors.New("a member is too old for continuous backups: upgrade all of them")
 	}
 	create := state.Op{Key: []byte(saltKey), Value: []byte(rand.Text()), If: state.Absent}
-	if a.writeLedger(ctx, create) != nil {
+	if err := a.writeLedger(ctx, create); err != nil {
 		return errNoQuorum
 	}
 	a.salt, err = a.Machine.LedgerGet(time.Time{}, ledgerBucket, []byte(saltKey))
 	return err
 }
 
-// mask hides the digest in a name. From two digests, a reader of the bucket could otherwise
-// compute four bytes of the commands between them.
+// mask returns the value with which the digest at an index is XORed in a name. From two plain
+// digests, a reader of the bucket could compute four bytes of the commands between them.
 func (a *archiver) mask(index uint64) uint32 {
 	mac := hmac.New(sha256.New, a.salt)
 	mac.Write(binary.BigEndian.AppendUint64(nil, index))
