@@ -38,6 +38,8 @@ type source struct {
 	keys    Keys
 	skew    time.Duration // of the writer's clock
 
+	uptimeError time.Duration // of the writer's estimate
+
 	pending Piece
 	tip     Position
 }
@@ -90,7 +92,7 @@ func (s *source) open() *Chain {
 func (s *source) cut() (*Object, *Piece) {
 	head, p := s.machine.Head(), s.pending
 	o := &Object{From: s.tip, To: Position{head.Index, 1, head.Digest, s.tip.Keys}, Moment: Moment{head.Revision, timeOf(head.Revision).Add(s.skew)}}
-	p.After, p.Revision, o.Uptime = head.Digest, head.Revision, time.Duration(head.Revision)*time.Second
+	p.After, p.Revision, o.Uptime = head.Digest, head.Revision, time.Duration(head.Revision)*time.Second+s.uptimeError
 	s.tip, s.pending = o.To, Piece{Before: head.Digest}
 	return o, &p
 }

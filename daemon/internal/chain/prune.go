@@ -31,8 +31,7 @@ import (
 //     moments that follow it. So Prune reads the anchor and checks its hash before it deletes them.
 //     If that fails, it deletes nothing, and the error wraps a [BrokenError].
 //   - Two members have written at once. A base on a dead end is on no path, and so is never the
-//     anchor; see link.go. A piece is deleted by where it ends, so one that begins before the anchor
-//     and ends after it stays.
+//     anchor; see link.go. Nor is a base that lies within a later range; see Chain.anchor.
 //   - Two members prune at once, with different anchors. Each deletes only what precedes its own.
 //     The later anchor stays, with all that follows it, and its member has checked it. The shorter
 //     window thus wins.
@@ -67,9 +66,20 @@ func (c *Chain) Prune(ctx context.Context, since time.Duration, pause func() err
 }
 
 // anchor returns the last base on a path whose uptime is before since, or nil.
+//
+// Where two ranges overlap, a base of the earlier range may follow the first base of the later one.
+// As the anchor, it would cause the deletion of that first base, without which the later range
+// cannot be restored. The uptimes do not rule that out: each member estimates them for itself, and
+// may be a minute behind another, so the base that follows can look older. Such a base is therefore
+// never the anchor.
 func (c *Chain) anchor(since time.Duration) (anchor *Object) {
-	for _, path := range c.paths() {
+	paths := c.paths()
+	for i, path := range paths {
 		for _, o := range path {
+			overlapsNext := i+1 < len(paths) && o.To.Index > paths[i+1][0].To.Index
+			if overlapsNext {
+				break
+			}
 			if o.Base && o.Uptime < since {
 				anchor = o
 			}

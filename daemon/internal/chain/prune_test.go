@@ -6,6 +6,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 )
@@ -40,4 +41,30 @@ func TestPrune_KeepsTheWindow(t *testing.T) {
 	if left, err := os.ReadDir(filepath.Dir(abandoned)); len(left) != 3 {
 		t.Errorf("left are %v, %v, want a base, its marker and a piece", left, err)
 	}
+}
+
+// Two members write at once. One begins a new range with a base, and the other continues the old
+// range up to a later base. Their estimates of the uptime differ, so the later base looks older.
+func TestPrune_KeepsTheBaseOfAnOverlappingRange(t *testing.T) {
+	s := newSource(t)
+	s.base()
+	s.put(5)
+	other := *s
+	s.base() // at revision 6, with an uptime of 6 seconds
+	s.put(5)
+	other.pending.Entries = slices.Concat(other.pending.Entries, s.pending.Entries)
+	o, p := other.cut()
+	must(t, other.open().WritePiece(t.Context(), o, p, nil))
+	other.uptimeError = -8 * time.Second
+	other.base() // at revision 11, with an uptime of 3 seconds
+	s.piece(5)
+	s.wantRanges(1, 11, 6, 16)
+
+	_, err := s.open().Prune(t.Context(), 4*time.Second, nil)
+	must(t, err)
+	s.wantRanges(1, 11, 6, 16)
+
+	_, err = s.open().Prune(t.Context(), 7*time.Second, nil)
+	must(t, err)
+	s.wantRanges(6, 16)
 }
