@@ -17,15 +17,18 @@ import (
 // ReadFacts reads what decides the state of the member or the agent. It stops at a note that
 // refuses the start: an unreadable later one must not hide that reason, or prevent a rejoin.
 func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
-	f, log := d.layout(), filepath.Join(d.path, "raft")
+	f := d.layout()
+	log := filepath.Join(d.path, "raft")
 	removal, err := d.ReadRemoval()
 	if err != nil {
 		return f, err
 	}
 	if removal != nil {
-		f.Removed, f.Peers = true, removal.Addresses
+		f.Removed = true
+		f.Peers = removal.Addresses
 		f.RemovalSuspended = removal.Recovering || raft.IsRecovering(log) // older versions do not set Recovering
-		repair, _ := d.ReadRepair()                                       // without its token, the member is only removed
+
+		repair, _ := d.ReadRepair() // without its token, the member is only removed
 		f.RepairToken = repair.Token != ""
 		return f, nil
 	}
@@ -47,8 +50,9 @@ func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
 	// would vote again in past terms. Older versions wrote no StartedNote, but a founder gets
 	// its certificates after its log.
 	_, started, err := d.ReadNote(StartedNote)
-	_, noCA := os.Stat(filepath.Join(d.path, "pki", "ca.json"))
-	f.LogMissing = started || noCA == nil && d.member.Joined == nil
+	_, statErr := os.Stat(filepath.Join(d.path, "pki", "ca.json"))
+	isFounderWithCA := statErr == nil && d.member.Joined == nil
+	f.LogMissing = started || isFounderWithCA
 	return f, err
 }
 
@@ -58,31 +62,40 @@ func Inspect(path, raftLog string) (f lifecycle.Facts, err error) {
 	d := &Dir{path: path}
 	d.isAgent, _ = agent.Exists(d.AgentPath()) // if it is unreadable, so is member.json
 	if d.hasMember() && !d.isAgent {
-		err = cmp.Or(d.readMember(), d.CheckRaftLog(raftLog))
+		memberErr := d.readMember()
+		logErr := d.CheckRaftLog(raftLog)
+		err = cmp.Or(memberErr, logErr)
 	}
 	f = d.layout()
-	f.Joining = d.JoinPending() || exists(filepath.Join(path, restoredDir)) || !d.hasMember() && exists(filepath.Join(path, movingDir)) // never so after Open
+
+	// Open finishes each of these changes, so only Inspect can see one.
+	restorePending := exists(filepath.Join(path, restoredDir))
+	movePending := !d.hasMember() && exists(filepath.Join(path, movingDir))
+	f.Joining = d.JoinPending() || restorePending || movePending
 	return f, cmp.Or(err, d.checkNoData(f))
 }
 
 // layout returns the facts that need no note.
 func (d *Dir) layout() lifecycle.Facts {
 	f := lifecycle.Facts{
-		Agent: d.isAgent, LoggedOut: d.isAgent && agent.LoggedOut(d.AgentPath()),
-		Restoring: d.unfinishedRestore(), Blank: d.member.Joined == nil && !d.isAgent,
+		Agent:     d.isAgent,
+		LoggedOut: d.isAgent && agent.LoggedOut(d.AgentPath()),
+		Restoring: d.unfinishedRestore(),
+		Blank:     d.member.Joined == nil && !d.isAgent,
 	}
-	for _, folder := range dataFolders {
-		_, err := os.Stat(filepath.Join(d.path, folder))
+	for _, name := range dataFolders {
+		_, err := os.Stat(filepath.Join(d.path, name))
 		f.Blank = f.Blank && errors.Is(err, fs.ErrNotExist)
 		if err == nil && !d.hasMember() {
-			f.Orphan = cmp.Or(f.Orphan, folder)
+			f.Orphan = cmp.Or(f.Orphan, name)
 		}
 	}
 	return f
 }
 
 // replaceAdvice is for a directory whose member is unknown.
-const replaceAdvice = "if its cluster runs, run cleatd join; otherwise save the data with cleatd salvage, then restore that file or a backup with cleatd restore"
+const replaceAdvice = "if its cluster runs, run cleatd join; " +
+	"otherwise save the data with cleatd salvage, then restore that file or a backup with cleatd restore"
 
 // checkNoData refuses a directory that has data but no member.json. A new member would
 // destroy that data.

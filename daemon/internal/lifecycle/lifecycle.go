@@ -55,7 +55,7 @@ type Facts struct {
 	LoggedOut bool   // the agent has no identity
 	Joining   bool   // a join or a login is durable, but its files are not in place
 	Restoring bool   // a restore was interrupted
-	Orphan    string // a folder with data, if member.json is missing
+	Orphan    string // a directory with data, if member.json is missing
 	Blank     bool   // nothing has run here or joined a cluster, so the machine may join one
 
 	Removed          bool
