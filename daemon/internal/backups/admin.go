@@ -44,7 +44,8 @@ func (s *Service) pauseAboveReserve(ctx context.Context) func() error {
 	return func() error {
 		free, err := s.reserve.FreeAboveReserve()
 		if err == nil && free < 0 {
-			err = fmt.Errorf("%w: the backup does not fit into %s: free disk space, or verify it on another member", backup.ErrNoSpace, s.dir)
+			err = fmt.Errorf("%w: the backup does not fit into %s: "+
+				"free disk space, or verify it on another member", backup.ErrNoSpace, s.dir)
 		}
 		return errors.Join(err, pause())
 	}
@@ -100,11 +101,17 @@ func (a *adminService) List(ctx context.Context, r *admin.ListBackupsRequest) (*
 			last = r.Last
 			response.Ranges = append(response.Ranges, &admin.BackupRange{
 				Chain: id.String(), FirstTime: timestamppb.New(r.First.Time), FirstRevision: r.First.Revision,
-				LastTime: timestamppb.New(last.Time), LastRevision: last.Revision, Bytes: r.Bytes, Encrypted: r.Encrypted,
+				LastTime: timestamppb.New(last.Time), LastRevision: last.Revision,
+				Bytes: r.Bytes, Encrypted: r.Encrypted,
 			})
 		}
 		if end := c.End(); end != last {
-			response.Ranges = append(response.Ranges, &admin.BackupRange{Chain: id.String(), LastTime: timestamppb.New(end.Time), LastRevision: end.Revision, Broken: true})
+			response.Ranges = append(response.Ranges, &admin.BackupRange{
+				Chain:        id.String(),
+				LastTime:     timestamppb.New(end.Time),
+				LastRevision: end.Revision,
+				Broken:       true,
+			})
 		}
 	}
 	response.Unused = a.service.hasStoredNothing(ctx)
@@ -148,7 +155,8 @@ func (s *Service) chains(ctx context.Context) (store objects.Store, all []chain.
 func (s *Service) Status() *admin.BackupSchedule {
 	c, response := s.settings.Config(), s.Schedule()
 	if snapshotPlace(c) != "" {
-		response.IdentityUnproven, response.Recipients = s.isUnproven(c.BackupRecipients), describeRecipients(c.BackupRecipients)
+		response.IdentityUnproven = s.isUnproven(c.BackupRecipients)
+		response.Recipients = describeRecipients(c.BackupRecipients)
 	}
 	if keep, err := archive.ParseKeep(c.BackupKeep); err == nil && response.Every != nil {
 		response.Keep = fmt.Sprintf("%d hourly, %d daily, %d weekly", keep.Hourly, keep.Daily, keep.Weekly)
@@ -157,7 +165,8 @@ func (s *Service) Status() *admin.BackupSchedule {
 	if now := s.ChainStatus(); now.To != "" {
 		response.Continuous = &admin.ContinuousBackup{
 			To: now.To, Every: durationpb.New(c.ContinuousBackupEvery), Exposure: durationpb.New(now.Exposure),
-			Revision: now.Newest.Revision, Failure: now.Failure, Gap: now.Gap, Keep: durationpb.New(c.ContinuousBackupKeep),
+			Revision: now.Newest.Revision, Failure: now.Failure, Gap: now.Gap,
+			Keep: durationpb.New(c.ContinuousBackupKeep),
 		}
 	}
 	return response

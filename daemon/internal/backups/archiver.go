@@ -125,8 +125,18 @@ func (a *archiver) isDue() bool {
 	if time.Since(a.looked) < interval-time.Second/2 { // ticks are not exact
 		return a.writes && a.failure == nil && a.hasBacklog()
 	}
-	return a.isBehind() || a.failure != nil || time.Since(a.listed) > relistInterval ||
-		a.job == nil && (!a.isRestorable() || a.continuous.owesBase.Load() || a.writes && (a.jobFailure != nil || a.needsBase()))
+	return a.isBehind() || a.failure != nil || time.Since(a.listed) > relistInterval || a.mayNeedJob()
+}
+
+// mayNeedJob reports whether a step may find a job to start, although the chain lacks no change.
+func (a *archiver) mayNeedJob() bool {
+	if a.job != nil {
+		return false
+	}
+	if !a.isRestorable() || a.continuous.owesBase.Load() {
+		return true
+	}
+	return a.writes && (a.jobFailure != nil || a.needsBase())
 }
 
 var errNoQuorum = errors.New("this member cannot catch up with the cluster")
@@ -169,7 +179,8 @@ func (a *archiver) step(ctx context.Context) error {
 	}
 	if tip.Encrypted && len(a.keys) == 0 {
 		a.writes = false
-		return fmt.Errorf("%v is encrypted, and this member has no backup-recipients: set them, or set continuous-backup-to to another place", a.chain.ID)
+		return fmt.Errorf("%v is encrypted, and this member has no backup-recipients: "+
+			"set them, or set continuous-backup-to to another place", a.chain.ID)
 	}
 	before := a.written
 	err := a.write(ctx)
@@ -301,6 +312,7 @@ func (a *archiver) needsBase() bool {
 	if a.tip == nil || base == nil || base.Keys != a.keys.Fingerprint() || a.restorableEnd() != tip {
 		return true
 	}
-	return pieces > max(2*base.Size, minPieceBytes) ||
-		pieces > 0 && a.Machine.Uptime()-base.Uptime > min(baseInterval, a.config.ContinuousBackupKeep)
+	isSlowToRestore := pieces > max(2*base.Size, minPieceBytes)
+	isOld := pieces > 0 && a.Machine.Uptime()-base.Uptime > min(baseInterval, a.config.ContinuousBackupKeep)
+	return isSlowToRestore || isOld
 }

@@ -43,7 +43,8 @@ func (a *archiver) stop(ctx context.Context) {
 		err = cmp.Or(err, <-a.job)
 	}
 	if err != nil && !errors.Is(err, errChainAhead) && a.lacksChanges() {
-		a.log.Error("the continuous backup lacks the last changes, unless another member saves them: keep the data directory",
+		a.log.Error("the continuous backup lacks the last changes, unless another member saves them: "+
+			"keep the data directory",
 			"to", a.config.ContinuousBackupTo, "revision", a.Store.Revision(), "cause", err)
 	}
 }

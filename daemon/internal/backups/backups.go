@@ -91,7 +91,12 @@ func (s *Service) Run(ctx context.Context, r prometheus.Registerer) error {
 		}
 		var store archive.MarkingStore
 		b := &schedule{
-			to: c.BackupTo, poll: directoryPoll, every: c.BackupEvery, metrics: metrics, failed: s.noteBackupFailure, log: s.log,
+			to:      c.BackupTo,
+			poll:    directoryPoll,
+			every:   c.BackupEvery,
+			metrics: metrics,
+			failed:  s.noteBackupFailure,
+			log:     s.log,
 			leading: func() bool { return s.Node.Status().Leader == s.Self },
 			list: func(ctx context.Context) ([]archive.Backup, error) {
 				if store == nil { // the file of certificates may come later
@@ -107,7 +112,11 @@ func (s *Service) Run(ctx context.Context, r prometheus.Registerer) error {
 				if s.Node.Status().Replaying {
 					return cmp.Or(s.Node.AwaitReadIndex(ctx), errReplayed)
 				}
-				if s.Machine.Loading() || s.Store.Revision() == 1 && s.Unused != nil && (s.Unused(ctx) || ctx.Err() != nil) {
+				if s.Machine.Loading() {
+					return errUnused
+				}
+				mayBeUnused := s.Store.Revision() == 1 && s.Unused != nil
+				if mayBeUnused && (s.Unused(ctx) || ctx.Err() != nil) { // Unused cannot tell once ctx is done
 					return errUnused
 				}
 				_, err := s.Save(ctx, c, new(atomic.Int64), new(atomic.Int64))

@@ -77,12 +77,16 @@ func (s *surveys) set(target string, found survey) {
 
 // targets returns the directories and buckets that a member writes to.
 func targets(c *settings.Config) []string {
-	return slices.DeleteFunc(slices.Compact([]string{c.ContinuousBackupTo, c.BackupTo}), func(to string) bool { return to == "" })
+	distinct := slices.Compact([]string{c.ContinuousBackupTo, c.BackupTo})
+	return slices.DeleteFunc(distinct, func(to string) bool { return to == "" })
 }
 
 // RunSurveys looks for foreign writers, so that Status need not wait for a target.
 func (s *Service) RunSurveys(ctx context.Context) error {
-	names := []string{"backup-to", "continuous-backup-to", "backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-ca-file", "backup-s3-credentials"}
+	names := []string{
+		"backup-to", "continuous-backup-to",
+		"backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-ca-file", "backup-s3-credentials",
+	}
 	return s.settings.Run(ctx, names, func(ctx context.Context, c *settings.Config) error {
 		var running sync.WaitGroup
 		for _, target := range targets(c) {
@@ -130,7 +134,9 @@ func (s *Service) survey(ctx context.Context, store objects.Store, target string
 
 // next takes one listing of the target, and one of the end of each history that is due. The
 // number of own is 0 if it is not known.
-func (last survey) next(ctx context.Context, store objects.Store, own chain.ID, now time.Time, all bool) (survey, error) {
+func (last survey) next(
+	ctx context.Context, store objects.Store, own chain.ID, now time.Time, all bool,
+) (survey, error) {
 	chains, snapshots, err := listTarget(ctx, store)
 	if err != nil {
 		return survey{}, err
@@ -225,13 +231,16 @@ func snapshotHistories(snapshots []archive.Backup, own uint64) map[string]histor
 	}
 	found := map[string]history{}
 	for _, b := range newest {
-		found[b.Name()] = history{name: b.Name(), cluster: b.Cluster, end: chain.Moment{Revision: b.Revision, Time: b.Time}}
+		end := chain.Moment{Revision: b.Revision, Time: b.Time}
+		found[b.Name()] = history{name: b.Name(), cluster: b.Cluster, end: end}
 	}
 	return found
 }
 
 // firstBackup returns the time of a cluster's oldest backup, or zero.
-func firstBackup(ctx context.Context, store objects.Store, cluster uint64, chains []chain.ID, snapshots []archive.Backup) (time.Time, error) {
+func firstBackup(
+	ctx context.Context, store objects.Store, cluster uint64, chains []chain.ID, snapshots []archive.Backup,
+) (time.Time, error) {
 	var times []time.Time
 	for _, b := range snapshots {
 		if b.Cluster == cluster {
@@ -260,7 +269,14 @@ func firstBackup(ctx context.Context, store objects.Store, cluster uint64, chain
 func (s *surveys) otherHistories(targets []string) (found []*admin.OtherHistory) {
 	for _, target := range targets {
 		for _, h := range s.get(target).histories {
-			other := &admin.OtherHistory{To: target, Name: h.name, ClusterId: h.cluster, LastRevision: h.end.Revision, Foreign: h.foreign, Failure: h.failure}
+			other := &admin.OtherHistory{
+				To:           target,
+				Name:         h.name,
+				ClusterId:    h.cluster,
+				LastRevision: h.end.Revision,
+				Foreign:      h.foreign,
+				Failure:      h.failure,
+			}
 			if !h.end.Time.IsZero() {
 				other.LastTime = timestamppb.New(h.end.Time)
 			}
@@ -270,7 +286,8 @@ func (s *surveys) otherHistories(targets []string) (found []*admin.OtherHistory)
 		}
 	}
 	slices.SortFunc(found, func(a, b *admin.OtherHistory) int {
-		return cmp.Or(a.LastTime.AsTime().Compare(b.LastTime.AsTime()), cmp.Compare(a.Name, b.Name), cmp.Compare(a.To, b.To))
+		byTime := a.LastTime.AsTime().Compare(b.LastTime.AsTime())
+		return cmp.Or(byTime, cmp.Compare(a.Name, b.Name), cmp.Compare(a.To, b.To))
 	})
 	return found
 }

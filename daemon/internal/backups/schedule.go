@@ -59,7 +59,8 @@ type backupMetrics struct{ last, failing prometheus.Gauge }
 func newBackupMetrics(r prometheus.Registerer) backupMetrics {
 	m := backupMetrics{
 		last: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "cleat_backup_last_timestamp_seconds", Help: "Time of the newest backup in backup-to; 0 if there is none.",
+			Name: "cleat_backup_last_timestamp_seconds",
+			Help: "Time of the newest backup in backup-to; 0 if there is none.",
 		}),
 		failing: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "cleat_backup_failing", Help: "1 if this member should have made a backup and could not.",

@@ -36,8 +36,9 @@ func (s *Service) TakeSnapshot(ctx context.Context) (_ *PacedSnapshot, revision 
 		return nil, 0, s.errNotReplayed()
 	}
 	if s.Machine.Loading() && !s.State.Salvages() { // a salvaged member can neither finish the load nor take over
-		return nil, 0, status.Error(codes.FailedPrecondition, "cleat: the first load from this cluster's source is not complete, "+
-			"so data may be missing: wait for cleatctl follow, or take over first")
+		return nil, 0, status.Error(codes.FailedPrecondition,
+			"cleat: the first load from this cluster's source is not complete, "+
+				"so data may be missing: wait for cleatctl follow, or take over first")
 	}
 	select {
 	case s.snapshotSlot <- struct{}{}:
@@ -60,7 +61,8 @@ func (s *Service) TakeSnapshot(ctx context.Context) (_ *PacedSnapshot, revision 
 	}
 	switch {
 	case errors.Is(err, backup.ErrNoSpace), datadir.IsDiskFull(err):
-		return nil, 0, status.Errorf(codes.FailedPrecondition, "cleat: %v: free disk space, or save the snapshot from another member", err)
+		return nil, 0, status.Errorf(codes.FailedPrecondition,
+			"cleat: %v: free disk space, or save the snapshot from another member", err)
 	case err != nil:
 		return nil, 0, err
 	}
@@ -70,11 +72,14 @@ func (s *Service) TakeSnapshot(ctx context.Context) (_ *PacedSnapshot, revision 
 func (s *Service) errNotReplayed() error {
 	if s.Node.Status().CatchingUp {
 		return status.Error(codes.FailedPrecondition,
-			"cleat: this member has joined and has not caught up yet, so it lacks the cluster's data: use another member, or try again later")
+			"cleat: this member has joined and has not caught up yet, so it lacks the cluster's data: "+
+				"use another member, or try again later")
 	}
 	return status.Errorf(codes.FailedPrecondition,
-		"cleat: this member has not replayed its log since a crash, so revision %d may be older than what it has served: "+
-			"use another member, or start those that are down; if most members are lost for good, run cleatctl recover first", s.Store.Revision())
+		"cleat: this member has not replayed its log since a crash, "+
+			"so revision %d may be older than what it has served: "+
+			"use another member, or start those that are down; "+
+			"if most members are lost for good, run cleatctl recover first", s.Store.Revision())
 }
 
 // catchUpTimeout is shorter than the default timeout of etcdctl and cleatctl, so
@@ -139,7 +144,8 @@ func (s *Service) spaceCheck(ctx context.Context, store archive.Store) func(left
 		if err != nil || left <= free {
 			return err
 		}
-		return fmt.Errorf("%w: the file needs %d MiB more than are available in %s: free disk space, or set backup-to to another disk",
+		return fmt.Errorf("%w: the file needs %d MiB more than are available in %s: "+
+			"free disk space, or set backup-to to another disk",
 			backup.ErrNoSpace, (left-free)>>20+1, dir.Path)
 	}
 }
