@@ -118,3 +118,25 @@ func TestCorruptionCheck_WaitsForARestartingMember(t *testing.T) {
 		t.Errorf("%d members have hashed the slice; incomplete: %v", n, incomplete)
 	}
 }
+
+// The successor of a repaired member deletes the old data after a complete comparison, unless an
+// alarm was raised.
+func TestCorruptionCheck_IsIncompleteIfItsAlarmIsNotCommitted(t *testing.T) {
+	members := startThreeUnchecked(t)
+	leader := members[0]
+	hashes := map[uint64]divergence.Hash{}
+	for i, m := range members {
+		hashes[m.d.dir.MemberID()] = divergence.Hash{Sum: uint32(i / 2)} // the third differs
+	}
+	c := leader.newComparison()
+	for _, m := range members[1:] {
+		if err := m.shutdown(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.Confirm(testContext(t), func() map[uint64]divergence.Hash { return hashes })
+	c.Finish(testContext(t))
+	if c.Included() {
+		t.Error("the comparison counts as complete")
+	}
+}

@@ -144,7 +144,7 @@ type Comparison struct {
 	*Checker
 	members    []uint64 // those that have hashed everything so far
 	Divergent  []uint64 // those that have differed twice in a row
-	Incomplete bool     // a member was skipped
+	Incomplete bool     // a member was skipped, or a difference has raised no alarm
 }
 
 // NewComparison begins a round with these members.
@@ -225,7 +225,10 @@ func (c *Comparison) skip(ctx context.Context, failed map[uint64]error) {
 	}
 }
 
-func (c *Checker) raiseCorrupt(ctx context.Context, wrong []uint64, hashes map[uint64]Hash) {
+// raiseCorrupt raises the alarm for each wrong member. If it cannot, the comparison is incomplete:
+// the successor of a repaired member takes a complete one without an alarm for proof that the
+// cluster's data is intact, and deletes the old data.
+func (c *Comparison) raiseCorrupt(ctx context.Context, wrong []uint64, hashes map[uint64]Hash) {
 	for _, id := range wrong {
 		alarm := state.Alarm{Type: pb.AlarmType_CORRUPT, Member: id}
 		if slices.Contains(c.Machine.Alarms(), alarm) {
@@ -236,7 +239,9 @@ func (c *Checker) raiseCorrupt(ctx context.Context, wrong []uint64, hashes map[u
 			message = "data corruption: the members' data differs, and no reliable majority decides; writes are refused until you disarm the CORRUPT alarm"
 		}
 		c.log.Error(message, "member", hexid.Padded(id), "hashes", formatHashes(hashes))
-		if _, err := cluster.Committed(c.Node.Propose(ctx, state.AlarmCommand(cluster.Root, alarm, true))); err != nil && ctx.Err() == nil {
+		_, err := cluster.Committed(c.Node.Propose(ctx, state.AlarmCommand(cluster.Root, alarm, true)))
+		if err != nil && ctx.Err() == nil {
+			c.Incomplete = true
 			c.log.Error("cannot raise the CORRUPT alarm; retrying at the next check", "member", hexid.Padded(id), "cause", err)
 		}
 	}

@@ -109,8 +109,7 @@ import (
 //     removal, which have the recorded token.
 //   - Wrong data with valid checksums, if no comparison precedes the deletion: after a release, or
 //     with hash-interval = 0, which turns comparisons off. No comparison finds an error that all
-//     members share. And one that finds a difference counts as complete even if the leader fails to
-//     commit the alarm, which it then raises only at the next comparison.
+//     members share.
 //   - Whatever happens to the cluster after the deletion. A kept directory is no backup.
 //
 // The data of a member that is replaced without a repair has its own rules, in kept.go of package
