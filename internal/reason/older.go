@@ -1,0 +1,69 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package reason
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// This file recognizes the errors of the versions of cleat that sent no reasons. It is the only
+// place that reads cleat's own messages, and it sees only errors without a reason.
+//
+// The phrases record what programs that are already installed write. They are literals on
+// purpose: do not change one when you reword a message, and add none for a new reason.
+
+// olderPhrases has, for each reason, the phrases of which its message contained one.
+var olderPhrases = map[Reason][]string{
+	TokenMalformed:      {"not a join token"},
+	TokenOfOtherCluster: {"the token is not for this cluster"},
+	TokenOfOtherKind:    {"the token is for something else"},
+	TokenUnknown:        {"token unknown"},
+	TokenExpired:        {"the token expired"},
+	TokenUsedUp:         {"the token is used up"},
+	TokenRevoked:        {"the token was revoked"},
+	TokenFromFuture:     {"the clocks differ too much: the token was created at"},
+	ClocksDiffer:        {"the clocks differ too much"},
+	NameTaken:           {"already has the name"},
+
+	LoginTokenMalformed:  {"not a token"},
+	ServerOfOtherCluster: {"not a member of this cluster"},
+	NoCAListener:         {"is it the CA listener"},
+	ConnectionRefused:    {"connection refused"},
+
+	MemberCorrupt:      {"this member is corrupt"},
+	NotServing:         {"desc = cleat: "},
+	AgentNeedsLogin:    {"login --agent"},
+	OutsideNamespace:   {"only the keys below"},
+	ReadTooLarge:       {"or with RangeStream"},
+	CertificateIgnored: {`name ""`},
+
+	DiskFull: {"not enough disk space", "no space left", "disk quota exceeded"},
+}
+
+func hasOlderPhrase(text string, r Reason) bool {
+	return slices.ContainsFunc(olderPhrases[r], func(phrase string) bool { return strings.Contains(text, phrase) })
+}
+
+// fromOlderPhrase returns the part of text that begins with a phrase of r, or all of it.
+func fromOlderPhrase(text string, r Reason) string {
+	for _, phrase := range olderPhrases[r] {
+		if start := strings.Index(text, phrase); start >= 0 {
+			return text[start:]
+		}
+	}
+	return text
+}
+
+func olderBlamesToken(text string) bool { return strings.Contains(text, "token") }
+
+var olderNameTaken = regexp.MustCompile(`member ([0-9a-f]{16}) already has the name "([^"]*)"`)
+
+func olderNameHolder(text string) (h Holder, taken bool) {
+	match := olderNameTaken.FindStringSubmatch(text)
+	if match == nil {
+		return Holder{}, false
+	}
+	return Holder{ID: match[1], Name: match[2]}, true
+}
