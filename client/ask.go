@@ -4,7 +4,6 @@ package client
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -12,10 +11,12 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"syscall"
 	"time"
 
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/proxyenv"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 const maxAnswerBytes = 1 << 20
@@ -32,7 +33,9 @@ type caResponse struct {
 	Chain     string   `json:"chain"`
 	Roots     string   `json:"roots"`
 	Endpoints []string `json:"endpoints"`
-	Error     string   `json:"error"`
+
+	Error  string        `json:"error"`
+	Reason reason.Reason `json:"reason"`
 }
 
 // Refused is the error of a request that a member has rejected.
@@ -40,9 +43,14 @@ type Refused struct {
 	Address string // of the CA listener
 	Code    int    // of HTTP
 	Reason  string
+
+	cause error // carries the typed reason; nil without one
 }
 
 func (r *Refused) Error() string { return fmt.Sprintf("%s refuses: %s", r.Address, r.Reason) }
+
+// Unwrap returns the cause in a form that cleat's own programs recognize, or nil.
+func (r *Refused) Unwrap() error { return r.cause }
 
 // permanent reports whether a retry would be rejected, too.
 func (r *Refused) permanent() bool {
@@ -71,7 +79,11 @@ func callCA(ctx context.Context, address, path string, config *tls.Config, q *ca
 	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	response, err := (&http.Client{Transport: transport, CheckRedirect: stay}).Do(request)
 	if err != nil {
-		return caResponse{}, proxyenv.Explain(address, fmt.Errorf("ask %s: %w", address, err))
+		explained := proxyenv.Explain(address, fmt.Errorf("ask %s: %w", address, err))
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			return caResponse{}, reason.Wrap(reason.ConnectionRefused, explained)
+		}
+		return caResponse{}, explained
 	}
 	defer response.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(response.Body, maxAnswerBytes))
@@ -81,13 +93,25 @@ func callCA(ctx context.Context, address, path string, config *tls.Config, q *ca
 	var a caResponse
 	parsed := json.Unmarshal(text, &a)
 	if response.StatusCode != http.StatusOK {
-		reason := cmp.Or(a.Error, response.Status+": is it the CA listener of a cleat member?")
-		return caResponse{}, &Refused{Address: address, Code: response.StatusCode, Reason: reason}
+		return caResponse{}, refusal(address, response, a)
 	}
 	if parsed != nil {
 		return caResponse{}, fmt.Errorf("read the response of %s: %w", address, parsed)
 	}
 	return a, nil
+}
+
+// refusal returns the error for a response whose status is not OK.
+func refusal(address string, response *http.Response, body caResponse) *Refused {
+	if body.Error == "" {
+		body.Error = response.Status + ": is it the CA listener of a cleat member?"
+		body.Reason = reason.NoCAListener
+	}
+	refused := &Refused{Address: address, Code: response.StatusCode, Reason: body.Error}
+	if body.Reason != reason.None {
+		refused.cause = reason.New(body.Reason, body.Error)
+	}
+	return refused
 }
 
 // retry resends a request until it succeeds, fails permanently, or ctx is done. The

@@ -17,14 +17,15 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 var (
 	// ErrToken means that a text is not a token that a client can log in with.
-	ErrToken = errors.New("client: not a token")
+	ErrToken = reason.New(reason.LoginTokenMalformed, "client: not a token")
 	// ErrCluster means that the server is not a member of the cluster to which the
 	// token or the bundle belongs.
-	ErrCluster = errors.New("client: not a member of this cluster")
+	ErrCluster = reason.New(reason.ServerOfOtherCluster, "client: not a member of this cluster")
 )
 
 // memberURI matches the URI that only members' certificates contain.

@@ -18,7 +18,9 @@ import (
 // Both counts only inform the administrator. Neither proves that the old certificate is out
 // of use: it may have copies, or its successor may not be deployed.
 
-// replacesDetail precedes the old serial number in the audit event of a renewal.
+// replacesDetail precedes the old serial number in the audit event of a renewal. It is part of
+// the ledger's format and must not be reworded: members read it in the events that older versions
+// have stored.
 const replacesDetail = "replaces "
 
 // renewals has the serial numbers on both sides of the recorded renewals.

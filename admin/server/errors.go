@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
 )
@@ -70,7 +71,7 @@ var statusCodes = []struct {
 func statusError(log *slog.Logger, call string, err error) error {
 	for _, f := range statusCodes {
 		if errors.Is(err, f.cause) {
-			return status.Error(f.code, err.Error())
+			return reason.Status(f.code, err)
 		}
 	}
 	log.Error("request failed with an unexpected error", "rpc", call, "err", err)

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
@@ -131,18 +132,22 @@ func TestJoinServer_ReportsEveryRefusal(t *testing.T) {
 		token  string
 		change func(*pki.JoinRequest)
 		want   codes.Code
-		text   string
+		cause  reason.Reason
+		text   string // of those without a reason
 	}{
-		"used up":       {used, nil, codes.PermissionDenied, "used up"},
-		"revoked":       {revoked, nil, codes.PermissionDenied, "revoked"},
-		"unknown":       {good[:51] + strings.Repeat("A", 43), nil, codes.NotFound, "unknown"},
-		"a wrong clock": {good, func(r *pki.JoinRequest) { r.Time = r.Time.Add(time.Hour) }, codes.FailedPrecondition, "set the clocks"},
-		"no name":       {good, func(r *pki.JoinRequest) { r.Name = "" }, codes.InvalidArgument, "host name"},
-		"a name taken":  {good, nil, codes.AlreadyExists, "the name is taken"},
+		"used up":       {used, nil, codes.PermissionDenied, reason.TokenUsedUp, ""},
+		"revoked":       {revoked, nil, codes.PermissionDenied, reason.TokenRevoked, ""},
+		"unknown":       {good[:51] + strings.Repeat("A", 43), nil, codes.NotFound, reason.TokenUnknown, ""},
+		"a wrong clock": {good, func(r *pki.JoinRequest) { r.Time = r.Time.Add(time.Hour) }, codes.FailedPrecondition, reason.ClocksDiffer, ""},
+		"no name":       {good, func(r *pki.JoinRequest) { r.Name = "" }, codes.InvalidArgument, reason.None, "host name"},
+		"a name taken":  {good, nil, codes.AlreadyExists, reason.None, "the name is taken"},
 	} {
 		_, err := requestJoin(t, *s.address, newJoinAttempt(t, test.token), test.change)
 		if status.Code(err) != test.want || !strings.Contains(err.Error(), test.text) {
 			t.Errorf("%s: %v, want %v with %q", name, err, test.want, test.text)
+		}
+		if got := reason.Attached(err); got != test.cause {
+			t.Errorf("%s: reason %q, want %q", name, got, test.cause)
 		}
 	}
 	objection = nil

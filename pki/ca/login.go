@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/audit"
 )
@@ -27,7 +28,7 @@ import (
 // csr is DER in base64; chain and roots are PEM. A new user does not know the roots:
 // cleatctl reads them over an unverified connection, keeps the one whose digest is
 // in the token, and logs in over a connection that this root authenticates. Errors
-// have a status code and {error}.
+// have a status code and {error}, and some also a {reason} of package internal/reason.
 const (
 	// LoginPrefix is the prefix of the API's paths.
 	LoginPrefix = "/cleat/v1"
@@ -49,7 +50,9 @@ type loginResponse struct {
 	Chain     string   `json:"chain,omitempty"`
 	Roots     string   `json:"roots,omitempty"`
 	Endpoints []string `json:"endpoints,omitempty"`
-	Error     string   `json:"error,omitempty"`
+
+	Error  string        `json:"error,omitempty"`
+	Reason reason.Reason `json:"reason,omitempty"`
 }
 
 // login is the handler. It is safe for concurrent use.
@@ -159,7 +162,7 @@ func (l *login) refuse(w http.ResponseWriter, r *http.Request, err error) {
 	l.authority.AuditDenial(r.Context(), audit.Denial{
 		Message: "login refused", Listener: "ca", Reason: pki.ReasonNotGiven, Remote: r.RemoteAddr, Err: fmt.Errorf("%s: %w", r.URL.Path, err),
 	})
-	writeLoginResponse(w, code, loginResponse{Error: err.Error()})
+	writeLoginResponse(w, code, loginResponse{Error: err.Error(), Reason: reason.Attached(err)})
 }
 
 func loginStatusCode(err error) int {

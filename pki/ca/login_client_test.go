@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/internal/reason"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -113,6 +115,29 @@ func TestClientLogin_RenewedBundleNeedsNoRestart(t *testing.T) {
 	}
 	if who, err := c.greet(t, config); err != nil || who != "alice" {
 		t.Errorf("accepted as %q: %v", who, err)
+	}
+}
+
+func TestClientLogin_ErrorsHaveReasons(t *testing.T) {
+	c, other, noCA := startLogin(t), startLogin(t), startLogin(t)
+	noCA.open(t, "127.0.0.1:0", func(http.Handler) http.Handler { return http.NotFoundHandler() })
+	newToken := func() string { return c.token(t, pki.TokenRequest{Client: "alice"}).Text() }
+	used := newToken()
+	if _, err := client.Login(t.Context(), c.address, used, filepath.Join(t.TempDir(), "c")); err != nil {
+		t.Fatal(err)
+	}
+	for want, with := range map[reason.Reason]struct{ address, token string }{
+		reason.TokenUsedUp:          {c.address, used},
+		reason.TokenOfOtherKind:     {c.address, c.token(t, pki.TokenRequest{}).Text()},
+		reason.LoginTokenMalformed:  {c.address, "hello"},
+		reason.ServerOfOtherCluster: {other.address, newToken()},
+		reason.NoCAListener:         {noCA.address, newToken()},
+		reason.ConnectionRefused:    {testprocess.ClosedAddress(t), newToken()},
+	} {
+		_, err := client.Login(t.Context(), with.address, with.token, filepath.Join(t.TempDir(), "c"))
+		if got := reason.Attached(err); got != want {
+			t.Errorf("%v has the reason %q, want %q", err, got, want)
+		}
 	}
 }
 

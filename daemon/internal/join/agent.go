@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/client"
@@ -19,22 +18,23 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-// LoginError gives an error of a login a code. Unavailable means that the same login may
-// work later.
+// LoginError gives an error of a login a code, and keeps its reason. Unavailable means that the
+// same login may work later.
 func LoginError(err error) error {
 	refused := new(client.Refused)
 	switch {
 	case errors.Is(err, client.ErrToken), errors.Is(err, agent.ErrWho):
-		return status.Error(codes.InvalidArgument, err.Error())
+		return reason.Status(codes.InvalidArgument, err)
 	case errors.Is(err, client.ErrCluster), errors.Is(err, agent.ErrCluster):
 		return outsiderError{err}
 	case errors.As(err, &refused) && refused.Code < 500 && refused.Code != http.StatusTooManyRequests:
-		return status.Error(codes.PermissionDenied, err.Error())
+		return reason.Status(codes.PermissionDenied, err)
 	}
-	return status.Error(codes.Unavailable, err.Error())
+	return reason.Status(codes.Unavailable, err)
 }
 
 // HasAgentToken reports whether systemd passes a token for LogInFromCredential.

@@ -30,6 +30,7 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -61,7 +62,7 @@ const (
 func ParseToken(text string) (pki.Token, error) {
 	token, err := pki.ParseToken(strings.TrimSpace(text))
 	if err != nil {
-		return token, status.Error(codes.InvalidArgument, err.Error())
+		return token, reason.Status(codes.InvalidArgument, err)
 	}
 	return token, nil
 }
@@ -86,7 +87,7 @@ func (j *Joiner) RequestAdmission(ctx context.Context, token pki.Token, address,
 		return pki.Admission{}, outsiderError{err}
 	}
 	if errors.Is(err, pki.ErrClock) {
-		return pki.Admission{}, status.Error(codes.FailedPrecondition, err.Error())
+		return pki.Admission{}, reason.Status(codes.FailedPrecondition, err)
 	}
 	if err != nil {
 		return pki.Admission{}, status.Errorf(codes.Unavailable,

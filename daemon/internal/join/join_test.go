@@ -21,6 +21,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/live"
 	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/pki"
 )
@@ -91,5 +92,21 @@ func TestRepeatJoin_LogsEachNewCauseOnce(t *testing.T) {
 func TestLoginError_RateLimitIsRetried(t *testing.T) {
 	if err := LoginError(&client.Refused{Code: http.StatusTooManyRequests}); !rpcerror.Unserved(err) {
 		t.Errorf("%v is final", err)
+	}
+}
+
+// cleatctl chooses its advice by the reason that cleatd relays.
+func TestErrors_KeepTheirReasons(t *testing.T) {
+	_, malformed := ParseToken("hello")
+	for want, err := range map[reason.Reason]error{
+		reason.TokenMalformed:       malformed,
+		reason.TokenOfOtherCluster:  outsiderError{pki.ErrTokenDigest},
+		reason.LoginTokenMalformed:  LoginError(client.ErrToken),
+		reason.ServerOfOtherCluster: LoginError(client.ErrCluster),
+		reason.ConnectionRefused:    LoginError(reason.Wrap(reason.ConnectionRefused, syscall.ECONNREFUSED)),
+	} {
+		if got := reason.Attached(status.Convert(err).Err()); got != want {
+			t.Errorf("%v has the reason %q, want %q", err, got, want)
+		}
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/pki"
 )
@@ -173,7 +174,7 @@ type outsiderError struct{ error }
 func (e outsiderError) Unwrap() error { return e.error }
 
 func (e outsiderError) GRPCStatus() *status.Status {
-	return status.New(codes.FailedPrecondition, e.Error())
+	return status.Convert(reason.Status(codes.FailedPrecondition, e.error))
 }
 
 // askOneOf asks at one address after the other, until a member of the token's cluster

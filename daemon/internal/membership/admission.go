@@ -5,6 +5,7 @@ package membership
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/incarnation"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/state"
@@ -50,8 +52,9 @@ func (a *Admission) Check(ctx context.Context, r *admin.AdmitRequest, info pki.T
 		// A member that joined with the same token may be this machine, which has
 		// not received the response and retries.
 		if m.Name == r.Name && m.ID != info.Member && !slices.Contains(info.Joined, m.ID) {
-			return status.Errorf(codes.AlreadyExists,
-				"member %[2]s already has the name %[1]q: "+rename+", or remove that member first", r.Name, hexid.Padded(m.ID))
+			holder := reason.Holder{ID: hexid.Padded(m.ID), Name: m.Name}
+			return reason.NameTakenError(holder, fmt.Sprintf(
+				"member %s already has the name %q: %s, or remove that member first", holder.ID, holder.Name, rename))
 		}
 	}
 	limited := info.Role == pki.RoleLearner && a.Machine.Format() < state.LearnersFormat

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
@@ -86,7 +87,9 @@ func (r *tokenRecord) redeem(by Redemption, now time.Time) (member uint64, err e
 		return 0, fmt.Errorf("%w at %s, it is %s", ErrTokenExpired, profile.FormatTime(r.Expires), profile.FormatTime(now))
 	}
 	if r.Created.Sub(now) > profile.MaxClockDifference { // it would outlive its TTL by as much
-		return 0, fmt.Errorf("%w: the token was created at %s, here it is %s; create another one", ErrClock, profile.FormatTime(r.Created), profile.FormatTime(now))
+		err := fmt.Errorf("%w: the token was created at %s, here it is %s; create another one",
+			ErrClock, profile.FormatTime(r.Created), profile.FormatTime(now))
+		return 0, reason.Wrap(reason.TokenFromFuture, err)
 	}
 	key := fmt.Sprintf("%x", sha256.Sum256(by.Key))
 	if at := slices.IndexFunc(r.Used, func(u tokenUse) bool { return u.Key == key }); at >= 0 {

@@ -25,21 +25,22 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
 // The errors that package pki exports and documents.
 var (
 	ErrTokenRequest   = errors.New("pki: token request not accepted")
-	ErrTokenFormat    = errors.New("pki: not a join token")
-	ErrTokenDigest    = errors.New("pki: the token is not for this cluster")
-	ErrTokenUnknown   = errors.New("pki: token unknown")
+	ErrTokenFormat    = reason.New(reason.TokenMalformed, "pki: not a join token")
+	ErrTokenDigest    = reason.New(reason.TokenOfOtherCluster, "pki: the token is not for this cluster")
+	ErrTokenUnknown   = reason.New(reason.TokenUnknown, "pki: token unknown")
 	ErrTokenAmbiguous = errors.New("pki: several tokens match")
-	ErrTokenKind      = errors.New("pki: the token is for something else")
-	ErrTokenExpired   = errors.New("pki: the token expired")
-	ErrTokenUsed      = errors.New("pki: the token is used up")
-	ErrTokenRevoked   = errors.New("pki: the token was revoked")
-	ErrClock          = errors.New("pki: the clocks differ too much")
+	ErrTokenKind      = reason.New(reason.TokenOfOtherKind, "pki: the token is for something else")
+	ErrTokenExpired   = reason.New(reason.TokenExpired, "pki: the token expired")
+	ErrTokenUsed      = reason.New(reason.TokenUsedUp, "pki: the token is used up")
+	ErrTokenRevoked   = reason.New(reason.TokenRevoked, "pki: the token was revoked")
+	ErrClock          = reason.New(reason.ClocksDiffer, "pki: the clocks differ too much")
 )
 
 // CA is this member's current view of the cluster CA. During a rotation it has two
