@@ -22,6 +22,7 @@ import (
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // smallServer is a server with little memory, and 8 MiB of keys under list/.
@@ -172,7 +173,7 @@ func TestAdmission_TooLargeAnswerIsRefusedWithAdvice(t *testing.T) {
 	_, whole := c.Range(t.Context(), listAll())
 	_, within := c.Txn(t.Context(), txn)
 	for what, err := range map[string]error{"a range": whole, "a transaction": within} {
-		if status.Code(err) != codes.ResourceExhausted || !strings.Contains(err.Error(), "with a limit, page by page, or with RangeStream") {
+		if status.Code(err) != codes.ResourceExhausted || reason.Attached(err) != reason.ReadTooLarge {
 			t.Errorf("%s: %v", what, err)
 		}
 	}

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -26,12 +26,12 @@ import (
 
 // These errors are Unavailable, so that clients try another member.
 var (
-	errReplaying = status.Error(codes.Unavailable,
+	errReplaying = reason.Error(codes.Unavailable, reason.NotServing,
 		"cleat: this member has not replayed its log since a crash, so its data may be older than what it has served; "+
 			"it needs a quorum: use another member, or start those that are down")
-	errCatchingUp = status.Error(codes.Unavailable,
+	errCatchingUp = reason.Error(codes.Unavailable, reason.NotServing,
 		"cleat: this member has joined and has not caught up yet, so it lacks the cluster's data: use another member, or try again later")
-	errLoading = status.Error(codes.Unavailable,
+	errLoading = reason.Error(codes.Unavailable, reason.NotServing,
 		"cleat: this cluster follows another one, and its first load is not complete: use the other cluster, or try again later")
 )
 

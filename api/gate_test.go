@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -86,6 +87,28 @@ func TestGate_JoinerServesOnlyStatus(t *testing.T) {
 			}
 		}
 		wantStatus(t, "a serializable read", firstResponse(t.Context(), s.dial(t), pb.KV_Range_FullMethodName, validRequests["Range"]), errCatchingUp)
+	}
+}
+
+func TestGate_RefusalHasAReason(t *testing.T) {
+	s := startServer(t, asUser)
+	s.setFaults(nodeFaults{catchingUp: true, sync: raft.ErrNoLeader, propose: raft.ErrNoLeader})
+	err := firstResponse(t.Context(), s.dial(t), pb.KV_Range_FullMethodName, validRequests["Range"])
+	if got := reason.Attached(err); got != reason.NotServing {
+		t.Errorf("%v has the reason %q", err, got)
+	}
+}
+
+// etcd's JSON errors have only a code and a message.
+func TestGateway_LeavesOutReasons(t *testing.T) {
+	s := startServer(t, func(config *Config) {
+		config.Withheld = func(bool) error { return errCatchingUp }
+	})
+	refusal := fmt.Sprintf(`{"code":14,"message":%q}`, status.Convert(errCatchingUp).Message())
+	for path, want := range map[string]string{"/v3/kv/range": refusal, "/v3/watch": `{"error":` + refusal + `}`} {
+		if _, body := s.post(t, path, `{"key":"aw=="}`); compacted(t, body) != compacted(t, want) {
+			t.Errorf("%s: got %s, want %s", path, body, want)
+		}
 	}
 }
 

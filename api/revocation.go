@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -40,7 +40,7 @@ import (
 
 // errRevoked is Unavailable, like the closed connection that follows it. A write may have
 // been executed if the revocation came while it was in flight.
-var errRevoked = status.Error(codes.Unavailable, "cleat: the client certificate was revoked")
+var errRevoked = reason.Error(codes.Unavailable, reason.NotServing, "cleat: the client certificate was revoked")
 
 // verifier checks client certificates against the revocations in this member's state.
 type verifier struct {

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/api/internal/fair"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 const (
@@ -34,9 +34,9 @@ const (
 
 // The errors of refused reads say what to do instead.
 var (
-	ErrTooLarge = status.Error(codes.ResourceExhausted,
+	ErrTooLarge = reason.Error(codes.ResourceExhausted, reason.ReadTooLarge,
 		"cleat: the response needs more memory than this member allows for one: ask for less with a limit, page by page, or with RangeStream, or raise memory-bytes")
-	errReadTimeout = status.Error(codes.ResourceExhausted,
+	errReadTimeout = reason.Error(codes.ResourceExhausted, reason.ReadTooLarge,
 		"cleat: too many large reads are in flight: try again later, or ask for less with a limit, page by page, or with RangeStream")
 )
 

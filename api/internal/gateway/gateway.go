@@ -27,6 +27,7 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb/gw"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
@@ -74,7 +75,7 @@ func New(handOff func(*admission.Conn), maxBytes func() int64, a *admission.Cont
 			MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
 			UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
 		}, g.maxBytes},
-	}), runtime.WithErrorHandler(writeError))
+	}), runtime.WithErrorHandler(writeError), runtime.WithStreamErrorHandler(streamErrorStatus))
 	ctx := context.Background() // only passed on by the registrations
 	err := errors.Join(
 		gw.RegisterKVHandlerClient(ctx, g.mux, pb.NewKVClient(router{})),
@@ -95,7 +96,22 @@ func writeError(ctx context.Context, mux *runtime.ServeMux, m runtime.Marshaler,
 	if body := admission.BodyOf(r.Context()); body != nil {
 		err = cmp.Or(body.Refused(), err)
 	}
-	runtime.DefaultHTTPErrorHandler(ctx, mux, m, w, r, err)
+	runtime.DefaultHTTPErrorHandler(ctx, mux, m, w, r, withoutDetails(err))
+}
+
+// streamErrorStatus returns the status that follows the last message of a failed stream.
+func streamErrorStatus(_ context.Context, err error) *status.Status {
+	return status.Convert(withoutDetails(err))
+}
+
+// withoutDetails removes the typed reason from a gRPC error. The gateway would print it as a
+// field of the JSON error, which has only a code and a message in etcd.
+func withoutDetails(err error) error {
+	s := status.Convert(err)
+	if len(s.Details()) == 0 {
+		return err
+	}
+	return status.Error(s.Code(), s.Message())
 }
 
 // ServeHTTP serves the paths below /v3/.
