@@ -4191,7 +4191,10 @@ type AgentUser struct {
 	// renewal says why the certificate could not be renewed, or is empty.
 	Renewal string `protobuf:"bytes,8,opt,name=renewal,proto3" json:"renewal,omitempty"`
 	// problem says why there is no connection, or is empty.
-	Problem       string `protobuf:"bytes,9,opt,name=problem,proto3" json:"problem,omitempty"`
+	Problem string `protobuf:"bytes,9,opt,name=problem,proto3" json:"problem,omitempty"`
+	// problem_reason is problem for programs: AGENT_NEEDS_LOGIN if the problem
+	// advises a new login. Older agents leave it empty.
+	ProblemReason string `protobuf:"bytes,10,opt,name=problem_reason,json=problemReason,proto3" json:"problem_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4285,6 +4288,13 @@ func (x *AgentUser) GetRenewal() string {
 func (x *AgentUser) GetProblem() string {
 	if x != nil {
 		return x.Problem
+	}
+	return ""
+}
+
+func (x *AgentUser) GetProblemReason() string {
+	if x != nil {
+		return x.ProblemReason
 	}
 	return ""
 }
@@ -7708,7 +7718,7 @@ const file_admin_proto_rawDesc = "" +
 	"\vAgentAccess\x12\x10\n" +
 	"\x03who\x18\x01 \x01(\tR\x03who\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x1c\n" +
-	"\tnamespace\x18\x03 \x01(\tR\tnamespace\"\x9d\x02\n" +
+	"\tnamespace\x18\x03 \x01(\tR\tnamespace\"\xc4\x02\n" +
 	"\tAgentUser\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\tR\x06member\x12\x1b\n" +
@@ -7718,7 +7728,9 @@ const file_admin_proto_rawDesc = "" +
 	"\tendpoints\x18\x06 \x03(\tR\tendpoints\x12=\n" +
 	"\vcertificate\x18\a \x01(\v2\x1b.cleat.admin.v1.CertificateR\vcertificate\x12\x18\n" +
 	"\arenewal\x18\b \x01(\tR\arenewal\x12\x18\n" +
-	"\aproblem\x18\t \x01(\tR\aproblem\"6\n" +
+	"\aproblem\x18\t \x01(\tR\aproblem\x12%\n" +
+	"\x0eproblem_reason\x18\n" +
+	" \x01(\tR\rproblemReason\"6\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x03R\x03pid\x12\x19\n" +
 	"\bdata_dir\x18\x02 \x01(\tR\adataDir\"\xa8\x03\n" +

@@ -305,6 +305,7 @@ type UserStatus struct {
 	NotBefore, NotAfter time.Time // of the certificate
 	Serial              string
 	Problem             string // why it is not connected, "" if it is
+	ProblemReason       string // the same for programs, such as AGENT_NEEDS_LOGIN
 	Renewal             string // why the last renewal has failed, "" if it has not
 }
 

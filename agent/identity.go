@@ -153,7 +153,9 @@ func (i *identity) status() UserStatus {
 		NotBefore: leaf.NotBefore, NotAfter: leaf.NotAfter, Serial: leaf.SerialNumber.String(),
 	}
 	s.Member, s.Connected = i.upstream.current()
-	s.Problem = i.upstream.problem()
+	problem, typed := i.upstream.problem()
+	s.Problem = problem
+	s.ProblemReason = string(typed)
 	if why := i.renewal.Load(); why != nil {
 		s.Renewal = *why
 	}

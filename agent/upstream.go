@@ -7,6 +7,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"net"
 	"strings"
 	"sync"
@@ -25,6 +26,7 @@ import (
 	"github.com/cleatd/cleat/agent/proxy"
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/internal/onecluster"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 const (
@@ -198,13 +200,13 @@ func (u *upstream) currentLink() *link {
 }
 
 // problem says why there is no connection, "" if there is one.
-func (u *upstream) problem() string {
+func (u *upstream) problem() (text string, why reason.Reason) {
 	l := u.currentLink()
 	err := u.refused(l)
 	if err == nil && l.GetState() != connectivity.Ready {
 		err = u.unreachable(l)
 	}
-	return strings.TrimPrefix(status.Convert(err).Message(), "cleat: ")
+	return strings.TrimPrefix(status.Convert(err).Message(), "cleat: "), reason.Attached(err)
 }
 
 const logInAgain = "run cleatctl login --agent again, with a new token and the same --for and --namespace"
@@ -217,7 +219,7 @@ func (u *upstream) refused(l *link) error {
 	split, isSplit := errors.AsType[onecluster.SplitError](l.failure)
 	u.mu.Unlock()
 	if isSplit {
-		return status.Errorf(codes.Unavailable, "cleat: the agent refuses requests: %v", split)
+		return reason.Error(codes.Unavailable, reason.NotServing, "cleat: the agent refuses requests: "+split.Error())
 	}
 	leaf := u.bundle.Certificate()
 	what := "was refused by the members, and may have been revoked"
@@ -226,7 +228,8 @@ func (u *upstream) refused(l *link) error {
 	} else if !refused {
 		return nil
 	}
-	return status.Errorf(codes.PermissionDenied, "cleat: the agent's certificate for user %s %s: %s", leaf.Subject.CommonName, what, logInAgain)
+	return reason.Error(codes.PermissionDenied, reason.AgentNeedsLogin,
+		fmt.Sprintf("cleat: the agent's certificate for user %s %s: %s", leaf.Subject.CommonName, what, logInAgain))
 }
 
 func (u *upstream) unreachable(l *link) error {
@@ -236,10 +239,13 @@ func (u *upstream) unreachable(l *link) error {
 	if l.failure != nil {
 		why = l.failure.Error()
 	}
+	typed := reason.NotServing
 	if errors.As(l.failure, new(x509.UnknownAuthorityError)) {
 		why += "; if the cluster's root was replaced, " + logInAgain
+		typed = reason.AgentNeedsLogin
 	}
-	return status.Errorf(codes.Unavailable, "cleat: the agent reaches no member at %s: %s", strings.Join(u.bundle.Endpoints(), " "), why)
+	return reason.Error(codes.Unavailable, typed,
+		fmt.Sprintf("cleat: the agent reaches no member at %s: %s", strings.Join(u.bundle.Endpoints(), " "), why))
 }
 
 // replace makes a new connection for new requests. The old one is closed when its requests

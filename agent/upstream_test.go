@@ -36,6 +36,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -358,10 +359,13 @@ func TestUpstream_ReplacesConnectionsBeforeTheirCertificateExpires(t *testing.T)
 
 func TestUpstream_SaysWhyThereIsNoMember(t *testing.T) {
 	c, other := newFakeCluster(t), newFakeCluster(t)
-	for name, at := range map[string]struct{ endpoint, want string }{
-		"nobody listens":  {"https://" + testprocess.ClosedAddress(t), "connection refused"},
-		"another cluster": {other.startMember("0000000000000001").endpoint, "not a member of this cluster"},
-		"it hangs":        {hangingEndpoint(t), "no response yet"},
+	for name, at := range map[string]struct {
+		endpoint, want string
+		cause          reason.Reason
+	}{
+		"nobody listens":  {"https://" + testprocess.ClosedAddress(t), "connection refused", reason.NotServing},
+		"another cluster": {other.startMember("0000000000000001").endpoint, "not a member of this cluster", reason.AgentNeedsLogin},
+		"it hangs":        {hangingEndpoint(t), "no response yet", reason.NotServing},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -369,7 +373,21 @@ func TestUpstream_SaysWhyThereIsNoMember(t *testing.T) {
 			if err := get(t, u); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), at.want) || !strings.Contains(err.Error(), at.endpoint) {
 				t.Errorf("got %v, want %q", err, at.want)
 			}
+			if _, why := u.problem(); why != at.cause {
+				t.Errorf("reason %q, want %q", why, at.cause)
+			}
 		})
+	}
+}
+
+func TestUpstream_SaysWhenALoginIsNeeded(t *testing.T) {
+	u := newFakeCluster(t).connect("https://" + testprocess.ClosedAddress(t))
+	refused := &link{failure: &net.OpError{Op: "remote error", Err: errors.New("tls: bad certificate")}}
+	replacedRoot := &link{failure: x509.UnknownAuthorityError{}}
+	for _, err := range []error{u.refused(refused), u.unreachable(replacedRoot)} {
+		if got := reason.Attached(err); got != reason.AgentNeedsLogin {
+			t.Errorf("%v has the reason %q", err, got)
+		}
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // Budget limits what clients can make proxies hold. It has the same pools as a member:
@@ -60,7 +61,7 @@ var (
 	ErrMemory = status.Error(codes.ResourceExhausted, "cleat: too many connections, calls and watches for the agent's memory: close some, or raise memory-bytes on the agent")
 
 	errMessageMemory   = status.Error(codes.ResourceExhausted, "cleat: the messages in flight are too large for the agent's memory: send or read less at once, or raise memory-bytes on the agent")
-	errStreamMemory    = status.Error(codes.Unavailable, "cleat: the stream was closed because unread responses fill the agent's memory: open it again, or raise memory-bytes on the agent") // etcd's client resumes a watch after this code
+	errStreamMemory    = reason.Error(codes.Unavailable, reason.NotServing, "cleat: the stream was closed because unread responses fill the agent's memory: open it again, or raise memory-bytes on the agent") // etcd's client resumes a watch after this code
 	errResponseDropped = status.Error(codes.ResourceExhausted, "cleat: the request was executed, but its response was dropped because it is too large for the agent's memory: read less at once, or raise memory-bytes on the agent")
 )
 

@@ -20,6 +20,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // A namespace is the prefix of all keys that a tenant can reach. The proxy prepends it to
@@ -71,7 +72,9 @@ func (n namespace) admit(method string) error {
 }
 
 func (n namespace) refuse(what string) error {
-	return status.Errorf(codes.PermissionDenied, "cleat: %s concerns the whole cluster, but you may use only the keys below %q: ask an administrator", what, string(n))
+	return reason.Error(codes.PermissionDenied, reason.OutsideNamespace, fmt.Sprintf(
+		"cleat: %s concerns the whole cluster, but you may use only the keys below %q: ask an administrator",
+		what, string(n)))
 }
 
 // response returns a response as the program gets it. It consumes m.

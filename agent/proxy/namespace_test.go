@@ -5,6 +5,7 @@ package proxy
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -17,6 +18,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // interval is a request's range of keys.
@@ -122,7 +124,8 @@ func TestNamespace_RefusesWhatConcernsTheCluster(t *testing.T) {
 		}
 		refused++
 		err := conn.Invoke(t.Context(), method, new(pb.CompactionRequest), new(pb.CompactionResponse))
-		if status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), `below "tenant/"`) {
+		namesNamespace := strings.Contains(fmt.Sprint(err), `"tenant/"`)
+		if status.Code(err) != codes.PermissionDenied || reason.Attached(err) != reason.OutsideNamespace || !namesNamespace {
 			t.Errorf("%s: got %v", method, err)
 		}
 	}
