@@ -45,7 +45,7 @@ func parseExport(root *yaml.Node, text []byte) (*File, error) {
 	case p.fields["end"] || p.fields["revision"] || p.fields["cluster"] && !isJSON(text): // truncated JSON is invalid
 		return nil, errorAt(last, `the file seems truncated: with "cluster" or "revision", its last field must be "end: true"`)
 	case p.blank != 0:
-		return nil, errorAt(p.blank, needsEntries)
+		return nil, wrongFieldAt(p.blank, needsEntries)
 	}
 	return p.finish(), nil
 }
@@ -78,13 +78,13 @@ func (p *parser) field(name, value *yaml.Node) (err error) {
 	case "cluster":
 		p.file.Cluster, err = strconv.ParseUint(value.Value, 16, 64)
 		if err != nil && value.Value != "any" {
-			return errorAt(value.Line, `cluster %.40q is neither a hexadecimal ID nor "any"`, value.Value)
+			return wrongFieldAt(value.Line, `cluster %.40q is neither a hexadecimal ID nor "any"`, value.Value)
 		}
 		return nil
 	case "revision":
 		p.file.Revision, err = strconv.ParseInt(value.Value, 10, 64)
 		if err != nil || p.file.Revision < 1 {
-			return errorAt(value.Line, "revision %.40q is not a positive number", value.Value)
+			return wrongFieldAt(value.Line, "revision %.40q is not a positive number", value.Value)
 		}
 	case "end":
 		if !strings.EqualFold(value.Value, "true") {
@@ -94,7 +94,7 @@ func (p *parser) field(name, value *yaml.Node) (err error) {
 		if p.fields["keys"] && p.fields["end"] {
 			return errorAt(name.Line, afterEnd)
 		}
-		return errorAt(name.Line, `unknown field %.80q: the fields are prefix, cluster, revision, keys and end; indent keys below "keys"`, name.Value)
+		return wrongFieldAt(name.Line, `unknown field %.80q: the fields are prefix, cluster, revision, keys and end; indent keys below "keys"`, name.Value)
 	}
 	return err
 }
@@ -105,7 +105,7 @@ func (p *parser) entries(keys *yaml.Node, encoded bool) error {
 		return nil
 	}
 	if keys.Kind != yaml.MappingNode {
-		return errorAt(keys.Line, needsEntries)
+		return wrongFieldAt(keys.Line, needsEntries)
 	}
 	for pair := range slices.Chunk(keys.Content, 2) {
 		name, err := textOf(pair[0])

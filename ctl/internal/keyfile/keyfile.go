@@ -21,7 +21,6 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -66,12 +65,19 @@ type Error struct {
 	File   string
 	Line   int
 	Reason string
+
+	mayBeNested bool // an application's file that was taken for an export has this mistake too
 }
 
 func (e *Error) Error() string { return fmt.Sprintf("%s:%d: %s", e.File, e.Line, e.Reason) }
 
 func errorAt(line int, format string, args ...any) error {
 	return &Error{Line: max(line, 1), Reason: fmt.Sprintf(format, args...)}
+}
+
+// wrongFieldAt is errorAt for a field that an export does not have, or not with such a value.
+func wrongFieldAt(line int, format string, args ...any) error {
+	return &Error{Line: max(line, 1), Reason: fmt.Sprintf(format, args...), mayBeNested: true}
 }
 
 // Read is like [Parse], but also accepts .env, and nested YAML or JSON without the fields of an
@@ -96,15 +102,12 @@ func Read(name string, r io.Reader, nested bool) (*File, error) {
 			return flatten(root)
 		}
 		f, err := parseExport(root, text)
-		if mistake, ok := errors.AsType[*Error](err); ok && wrongField.MatchString(mistake.Reason) {
+		if mistake, ok := errors.AsType[*Error](err); ok && mistake.mayBeNested {
 			mistake.Reason += ", or use --nested if the file is not an export"
 		}
 		return f, err
 	})
 }
-
-// wrongField matches the errors of an application's file that was taken for an export.
-var wrongField = regexp.MustCompile(`^(unknown field|cluster|revision|"keys" needs)`)
 
 // Parse reads the form of an export: JSON if the text begins with a bracket, and otherwise YAML,
 // in UTF-8 or UTF-16. It fails with an [Error] that has the given name, or with [ErrTooLarge].
@@ -128,7 +131,7 @@ func parseText(name string, data []byte, parse func([]byte) (*File, error)) (*Fi
 	for line := range bytes.Lines(data) {
 		number++
 		if !utf8.Valid(line) {
-			return nil, &Error{name, number, "invalid UTF-8: save the file in UTF-8"}
+			return nil, &Error{File: name, Line: number, Reason: "invalid UTF-8: save the file in UTF-8"}
 		}
 	}
 	f, err := parse(data)
