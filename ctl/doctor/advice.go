@@ -13,6 +13,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 const (
@@ -329,10 +330,11 @@ func adviseAgent(a *admin.Agent, now time.Time) Findings {
 	}
 	for _, u := range a.GetUsers() {
 		end := u.GetCertificate().GetNotAfter().AsTime()
+		problem := reason.New(reason.Reason(u.GetProblemReason()), u.GetProblem())
 		switch {
 		case now.After(end):
 			f.add(Fault, "agent", logInAgain, "the certificate of user %s expired on %s", u.GetName(), end.Format(time.RFC3339))
-		case strings.Contains(u.GetProblem(), "login --agent"):
+		case reason.Is(problem, reason.AgentNeedsLogin): // it has named the next step
 			f.add(Fault, "agent", "", "%s", u.GetProblem())
 		case !u.GetConnected():
 			f.add(Fault, "agent", "check that the members run and that this machine can connect to them", "user %s is not connected: %s", u.GetName(), u.GetProblem())

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -205,6 +206,19 @@ func TestAdvise_JudgesAnAgentByItsConnections(t *testing.T) {
 		if len(found) != 1 || found[0].Grade != c.grade || !strings.Contains(found[0].String(), c.want) {
 			t.Errorf("%s: %v, want a %s with %q", c.name, found, c.grade, c.want)
 		}
+	}
+}
+
+func TestAdvise_AddsNoStepToAnAgentThatNeedsALogin(t *testing.T) {
+	now := time.Now()
+	user := &admin.AgentUser{
+		Problem:       "reworded",
+		ProblemReason: string(reason.AgentNeedsLogin),
+		Certificate:   &admin.Certificate{NotAfter: timestamppb.New(now.Add(time.Hour))},
+	}
+	found := Advise(&admin.StatusResponse{Agent: &admin.Agent{Users: []*admin.AgentUser{user}}}, now)
+	if len(found) != 1 || found[0].What != user.Problem || found[0].Mend != "" {
+		t.Errorf("got %v", found)
 	}
 }
 

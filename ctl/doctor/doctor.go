@@ -6,15 +6,14 @@ package doctor
 
 import (
 	"context"
-	"fmt"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // Subject is the member to examine, as far as the caller knows it.
@@ -67,8 +66,8 @@ func Examine(ctx context.Context, s Subject) Findings {
 }
 
 func (e *examination) members() {
-	if _, state, waits := strings.Cut(fmt.Sprint(e.Down), "this member is corrupt"); waits { // it has named the next step
-		e.add(Fault, "member", "", "this member is corrupt%s", state)
+	if reason.Is(e.Down, reason.MemberCorrupt) { // it has named the next step
+		e.add(Fault, "member", "", "%s", reason.Message(e.Down, reason.MemberCorrupt))
 		return
 	}
 	if e.Status == nil {

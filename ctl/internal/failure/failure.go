@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/internal/usertext"
 )
@@ -201,7 +202,7 @@ func hint(err error) string {
 			return "send smaller requests, or raise --max-request-bytes here and max-request-bytes on all members"
 		case strings.Contains(text, "larger than max"): // gRPC does not say which side has received it
 			return "send smaller requests, or raise max-request-bytes on all members; for a response, raise --max-recv-bytes"
-		case strings.Contains(text, "or with RangeStream"):
+		case reason.Is(err, reason.ReadTooLarge):
 			return "cleatctl get has --limit and --stream for that"
 		}
 	case codes.Internal:
@@ -211,15 +212,22 @@ func hint(err error) string {
 	case codes.Unimplemented:
 		return "the member does not support this request: it may be an older version, or not a cleat member"
 	case codes.Unavailable:
-		if strings.Contains(err.Error(), "this member is corrupt") { // it has named the next step
+		if reason.Is(err, reason.MemberCorrupt) { // it has named the next step
 			return ""
 		}
-		if text := err.Error(); strings.Contains(text, "etcdserver: ") || strings.Contains(text, "desc = cleat: ") { // the member has responded
+		if serverHasResponded(err) {
 			return hint(rpctypes.ErrTimeout)
 		}
 		return "check the address and that the member runs; a cleat member also requires --cacert, --cert and --key over the network"
 	}
 	return ""
+}
+
+// serverHasResponded reports whether an error with the code Unavailable comes from a member, an
+// agent or etcd, and not from a failure to connect.
+func serverHasResponded(err error) bool {
+	isEtcdError := strings.Contains(err.Error(), "etcdserver: ")
+	return isEtcdError || reason.Is(err, reason.NotServing) || reason.Is(err, reason.AgentNeedsLogin)
 }
 
 // Unserved is the failure of a command whose requests were not served.

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 func TestErrors_APrintedLineEachWithAHint(t *testing.T) {
@@ -72,5 +73,25 @@ func TestPrintError_HasNoControlCharactersOrPasswords(t *testing.T) {
 	Print(&got, errors.New("connect to http://me:secret@h: a\x1b[2J\nb"))
 	if want := `cleatctl: connect to http://xxxxx@h: a\x1b[2J\nb` + "\n"; got.String() != want {
 		t.Errorf("%q, want %q", got.String(), want)
+	}
+}
+
+func TestErrors_HintFollowsTheReason(t *testing.T) {
+	responded := hint(rpctypes.ErrTimeout)
+	for _, c := range []struct {
+		err  error
+		want string
+	}{
+		{reason.Error(codes.ResourceExhausted, reason.ReadTooLarge, "x"), "cleatctl get has --limit and --stream for that"},
+		{reason.Error(codes.Unavailable, reason.MemberCorrupt, "x"), ""},
+		{reason.Error(codes.Unavailable, reason.NotServing, "x"), responded},
+		{reason.Error(codes.Unavailable, reason.AgentNeedsLogin, "x"), responded},
+		// Older versions send no reasons.
+		{status.Error(codes.Unavailable, "this member is corrupt, waiting for its repair"), ""},
+		{status.Error(codes.Unavailable, "cleat: the client certificate was revoked"), responded},
+	} {
+		if got := hint(fmt.Errorf("get: %w", c.err)); got != c.want {
+			t.Errorf("%v with reason %q: got %q, want %q", c.err, reason.Attached(c.err), got, c.want)
+		}
 	}
 }

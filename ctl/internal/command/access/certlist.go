@@ -31,6 +31,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
@@ -418,7 +419,7 @@ func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.
 	var failed []error
 	for _, leaf := range withoutChains(certs) {
 		done, err := member.RevokeCertificate(ctx, &admin.RevokeCertificateRequest{Der: leaf.Raw, Reason: r.Reason})
-		if status.Code(err) == codes.NotFound && strings.Contains(err.Error(), `name ""`) { // it has ignored the certificate
+		if status.Code(err) == codes.NotFound && reason.Is(err, reason.CertificateIgnored) {
 			err = errors.New("this version of cleatd cannot revoke by file: give the serial number, or upgrade the member")
 		}
 		if err != nil {

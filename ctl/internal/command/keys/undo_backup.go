@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,6 +22,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/backup/file"
@@ -32,10 +32,8 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/ctl/internal/timeline"
 	"github.com/cleatd/cleat/ctl/undo"
+	"github.com/cleatd/cleat/internal/reason"
 )
-
-// diskFull matches the kernel's errors, and cleatd's own check of the free space.
-var diskFull = regexp.MustCompile(`no space left|disk quota exceeded|not enough disk space`)
 
 // ownFlags translates the advice in cleatd's messages.
 var ownFlags = strings.NewReplacer(" --at ", " --to ", "use --skip-hash-check", "convert it with cleatd restore --skip-hash-check --output FILE")
@@ -85,8 +83,7 @@ func undoFromBackup(c *cli.Context, u *undo.Undo) error {
 		if err != nil { // such as a missing permission, before the long restore
 			return fmt.Errorf("read the keys: %w", err)
 		}
-		// No response names an agent's namespace, except its refusal of a call such as this one.
-		if _, err := s.RoleGet(limited, "root"); err != nil && strings.Contains(err.Error(), "only the keys below") {
+		if hasNamespace(limited, s) {
 			return errors.New("the agent limits you to a namespace, but a backup has the cluster's full keys: run the command as root, with the namespace before KEY")
 		}
 		r := scratchRestore{connected: readLineage(limited, s, reply.Header.GetClusterId())}
@@ -95,13 +92,36 @@ func undoFromBackup(c *cli.Context, u *undo.Undo) error {
 			u.Client, u.To = s.Client, r.Revision
 			err = r.load(c, u, reply.Header.GetClusterId())
 		}
-		if err != nil && diskFull.MatchString(r.stderr.String()+err.Error()) {
+		if err != nil && r.lacksSpace(err) {
 			return fmt.Errorf("%w: %s has too little space: set TMPDIR to a directory on a larger disk", err, os.TempDir())
 		} else if err != nil {
 			return err
 		}
 		return confirmAndUndo(ctx, s, u, undoTarget{r.Moment, r.Source})
 	})
+}
+
+// hasNamespace reports whether the session is with an agent that limits it to a namespace.
+func hasNamespace(ctx context.Context, s *connect.Session) bool {
+	var trailer metadata.MD
+	auth := pb.NewAuthClient(s.ActiveConnection())
+	_, _ = auth.AuthStatus(ctx, new(pb.AuthStatusRequest), grpc.Trailer(&trailer)) // an error has the trailer too
+	if namespace := trailer.Get(admin.AgentNamespaceTrailer); len(namespace) > 0 {
+		return namespace[0] != ""
+	}
+	// A member sends no such trailer, but neither does an older agent. That one reveals a
+	// namespace only when it refuses a request that concerns the whole cluster.
+	_, err := s.RoleGet(ctx, "root")
+	return reason.Is(err, reason.OutsideNamespace)
+}
+
+// lacksSpace reports whether a full disk has caused err, in this process or in cleatd.
+func (r *scratchRestore) lacksSpace(err error) bool {
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		return true
+	}
+	// An older cleatd sends no reason, and its message is on its standard error.
+	return reason.Is(fmt.Errorf("%s%w", r.stderr.String(), err), reason.DiskFull)
 }
 
 // run runs cleatd in a private directory, and removes that before it returns. Signals are

@@ -18,6 +18,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // logInAgent is login --agent: the machine logs in, and not the user.
@@ -34,7 +35,7 @@ func logInAgent(c *cli.Context, address, token string) error {
 			Token: token, Address: address, Who: who, Namespace: namespace, Discard: c.Bool("discard"),
 		})
 		if err != nil {
-			return explainLoginError(address, errors.New(status.Convert(err).Message()))
+			return explainLoginError(address, reason.New(reason.Attached(err), status.Convert(err).Message()))
 		}
 		if _, err := awaitRestart(ctx, s.Admin(), "login", func(a *admin.Agent) bool { return a != nil }); err != nil {
 			return err

@@ -24,6 +24,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // Commands returns the commands in the order of the help.
@@ -162,23 +163,31 @@ func checkReplaceable(name, token string) error {
 	return nil
 }
 
-// loginHints are what to try next, by a part of the error's text: a member's
-// sentinel errors arrive as text.
-var loginHints = []struct{ part, next string }{
-	{"the token is for something else", "join tokens are for cleatctl join; login needs a token from cleatctl token create"},
-	{"the token is not for this cluster", "check HOST in the command that cleatctl token create printed, or " + newLoginTokenHint},
-	{"token unknown", newLoginTokenHint},
-	{"the token expired", newLoginTokenHint},
-	{"the token is used up", newLoginTokenHint + "; with --uses N it allows several logins"},
-	{"the token was revoked", newLoginTokenHint},
-	{"the clocks differ too much", "correct this machine's clock (timedatectl shows it), then log in again"},
-	{"not a token", "run the whole command that cleatctl token create printed"},
-	{"not a member of this cluster", "check HOST in the command that cleatctl token create printed"},
-	{"is it the CA listener", "HOST must be a member with the setting listen-ca, and the port that of its CA listener (cleatctl status shows it)"},
-	{"connection refused", "HOST must be a member with the setting listen-ca, and the port that of its CA listener (cleatctl status shows it)"},
+// loginHints are what to try next, by the reason of the error.
+var loginHints = []struct {
+	cause reason.Reason
+	next  string
+}{
+	{reason.TokenOfOtherKind, "join tokens are for cleatctl join; login needs a token from cleatctl token create"},
+	{reason.TokenOfOtherCluster, "check HOST in the command that cleatctl token create printed, or " + newLoginTokenHint},
+	{reason.TokenUnknown, newLoginTokenHint},
+	{reason.TokenExpired, newLoginTokenHint},
+	{reason.TokenUsedUp, newLoginTokenHint + "; with --uses N it allows several logins"},
+	{reason.TokenRevoked, newLoginTokenHint},
+	{reason.ClocksDiffer, clockHint},
+	{reason.TokenFromFuture, clockHint},
+	{reason.LoginTokenMalformed, "run the whole command that cleatctl token create printed"},
+	{reason.ServerOfOtherCluster, "check HOST in the command that cleatctl token create printed"},
+	{reason.NoCAListener, caListenerHint},
+	{reason.ConnectionRefused, caListenerHint},
 }
 
-const newLoginTokenHint = "create a new one with cleatctl token create --client NAME on a member"
+const (
+	newLoginTokenHint = "create a new one with cleatctl token create --client NAME on a member"
+	clockHint         = "correct this machine's clock (timedatectl shows it), then log in again"
+	caListenerHint    = "HOST must be a member with the setting listen-ca, " +
+		"and the port that of its CA listener (cleatctl status shows it)"
+)
 
 func explainLoginError(address string, err error) error {
 	action := "log in"
@@ -187,7 +196,7 @@ func explainLoginError(address string, err error) error {
 	}
 	text := failure.WithoutPackageNames(err.Error())
 	for _, known := range loginHints {
-		if strings.Contains(text, known.part) {
+		if reason.Is(err, known.cause) {
 			return fmt.Errorf("%s: %s: %s", action, text, known.next)
 		}
 	}

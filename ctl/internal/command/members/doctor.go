@@ -25,6 +25,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
@@ -132,7 +133,8 @@ func doctorSubject(c *cli.Context) doctor.Subject {
 	s.Down = connect.Run(c, output.AnyFormat, choose, c.Duration("command-timeout"), func(ctx context.Context, member *connect.Session) (err error) {
 		s.Status, err = member.Admin().Status(ctx, &admin.StatusRequest{Members: true})
 		if err != nil {
-			return errors.New("get the status: " + failure.WithoutGRPCCode(err.Error()))
+			cause := reason.New(reason.Attached(err), failure.WithoutGRPCCode(err.Error()))
+			return fmt.Errorf("get the status: %w", cause)
 		}
 		if list, err := member.MemberList(ctx, clientv3.WithSerializable()); err == nil { // without it the other members' ports are not checked
 			s.Members = list.Members

@@ -5,6 +5,7 @@
 package members
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -12,9 +13,13 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc/codes"
+
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 func TestDoctor_WorksWhileTheMemberIsDown(t *testing.T) {
@@ -50,6 +55,20 @@ echo '{"data-dir":"/nowhere"}'
 	}
 	ctltest.WriteFile(t, filepath.Join(programs, "cleatd"), "#!/bin/sh\necho 'cleatd: configuration: name: too long' >&2; exit 2\n", 0o700)
 	if _, stdout, _ := ctltest.Run(t, "doctor", "--socket", "/nonexistent", "--config", file); !strings.Contains(stdout, "cleatd rejects its settings ("+file+"): configuration: name: too long: correct the setting") {
+		t.Error(stdout)
+	}
+}
+
+type corruptMember struct{ ctltest.Admin }
+
+func (*corruptMember) Status(context.Context, *admin.StatusRequest) (*admin.StatusResponse, error) {
+	return nil, reason.Error(codes.FailedPrecondition, reason.MemberCorrupt, "it waits for a repair")
+}
+
+func TestDoctor_RepeatsTheMessageOfACorruptMember(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	_, stdout, _ := ctltest.Run(t, "doctor", "--socket", ctltest.Serve(t, new(corruptMember)))
+	if !strings.Contains(stdout, "\nfault    member         it waits for a repair\n") {
 		t.Error(stdout)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -22,6 +21,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/internal/usertext"
 )
@@ -231,25 +231,31 @@ func advertised(text string) (string, error) {
 	return host, nil
 }
 
-// joinHints are what to try next, by a part of the error's text: gRPC does not preserve
-// sentinel errors.
-var joinHints = []struct{ part, next string }{
-	{"not a join token", "run the whole command that cleatctl invite printed"},
-	{"the token is for something else", "login tokens are for cleatctl login; " + newTokenHint},
-	{"the token is not for this cluster", "check HOST in the command that cleatctl invite printed, or create a new invitation there"},
-	{"token unknown", newTokenHint},
-	{"the token expired", newTokenHint},
-	{"the token is used up", newTokenHint + "; with --uses N several machines can join"},
-	{"the token was revoked", newTokenHint},
-	{"the clocks differ too much", "correct this machine's clock (timedatectl shows it), then join again"},
+// joinHints are what to try next, by the reason of the error.
+var joinHints = []struct {
+	cause reason.Reason
+	next  string
+}{
+	{reason.TokenMalformed, "run the whole command that cleatctl invite printed"},
+	{reason.TokenOfOtherKind, "login tokens are for cleatctl login; " + newTokenHint},
+	{reason.TokenOfOtherCluster, "check HOST in the command that cleatctl invite printed, or create a new invitation there"},
+	{reason.TokenUnknown, newTokenHint},
+	{reason.TokenExpired, newTokenHint},
+	{reason.TokenUsedUp, newTokenHint + "; with --uses N several machines can join"},
+	{reason.TokenRevoked, newTokenHint},
+	{reason.ClocksDiffer, clockHint},
+	{reason.TokenFromFuture, clockHint},
 }
 
-const newTokenHint = "create a new one with cleatctl invite on a member"
+const (
+	newTokenHint = "create a new one with cleatctl invite on a member"
+	clockHint    = "correct this machine's clock (timedatectl shows it), then join again"
+)
 
 func explainJoinError(address string, err error) error {
 	text := status.Convert(err).Message()
 	for _, known := range joinHints {
-		if strings.Contains(text, known.part) {
+		if reason.Is(err, known.cause) {
 			return fmt.Errorf("join the cluster at %s: %s: %s", address, failure.WithoutPackageNames(text), known.next)
 		}
 	}

@@ -4,6 +4,7 @@ package members
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -19,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -173,34 +175,36 @@ func TestJoin_RequestsAndWaits(t *testing.T) {
 	}
 }
 
-// The texts are those of package pki's sentinel errors, which arrive as text.
 func TestJoin_ErrorsSayWhatToDo(t *testing.T) {
 	g := &fakeJoinAdmin{}
 	socket := ctltest.Serve(t, g)
 	for _, c := range []struct {
 		code codes.Code
-		text string
+		err  error
 		want string
 	}{
-		{codes.InvalidArgument, pki.ErrTokenFormat.Error(), "run the whole command"},
-		{codes.FailedPrecondition, pki.ErrTokenDigest.Error(), "check HOST in the command"},
-		{codes.NotFound, pki.ErrTokenUnknown.Error(), "cleatctl invite on a member"},
-		{codes.PermissionDenied, pki.ErrTokenExpired.Error(), "cleatctl invite on a member"},
-		{codes.PermissionDenied, pki.ErrTokenUsed.Error(), "--uses N"},
-		{codes.PermissionDenied, pki.ErrTokenRevoked.Error(), "cleatctl invite on a member"},
-		{codes.FailedPrecondition, pki.ErrClock.Error(), "correct this machine's clock"},
-		{codes.Unavailable, "reach h:2380: connection refused; is cleatd there?", "cleatctl: join the cluster at h:2380: reach h:2380: connection refused; is cleatd there?\n"},
-		{codes.DeadlineExceeded, "x", "it is safe to run the same command again"},
-		{codes.Unimplemented, "x", "older version"},
-		{codes.FailedPrecondition, "the name one is taken: give this machine another", "cleatctl: join the cluster at h:2380: the name one is taken: give this machine another\n"},
+		{codes.InvalidArgument, pki.ErrTokenFormat, "run the whole command"},
+		{codes.FailedPrecondition, pki.ErrTokenDigest, "check HOST in the command"},
+		{codes.NotFound, pki.ErrTokenUnknown, "cleatctl invite on a member"},
+		{codes.PermissionDenied, pki.ErrTokenExpired, "cleatctl invite on a member"},
+		{codes.PermissionDenied, pki.ErrTokenUsed, "--uses N"},
+		{codes.PermissionDenied, pki.ErrTokenRevoked, "cleatctl invite on a member"},
+		{codes.FailedPrecondition, pki.ErrClock, "correct this machine's clock"},
+		{codes.FailedPrecondition, reason.New(reason.TokenFromFuture, "x"), "correct this machine's clock"},
+		{codes.PermissionDenied, reason.New(reason.TokenUsedUp, "reworded"), "--uses N"},
+		{codes.PermissionDenied, errors.New("pki: the token is used up"), "--uses N"}, // from an older cleatd
+		{codes.Unavailable, errors.New("reach h:2380: connection refused; is cleatd there?"), "cleatctl: join the cluster at h:2380: reach h:2380: connection refused; is cleatd there?\n"},
+		{codes.DeadlineExceeded, errors.New("x"), "it is safe to run the same command again"},
+		{codes.Unimplemented, errors.New("x"), "older version"},
+		{codes.FailedPrecondition, errors.New("the name one is taken: give this machine another"), "cleatctl: join the cluster at h:2380: the name one is taken: give this machine another\n"},
 	} {
-		g.fail, g.joins = status.Error(c.code, c.text), 0
+		g.fail, g.joins = reason.Status(c.code, c.err), 0
 		code, stdout, stderr := ctltest.Run(t, "join", "--token", "t", "h", "--socket", socket)
 		if code != failure.ExitFailed || stdout != "" || strings.Count(stderr, "\n") != 1 || !strings.Contains(stderr, c.want) || strings.Contains(stderr, "pki:") {
-			t.Errorf("%s: exit code %d, %q, want %q", c.text, code, stderr, c.want)
+			t.Errorf("%s: exit code %d, %q, want %q", c.err, code, stderr, c.want)
 		}
 		if g.joins != 1 {
-			t.Errorf("%s: asked %d times", c.text, g.joins)
+			t.Errorf("%s: asked %d times", c.err, g.joins)
 		}
 	}
 }
