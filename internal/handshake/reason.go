@@ -21,7 +21,7 @@ import (
 	"strings"
 )
 
-// ErrNoCertificate has the text with which crypto/tls refuses a client without a certificate.
+// ErrNoCertificate is the error of a listener that itself refuses a client without a certificate.
 var ErrNoCertificate = errors.New("tls: client didn't provide a certificate")
 
 // Reason returns the reason of a failed handshake as a metric label. Errors of the TLS
@@ -50,8 +50,10 @@ func Reason(err error) string {
 		return "timeout"
 	case errors.Is(err, io.EOF), errors.Is(err, net.ErrClosed):
 		return "closed"
-	// crypto/tls has no type for this error; a test checks its text.
-	case strings.Contains(err.Error(), ErrNoCertificate.Error()):
+	case errors.Is(err, ErrNoCertificate):
+		return "no_certificate"
+	// crypto/tls has no type for the same refusal; a test checks its text.
+	case strings.Contains(err.Error(), "tls: client didn't provide a certificate"):
 		return "no_certificate"
 	case errors.As(err, &network) && network.Op == "remote error":
 		return "client_refused"
