@@ -63,6 +63,12 @@ const (
 	codeIndexOnly = 254 // no error, and no result: forward_results.go
 )
 
+// notMemberMark ends the text of an ErrWrongMember if the receiver's configuration lacks the
+// caller, who turns it into ErrNotMember. The mark is part of the format, as the codes are, and
+// independent of the wording of ErrNotMember. A code cannot replace it: an older caller would not
+// know that code, and would no longer recognize the error as ErrWrongMember.
+const notMemberMark = "not a member of this cluster"
+
 func encodeError(err error) byte {
 	if err == nil {
 		return 0
@@ -90,8 +96,7 @@ func decodeError(code byte, text string) error {
 	if text == "" {
 		return sentinel
 	}
-	// It has no code of its own, because older versions would not know that code.
-	if who, ok := strings.CutSuffix(text, ErrNotMember.Error()); ok {
+	if who, ok := strings.CutSuffix(text, notMemberMark); ok {
 		return fmt.Errorf("%w: %s%w", sentinel, who, ErrNotMember)
 	}
 	return fmt.Errorf("%w: %s", sentinel, text)
@@ -222,7 +227,7 @@ func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte
 		return n.handleRequest(ctx, from, body)
 	}
 	if _, ok := n.server(from); !ok {
-		return nil, fmt.Errorf("%w: %s is %w", ErrWrongMember, serverID(from), ErrNotMember)
+		return nil, fmt.Errorf("%w: %s is %s", ErrWrongMember, serverID(from), notMemberMark)
 	}
 	switch kind {
 	case callPropose:

@@ -43,6 +43,18 @@ func TestRequest_ReachesAMemberOrTheLeader(t *testing.T) {
 	}
 }
 
+func TestHandleCall_TellsACallerThatItIsNoMember(t *testing.T) {
+	c := newCluster(t)
+	c.start(1)
+	response, err := c.members[1].HandleCall(timeout(t), 9, []byte{messageVersion, callPropose})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := decodeReply(response); !errors.Is(err, ErrWrongMember) || !errors.Is(err, ErrNotMember) {
+		t.Errorf("got %v, want ErrWrongMember with ErrNotMember", err)
+	}
+}
+
 // Members of different versions exchange these messages during an upgrade. A
 // message may get a new form only beside its old one, which is sent until the
 // cluster's format has risen.
@@ -59,6 +71,7 @@ func TestMessages_KeepTheirForm(t *testing.T) {
 		}), "\x01\x02\x03\x04\x05\x06\a\xff"},
 		"reply":          {string(encodeReply(codec.EncodeNumber(300), nil)), "\x01\x00\xac\x02"},
 		"failed reply":   {string(encodeReply(nil, io.EOF)), "\x01\xffEOF"},
+		"not a member":   {notMemberMark, "not a member of this cluster"},
 		"group":          {string(group), "\x01\x02\x01x\x02yz"},
 		"marked group":   {string(acceptIndexes(group)), "\x01\x82\x00\x01x\x02yz"},
 		"outcome":        {string(appendOutcome([]byte{2}, outcome{index: 300, result: []byte("r")}, true, maxProposeReply)), "\x02\x00\xac\x02\x01r"},
