@@ -197,16 +197,12 @@ func hint(err error) string {
 	case codes.DeadlineExceeded:
 		return hint(context.DeadlineExceeded)
 	case codes.ResourceExhausted:
-		switch text := err.Error(); { // other limits name their own remedy
-		case strings.Contains(text, "send message larger than max"):
-			return "send smaller requests, or raise --max-request-bytes here and max-request-bytes on all members"
-		case strings.Contains(text, "larger than max"): // gRPC does not say which side has received it
-			return "send smaller requests, or raise max-request-bytes on all members; for a response, raise --max-recv-bytes"
-		case reason.Is(err, reason.ReadTooLarge):
+		if reason.Is(err, reason.ReadTooLarge) {
 			return "cleatctl get has --limit and --stream for that"
 		}
+		return messageSizeHint(err) // other limits name their own remedy
 	case codes.Internal:
-		if strings.Contains(err.Error(), "invalid UTF-8") {
+		if isInvalidUTF8(err) {
 			return "save the file in UTF-8, or let the terminal use it"
 		}
 	case codes.Unimplemented:
@@ -222,6 +218,20 @@ func hint(err error) string {
 	}
 	return ""
 }
+
+// messageSizeHint returns what to try if gRPC has refused a message for its size, or nothing.
+func messageSizeHint(err error) string {
+	switch text := err.Error(); {
+	case strings.Contains(text, "send message larger than max"):
+		return "send smaller requests, or raise --max-request-bytes here and max-request-bytes on all members"
+	case strings.Contains(text, "larger than max"): // gRPC does not say which side has received it
+		return "send smaller requests, or raise max-request-bytes on all members; for a response, raise --max-recv-bytes"
+	}
+	return ""
+}
+
+// isInvalidUTF8 reports whether protobuf has refused a string of a message.
+func isInvalidUTF8(err error) bool { return strings.Contains(err.Error(), "invalid UTF-8") }
 
 // serverHasResponded reports whether an error with the code Unavailable comes from a member, an
 // agent or etcd, and not from a failure to connect.
