@@ -18,9 +18,9 @@ import (
 // then change its behavior. It uses errors.Is within a process, and internal/reason between
 // processes.
 //
-// A message is the result of Error(), Message() or rpctypes.ErrorDesc, a formatted err, a watch's
-// cancel reason, or text made of one: by slicing, by concatenation, by packages strings and
-// fmt, or by passing through variables, parameters and results. A decision by wording is a
+// A message is the result of Error(), Message() or rpctypes.ErrorDesc, a formatted err, a
+// watch's cancel reason, an agent's problem, or text made of one: by slicing, by concatenation, by
+// packages strings and fmt, or by passing through variables, parameters and results. A decision by wording is a
 // comparison, a switch or a search that tests a message against fixed words. So these are none:
 //
 //   - comparing a message with another one, or with a field that may remember one, as to log a
@@ -41,12 +41,13 @@ const raftErrors = "raft/calls.go decodeError"
 // foreignTexts are the functions that must read the messages of other software, which has no types
 // or codes for these errors.
 var foreignTexts = map[string]string{
-	"agent/proxy/watch_upstream.go failed":               "etcd's protocol identifies the loss of the leader by its text",
+	"agent/proxy/watch_upstream.go failed":               "etcd identifies its errors by their texts",
 	"ctl/internal/failure/failure.go serverHasResponded": "etcd's errors begin with etcdserver",
 	"ctl/internal/failure/watch.go IsWatchDenial":        "etcd's protocol has only text for a canceled watch",
 
 	"ctl/internal/failure/failure.go WithoutGRPCCode": "grpc-go puts the code before the message",
-	"ctl/internal/failure/failure.go hint":            "grpc-go's size limits, and protobuf's check of UTF-8",
+	"ctl/internal/failure/failure.go messageSizeHint": "grpc-go's size limits",
+	"ctl/internal/failure/failure.go isInvalidUTF8":   "protobuf's check of strings",
 	"internal/rpcerror/rpcerror.go Code":              "grpc-go reports a reset stream as Canceled",
 	"internal/rpcerror/rpcerror.go TooLarge":          "grpc-go's size limits share their code with quotas",
 
@@ -88,8 +89,8 @@ func TestProduct_DecidesNothingByWording(t *testing.T) {
 }
 
 func isProduct(f sourceFile) bool {
-	isForDevelopers := isForTests(f.path) || strings.HasPrefix(f.path, "tools/") || strings.HasPrefix(f.path, "packaging/")
-	return !f.isTest() && !isForDevelopers && !ast.IsGenerated(f.File)
+	isTool := strings.HasPrefix(f.path, "tools/") || strings.HasPrefix(f.path, "packaging/")
+	return !f.isTest() && !isForTests(f.path) && !isTool && !ast.IsGenerated(f.File)
 }
 
 // wordingSample has a comment on each line that decides by wording.
@@ -298,7 +299,7 @@ var (
 	// matchesText matches the functions and methods of package regexp that search an argument.
 	matchesText = regexp.MustCompile(`\.(MatchString|Find(All)?String\w*)$`)
 
-	errorVariable = regexp.MustCompile(`^err$|Err$`)
+	errorVariable = regexp.MustCompile(`^err$|Err$|^Down$`) // Down is the error in a doctor.Subject
 	sentinel      = regexp.MustCompile(`\b[Ee]rr[A-Z]`)
 	word          = regexp.MustCompile(`[A-Za-z]{2}`)
 )
@@ -322,7 +323,7 @@ func (f *function) isMessage(e ast.Expr) bool {
 func (f *function) yieldsMessage(call *ast.CallExpr) bool {
 	name := types.ExprString(call.Fun)
 	switch lastName(call.Fun) {
-	case "Error", "Message", "GetMessage", "GetCancelReason":
+	case "Error", "Message", "GetMessage", "GetCancelReason", "GetProblem":
 		if len(call.Args) == 0 {
 			return true
 		}
@@ -330,7 +331,8 @@ func (f *function) yieldsMessage(call *ast.CallExpr) bool {
 		return true
 	}
 	isError := func(e ast.Expr) bool { return errorVariable.MatchString(lastName(e)) }
-	if strings.HasPrefix(name, "fmt.Sprint") && slices.ContainsFunc(call.Args, isError) {
+	formatsError := strings.HasPrefix(name, "fmt.Sprint") && slices.ContainsFunc(call.Args, isError)
+	if formatsError {
 		return true
 	}
 	takesMessage := slices.ContainsFunc(call.Args, f.isMessage)
