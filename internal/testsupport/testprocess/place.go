@@ -13,21 +13,35 @@ import (
 	"testing"
 )
 
-// makeTarget builds the programs of a folder.
+// makeTarget builds the programs of a directory.
 var makeTarget = map[string]string{"bin": "build", ".build/peers": "peers", ".build/tools": "tools", ".build/minio": "minio", ".build/kubernetes": "kube-apiserver"}
 
 // Program returns the absolute path of a built program, which is given relative to
-// the module's root. The calling package is two folders below the root.
+// the root of the checkout.
 func Program(t testing.TB, name string) string {
 	t.Helper()
-	path, err := filepath.Abs(filepath.Join("..", "..", name))
-	if err == nil {
-		_, err = os.Stat(path)
-	}
-	if err != nil {
+	path := filepath.Join(checkoutRoot(t), name)
+	if _, err := os.Stat(path); err != nil {
 		t.Fatalf("%v: run make %s", err, makeTarget[filepath.Dir(name)])
 	}
 	return path
+}
+
+// checkoutRoot searches upwards from the working directory. It does not look for go.mod,
+// because the checkout has several modules.
+func checkoutRoot(t testing.TB) string {
+	t.Helper()
+	start, err := os.Getwd()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for dir := start; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if _, err := os.Stat(filepath.Join(dir, "internal", "testsupport")); err == nil {
+			return dir
+		}
+	}
+	t.Fatalf("the working directory %s is outside the checkout", start)
+	return ""
 }
 
 // TempDir returns a directory for the time of the test. Its path is short enough

@@ -2,7 +2,8 @@
 
 // Package testprocess runs built programs for the tests below test/. It finds a
 // program, gives it an address and a directory, collects what it prints, waits for
-// what it does, and stops it with the test.
+// what it does, and stops it with the test. Package testcluster builds members and
+// clusters on it.
 package testprocess
 
 import (
@@ -27,14 +28,15 @@ const Timeout = 2 * time.Minute
 type Process struct {
 	command *exec.Cmd
 	output  Output
-	ended   chan struct{} // closed when the program has exited
+	exited  chan struct{} // closed when the program has exited
 }
 
 // Start runs a command until the test ends. Streams that the command does not set
-// are collected, and shown if the test fails.
+// are collected, and shown if the test fails. If the test's own process dies, the program
+// gets SIGTERM, unless the command sets another Pdeathsig.
 func Start(t testing.TB, command *exec.Cmd) *Process {
 	t.Helper()
-	p := &Process{command: command, ended: make(chan struct{})}
+	p := &Process{command: command, exited: make(chan struct{})}
 	if command.Stdout == nil {
 		command.Stdout = &p.output
 	}
@@ -44,13 +46,15 @@ func Start(t testing.TB, command *exec.Cmd) *Process {
 	if command.SysProcAttr == nil {
 		command.SysProcAttr = new(syscall.SysProcAttr)
 	}
-	command.SysProcAttr.Pdeathsig = syscall.SIGTERM
+	if command.SysProcAttr.Pdeathsig == 0 {
+		command.SysProcAttr.Pdeathsig = syscall.SIGTERM
+	}
 	if err := command.Start(); err != nil {
 		t.Fatal(err)
 	}
 	go func() {
 		_ = command.Wait() // ProcessState has the result
-		close(p.ended)
+		close(p.exited)
 	}()
 	t.Cleanup(func() {
 		p.Stop()
@@ -71,12 +75,12 @@ func (p *Process) Await(t testing.TB, pattern string, n int) (match []string) {
 	t.Helper()
 	expression := regexp.MustCompile(pattern)
 	Eventually(t, fmt.Sprintf("%s prints %q (%d times)", filepath.Base(p.command.Path), pattern, n), func() error {
-		ended := p.hasEnded() // before the output is read, which is complete then
+		exited := p.HasExited() // before the output is read, which is complete then
 		if found := expression.FindAllStringSubmatch(p.String(), n); len(found) == n {
 			match = found[n-1]
 			return nil
 		}
-		if ended {
+		if exited {
 			t.Fatalf("%s: %v before it printed %q (%d times)", p.command.Path, p.command.ProcessState, pattern, n)
 		}
 		return fmt.Errorf("it printed:\n%s", p)
@@ -84,9 +88,14 @@ func (p *Process) Await(t testing.TB, pattern string, n int) (match []string) {
 	return match
 }
 
-func (p *Process) hasEnded() bool {
+// Exited returns a channel that is closed when the program has exited and its output is
+// complete.
+func (p *Process) Exited() <-chan struct{} { return p.exited }
+
+// HasExited reports whether the program has exited.
+func (p *Process) HasExited() bool {
 	select {
-	case <-p.ended:
+	case <-p.exited:
 		return true
 	default:
 		return false
@@ -104,10 +113,28 @@ func (p *Process) Signal(t testing.TB, signal os.Signal) {
 	}
 }
 
-// Wait waits until the program has exited, and returns its exit code.
+// Wait waits until the program has exited, and returns its exit code, or -1 if a signal
+// has terminated it.
 func (p *Process) Wait() int {
-	<-p.ended
+	<-p.exited
 	return p.command.ProcessState.ExitCode()
+}
+
+// AwaitExit is Wait for a program that may hang: it fails the test after Timeout.
+func (p *Process) AwaitExit(t testing.TB) int {
+	t.Helper()
+	select {
+	case <-p.exited:
+	case <-time.After(Timeout):
+		t.Fatalf("%s does not exit within %v", p.command.Path, Timeout)
+	}
+	return p.Wait()
+}
+
+// Kill sends SIGKILL and waits until the program has exited. It may be called again.
+func (p *Process) Kill() {
+	_ = p.command.Process.Kill() // it may have exited
+	<-p.exited
 }
 
 // Stop terminates the program with SIGTERM, or with SIGKILL if it does not react, and
@@ -115,7 +142,7 @@ func (p *Process) Wait() int {
 func (p *Process) Stop() int {
 	_ = p.command.Process.Signal(syscall.SIGTERM) // it may have exited
 	select {
-	case <-p.ended:
+	case <-p.exited:
 	case <-time.After(Timeout):
 		_ = p.command.Process.Kill() // likewise
 	}
