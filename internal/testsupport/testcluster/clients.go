@@ -86,10 +86,15 @@ type Certificate struct {
 	CertFile, KeyFile string
 }
 
-// IssueCertificate issues a client certificate for a user, into a temporary directory.
+// IssueCertificate is IssueCertificateIn with a temporary directory.
 func (m *Member) IssueCertificate(t testing.TB, user string) Certificate {
 	t.Helper()
-	dir := filepath.Join(t.TempDir(), user)
+	return m.IssueCertificateIn(t, filepath.Join(t.TempDir(), user), user)
+}
+
+// IssueCertificateIn issues a client certificate for a user, and writes its files to a directory.
+func (m *Member) IssueCertificateIn(t testing.TB, dir, user string) Certificate {
+	t.Helper()
 	m.Ctl(t, "cert", "issue", user, "--out", dir)
 	return Certificate{
 		Dir:      dir,

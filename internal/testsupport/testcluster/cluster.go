@@ -71,13 +71,14 @@ func (c Cluster) AwaitLeader(t testing.TB) *Member {
 	t.Helper()
 	var leader *Member
 	testprocess.Eventually(t, "the cluster is healthy", func() (err error) {
-		leader, err = c.healthyLeader(t.Context())
+		leader, err = c.Leader(t.Context())
 		return err
 	})
 	return leader
 }
 
-func (c Cluster) healthyLeader(ctx context.Context) (*Member, error) {
+// Leader is one attempt of AwaitLeader. Its error says why the cluster is not healthy.
+func (c Cluster) Leader(ctx context.Context) (*Member, error) {
 	var ids, leaders, applied []uint64
 	for _, m := range c {
 		status, err := m.status(ctx)
