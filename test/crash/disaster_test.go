@@ -56,23 +56,24 @@ func TestDisaster_OneCommandRestoresFromAnEncryptedBucket(t *testing.T) {
 		stop = d.startWriters()
 	}
 	leader := d.awaitHealthy()
-	d.processes[leader].kill()
+	d.members[leader].Kill()
 	d.awaitBackup((leader + 1) % 3)
-	d.processes[leader] = d.members[leader].start(t)
+	d.members[leader].Start(t)
 	d.awaitHealthy()
 	promised := d.awaitBackup(leader)
 	d.destroy()
 	stop()
 
-	output, err := successor.runCleatd(t, append([]string{"restore", place, "--identity", identityFile}, b.flags...)...)
+	output, err := runCleatd(t, successor, append([]string{"restore", place, "--identity", identityFile}, b.flags...)...)
 	t.Log(output)
 	if err != nil {
 		t.Fatalf("cleatd restore: %v", err)
 	}
-	if left, _ := filepath.Glob(filepath.Join(successor.dir, "data", "*.tmp")); len(left) > 0 {
+	if left, _ := filepath.Glob(filepath.Join(successor.DataDir(), "*.tmp")); len(left) > 0 {
 		t.Errorf("the restore has left %q", left)
 	}
-	client := successor.start(t).newClient(t)
+	successor.Start(t)
+	client := successor.Client(t)
 	defer client.Close()
 	d.checkKeys(client, promised)
 	d.checkLeaseAndUser(client)
@@ -210,12 +211,9 @@ func (d *disaster) destroy() {
 		}
 		return nil
 	})
-	for _, p := range d.processes {
-		_ = p.cmd.Process.Kill() // waited for below
-	}
-	for _, p := range d.processes {
-		p.kill()
-		check(d.t, os.RemoveAll(p.member.dir))
+	d.members.Kill(d.t)
+	for _, m := range d.members {
+		check(d.t, os.RemoveAll(m.Dir))
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 )
 
 var failovers = flag.Int("failovers", 3, "how often to kill the leader of three members under load")
@@ -24,9 +26,9 @@ func TestFailover_LosesNothing(t *testing.T) {
 		leader := c.awaitHealthy()
 		w.awaitWrites(t, time.Now(), 100)
 		killed := time.Now()
-		c.processes[leader].kill()
+		c.members[leader].Kill()
 		pauses = append(pauses, w.awaitWrites(t, killed, 200).Round(time.Millisecond))
-		c.processes[leader] = c.members[leader].start(t)
+		c.members[leader].Start(t)
 	}
 	c.awaitHealthy()
 	stop()
@@ -46,21 +48,25 @@ func TestRollingRestart_FailsNoRequest(t *testing.T) {
 	w.awaitWrites(t, time.Now(), 100)
 	leave := c.startMixedClients(w)
 	defer leave()
-	processes := slices.Clone(c.processes[:])
+	var stopped []testcluster.Member // copies, which keep the processes that have exited
 	var pauses []time.Duration
 	t.Cleanup(func() {
-		for _, process := range processes {
-			if t.Failed() || slices.Max(append(pauses, 0)) > 500*time.Millisecond {
-				t.Logf("log of %s:\n%s", process.member.dir, process.output())
-			}
+		slow := slices.Max(append(pauses, 0)) > 500*time.Millisecond
+		if !slow || t.Failed() { // a test that fails shows all logs anyway
+			return
+		}
+		for _, m := range stopped {
+			t.Logf("log of %s:\n%s", m.Dir, m.Log())
+		}
+		for _, m := range c.members {
+			t.Logf("log of %s:\n%s", m.Dir, m.Log())
 		}
 	})
 	for range 2 {
-		for i := range c.processes {
+		for i, m := range c.members {
 			began := time.Now()
-			c.stop(i)
-			c.processes[i] = c.members[i].start(t)
-			processes = append(processes, c.processes[i])
+			stopped = append(stopped, *m)
+			m.Restart(t)
 			back := time.Now()
 			c.awaitHealthy()
 			pauses = append(pauses, w.awaitWrites(t, began, 100).Round(time.Millisecond))

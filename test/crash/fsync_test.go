@@ -21,6 +21,8 @@ import (
 	"testing"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 )
 
 // TestFsync_PrecedesEveryAnswer counts the fsyncs of the log with strace: one
@@ -30,8 +32,9 @@ func TestFsync_PrecedesEveryAnswer(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root may trace cleatd, which forbids it to other processes: run the tests as root, too")
 	}
-	p := newMember(t).start(t)
-	c := p.newClient(t)
+	m := newMember(t)
+	m.Start(t)
+	c := m.Client(t)
 	defer c.Close()
 	put := func(from, n int) error {
 		for i := range n {
@@ -43,21 +46,21 @@ func TestFsync_PrecedesEveryAnswer(t *testing.T) {
 	}
 
 	const alone = 100
-	synced := p.countSyncs(t, func() error { return put(0, alone) })
+	synced := countSyncs(t, m, func() error { return put(0, alone) })
 	if synced < alone {
 		t.Errorf("%d fsyncs of the log for %d sequential answers", synced, alone)
 	}
 
 	const clients, each = 50, 40
 	batches := 0
-	synced = p.countSyncs(t, func() error {
-		before := p.countLogEntries(t)
+	synced = countSyncs(t, m, func() error {
+		before := countLogEntries(t, m)
 		var all errgroup.Group
 		for i := range clients {
 			all.Go(func() error { return put(i*each, each) })
 		}
 		err := all.Wait()
-		batches = p.countLogEntries(t) - before
+		batches = countLogEntries(t, m) - before
 		return errors.Join(err, put(0, 1)) // the member also writes entries of its own: all that were counted are synced now
 	})
 	if synced < batches {
@@ -70,10 +73,10 @@ func TestFsync_PrecedesEveryAnswer(t *testing.T) {
 }
 
 // countSyncs returns the number of fsyncs of the log while fn runs.
-func (p *process) countSyncs(t *testing.T, fn func() error) (n int) {
+func countSyncs(t *testing.T, m *testcluster.Member, fn func() error) (n int) {
 	t.Helper()
 	out := filepath.Join(t.TempDir(), "syncs")
-	trace := exec.Command("strace", "-f", "-y", "-e", "trace=fsync,fdatasync", "-o", out, "-p", fmt.Sprint(p.cmd.Process.Pid))
+	trace := exec.Command("strace", "-f", "-y", "-e", "trace=fsync,fdatasync", "-o", out, "-p", fmt.Sprint(m.PID()))
 	trace.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	output, err := trace.StderrPipe()
 	if err == nil {
@@ -105,10 +108,10 @@ func (p *process) countSyncs(t *testing.T, fn func() error) (n int) {
 
 // countLogEntries returns how many log entries the member has made from its
 // clients' commands.
-func (p *process) countLogEntries(t *testing.T) (n int) {
+func countLogEntries(t *testing.T, m *testcluster.Member) (n int) {
 	t.Helper()
 	c := http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", p.member.socket())
+		return new(net.Dialer).DialContext(ctx, "unix", m.Socket())
 	}}}
 	defer c.CloseIdleConnections()
 	r, err := c.Get("http://cleat/metrics")

@@ -13,9 +13,10 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 )
 
 // TestFullDisk_StopsTheMemberUntilThereIsSpace fills a small disk under a
@@ -40,20 +41,19 @@ func TestFullDisk_StopsTheMemberUntilThereIsSpace(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newMember(t, c.flag, "--reserve-bytes=0")
-			mount(t, m.dir, 4<<30)
-			ballast := filepath.Join(m.dir, "ballast")
-			var p *process
+			mount(t, m.Dir, 4<<30)
+			ballast := filepath.Join(m.Dir, "ballast")
 			if c.late {
-				p = m.start(t)
+				m.Start(t)
 			}
-			if err := syscall.Mount("none", m.dir, "tmpfs", syscall.MS_REMOUNT, "size=400m"); err != nil {
+			if err := syscall.Mount("none", m.Dir, "tmpfs", syscall.MS_REMOUNT, "size=400m"); err != nil {
 				t.Fatal(err)
 			}
 			fillAllBut(t, ballast, c.left)
 			if !c.late {
-				p = m.start(t)
+				m.Start(t)
 			}
-			acknowledged := fillDisk(t, m, p, c.value, c.unused, c.names)
+			acknowledged := fillDisk(t, m, c.value, c.unused, c.names)
 			restartOnFullDisk(t, m)
 			if err := os.Remove(ballast); err != nil {
 				t.Fatal(err)
@@ -95,15 +95,16 @@ func fillAllBut(t *testing.T, path string, left int64) {
 // fillDisk creates keys until the member exits, and returns the number of
 // acknowledged ones. Each transaction also has a put of so many unused bytes,
 // which is not carried out.
-func fillDisk(t *testing.T, m member, p *process, value func(int) string, unused int, names string) int {
+func fillDisk(t *testing.T, m *testcluster.Member, value func(int) string, unused int, names string) int {
 	t.Helper()
-	client := p.newClient(t)
+	client := m.Client(t)
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
+	exited := m.Exited()
 	go func() { // otherwise a put after the exit would wait for the timeout
 		select {
-		case <-p.exited:
+		case <-exited:
 			cancel()
 		case <-ctx.Done():
 		}
@@ -114,7 +115,7 @@ func fillDisk(t *testing.T, m member, p *process, value func(int) string, unused
 			Then(clientv3.OpPut(key, value(i))).
 			Else(clientv3.OpPut(key, strings.Repeat("x", unused))).Commit()
 		if err != nil {
-			checkExit(t, m, p, names)
+			checkExit(t, m, names)
 			return i
 		}
 	}
@@ -124,33 +125,29 @@ func fillDisk(t *testing.T, m member, p *process, value func(int) string, unused
 
 // restartOnFullDisk starts the member on the full disk. It may free enough
 // space to run; otherwise it must exit with the reason.
-func restartOnFullDisk(t *testing.T, m member) {
+func restartOnFullDisk(t *testing.T, m *testcluster.Member) {
 	t.Helper()
-	p := m.launch(t)
-	if p.awaitReady(t) {
+	m.Launch(t)
+	if m.BecomesReady(t) {
 		t.Log("the member has freed space and runs")
-		p.kill()
+		m.Kill()
 		return
 	}
-	checkExit(t, m, p)
+	checkExit(t, m)
 }
 
 // checkExit waits until the member exits, and checks its exit code and last log
 // line.
-func checkExit(t *testing.T, m member, p *process, names ...string) {
+func checkExit(t *testing.T, m *testcluster.Member, names ...string) {
 	t.Helper()
-	select {
-	case <-p.exited:
-	case <-time.After(timeout):
-		t.Fatalf("cleatd does not exit; its log:\n%s", p.output())
-	}
-	output := strings.Split(strings.TrimSpace(p.output()), "\n")
+	code := m.AwaitExit(t)
+	output := strings.Split(strings.TrimSpace(m.Log()), "\n")
 	last := output[len(output)-1]
 	t.Log(last)
-	if code := p.cmd.ProcessState.ExitCode(); code != 1 {
+	if code != 1 {
 		t.Errorf("exit code %d, want 1", code)
 	}
-	for _, want := range append(names, "cleatd: ", "no space left on device", "free space on the disk of "+m.dir) {
+	for _, want := range append(names, "cleatd: ", "no space left on device", "free space on the disk of "+m.Dir) {
 		if !strings.Contains(last, want) {
 			t.Errorf("the last log line is %q, want it to contain %q", last, want)
 		}
@@ -159,10 +156,10 @@ func checkExit(t *testing.T, m member, p *process, names ...string) {
 
 // checkKeys fails unless the member has every acknowledged key and accepts
 // another.
-func checkKeys(t *testing.T, m member, acknowledged int, value func(int) string) {
+func checkKeys(t *testing.T, m *testcluster.Member, acknowledged int, value func(int) string) {
 	t.Helper()
-	p := m.start(t)
-	client := p.newClient(t)
+	m.Start(t)
+	client := m.Client(t)
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()

@@ -302,8 +302,10 @@ func newCheckFixture(t *testing.T) *checkFixture {
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	t.Cleanup(cancel)
 	rng := newRand(t)
+	m := newMember(t)
+	m.Start(t)
 	f := &checkFixture{
-		t: t, ctx: ctx, client: newMember(t).start(t).newClient(t),
+		t: t, ctx: ctx, client: m.Client(t),
 		history: newHistory(), writer: newWriter(0, rng, 100, false), rng: rng,
 	}
 	for range 100 {

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 )
 
 var (
@@ -46,25 +48,25 @@ const batchKeys = 128
 func TestJoin_SurvivesKillsWhileCatchingUp(t *testing.T) {
 	rng := newRand(t)
 	leader, joining := newMember(t, joinFlags()...), newMember(t, append(joinFlags(), "--name=two")...)
-	leaderProcess := leader.start(t)
-	leaderClient := leaderProcess.newClient(t)
+	leader.Start(t)
+	leaderClient := leader.Client(t)
 	defer leaderClient.Close()
 	began := time.Now()
 	loadKeys(t, leaderClient, *keys)
 	loaded := time.Since(began)
 
-	line := strings.Fields(leader.ctl(t, "invite"))
+	line := strings.Fields(leader.Ctl(t, "invite"))
 	began = time.Now()
-	joiningProcess := joining.start(t)
-	joining.ctl(t, append(line[1:], "--no-wait")...)
+	joining.Start(t)
+	joining.Ctl(t, append(line[1:], "--no-wait")...)
 	stop := keepWriting(t, leaderClient)
 	longest := time.Duration(*keys) * 2 * time.Microsecond // about as long as it takes to catch up
 	for range 5 {
 		<-time.After(time.Duration(rng.Int64N(int64(longest))))
-		joiningProcess.kill()
-		joiningProcess = joining.start(t)
+		joining.Kill()
+		joining.Start(t)
 	}
-	joiningClient := joiningProcess.newClient(t)
+	joiningClient := joining.Client(t)
 	defer joiningClient.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
@@ -75,23 +77,23 @@ func TestJoin_SurvivesKillsWhileCatchingUp(t *testing.T) {
 		}
 		select {
 		case <-ctx.Done():
-			t.Fatalf("the joining member has not caught up: %v, %v; its log:\n%s", r, err, joiningProcess.output())
+			t.Fatalf("the joining member has not caught up: %v, %v", r, err)
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
 	caughtUp := time.Since(began)
 	written := stop()
 	compareHashes(t, leaderClient, joiningClient)
-	if !strings.Contains(leaderProcess.output(), `msg="checkpoint delivered"`) {
+	if !strings.Contains(leader.Log(), `msg="checkpoint delivered"`) {
 		t.Error("no checkpoint was delivered, so the test did not cover it")
 	}
-	for name, p := range map[string]*process{"the leader": leaderProcess, "the joining member": joiningProcess} {
-		if most := p.peakMemory(t); most > maxMemory {
+	for name, m := range map[string]*testcluster.Member{"the leader": leader, "the joining member": joining} {
+		if most := peakMemory(t, m); most > maxMemory {
 			t.Errorf("%s used %d MiB of memory, want at most %d", name, most>>20, maxMemory>>20)
 		}
 	}
 	t.Logf("%d keys loaded in %v; joined in %v with 5 kills and %d concurrent writes; peak memory %d and %d MiB",
-		*keys, loaded.Round(time.Second), caughtUp.Round(time.Millisecond), written, leaderProcess.peakMemory(t)>>20, joiningProcess.peakMemory(t)>>20)
+		*keys, loaded.Round(time.Second), caughtUp.Round(time.Millisecond), written, peakMemory(t, leader)>>20, peakMemory(t, joining)>>20)
 }
 
 func loadKeys(t testing.TB, c *clientv3.Client, n int) {

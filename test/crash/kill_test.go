@@ -16,6 +16,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 )
 
 func TestKill_LosesNoWrite(t *testing.T) {
@@ -66,7 +68,7 @@ func largeWriters(rng *rand.Rand) []*writer {
 
 // scenario is one member through all its restarts.
 type scenario struct {
-	member  member
+	member  *testcluster.Member
 	history *history
 	writers []*writer
 	rng     *rand.Rand
@@ -80,9 +82,9 @@ type scenario struct {
 func (s *scenario) runAndKill(t *testing.T, longest time.Duration) bool {
 	t.Helper()
 	began := time.Now()
-	p := s.member.start(t)
+	s.member.Start(t)
 	s.startTimes = append(s.startTimes, time.Since(began))
-	client := p.newClient(t)
+	client := s.member.Client(t)
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
@@ -107,11 +109,11 @@ func (s *scenario) runAndKill(t *testing.T, longest time.Duration) bool {
 	started.Wait()
 	<-time.After(time.Duration(s.rng.Int64N(int64(longest))))
 	killed.Store(true)
-	p.kill()
+	s.member.Kill()
 	cancel() // pending requests get no answer any more
 	ended.Wait()
 	if err := errors.Join(errs...); err != nil {
-		t.Errorf("after %d kills: %v; the log of cleatd:\n%s", len(s.startTimes)-1, err, p.output())
+		t.Errorf("after %d kills: %v", len(s.startTimes)-1, err)
 		return false
 	}
 	return true
@@ -120,8 +122,8 @@ func (s *scenario) runAndKill(t *testing.T, longest time.Duration) bool {
 // finish checks the data after the last kill and logs a summary.
 func (s *scenario) finish(t *testing.T) {
 	t.Helper()
-	p := s.member.start(t)
-	client := p.newClient(t)
+	s.member.Start(t)
+	client := s.member.Client(t)
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
@@ -130,7 +132,7 @@ func (s *scenario) finish(t *testing.T) {
 		t.Fatalf("after the last kill: %v", err)
 	}
 	slices.Sort(s.startTimes)
-	labels, err := os.ReadDir(filepath.Join(s.member.dir, "data", "raft", "labels"))
+	labels, err := os.ReadDir(filepath.Join(s.member.DataDir(), "raft", "labels"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,24 +177,24 @@ func TestFirstStart_SurvivesKills(t *testing.T) {
 
 // killDuringStart kills a starting member and reports whether it was ready by
 // then. The member must not exit by itself.
-func killDuringStart(t *testing.T, m member, rng *rand.Rand) bool {
+func killDuringStart(t *testing.T, m *testcluster.Member, rng *rand.Rand) bool {
 	t.Helper()
-	p := m.launch(t)
+	m.Launch(t)
 	select {
 	case <-time.After(time.Duration(rng.Int64N(int64(maxStartTime)))):
-	case <-p.exited:
-		t.Fatalf("cleatd does not start on the data of a killed start; its log:\n%s", p.output())
+	case <-m.Exited():
+		t.Fatal("cleatd does not start on the data of a killed start")
 	}
-	p.kill()
-	return p.ready()
+	m.Kill()
+	return m.BecomesReady(t)
 }
 
 // checkServes starts the member twice and writes to it.
-func checkServes(t *testing.T, m member) {
+func checkServes(t *testing.T, m *testcluster.Member) {
 	t.Helper()
 	for i := range 2 {
-		p := m.start(t)
-		client := p.newClient(t)
+		m.Start(t)
+		client := m.Client(t)
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		r, err := client.Put(ctx, fmt.Sprint(i), "x")
 		if err != nil || r.Header.Revision != int64(i+2) {
@@ -200,6 +202,6 @@ func checkServes(t *testing.T, m member) {
 		}
 		cancel()
 		_ = client.Close()
-		p.kill()
+		m.Kill()
 	}
 }

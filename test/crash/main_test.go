@@ -25,8 +25,8 @@
 //
 //	make build && go test -tags integration ./test/crash -v -run Failover -failovers 20
 //
-// A failure prints the seed for -seed, the log of the member and its data
-// directory, which is kept.
+// A failure prints the seed for -seed, the logs of the members and their data
+// directories, which are kept.
 package crash
 
 import (
@@ -35,7 +35,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"testing"
 	"time"
 )
@@ -46,9 +45,6 @@ var (
 	seed  = flag.Uint64("seed", 0, "seed of the writers and the kills; 0 takes one from the clock")
 	kills = flag.Int("kills", 50, "how often to kill a member under load")
 )
-
-// cleatd is the path of the program in the checkout.
-const cleatd = "bin/cleatd"
 
 func TestMain(m *testing.M) {
 	flag.Parse()
@@ -64,19 +60,6 @@ func newRand(t testing.TB) *rand.Rand {
 	t.Helper()
 	t.Logf("repeat with -seed %d", *seed)
 	return rand.New(rand.NewPCG(*seed, uint64(len(t.Name()))))
-}
-
-// program returns the path of the built cleatd.
-func program(t testing.TB) string {
-	t.Helper()
-	path, err := filepath.Abs(filepath.Join("..", "..", cleatd))
-	if err == nil {
-		_, err = os.Stat(path)
-	}
-	if err != nil {
-		t.Fatalf("%v: run make build", err)
-	}
-	return path
 }
 
 func withTimeout(t *testing.T) context.Context {

@@ -11,13 +11,14 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 )
 
 // TestRecover_RunningLeader kills two of three members for good. The survivor
@@ -49,10 +50,10 @@ func TestRecover_StoppedMember(t *testing.T) {
 	if _, err := c.clients[survivor].Get(withTimeout(t), "k"); err != nil { // linearizable: it has applied the put
 		t.Fatal(err)
 	}
-	for _, p := range c.processes {
-		p.kill()
+	for _, m := range c.members {
+		m.Kill()
 	}
-	output, err := c.members[survivor].runCleatd(t, "recover", "--force-new-cluster")
+	output, err := runCleatd(t, c.members[survivor], "recover", "--force-new-cluster")
 	if err != nil {
 		t.Fatalf("cleatd recover: %v:\n%s", err, output)
 	}
@@ -61,7 +62,7 @@ func TestRecover_StoppedMember(t *testing.T) {
 	if !strings.Contains(output, "Start it") || !strings.Contains(output, "are lost") {
 		t.Errorf("output of cleatd recover:\n%s", output)
 	}
-	c.processes[survivor] = c.members[survivor].start(t)
+	c.members[survivor].Start(t)
 	if r, err := c.clients[survivor].Get(withTimeout(t), "k"); err != nil || len(r.Kvs) != 1 {
 		t.Errorf("the survivor's data: %v, %v", r, err)
 	}
@@ -87,7 +88,7 @@ func (c *cluster) loseQuorumDuringPut(key string) (leader int, value string) {
 	for attempt := range 10 {
 		leader, value = c.awaitHealthy(), fmt.Sprint("uncommitted value ", attempt)
 		for _, i := range c.others(leader) {
-			c.processes[i].kill()
+			c.members[i].Kill()
 		}
 		ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
 		_, err := c.clients[leader].Put(ctx, key, value)
@@ -95,12 +96,12 @@ func (c *cluster) loseQuorumDuringPut(key string) (leader int, value string) {
 		if err == nil {
 			c.t.Fatal("a write was acknowledged without a quorum")
 		}
-		if c.members[leader].logContains(c.t, value) {
+		if logContains(c.t, c.members[leader], value) {
 			return leader, value
 		}
 		c.t.Logf("the put is not in the leader's log: %v", err)
 		for _, i := range c.others(leader) {
-			c.processes[i] = c.members[i].start(c.t)
+			c.members[i].Start(c.t)
 		}
 	}
 	c.t.Fatal("no put has reached the leader's log")
@@ -108,9 +109,9 @@ func (c *cluster) loseQuorumDuringPut(key string) (leader int, value string) {
 }
 
 // logContains reports whether a file of the raft log contains the text.
-func (m member) logContains(t *testing.T, text string) (found bool) {
+func logContains(t *testing.T, m *testcluster.Member, text string) (found bool) {
 	t.Helper()
-	err := filepath.WalkDir(filepath.Join(m.dir, "data", "raft"), func(path string, entry fs.DirEntry, err error) error {
+	err := filepath.WalkDir(filepath.Join(m.DataDir(), "raft"), func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
 		}
@@ -133,8 +134,7 @@ func (c *cluster) recoverRunning(i int) (output string) {
 	c.t.Helper()
 	ctx := withTimeout(c.t)
 	for {
-		out, err := exec.Command(filepath.Join(filepath.Dir(program(c.t)), "cleatctl"),
-			"--socket", c.members[i].socket(), "recover", "--force-new-cluster").CombinedOutput()
+		out, err := c.members[i].Command(c.t, "recover", "--force-new-cluster").CombinedOutput()
 		if err == nil {
 			return string(out)
 		}
@@ -168,9 +168,9 @@ func (c *cluster) checkRecoveryOutput(output string, survivor int, others []int)
 func (c *cluster) rejoin(survivor int, others []int) {
 	c.t.Helper()
 	for _, i := range others {
-		c.processes[i] = c.members[i].start(c.t)
-		line := strings.Fields(c.members[survivor].ctl(c.t, "invite"))
-		c.members[i].ctl(c.t, append([]string{"join", "--discard"}, line[2:]...)...)
+		c.members[i].Start(c.t)
+		line := strings.Fields(c.members[survivor].Ctl(c.t, "invite"))
+		c.members[i].Ctl(c.t, append([]string{"join", "--discard"}, line[2:]...)...)
 	}
 	c.awaitHealthy()
 	for i := range c.clients {

@@ -69,7 +69,7 @@ func TestRepair_NeedsNoOperator(t *testing.T) {
 			if kill {
 				<-time.After(delay)
 				t.Logf("    killed %v into the repair", delay)
-				c.processes[v.index].kill()
+				c.members[v.index].Kill()
 			}
 			v.awaitRepaired()
 		}
@@ -106,15 +106,15 @@ func TestRepair_Times(t *testing.T) {
 	loadKeys(t, c.clients[0], *repairMB*1e6 / *valueBytes)
 	v := c.newVictim((c.awaitHealthy() + 1) % 3)
 	v.limit = time.Hour
-	c.stop(v.index) // which flushes
+	c.members[v.index].Shutdown(t) // which flushes
 	what := ""
 	for what == "" {
 		what = flipBit(t, rng, v.path(damages[rng.IntN(2)].pattern))
 	}
 	// The first pass begins after hash-interval. A comparison would read the data too, but only
 	// the leader begins one.
-	c.members[v.index].flags = append(c.members[v.index].flags, repairFlags[0])
-	c.processes[v.index] = c.members[v.index].start(t)
+	c.members[v.index].Flags = append(c.members[v.index].Flags, repairFlags[0])
+	c.members[v.index].Start(t)
 	began := time.Now()
 	v.await("the corruption is detected", func() bool { return finding.MatchString(v.output()) })
 	detected := time.Now()
@@ -132,11 +132,11 @@ func (c *cluster) truncateLog() {
 	for n := range 8 {
 		c.put(0, fmt.Sprint("large/", n), string(value{id: uint64(n), size: 8 << 10}.bytes()))
 	}
-	c.stop(0)
-	if output, err := c.members[0].runCleatd(c.t, append([]string{"recover", "--force-new-cluster"}, c.members[0].flags...)...); err != nil {
+	c.members[0].Shutdown(c.t)
+	if output, err := runCleatd(c.t, c.members[0], append([]string{"recover", "--force-new-cluster"}, c.members[0].Flags...)...); err != nil {
 		c.t.Fatalf("%v: %s", err, output)
 	}
-	c.processes[0] = c.members[0].start(c.t)
+	c.members[0].Start(c.t)
 }
 
 // writeThrough starts a client of one member. The others send requests to all members in turn,
@@ -195,10 +195,16 @@ func (c *cluster) newVictim(i int) *victim {
 }
 
 func (v *victim) path(name string) string {
-	return filepath.Join(v.members[v.index].dir, "data", name)
+	return filepath.Join(v.members[v.index].DataDir(), name)
 }
 
-func (v *victim) output() string { return v.logs + v.processes[v.index].output() }
+func (v *victim) output() string { return v.logs + v.members[v.index].Log() }
+
+// relaunch starts the member again, and keeps the log of the process that has exited.
+func (v *victim) relaunch() {
+	v.logs = v.output()
+	v.members[v.index].Launch(v.t)
+}
 
 // corruptAtRandom corrupts the member while it runs, or after a stop or a kill.
 func (v *victim) corruptAtRandom(rng *rand.Rand) (kind, what string) {
@@ -206,9 +212,9 @@ func (v *victim) corruptAtRandom(rng *rand.Rand) (kind, what string) {
 	when := []string{"running", "stopped", "killed"}[own.IntN(3)]
 	switch when {
 	case "stopped":
-		v.stop(v.index)
+		v.members[v.index].Shutdown(v.t)
 	case "killed":
-		v.processes[v.index].kill()
+		v.members[v.index].Kill()
 	}
 	for what == "" {
 		d := damages[own.IntN(len(damages))]
@@ -220,7 +226,7 @@ func (v *victim) corruptAtRandom(rng *rand.Rand) (kind, what string) {
 		}
 	}
 	if when != "running" {
-		v.logs, v.processes[v.index] = v.output(), v.members[v.index].launch(v.t)
+		v.relaunch()
 	}
 	return kind, when + ", " + what
 }
@@ -257,21 +263,19 @@ func flipBit(t *testing.T, rng *rand.Rand, pattern string) (what string) {
 func (v *victim) await(what string, done func() bool) {
 	v.t.Helper()
 	for deadline := time.Now().Add(v.limit); !done(); <-time.After(20 * time.Millisecond) {
-		for i, p := range v.processes {
-			select {
-			case <-p.exited:
-			default:
+		for i, m := range v.members {
+			if !m.HasExited() {
 				continue
 			}
 			// The unit allows five starts in two minutes, and the test may have used two.
-			if code := p.cmd.ProcessState.ExitCode(); code != 1 && code != -1 || i != v.index || v.restarts == 3 {
-				v.t.Fatalf("m%d exited with code %d after %d restarts; its log:\n%s%s", i+1, code, v.restarts, v.logs, p.output())
+			if code := m.Wait(); code != 1 && code != -1 || i != v.index || v.restarts == 3 {
+				v.t.Fatalf("m%d exited with code %d after %d restarts", i+1, code, v.restarts)
 			}
 			v.restarts++
-			v.logs, v.processes[i] = v.output(), v.members[i].launch(v.t)
+			v.relaunch()
 		}
 		if time.Now().After(deadline) {
-			v.t.Fatalf("timeout until %s; the member's log:\n%s\nthe next member's:\n%s", what, v.output(), v.processes[(v.index+1)%3].output())
+			v.t.Fatalf("timeout until %s; the corrupt member is m%d", what, v.index+1)
 		}
 	}
 }
@@ -318,7 +322,7 @@ func (v *victim) awaitRepaired() {
 		return v.ids[v.index] != v.id
 	})
 	v.await("the cluster is healthy", func() bool {
-		_, err := v.checkHealth(v.t.Context())
+		_, err := v.members.Leader(v.t.Context())
 		return err == nil
 	})
 }

@@ -48,7 +48,7 @@ func TestCARotation_SurvivesKillsAtEveryStep(t *testing.T) {
 				c.awaitRotationStep(step)
 				c.cutPower(t)
 				c.awaitRotationStep(step)
-				clients[step] = c.members[rng.IntN(3)].issueCertificate(t)
+				clients[step] = c.members[rng.IntN(3)].IssueCertificate(t, "alice").TLS(t)
 				c.checkAccess(clients)
 				command = []string{"rotate", "--continue"}
 			}
@@ -56,7 +56,7 @@ func TestCARotation_SurvivesKillsAtEveryStep(t *testing.T) {
 			c.awaitRotationStep("")
 			c.cutPower(t)
 			c.awaitRotationStep("")
-			c.checkAccess(map[string]*tls.Config{"issuing": clients["issuing"], "finished": c.members[rng.IntN(3)].issueCertificate(t)})
+			c.checkAccess(map[string]*tls.Config{"issuing": clients["issuing"], "finished": c.members[rng.IntN(3)].IssueCertificate(t, "alice").TLS(t)})
 			if err := c.connect(clients["before"], 0); err == nil {
 				t.Error("a certificate of the dropped CA is accepted")
 			}
@@ -71,17 +71,17 @@ func TestCARotation_SurvivesKillsAtEveryStep(t *testing.T) {
 // the cluster key. In the end all members must have the same new key.
 func TestClusterKeyRotation_SurvivesKills(t *testing.T) {
 	rng, c := newRand(t), startCluster(t)
-	before := c.members[0].clusterKey(t)
+	before := clusterKey(t, c.members[0])
 	for range 6 {
 		c.killDuring(rng, "ca", "key", "rotate")
 		c.awaitHealthy()
 	}
 	c.cutPower(t)
-	c.members[rng.IntN(3)].retryCtl(t, "ca", "key", "rotate")
+	retryCtl(t, c.members[rng.IntN(3)], "ca", "key", "rotate")
 	c.cutPower(t)
 	deadline := time.Now().Add(timeout)
 	for {
-		keys := [3]string{c.members[0].clusterKey(t), c.members[1].clusterKey(t), c.members[2].clusterKey(t)}
+		keys := [3]string{clusterKey(t, c.members[0]), clusterKey(t, c.members[1]), clusterKey(t, c.members[2])}
 		if keys[0] == keys[1] && keys[1] == keys[2] && bytes.Count([]byte(keys[0]), []byte("-----BEGIN")) == 1 {
 			if keys[0] == before {
 				t.Error("the cluster key was not replaced")
@@ -95,7 +95,7 @@ func TestClusterKeyRotation_SurvivesKills(t *testing.T) {
 	}
 	clients := map[string]*tls.Config{"before": c.remote.tls}
 	for i, h := range c.members {
-		clients[fmt.Sprint("issued by member ", i+1)] = h.issueCertificate(t)
+		clients[fmt.Sprint("issued by member ", i+1)] = h.IssueCertificate(t, "alice").TLS(t)
 	}
 	c.checkAccess(clients)
 }
@@ -110,16 +110,16 @@ func (c *cluster) killDuring(rng *rand.Rand, args ...string) {
 		killed = caller
 	}
 	after := time.Duration(rng.Int64N(int64(200 * time.Millisecond)))
-	command := c.members[caller].ctlCommand(args...)
+	command := c.members[caller].Command(c.t, args...)
 	var stderr bytes.Buffer
 	command.Stderr = &stderr
 	if err := command.Start(); err != nil {
 		c.t.Fatal(err)
 	}
 	<-time.After(after)
-	c.processes[killed].kill()
+	c.members[killed].Kill()
 	err := command.Wait()
-	c.processes[killed] = c.members[killed].start(c.t)
+	c.members[killed].Start(c.t)
 	c.t.Logf("cleatctl %v on member %d: member %d killed after %v, result %v: %s", args, caller+1, killed+1, after.Round(time.Millisecond), err, &stderr)
 	if err != nil {
 		c.rerun(caller, args...)
@@ -131,7 +131,7 @@ func (c *cluster) killDuring(rng *rand.Rand, args ...string) {
 func (c *cluster) rerun(asked int, args ...string) {
 	c.t.Helper()
 	c.awaitHealthy()
-	output, err := c.members[asked].ctlCommand(args...).CombinedOutput()
+	output, err := c.members[asked].Command(c.t, args...).CombinedOutput()
 	c.t.Logf("second run: %s %v", output, err)
 }
 
@@ -145,9 +145,6 @@ func (c *cluster) awaitRotationStep(step string) {
 			return
 		}
 		if time.Now().After(deadline) {
-			for _, p := range c.processes {
-				c.t.Log(p.output())
-			}
 			c.t.Fatal(err)
 		}
 		<-time.After(20 * time.Millisecond)
@@ -201,7 +198,7 @@ func (c *cluster) connect(client *tls.Config, member int) error {
 // import the certificate.
 func importCompanyCA(c *cluster) []string {
 	c.t.Helper()
-	request := c.members[1].ctl(c.t, "ca", "import", "--csr")
+	request := c.members[1].Ctl(c.t, "ca", "import", "--csr")
 	c.cutPower(c.t)
 	path := filepath.Join(c.t.TempDir(), "chain.pem")
 	if err := os.WriteFile(path, signIntermediate(c.t, request), 0o600); err != nil {

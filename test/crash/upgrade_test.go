@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -39,21 +38,11 @@ func TestRollingUpgrade_FailsNoRequest(t *testing.T) {
 	defer stop()
 	leave := c.startMixedClients(w)
 	defer leave()
-	processes := slices.Clone(c.processes[:])
-	t.Cleanup(func() {
-		for _, p := range processes {
-			if t.Failed() {
-				t.Logf("log of %s, %s:\n%s", p.member.flags[0], filepath.Base(p.cmd.Path), p.output())
-			}
-		}
-	})
 	restart := func(i int, program string) {
 		t.Helper()
 		began := time.Now()
-		c.stop(i)
-		c.members[i].program = program
-		c.processes[i] = c.members[i].start(t)
-		processes = append(processes, c.processes[i])
+		c.members[i].Cleatd = program
+		c.members[i].Restart(t)
 		back := time.Now()
 		c.awaitHealthy()
 		w.awaitWrites(t, began, 100)
@@ -68,9 +57,9 @@ func TestRollingUpgrade_FailsNoRequest(t *testing.T) {
 	restart(2, next)
 	c.awaitFormat()
 
-	c.stop(1)
+	c.members[1].Shutdown(t)
 	c.checkTooOld(1)
-	c.processes[1] = c.members[1].start(t)
+	c.members[1].Start(t)
 	c.awaitHealthy()
 	stop()
 	output := leave()
@@ -83,8 +72,8 @@ func TestRollingUpgrade_FailsNoRequest(t *testing.T) {
 
 // formatRose reports whether a running member has raised the data format.
 func (c *cluster) formatRose() bool {
-	for _, p := range c.processes {
-		if strings.Contains(p.output(), "data format upgraded") {
+	for _, m := range c.members {
+		if strings.Contains(m.Log(), "data format upgraded") {
 			return true
 		}
 	}
@@ -107,15 +96,15 @@ func (c *cluster) awaitFormat() {
 // member. It must say so, and not that the data are damaged.
 func (c *cluster) checkTooOld(i int) {
 	c.t.Helper()
-	old := c.members[i]
-	old.program = ""
-	p := old.launch(c.t)
-	if p.awaitReady(c.t) {
+	old := *c.members[i]
+	old.Cleatd = ""
+	old.Launch(c.t)
+	if old.BecomesReady(c.t) {
 		c.t.Fatal("an older version runs on newer data")
 	}
-	lines := strings.Split(strings.TrimSpace(p.output()), "\n")
+	lines := strings.Split(strings.TrimSpace(old.Log()), "\n")
 	last := lines[len(lines)-1]
-	if code := p.cmd.ProcessState.ExitCode(); code != 2 || !strings.Contains(last, "install a newer cleatd") || strings.Contains(last, "damage") {
+	if code := old.Wait(); code != 2 || !strings.Contains(last, "install a newer cleatd") || strings.Contains(last, "damage") {
 		c.t.Errorf("exit code %d, want 2; the last line is %q", code, last)
 	}
 }
