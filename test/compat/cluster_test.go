@@ -10,7 +10,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -22,6 +21,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -40,7 +40,8 @@ type cluster struct {
 // member is a process with its endpoints.
 type member struct {
 	process   *testprocess.Process
-	endpoints []endpoint // etcd has one; cleatd has its socket and its TLS port
+	cleatd    *testcluster.Member // nil for etcd
+	endpoints []endpoint          // etcd has one; cleatd has its socket and its TLS port
 	id        uint64
 	peer      string  // the URL for other members
 	control   *server // for requests that are not compared
@@ -278,7 +279,7 @@ func (c *cluster) startEtcd(name, peer, all, state string) *member {
 	c.Helper()
 	clients := c.clients
 	clients.address = freeAddress(c.TB)
-	process := startProcess(c.TB, etcd, slices.Concat([]string{
+	process := startEtcdProcess(c.TB, slices.Concat([]string{
 		"--name=" + name, "--data-dir", filepath.Join(c.TempDir(), name), "--log-level=panic", "--unsafe-no-fsync",
 		"--listen-client-urls=" + clients.url(), "--advertise-client-urls=" + clients.url(),
 		"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=" + all, "--initial-cluster-state=" + state,
@@ -318,38 +319,22 @@ func startCleatCluster(t testing.TB, flags ...string) *cluster {
 // addCleatd starts a member, which joins the first one if there is one.
 func addCleatd(c *cluster, learner bool) *member {
 	c.Helper()
-	dir := testprocess.TempDir(c.TB)
-	socket := filepath.Join(dir, "sock")
-	process := startProcess(c.TB, cleatd, slices.Concat([]string{
-		fmt.Sprint("--name=m", len(c.members)), "--data-dir=" + filepath.Join(dir, "data"), "--socket=" + socket,
-		"--listen-client=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0", "--advertise=127.0.0.1",
+	flags := testcluster.Joinable(
+		fmt.Sprint("--name=m", len(c.members)),
 		"--election-timeout=1s", // etcd's default: an election changes the outcome of a scenario
-	}, inMemory(c.TB), c.flags)...)
-	found := process.Await(c.TB, readyLine, 1)
+	)
+	m := testcluster.Start(c.TB, slices.Concat(flags, inMemory(c.TB), c.flags)...)
+	var remote endpoint
 	if len(c.members) == 0 {
-		return &member{process: process, endpoints: []endpoint{{socket: socket}, issueCertificate(c.TB, socket, found[2])}}
+		remote = tlsEndpoint(c.TB, m)
+	} else {
+		var inviteFlags []string
+		if learner {
+			inviteFlags = []string{"--learner"}
+		}
+		m.Join(c.TB, c.members[0].cleatd, inviteFlags...)
+		remote = c.members[0].endpoints[overTLS] // whose certificate is good for all members
+		remote.address = m.Address(c.TB, "client")
 	}
-	first := c.members[0].endpoints
-	invite := []string{"invite"}
-	if learner {
-		invite = append(invite, "--learner")
-	}
-	join := strings.Fields(c.ctl(first[overSocket].socket, invite...))
-	c.ctl(socket, join[1:]...)
-	remote := first[overTLS] // whose certificate is good for all members
-	remote.address = process.Await(c.TB, readyLine, 2)[2]
-	return &member{process: process, endpoints: []endpoint{{socket: socket}, remote}}
-}
-
-// ctl runs cleatctl at a member's socket.
-func (c *cluster) ctl(socket string, args ...string) string {
-	c.Helper()
-	command := exec.Command(testprocess.Program(c.TB, cleatctl), append([]string{"--socket", socket}, args...)...)
-	var stderr strings.Builder
-	command.Stderr = &stderr
-	out, err := command.Output()
-	if err != nil {
-		c.Fatalf("cleatctl %s: %v: %s", args[0], err, &stderr)
-	}
-	return string(out)
+	return &member{process: m.Process, cleatd: m, endpoints: []endpoint{{socket: m.Socket()}, remote}}
 }

@@ -32,10 +32,3 @@ var (
 	seed = flag.Uint64("seed", 0, "seed of the random operations; 0 takes one from the clock")
 	ops  = flag.Int("ops", 20_000, "how many random operations to compare")
 )
-
-// The programs, relative to the module's root.
-const (
-	cleatd   = "bin/cleatd"
-	cleatctl = "bin/cleatctl"
-	etcd     = ".build/peers/etcd"
-)

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/agent/proxy"
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -63,7 +64,7 @@ func sampled(variants []variant) []variant {
 
 func startCleatProxy(t testing.TB, namespace string, flags []string) endpoint {
 	t.Helper()
-	member, _ := startCleatd(t, flags...)
+	member := testcluster.Start(t, flags...).Socket()
 	conn, err := grpc.NewClient("unix:"+member, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)

@@ -23,6 +23,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -78,7 +79,7 @@ func startEtcdTLS(t testing.TB, flags ...string) endpoint {
 func startEtcdAt(t testing.TB, clients endpoint, flags ...string) endpoint {
 	t.Helper()
 	peer := "http://" + freeAddress(t)
-	startProcess(t, etcd, append([]string{
+	startEtcdProcess(t, append([]string{
 		"--data-dir=" + t.TempDir(), "--log-level=panic", "--unsafe-no-fsync", // a power failure is not tested
 		"--listen-client-urls=" + clients.url(), "--advertise-client-urls=" + clients.url(),
 		"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=default=" + peer,
@@ -129,60 +130,31 @@ type processLifetime struct{ testing.TB }
 
 func (processLifetime) Cleanup(func()) {}
 
-func startProcess(t testing.TB, program string, args ...string) *testprocess.Process {
+func startEtcdProcess(t testing.TB, flags ...string) *testprocess.Process {
 	t.Helper()
-	return testprocess.Start(t, exec.Command(testprocess.Program(t, program), args...))
+	return testprocess.Start(t, exec.Command(testprocess.Program(t, ".build/peers/etcd"), flags...))
 }
 
 func startCleatSocket(t testing.TB, flags ...string) endpoint {
 	t.Helper()
-	socket, _ := startCleatd(t, flags...)
-	return endpoint{socket: socket}
+	return endpoint{socket: testcluster.Start(t, flags...).Socket()}
 }
 
 func startCleatTLS(t testing.TB, flags ...string) endpoint {
 	t.Helper()
-	socket, address := startCleatd(t, flags...)
-	return issueCertificate(t, socket, address)
+	return tlsEndpoint(t, testcluster.Start(t, flags...))
 }
 
-// readyLine is what cleatd logs when it serves, with its socket and client address.
-const readyLine = `msg="?ready"? .*socket=(\S+) client=(\S+)\n`
-
-func startCleatd(t testing.TB, flags ...string) (socket, address string) {
+// tlsEndpoint issues the client certificate of alice, and returns the member's client port
+// with it.
+func tlsEndpoint(t testing.TB, m *testcluster.Member) endpoint {
 	t.Helper()
-	dir := testprocess.TempDir(t)
-	process := startProcess(t, cleatd, append([]string{
-		"--name=one", "--data-dir=" + filepath.Join(dir, "data"),
-		"--socket=" + filepath.Join(dir, "cleat.sock"), "--listen-client=127.0.0.1:0",
-	}, flags...)...)
-	found := process.Await(t, readyLine, 1)
-	return found[1], found[2]
-}
-
-// issueCertificate issues the client certificate of alice at a member's socket, and
-// returns the member's TLS endpoint with it.
-func issueCertificate(t testing.TB, socket, address string) endpoint {
-	t.Helper()
-	dir := filepath.Join(t.TempDir(), "alice")
-	out, err := exec.Command(testprocess.Program(t, cleatctl), "--socket", socket, "cert", "issue", "alice", "--out", dir).CombinedOutput()
-	if err != nil {
-		t.Fatalf("cert issue: %v: %s", err, out)
-	}
-	certificate, err := tls.LoadX509KeyPair(dir+"/alice.crt", dir+"/alice.key")
-	if err != nil {
-		t.Fatal(err)
-	}
-	bundle, err := os.ReadFile(dir + "/ca.crt")
-	if err != nil {
-		t.Fatal(err)
-	}
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(bundle)
+	alice := m.IssueCertificate(t, "alice")
 	return endpoint{
-		adminSocket: socket,
-		address:     address, certificates: dir,
-		tls: &tls.Config{Certificates: []tls.Certificate{certificate}, RootCAs: roots, MinVersion: tls.VersionTLS13},
+		address:      m.Address(t, "client"),
+		adminSocket:  m.Socket(),
+		tls:          alice.TLS(t),
+		certificates: alice.Dir,
 	}
 }
 
