@@ -31,14 +31,12 @@ func startLoggingTo(t *testing.T, closed bool, args ...string) *process {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	p := &process{t: t, socket: filepath.Join(dir, "cleat.sock"), exited: make(chan struct{})}
-	p.cmd = exec.Command(os.Args[0], append([]string{"--data-dir", filepath.Join(dir, "data"), "--socket", p.socket, "--listen-client", "127.0.0.1:0"}, args...)...)
-	p.cmd.Env, p.cmd.Stderr = append(os.Environ(), "CLEAT_TEST_MAIN=1", "CLEATD_UNKNOWN=1"), w
-	if err := p.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	go func() { _ = p.cmd.Wait(); close(p.exited) }()
-	t.Cleanup(func() { _ = p.cmd.Process.Kill(); <-p.exited })
+	socket := filepath.Join(dir, "cleat.sock")
+	flags := []string{"--data-dir", filepath.Join(dir, "data"), "--socket", socket, "--listen-client", "127.0.0.1:0"}
+	cmd := exec.Command(os.Args[0], append(flags, args...)...)
+	cmd.Stderr = w
+	p := launchCommand(t, []string{"CLEATD_UNKNOWN=1"}, cmd)
+	p.socket = socket
 	return p
 }
 

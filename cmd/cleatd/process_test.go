@@ -3,8 +3,6 @@
 package main
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -14,13 +12,13 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/internal/testsupport/unraced"
 )
 
@@ -38,20 +36,16 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// testTimeout bounds every wait. It is generous, because no test asserts a
-// duration.
+// testTimeout bounds the waits that testprocess does not. It is generous, because no
+// test asserts a duration.
 const testTimeout = 60 * time.Second
 
 // process is a running cleatd with its standard error.
 type process struct {
+	*testprocess.Process
 	t      *testing.T
 	cmd    *exec.Cmd
 	socket string
-
-	mu     sync.Mutex
-	stderr bytes.Buffer  // guarded by mu
-	lines  chan struct{} // gets a token when stderr has grown
-	exited chan struct{} // closed when the process is gone and stderr complete
 }
 
 // start runs cleatd on dir, or on a new directory.
@@ -68,72 +62,24 @@ func start(t *testing.T, dir string, environ []string, args ...string) *process 
 
 func launch(t *testing.T, environ []string, name string, args ...string) *process {
 	t.Helper()
-	p := &process{t: t, lines: make(chan struct{}, 1), exited: make(chan struct{})}
-	p.cmd = exec.Command(name, args...)
-	p.cmd.Env = append(append(os.Environ(), "CLEAT_TEST_MAIN=1"), environ...)
-	pipe, err := p.cmd.StderrPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := p.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	go p.read(pipe)
-	t.Cleanup(func() {
-		_ = p.cmd.Process.Kill() // gone already when all went well
-		<-p.exited
-		if t.Failed() {
-			t.Logf("cleatd said:\n%s", p.said())
-		}
-	})
+	return launchCommand(t, environ, exec.Command(name, args...))
+}
+
+// launchCommand runs a command in which the test binary is cleatd. It discards the standard
+// output, so that a test finds only what cleatd has written to its standard error.
+func launchCommand(t *testing.T, environ []string, cmd *exec.Cmd) *process {
+	t.Helper()
+	cmd.Env = append(append(os.Environ(), "CLEAT_TEST_MAIN=1"), environ...)
+	cmd.Stdout = io.Discard
+	p := &process{Process: testprocess.Start(t, cmd), t: t, cmd: cmd}
+	t.Cleanup(p.Kill) // it has exited already if all went well
 	return p
-}
-
-func (p *process) read(pipe io.Reader) {
-	defer close(p.exited)
-	in := bufio.NewReader(pipe)
-	for {
-		line, err := in.ReadString('\n')
-		p.mu.Lock()
-		p.stderr.WriteString(line)
-		p.mu.Unlock()
-		select {
-		case p.lines <- struct{}{}:
-		default:
-		}
-		if err != nil {
-			_ = p.cmd.Wait() // the code is in ProcessState
-			return
-		}
-	}
-}
-
-func (p *process) said() string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.stderr.String()
 }
 
 // await returns the first match of pattern on standard error.
 func (p *process) await(pattern string) []string {
 	p.t.Helper()
-	re := regexp.MustCompile(pattern)
-	limit := time.After(testTimeout)
-	for {
-		if m := re.FindStringSubmatch(p.said()); m != nil {
-			return m
-		}
-		select {
-		case <-p.lines:
-		case <-p.exited:
-			if m := re.FindStringSubmatch(p.said()); m != nil {
-				return m
-			}
-			p.t.Fatalf("cleatd exited without logging %q", pattern)
-		case <-limit:
-			p.t.Fatalf("cleatd does not log %q", pattern)
-		}
-	}
+	return p.Await(p.t, pattern, 1)
 }
 
 func (p *process) ready() *process {
@@ -153,12 +99,7 @@ func (p *process) end(s os.Signal) int {
 
 func (p *process) code() int {
 	p.t.Helper()
-	select {
-	case <-p.exited:
-	case <-time.After(testTimeout):
-		p.t.Fatal("cleatd does not exit")
-	}
-	return p.cmd.ProcessState.ExitCode()
+	return p.AwaitExit(p.t)
 }
 
 func (p *process) client() *clientv3.Client {
@@ -238,7 +179,7 @@ func TestExit_UsageErrorsAreCodeTwoAndOneLine(t *testing.T) {
 				t.Errorf("exit code %d, want 2", got)
 			}
 			// A first start has already created its data directory, and some cases override a flag.
-			said := regexp.MustCompile(`^time=\S+ level=\w+ msg="(data directory created|only the last value).*\n`).ReplaceAllString(p.said(), "")
+			said := regexp.MustCompile(`^time=\S+ level=\w+ msg="(data directory created|only the last value).*\n`).ReplaceAllString(p.String(), "")
 			if !strings.HasPrefix(said, "cleatd: ") || !strings.Contains(said, c.want) ||
 				strings.Count(said, "\n") != 1 || !strings.HasSuffix(said, "\n") {
 				t.Errorf("standard error %q, want one line with %q", said, c.want)
@@ -257,8 +198,8 @@ func TestExit_WhatIsInUseIsCodeOne(t *testing.T) {
 		"address already in use":          {"--listen-client", running.await(`client=(\S+)`)[1]},
 		"another process listens":         {"--socket", running.socket},
 	} {
-		if p := start(t, t.TempDir(), nil, args...); p.code() != 1 || !strings.Contains(p.said(), want) {
-			t.Errorf("exit code %d after %q, want 1 after %q", p.code(), p.said(), want)
+		if p := start(t, t.TempDir(), nil, args...); p.code() != 1 || !strings.Contains(p.String(), want) {
+			t.Errorf("exit code %d after %q, want 1 after %q", p.code(), p.String(), want)
 		}
 	}
 }
@@ -380,7 +321,7 @@ func TestDataDir_RefusesAMissingLog(t *testing.T) {
 	if got := p.code(); got == 0 || got == -1 {
 		t.Errorf("exit code %d with a state but no log", got)
 	}
-	if said := p.said(); !strings.Contains(said, "raft") {
+	if said := p.String(); !strings.Contains(said, "raft") {
 		t.Errorf("the message does not name the log: %s", said)
 	}
 }
@@ -399,8 +340,8 @@ func TestExit_ReadErrorIsCodeOne(t *testing.T) {
 		start(t, t.TempDir(), nil, "--auth-token", "jwt,priv-key=/proc/self/mem,sign-method=RS256"),
 		start(t, agent, nil),
 	} {
-		if p.code() != 1 || !strings.Contains(p.said(), "input/output error") || strings.Contains(p.said(), "log in again") {
-			t.Errorf("exit code %d after %q", p.code(), p.said())
+		if p.code() != 1 || !strings.Contains(p.String(), "input/output error") || strings.Contains(p.String(), "log in again") {
+			t.Errorf("exit code %d after %q", p.code(), p.String())
 		}
 	}
 }

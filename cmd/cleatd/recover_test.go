@@ -26,8 +26,8 @@ func TestRecover_NeedsForceAndReportsTheLoss(t *testing.T) {
 		"a flag":        {[]string{"--forse"}, "forse"},
 	} {
 		p := recovery(c.flags...)
-		if code := p.code(); code != 2 || !strings.Contains(p.said(), c.want) {
-			t.Errorf("%s: code %d and %q, want 2 and %q", name, code, p.said(), c.want)
+		if code := p.code(); code != 2 || !strings.Contains(p.String(), c.want) {
+			t.Errorf("%s: code %d and %q, want 2 and %q", name, code, p.String(), c.want)
 		}
 	}
 
@@ -35,15 +35,15 @@ func TestRecover_NeedsForceAndReportsTheLoss(t *testing.T) {
 	if _, err := p.client().Put(limited(t), "foo", "bar"); err != nil {
 		t.Fatal(err)
 	}
-	if running := recovery("--force-new-cluster"); running.code() != 1 || !strings.Contains(running.said(), "in use by another process") {
-		t.Errorf("recover of a running member: %q", running.said())
+	if running := recovery("--force-new-cluster"); running.code() != 1 || !strings.Contains(running.String(), "in use by another process") {
+		t.Errorf("recover of a running member: %q", running.String())
 	}
 	if code := p.end(syscall.SIGKILL); code != -1 {
 		t.Fatalf("code %d", code)
 	}
 	done := recovery("--force-new-cluster")
-	if code := done.code(); code != 0 || done.said() != "" {
-		t.Fatalf("code %d and %q, want 0 and nothing", code, done.said())
+	if code := done.code(); code != 0 || done.String() != "" {
+		t.Fatalf("code %d and %q, want 0 and nothing", code, done.String())
 	}
 	p = start(t, dir, nil).ready()
 	if r, err := p.client().Get(limited(t), "foo"); err != nil || len(r.Kvs) != 1 {

@@ -43,10 +43,8 @@ func TestRestore_EndsWithASignal(t *testing.T) {
 		// Only root sees the open files of a process that has disabled core dumps.
 		p := launch(t, []string{"GOTRACEBACK=crash"}, os.Args[0], "restore", path, "--data-dir", data)
 		testprocess.Eventually(t, "the restore opens the file", func() error {
-			select {
-			case <-p.exited:
-				t.Fatalf("it exited by itself: %s", p.said())
-			default:
+			if p.HasExited() {
+				t.Fatal("it exited by itself")
 			}
 			if !slices.Contains(p.files(), path) {
 				return errors.New("it has not")
@@ -54,7 +52,7 @@ func TestRestore_EndsWithASignal(t *testing.T) {
 			return nil
 		})
 		if code := p.end(end); code != -1 || p.cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != end {
-			t.Errorf("%v: code %d and %q", end, code, p.said())
+			t.Errorf("%v: code %d and %q", end, code, p.String())
 		}
 	}
 	if _, err := os.Stat(data); !os.IsNotExist(err) {
@@ -64,7 +62,7 @@ func TestRestore_EndsWithASignal(t *testing.T) {
 
 // files returns the process's open files.
 func (p *process) files() (names []string) {
-	dir := fmt.Sprintf("/proc/%d/fd", p.cmd.Process.Pid)
+	dir := fmt.Sprintf("/proc/%d/fd", p.PID())
 	entries, _ := os.ReadDir(dir) // it may be gone
 	for _, e := range entries {
 		name, _ := os.Readlink(filepath.Join(dir, e.Name())) // closed meanwhile

@@ -151,7 +151,7 @@ func TestClientListener_RefusesStrangersInTheHandshake(t *testing.T) {
 		if _, metrics := p.get(alice, "/metrics"); !strings.Contains(metrics, `cleat_tls_refused_total{reason="`+reason+`"} 1`) {
 			t.Errorf("%s is not counted once", reason)
 		}
-		if n := strings.Count(p.said(), "reason="+reason); n != 1 {
+		if n := strings.Count(p.String(), "reason="+reason); n != 1 {
 			t.Errorf("%s is logged %d times", reason, n)
 		}
 	}
