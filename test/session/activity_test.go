@@ -21,7 +21,7 @@ func (m member) awaitShown(t *testing.T, line, pattern string) []string {
 	t.Helper()
 	want := regexp.MustCompile(strings.ReplaceAll(pattern, " ", " +"))
 	for deadline := time.Now().Add(30 * time.Second); ; {
-		out, err := exec.Command(program(t, cleatctl), append(strings.Fields(line), "--socket", m.socket)...).CombinedOutput()
+		out, err := exec.Command(program(t, cleatctl), append(strings.Fields(line), "--socket", m.Socket())...).CombinedOutput()
 		if found := want.FindStringSubmatch(string(out)); err == nil && found != nil {
 			t.Logf("cleatctl %s\n%s", line, out)
 			return found
@@ -39,7 +39,7 @@ func TestActivity_OneSocketShowsTheCluster(t *testing.T) {
 	join, address := one.invite(t, "--learner")
 	two.must(t, join+" "+address)
 	start := func(m member, line string) *testprocess.Process {
-		p := testprocess.Start(t, exec.Command(program(t, cleatctl), append(strings.Fields(line), "--socket", m.socket)...))
+		p := testprocess.Start(t, exec.Command(program(t, cleatctl), append(strings.Fields(line), "--socket", m.Socket())...))
 		t.Cleanup(func() { p.Signal(t, syscall.SIGKILL) }) // it would wait for a member that is gone
 		return p
 	}
@@ -70,8 +70,7 @@ func TestActivity_OneSocketShowsTheCluster(t *testing.T) {
 	one.must(t, "compaction "+one.awaitShown(t, "put k v -w fields", `"Revision" : (\d+)`)[1])
 	one.awaitShown(t, "locks job", `holds alice 127.0.0.1 on one >\d`)
 
-	two.process.Signal(t, syscall.SIGKILL)
-	two.process.Wait()
+	two.Kill()
 	for _, line := range []string{"locks", "watchers", "lease list --long", top + "clients"} {
 		one.awaitShown(t, line, "the clients of member two are missing")
 	}
@@ -80,7 +79,7 @@ func TestActivity_OneSocketShowsTheCluster(t *testing.T) {
 func TestActivity_NamesTheMachineOfAHolderAtASocket(t *testing.T) {
 	t.Parallel()
 	m := startCleatd(t, "--name=host7")
-	holder := testprocess.Start(t, exec.Command(program(t, cleatctl), "lock", "job", "--socket", m.socket))
+	holder := testprocess.Start(t, exec.Command(program(t, cleatctl), "lock", "job", "--socket", m.Socket()))
 	t.Cleanup(func() { holder.Signal(t, syscall.SIGKILL) })
 	holder.Await(t, "job/", 1)
 	for _, line := range []string{"locks", "locks -w json", "lease list --long"} {

@@ -21,8 +21,8 @@ import (
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -42,7 +42,7 @@ func TestScripts_ThroughAnAgent(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runScripts(t, path, func() []string {
 				_, agent := startAgent(t)
-				return []string{"--endpoints=unix://" + agent.socket}
+				return []string{"--endpoints=unix://" + agent.Socket()}
 			})
 		})
 	}
@@ -130,12 +130,12 @@ func TestAgent_ChoosesTheUserByPeerCredentials(t *testing.T) {
 	}
 	t.Parallel()
 	m, agent := startAgent(t)
-	if err := os.Chmod(filepath.Dir(agent.socket), 0o755); err != nil {
+	if err := os.Chmod(filepath.Dir(agent.Socket()), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	const uid, other = 61234, 61235
 	get := func(as uint32) (string, error) {
-		return asUser(t, as, etcdctl, "--endpoints=unix://"+agent.socket, "get", "app/k", "--print-value-only")
+		return asUser(t, as, etcdctl, "--endpoints=unix://"+agent.Socket(), "get", "app/k", "--print-value-only")
 	}
 	if out, err := get(uid); err == nil || !strings.Contains(out, "run as root: cleatctl login --agent --for 61234 --token TOKEN HOST:2381") {
 		t.Errorf("without a rule: %v, %s", err, out)
@@ -149,7 +149,7 @@ func TestAgent_ChoosesTheUserByPeerCredentials(t *testing.T) {
 	if out, err := get(uid); err != nil || out != "v\n" {
 		t.Errorf("with a rule: %v, %s", err, out)
 	}
-	if out, err := asUser(t, uid, etcdctl, "--endpoints=unix://"+agent.socket, "put", "app/k", "v"); err == nil || !strings.Contains(out, "permission denied") {
+	if out, err := asUser(t, uid, etcdctl, "--endpoints=unix://"+agent.Socket(), "put", "app/k", "v"); err == nil || !strings.Contains(out, "permission denied") {
 		t.Errorf("a write of a user who may only read: %v, %s", err, out)
 	}
 	if out, err := get(other); err == nil || !strings.Contains(out, "PermissionDenied") {
@@ -158,10 +158,10 @@ func TestAgent_ChoosesTheUserByPeerCredentials(t *testing.T) {
 	if _, stderr, ok := agent.ctl(t, "get app/k"); ok || !strings.Contains(stderr, "denied") { // alice has no role
 		t.Errorf("root acts as another user than alice: %q", stderr)
 	}
-	if out, err := asUser(t, uid, cleatctl, "--socket="+agent.socket, "agent", "remove", "root"); err == nil || !strings.Contains(out, "only administrators") {
+	if out, err := asUser(t, uid, cleatctl, "--socket="+agent.Socket(), "agent", "remove", "root"); err == nil || !strings.Contains(out, "only administrators") {
 		t.Errorf("a user without rights: %v, %s", err, out)
 	}
-	watch := exec.Command(program(t, etcdctl), "--endpoints=unix://"+agent.socket, "watch", "app/k")
+	watch := exec.Command(program(t, etcdctl), "--endpoints=unix://"+agent.Socket(), "watch", "app/k")
 	watch.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
 	watching := testprocess.Start(t, watch)
 	testprocess.Eventually(t, "the watch has begun", func() error {
@@ -197,8 +197,8 @@ func TestAgent_OutlivesARestartOfItsMember(t *testing.T) {
 	m, agent := startAgent(t, flags...)
 	agent.must(t, "put k v")
 	for range 3 {
-		m.process.Stop()
-		get := exec.Command(program(t, etcdctl), "--endpoints=unix://"+agent.socket, "get", "k", "--print-value-only")
+		m.Stop()
+		get := exec.Command(program(t, etcdctl), "--endpoints=unix://"+agent.Socket(), "get", "k", "--print-value-only")
 		out := new(testprocess.Output)
 		get.Stdout, get.Stderr = out, out
 		if err := get.Start(); err != nil {
@@ -230,7 +230,7 @@ func TestAgent_GoesOnAtAnotherMember(t *testing.T) {
 		}
 		return nil
 	})
-	watch := testprocess.Start(t, exec.Command(program(t, etcdctl), "--endpoints=unix://"+agent.socket, "watch", "k"))
+	watch := testprocess.Start(t, exec.Command(program(t, etcdctl), "--endpoints=unix://"+agent.Socket(), "watch", "k"))
 	put := func(value string) {
 		testprocess.Eventually(t, "a write succeeds", func() error {
 			if _, stderr, ok := agent.ctl(t, "put k "+value); !ok {
@@ -248,8 +248,8 @@ func TestAgent_GoesOnAtAnotherMember(t *testing.T) {
 	})
 	for _, end := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
 		current := regexp.MustCompile(`connected to (\w+) `).FindStringSubmatch(agent.must(t, "status"))[1]
-		members[current].process.Signal(t, end)
-		members[current].process.Wait()
+		members[current].Signal(t, end)
+		members[current].Wait()
 		put(fmt.Sprint("after-", int(end)))
 		watch.Await(t, fmt.Sprint("after-", int(end)), 1)
 		members[current] = startWithCA(t, flags(current)...)
@@ -284,11 +284,12 @@ func TestAgent_ServesRenderAndRegisterOverRestarts(t *testing.T) {
 	registering.Await(t, "Registered web.skydns.local", 1)
 	awaitContent(t, dir+"/out/file", "80")
 
-	agent.process.Stop()
-	agent.process = testprocess.Start(t, exec.Command(program(t, cleatd), append(agentFlags, "--name=agent")...))
+	agent.Stop()
+	restarted := testcluster.Member{Dir: dir, Flags: append(agentFlags, "--name=agent")}
+	restarted.Launch(t)
 	m.must(t, "put /app/port 81")
 	awaitContent(t, dir+"/out/file", "81")
-	m.process.Stop()
+	m.Stop()
 	m = startWithCA(t, "--data-dir="+dir+"/member", address)
 	m.must(t, "put /app/port 82")
 	awaitContent(t, dir+"/out/file", "82")
@@ -305,13 +306,9 @@ func TestAgent_ServesRenderAndRegisterOverRestarts(t *testing.T) {
 func TestAgent_AnswersRepeatedReads(t *testing.T) {
 	t.Parallel()
 	_, agent := startAgent(t)
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + agent.socket}, Logger: zap.NewNop()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
+	client := agent.Client(t)
 	web := &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", agent.socket)
+		return new(net.Dialer).DialContext(ctx, "unix", agent.Socket())
 	}}}
 	defer web.CloseIdleConnections()
 	const counted = `cleat_agent_cached_reads_total{user="alice"} `

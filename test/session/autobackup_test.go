@@ -6,7 +6,6 @@ package session
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -21,11 +20,11 @@ func TestBackup_MadeByTheMemberItself(t *testing.T) {
 	folder := filepath.Join(testprocess.TempDir(t), "backups")
 	m := startCleatd(t, "--backup-to="+folder)
 	ctl := func(args ...string) (string, error) {
-		out, err := exec.Command(program(t, cleatctl), append([]string{"--socket=" + m.socket, "backup"}, args...)...).CombinedOutput()
+		out, err := m.Command(t, append([]string{"backup"}, args...)...).CombinedOutput()
 		return string(out), err
 	}
-	mustRun(t, cleatctl, "--socket="+m.socket, "put", "foo", "bar")
-	m.process.Await(t, `msg="backup saved"`, 1)
+	mustRun(t, cleatctl, "--socket="+m.Socket(), "put", "foo", "bar")
+	m.Await(t, `msg="backup saved"`, 1)
 	if out, err := ctl("now"); err != nil || !strings.HasPrefix(out, "Saved: cleat-") || !strings.Contains(out, "-r2.db, revision 2, ") {
 		t.Errorf("backup now: %v, %s", err, out)
 	}
@@ -44,7 +43,7 @@ func TestBackup_MadeByTheMemberItself(t *testing.T) {
 		t.Errorf("restore printed %s", out)
 	}
 	restored := startCleatd(t, "--data-dir="+data)
-	if got := mustRun(t, cleatctl, "--socket="+restored.socket, "get", "foo"); got != "foo\nbar\n" {
+	if got := mustRun(t, cleatctl, "--socket="+restored.Socket(), "get", "foo"); got != "foo\nbar\n" {
 		t.Errorf("the restored member has %q", got)
 	}
 
@@ -68,7 +67,7 @@ func TestBackup_WithoutAFolder(t *testing.T) {
 	t.Parallel()
 	m := startCleatd(t)
 	for _, command := range []string{"list", "now", "verify"} {
-		out, err := exec.Command(program(t, cleatctl), "--socket="+m.socket, "backup", command).CombinedOutput()
+		out, err := m.Command(t, "backup", command).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), "this member makes no backups: set backup-to") {
 			t.Errorf("backup %s: %v, %s", command, err, out)
 		}

@@ -33,7 +33,7 @@ type store struct {
 func cleatStore(t testing.TB, flags ...string) store {
 	t.Helper()
 	m := startCleatd(t, flags...)
-	return store{t, []string{"--endpoints=unix://" + m.socket}, m.process}
+	return store{t, []string{"--endpoints=unix://" + m.Socket()}, m.Process}
 }
 
 // etcdStore runs etcd on a data directory that may have data.
@@ -331,7 +331,7 @@ func cleatAuthStore(t testing.TB, flags ...string) authStore {
 	t.Helper()
 	m := startCleatd(t, append(flags, "--bcrypt-cost=4")...)
 	return authStore{
-		store{t: t, flags: []string{"--endpoints=unix://" + m.socket}},
+		store{t: t, flags: []string{"--endpoints=unix://" + m.Socket()}},
 		append([]string{"--endpoints=https://" + m.client}, m.issue(t)...),
 	}
 }

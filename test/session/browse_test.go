@@ -63,7 +63,7 @@ func TestBrowse_AtAFollower(t *testing.T) {
 		"grep -i --values db /ap": "/app/db/host: DB1",
 		"grep 80 -w json":         `{"key":"L2FwcC9wb3J0","excerpt":"ODA="}`,
 	})
-	if out, err := exec.Command(program(t, cleatctl), "--socket", m.socket, "grep", "old").CombinedOutput(); err != nil || string(out) != "cleatctl: no key matches\n" {
+	if out, err := m.Command(t, "grep", "old").CombinedOutput(); err != nil || string(out) != "cleatctl: no key matches\n" {
 		t.Errorf("without a match: %q, %v", out, err)
 	}
 	for line, want := range map[string]string{
@@ -74,8 +74,8 @@ func TestBrowse_AtAFollower(t *testing.T) {
 			t.Errorf("cleatctl %s: %q", line, stderr)
 		}
 	}
-	one.process.Stop()
-	two.process.Stop()
+	one.Stop()
+	two.Stop()
 	testprocess.Eventually(t, "the quorum is lost", func() error {
 		if out, _, ok := m.ctl(t, "ls / --command-timeout 1s"); ok {
 			return fmt.Errorf("it lists %q", out)
@@ -136,7 +136,7 @@ func TestBrowse_DefaultDepthShowsWhatFillsTheStore(t *testing.T) {
 // BenchmarkBrowse uses a million keys with values of 100 bytes, in 100 folders.
 func BenchmarkBrowse(b *testing.B) {
 	m := startCleatd(b)
-	client, err := newClient(b, []string{"--endpoints=unix://" + m.socket})
+	client, err := newClient(b, []string{"--endpoints=unix://" + m.Socket()})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -187,7 +187,7 @@ func (m member) measurePutsBeside(b *testing.B, client *clientv3.Client, line st
 	go func() {
 		defer close(done)
 		for line != "" && ctx.Err() == nil {
-			if err := exec.CommandContext(ctx, path, append(strings.Fields(line), "--socket", m.socket)...).Run(); err != nil && ctx.Err() == nil {
+			if err := exec.CommandContext(ctx, path, append(strings.Fields(line), "--socket", m.Socket())...).Run(); err != nil && ctx.Err() == nil {
 				b.Error(err)
 				return
 			}

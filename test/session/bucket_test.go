@@ -40,8 +40,8 @@ func TestBucket_RestoresALostCluster(t *testing.T) {
 		t.Errorf("backup list prints\n%s\nwithout %s", out, newest)
 	}
 	for _, m := range append(others, one) {
-		m.process.Stop()
-		if strings.Contains(m.process.String(), s3server.Secret) {
+		m.Stop()
+		if strings.Contains(m.Log(), s3server.Secret) {
 			t.Error("the log has the secret key")
 		}
 	}

@@ -23,7 +23,7 @@ import (
 func (m member) onTerminal(t *testing.T, line string) string {
 	t.Helper()
 	screen := openTerminal(t)
-	run := exec.Command(program(t, cleatctl), append([]string{"--socket", m.socket}, strings.Fields(line)...)...)
+	run := m.Command(t, strings.Fields(line)...)
 	run.Stdout, run.Stderr = screen.input, screen.input
 	if err := run.Start(); err != nil {
 		t.Fatal(err)
@@ -40,7 +40,7 @@ func (m member) onTerminal(t *testing.T, line string) string {
 func (m member) messages(t *testing.T, line string) string {
 	t.Helper()
 	var stderr strings.Builder
-	run := exec.Command(program(t, cleatctl), append([]string{"--socket", m.socket}, strings.Fields(line)...)...)
+	run := m.Command(t, strings.Fields(line)...)
 	run.Stderr = &stderr
 	_ = run.Run() // the messages show a failure
 	return stderr.String()
@@ -129,11 +129,11 @@ func TestConventions_CommandThatWaitsSaysThatItHasNoKeys(t *testing.T) {
 	m.must(t, "put /app/k v")
 	for line, want := range map[string]string{
 		"watch /app/": "add --prefix",
-		"make-mirror --prefix app/ --dest-prefix copy/ unix://" + m.socket: `no keys of the source begin with "app/"`,
+		"make-mirror --prefix app/ --dest-prefix copy/ unix://" + m.Socket(): `no keys of the source begin with "app/"`,
 	} {
 		screen := openTerminal(t)
 		ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)
-		run := exec.CommandContext(ctx, program(t, cleatctl), append([]string{"--socket", m.socket}, strings.Fields(line)...)...)
+		run := exec.CommandContext(ctx, program(t, cleatctl), append([]string{"--socket", m.Socket()}, strings.Fields(line)...)...)
 		run.Stderr = screen.input
 		if err := run.Start(); err != nil {
 			t.Fatal(err)

@@ -52,7 +52,7 @@ func (m member) dataDir(t *testing.T) string {
 	if err := json.Unmarshal([]byte(stdout), &status); err != nil {
 		t.Fatalf("%v: %q", err, stdout)
 	}
-	if got, want := status.Process.Pid, fmt.Sprint(m.process.PID()); got != want {
+	if got, want := status.Process.Pid, fmt.Sprint(m.PID()); got != want {
 		t.Errorf("status has the process ID %s, want %s", got, want)
 	}
 	return status.Process.DataDir
@@ -89,7 +89,7 @@ func TestStatusAndDoctor_FindFaults(t *testing.T) {
 		t.Errorf("faults with open permissions: %q", faults)
 	}
 
-	two.process.Stop()
+	two.Stop()
 	testprocess.Eventually(t, "the other member is reported as down", func() error {
 		status, stderr, ok := one.ctl(t, "status")
 		if ok || !strings.Contains(status, "the cluster has no leader") || !strings.Contains(status, " is unreachable from this member (") || stderr == "" {

@@ -313,7 +313,7 @@ func tryFlags(t *testing.T, endpoint string, lines map[string]bool) {
 func TestEtcdctl_SameTLSFlags(t *testing.T) {
 	t.Parallel()
 	m := startCleatd(t)
-	newCLI(t, cleatctl, "unix://"+m.socket).output(t, "put", "k", "value")
+	newCLI(t, cleatctl, m.Endpoint()).output(t, "put", "k", "value")
 	files := m.issue(t)
 	ca, pair := files[0], strings.Join(files[1:], " ")
 	tryFlags(t, "https://"+m.client, map[string]bool{
@@ -335,7 +335,7 @@ func TestEtcdctl_SameJWTFlag(t *testing.T) {
 	t.Parallel()
 	public, private := jwtKeys(t)
 	m := startCleatd(t, "--bcrypt-cost=4", "--auth-token=jwt,sign-method=EdDSA,pub-key="+public+",priv-key="+private)
-	at := newCLI(t, cleatctl, "unix://"+m.socket)
+	at := newCLI(t, cleatctl, m.Endpoint())
 	for _, line := range []string{"put k value", "user add root:root", "user add alice:word", "role add all", "role grant-permission all readwrite k", "user grant-role alice all", "auth enable"} {
 		at.output(t, strings.Fields(line)...)
 	}

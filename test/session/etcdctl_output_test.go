@@ -229,7 +229,7 @@ func TestEtcdctl_SameOutputOfMaintenance(t *testing.T) {
 
 func TestEtcdctl_SameMaintenanceOfOneServer(t *testing.T) {
 	t.Parallel()
-	socket := "unix://" + startCleatd(t).socket
+	socket := startCleatd(t).Endpoint()
 	for _, endpoint := range []string{startEtcd(t), socket} {
 		theirs := newCLI(t, etcdctl, endpoint)
 		ours := newCLI(t, cleatctl, endpoint)

@@ -74,8 +74,8 @@ func TestEtcdctl_SameOutputOfEndpoint(t *testing.T) {
 func TestEtcdctl_ReadsTheSameFromCleatd(t *testing.T) {
 	t.Parallel()
 	m := startCleatd(t)
-	theirs := newCLI(t, etcdctl, "unix://"+m.socket)
-	ours := newCLI(t, cleatctl, "unix://"+m.socket)
+	theirs := newCLI(t, etcdctl, m.Endpoint())
+	ours := newCLI(t, cleatctl, m.Endpoint())
 	forms := []string{"", " -w fields", " -w json"}
 	if *allForms {
 		forms = outputForms
@@ -273,7 +273,7 @@ func (p *process) awaitOutput(t *testing.T, pattern string) {
 func startBoth(t *testing.T) map[string][2]*cli {
 	t.Helper()
 	all := map[string][2]*cli{}
-	for name, endpoint := range map[string]string{"cleatd": "unix://" + startCleatd(t).socket, "etcd": startEtcd(t)} {
+	for name, endpoint := range map[string]string{"cleatd": startCleatd(t).Endpoint(), "etcd": startEtcd(t)} {
 		all[name] = [2]*cli{newCLI(t, cleatctl, endpoint), newCLI(t, etcdctl, endpoint)}
 	}
 	return all
@@ -281,7 +281,7 @@ func startBoth(t *testing.T) map[string][2]*cli {
 
 func cleatctlAtCleatd(t *testing.T) *cli {
 	t.Helper()
-	return newCLI(t, cleatctl, "unix://"+startCleatd(t).socket)
+	return newCLI(t, cleatctl, startCleatd(t).Endpoint())
 }
 
 // lockKeys matches keys, revisions and IDs of locks and elections.

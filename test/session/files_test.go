@@ -25,7 +25,7 @@ func TestFiles_Scripts(t *testing.T) {
 		RequireExplicitExec: true,
 		Setup: func(env *testscript.Env) error {
 			env.Setenv("XDG_CONFIG_HOME", user.config)
-			env.Setenv("CLEATCTL_SOCKET", m.socket)
+			env.Setenv("CLEATCTL_SOCKET", m.Socket())
 			env.Setenv("PATH", filepath.Dir(path)+":"+os.Getenv("PATH"))
 			return nil
 		},

@@ -77,7 +77,7 @@ func mustDo(t testing.TB, client *clientv3.Client, ops ...clientv3.Op) int64 {
 func TestFollow_ReplaysLargeRevisionsAndBacklogs(t *testing.T) {
 	t.Parallel()
 	first, second := startCleatd(t, "--max-request-bytes=16777216"), startCleatd(t, "--max-request-bytes=4096")
-	from := "unix://" + first.socket
+	from := first.Endpoint()
 	source := faultyClient(t, nil, from)
 	mustDo(t, source, clientv3.OpPut("in the snapshot", strings.Repeat("v", 1<<20)))
 	second.followOnce(t, from)
@@ -124,7 +124,7 @@ func TestFollow_TakesOverWhileAnAddressIsDown(t *testing.T) {
 func TestFollow_LiftsTheFenceUnlessThisClusterMayAcceptWrites(t *testing.T) {
 	t.Parallel()
 	first, second := startCleatd(t), startCleatd(t)
-	from := "unix://" + first.socket
+	from := first.Endpoint()
 	first.must(t, "put k v")
 	second.followOnce(t, from)
 	errBroken := status.Error(codes.Internal, "broken")
@@ -161,7 +161,7 @@ func TestFollow_LiftsTheFenceUnlessThisClusterMayAcceptWrites(t *testing.T) {
 			}
 			return errBroken
 		}
-		err := newFollower(t, faultyClient(t, fault, from), faultyClient(t, fault, "unix://"+second.socket)).TakeOver(ctx, true)
+		err := newFollower(t, faultyClient(t, fault, from), faultyClient(t, fault, second.Endpoint())).TakeOver(ctx, true)
 		interrupt()
 		if (err == nil) != (step.want == "") || !strings.Contains(fmt.Sprint(err), step.want) || step.early && fenced.Load() {
 			t.Fatalf("%s: %v, want %q; fenced: %t", step.name, err, step.want, fenced.Load())
@@ -176,7 +176,7 @@ func TestFollow_LiftsTheFenceUnlessThisClusterMayAcceptWrites(t *testing.T) {
 func TestFollow_LiftsTheFenceOnASignal(t *testing.T) {
 	t.Parallel()
 	first, second := startCleatd(t), startCleatd(t)
-	from := "unix://" + first.socket
+	from := first.Endpoint()
 	second.followOnce(t, from)
 	follower := second.startFollow(t, from, "--take-over", "--fence")
 	follower.Await(t, `accepts no more writes`, 1)
@@ -192,9 +192,9 @@ func TestFollow_LiftsTheFenceOnASignal(t *testing.T) {
 func TestFollow_CopiesALeaseThatExpiresBehindTheFence(t *testing.T) {
 	t.Parallel()
 	first, second := startCleatd(t), startCleatd(t)
-	from := "unix://" + first.socket
+	from := first.Endpoint()
 	second.followOnce(t, from)
-	granting, here := faultyClient(t, nil, from), faultyClient(t, nil, "unix://"+second.socket)
+	granting, here := faultyClient(t, nil, from), faultyClient(t, nil, second.Endpoint())
 	id := mustGrant(t, granting)
 	mustDo(t, granting, clientv3.OpPut("k", "v", clientv3.WithLease(id)))
 	source := editingClient(t, from, func(reply any) {
@@ -222,7 +222,7 @@ func TestFollow_LoadsASnapshotForAnOmittedDelete(t *testing.T) {
 			t.Parallel()
 			address, _ := startOldEtcd(t)
 			second := startCleatd(t)
-			source, here := faultyClient(t, nil, address), faultyClient(t, nil, "unix://"+second.socket)
+			source, here := faultyClient(t, nil, address), faultyClient(t, nil, second.Endpoint())
 			mustDo(t, source, clientv3.OpPut("gone", ""))
 			f := newFollower(t, source, here)
 			change := sync.OnceFunc(func() {

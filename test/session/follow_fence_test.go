@@ -31,7 +31,7 @@ func TestFollow_KeepsTheFenceWhenTwoCommandsMeet(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			first, second := startCleatd(t), startCleatd(t)
-			from, site := "unix://"+first.socket, second
+			from, site := first.Endpoint(), second
 			if c.atSource {
 				site = first
 			}
@@ -52,7 +52,7 @@ func TestFollow_KeepsTheFenceWhenTwoCommandsMeet(t *testing.T) {
 					return call()
 				}
 			}
-			err := newFollower(t, faultyClient(t, fault(nil), from), faultyClient(t, fault(c.fails), "unix://"+second.socket)).TakeOver(t.Context(), true)
+			err := newFollower(t, faultyClient(t, fault(nil), from), faultyClient(t, fault(c.fails), second.Endpoint())).TakeOver(t.Context(), true)
 			if (err == nil) != c.done || err != nil && !strings.Contains(err.Error(), "fenced, because") {
 				t.Errorf("the take-over returned %v", err)
 			}

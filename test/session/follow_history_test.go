@@ -12,9 +12,6 @@ import (
 	"syscall"
 	"testing"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
-
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
@@ -31,7 +28,7 @@ func TestFollow_ResumesAndTakesOverAtTheRevisionOfACompaction(t *testing.T) {
 					address, _ := startEtcdIn(t, t.TempDir())
 					from = "http://" + address
 				} else {
-					from = "unix://" + startCleatd(t).socket
+					from = startCleatd(t).Endpoint()
 				}
 				source, second := store{t: t, flags: []string{"--endpoints=" + from}}, startCleatd(t)
 				for i := range 3 {
@@ -60,11 +57,7 @@ func TestFollow_ResumesAndTakesOverAtTheRevisionOfACompaction(t *testing.T) {
 func TestFollow_ComparesLargeValuesInPages(t *testing.T) {
 	t.Parallel()
 	source, second := startCleatd(t, "--memory-bytes=134217728"), startCleatd(t)
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + source.socket}, Logger: zap.NewNop()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
+	client := source.Client(t)
 	const small, large = 100, 40
 	for i := range small + large {
 		if _, err := client.Put(t.Context(), fmt.Sprintf("%03d", i), strings.Repeat("v", i/small<<20)); err != nil {
@@ -72,10 +65,10 @@ func TestFollow_ComparesLargeValuesInPages(t *testing.T) {
 		}
 	}
 	source.must(t, fmt.Sprint("compaction --physical ", 1+small+large))
-	follower := second.startFollow(t, "unix://"+source.socket)
+	follower := second.startFollow(t, source.Endpoint())
 	follower.Await(t, `Following cluster \w+ from revision`, 1)
 	follower.Stop()
-	awaitOutput(t, second.startFollow(t, "unix://"+source.socket, "--take-over", "--fence"), "has taken over")
+	awaitOutput(t, second.startFollow(t, source.Endpoint(), "--take-over", "--fence"), "has taken over")
 }
 
 // The source has lost only a compaction, so the hashes are never comparable.
@@ -120,7 +113,7 @@ func TestFollow_RefusesAnotherHistoryWhileRunningAndBeforeTheFence(t *testing.T)
 				}
 			}
 			refuses(follower)
-			state, err := admin.NewFollowClient(faultyClient(t, nil, "unix://"+s.second.socket).ActiveConnection()).State(t.Context(), &admin.FollowStateRequest{})
+			state, err := admin.NewFollowClient(faultyClient(t, nil, s.second.Endpoint()).ActiveConnection()).State(t.Context(), &admin.FollowStateRequest{})
 			if !state.GetDiverged() {
 				t.Errorf("the refusal was not recorded: %v, %v", state, err)
 			}
@@ -144,7 +137,7 @@ func startSites(t testing.TB, lines ...string) *sites {
 	for _, line := range lines {
 		s.first.must(t, line)
 	}
-	s.first.process.Stop()
+	s.first.Stop()
 	if out, err := exec.Command("cp", "-a", filepath.Join(s.dir, "data"), filepath.Join(s.dir, "image")).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
@@ -155,20 +148,19 @@ func startSites(t testing.TB, lines ...string) *sites {
 func (s *sites) startFirst(t testing.TB, data string) {
 	t.Helper()
 	s.first = startCleatd(t, "--data-dir="+filepath.Join(s.dir, data), "--socket="+filepath.Join(s.dir, "first.sock"))
-	s.from = "unix://" + s.first.socket
+	s.from = s.first.Endpoint()
 }
 
 // revertFirst crashes the first site and starts it from its image.
 func (s *sites) revertFirst(t testing.TB) {
 	t.Helper()
-	s.first.process.Signal(t, syscall.SIGKILL)
-	s.first.process.Wait()
+	s.first.Kill()
 	s.startFirst(t, "image")
 }
 
 func (m member) startFollow(t testing.TB, from string, flags ...string) *testprocess.Process {
 	t.Helper()
-	return testprocess.Start(t, exec.Command(program(t, cleatctl), append([]string{"--socket=" + m.socket, "follow", "--from=" + from}, flags...)...))
+	return testprocess.Start(t, m.Command(t, append([]string{"follow", "--from=" + from}, flags...)...))
 }
 
 // awaitOutput waits for a text that may be the last one of the process.

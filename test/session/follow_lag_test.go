@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -29,7 +28,7 @@ func TestFollow_SecondSiteReportsItsLag(t *testing.T) {
 	t.Parallel()
 	data := "--data-dir=" + filepath.Join(testprocess.TempDir(t), "data")
 	first, second := startCleatd(t), startCleatd(t, data)
-	from := "unix://" + first.socket
+	from := first.Endpoint()
 	await := func(want string, healthy bool, metric func(seconds float64) bool) {
 		t.Helper()
 		testprocess.Eventually(t, "the status has "+want, func() error {
@@ -38,7 +37,7 @@ func TestFollow_SecondSiteReportsItsLag(t *testing.T) {
 			}
 			return nil
 		})
-		status, err := admin.NewAdminClient(faultyClient(t, nil, "unix://"+second.socket).ActiveConnection()).
+		status, err := admin.NewAdminClient(faultyClient(t, nil, second.Endpoint()).ActiveConnection()).
 			Status(t.Context(), &admin.StatusRequest{Metrics: []string{"cleat_follow_lag_seconds"}})
 		var lag dto.MetricFamily
 		if err != nil || len(status.Metrics) != 1 || proto.Unmarshal(status.Metrics[0], &lag) != nil || !metric(lag.Metric[0].Gauge.GetValue()) {
@@ -47,7 +46,7 @@ func TestFollow_SecondSiteReportsItsLag(t *testing.T) {
 	}
 	stopAnHourAgo := func() {
 		t.Helper()
-		calls := admin.NewFollowClient(faultyClient(t, nil, "unix://"+second.socket).ActiveConnection())
+		calls := admin.NewFollowClient(faultyClient(t, nil, second.Endpoint()).ActiveConnection())
 		if _, err := calls.Replay(t.Context(), &admin.ReplayRequest{Lag: durationpb.New(time.Hour)}); err != nil {
 			t.Fatal(err)
 		}
@@ -55,8 +54,7 @@ func TestFollow_SecondSiteReportsItsLag(t *testing.T) {
 	first.must(t, "put k v")
 	second.followOnce(t, from)
 	stopAnHourAgo()
-	second.process.Signal(t, syscall.SIGKILL)
-	second.process.Wait()
+	second.Kill()
 	second = startCleatd(t, data)
 	await("has made in the last 1h0m", false, func(s float64) bool { return s >= 3600 })
 
@@ -68,7 +66,7 @@ func TestFollow_SecondSiteReportsItsLag(t *testing.T) {
 	follower.Stop()
 	stopAnHourAgo()
 
-	declined, errNo := newFollower(t, nil, faultyClient(t, nil, "unix://"+second.socket)), errors.New("no")
+	declined, errNo := newFollower(t, nil, faultyClient(t, nil, second.Endpoint())), errors.New("no")
 	declined.Confirm = func(string) error { return errNo }
 	if err := declined.TakeOverWithoutSource(t.Context()); !errors.Is(err, errNo) {
 		t.Errorf("a declined take-over: %v", err)
@@ -84,7 +82,7 @@ func TestFollow_ConfirmsOnlyARevisionThatHasArrived(t *testing.T) {
 	t.Parallel()
 	first, second := startCleatd(t), startCleatd(t)
 	first.must(t, "put k 1")
-	second.followOnce(t, "unix://"+first.socket)
+	second.followOnce(t, first.Endpoint())
 	first.must(t, "put k 2")
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
@@ -109,8 +107,8 @@ func TestFollow_ConfirmsOnlyARevisionThatHasArrived(t *testing.T) {
 			stop()
 		}
 		return call()
-	}, "unix://"+second.socket)
-	if err := newFollower(t, faultyClient(t, nil, "unix://"+first.socket), here).Run(ctx); err != nil {
+	}, second.Endpoint())
+	if err := newFollower(t, faultyClient(t, nil, first.Endpoint()), here).Run(ctx); err != nil {
 		t.Error(err)
 	}
 }

@@ -49,8 +49,8 @@ func mustGrant(t testing.TB, client *clientv3.Client) clientv3.LeaseID {
 func TestFollow_KeepsLeasesThatAListLacks(t *testing.T) {
 	t.Parallel()
 	first, second := startCleatd(t), startCleatd(t)
-	from := "unix://" + first.socket
-	source, here := faultyClient(t, nil, from), faultyClient(t, nil, "unix://"+second.socket)
+	from := first.Endpoint()
+	source, here := faultyClient(t, nil, from), faultyClient(t, nil, second.Endpoint())
 	withKey, without := mustGrant(t, source), mustGrant(t, source)
 	mustDo(t, source, clientv3.OpPut("k", "v", clientv3.WithLease(withKey)))
 	second.followOnce(t, from)
@@ -73,7 +73,7 @@ func TestFollow_KeepsLeasesThatAListLacks(t *testing.T) {
 func TestFollow_AttachesAKeyWhoseLeaseIsRevokedAlready(t *testing.T) {
 	t.Parallel()
 	first, second := startCleatd(t), startCleatd(t)
-	from, to := "unix://"+first.socket, "unix://"+second.socket
+	from, to := first.Endpoint(), second.Endpoint()
 	second.followOnce(t, from)
 	source := faultyClient(t, nil, from)
 	id := mustGrant(t, source)
@@ -103,7 +103,7 @@ func TestFollow_AttachesAKeyWhoseLeaseIsRevokedAlready(t *testing.T) {
 func TestFollow_GivesLeasesOneGracePeriodOnlyBehindAFence(t *testing.T) {
 	t.Parallel()
 	first, data := startCleatd(t), "--data-dir="+t.TempDir()
-	fenced, forced, from := startCleatd(t, data), startCleatd(t), "unix://"+first.socket
+	fenced, forced, from := startCleatd(t, data), startCleatd(t), first.Endpoint()
 	source := faultyClient(t, nil, from)
 	idle, renewed := mustGrant(t, source), mustGrant(t, source)
 	mustDo(t, source, clientv3.OpPut("k", "v"))
@@ -112,14 +112,14 @@ func TestFollow_GivesLeasesOneGracePeriodOnlyBehindAFence(t *testing.T) {
 	check := func(when string, m member, want map[clientv3.LeaseID]bool) {
 		t.Helper()
 		for id, grace := range want {
-			if r, err := editingClient(t, "unix://"+m.socket, func(any) {}).TimeToLive(t.Context(), id); err != nil || r.TTL > 600 != grace || r.TTL > 720 {
+			if r, err := editingClient(t, m.Endpoint(), func(any) {}).TimeToLive(t.Context(), id); err != nil || r.TTL > 600 != grace || r.TTL > 720 {
 				t.Errorf("%s: lease %x is %+v, %v; want a grace period: %t", when, id, r, err, grace)
 			}
 		}
 	}
 
 	forced.must(t, "follow --take-over --force")
-	if _, err := admin.NewFollowClient(faultyClient(t, nil, "unix://"+forced.socket).ActiveConnection()).TakeOver(t.Context(), &admin.TakeOverRequest{Fenced: true}); err == nil {
+	if _, err := admin.NewFollowClient(faultyClient(t, nil, forced.Endpoint()).ActiveConnection()).TakeOver(t.Context(), &admin.TakeOverRequest{Fenced: true}); err == nil {
 		t.Error("a second take-over has succeeded")
 	}
 	check("after a forced take-over", forced, map[clientv3.LeaseID]bool{idle: false})
@@ -127,11 +127,11 @@ func TestFollow_GivesLeasesOneGracePeriodOnlyBehindAFence(t *testing.T) {
 	if out := fenced.must(t, "follow --take-over --fence --from="+from); !strings.Contains(out, "leases have a grace period of") {
 		t.Errorf("the take-over printed %s", out)
 	}
-	here := faultyClient(t, nil, "unix://"+fenced.socket)
+	here := faultyClient(t, nil, fenced.Endpoint())
 	_, err := here.KeepAliveOnce(t.Context(), renewed)
 	must(t, err)
 	want := map[clientv3.LeaseID]bool{idle: true, renewed: false, mustGrant(t, here): false}
 	check("after the take-over", fenced, want)
-	fenced.process.Stop()
+	fenced.Stop()
 	check("after a restart", startCleatd(t, data), want)
 }

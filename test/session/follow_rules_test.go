@@ -29,7 +29,7 @@ import (
 
 func (m member) followCalls(t testing.TB) admin.FollowClient {
 	t.Helper()
-	return admin.NewFollowClient(faultyClient(t, nil, "unix://"+m.socket).ActiveConnection())
+	return admin.NewFollowClient(faultyClient(t, nil, m.Endpoint()).ActiveConnection())
 }
 
 func (m member) saveSnapshot(t testing.TB) []byte {
@@ -104,7 +104,7 @@ func TestFollow_RefusesASourceThatHasLostOnlyUsers(t *testing.T) {
 func TestFollow_ConfirmsTheLagWithALoad(t *testing.T) {
 	t.Parallel()
 	first, second := startCleatd(t), startCleatd(t)
-	f := newFollower(t, faultyClient(t, nil, "unix://"+first.socket), faultyClient(t, nil, "unix://"+second.socket))
+	f := newFollower(t, faultyClient(t, nil, first.Endpoint()), faultyClient(t, nil, second.Endpoint()))
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	f.Report = func(string, ...any) { stop() } // the first report follows the load
@@ -120,7 +120,7 @@ func TestFollow_ConfirmsTheLagWithALoad(t *testing.T) {
 func TestFollow_RefusesAnotherClusterThatHasCompactedItsRevision(t *testing.T) {
 	t.Parallel()
 	first, second := startPlace(t, "put k 1"), startCleatd(t)
-	follower := second.startFollow(t, "unix://"+first.socket)
+	follower := second.startFollow(t, first.Endpoint())
 	follower.Await(t, "Following cluster", 1)
 	follower.Signal(t, syscall.SIGSTOP)
 	first.recover(t)
@@ -165,8 +165,8 @@ func TestFollow_TakesNoRepairForATakeOver(t *testing.T) {
 			repairing.Store(false)
 		}
 		return status.Error(codes.Unavailable, "catching up")
-	}, "unix://"+second.socket)
-	f := newFollower(t, faultyClient(t, nil, "unix://"+first.socket), here)
+	}, second.Endpoint())
+	f := newFollower(t, faultyClient(t, nil, first.Endpoint()), here)
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	f.Report = func(format string, args ...any) {
@@ -188,7 +188,7 @@ func TestFollow_CopiesRevocationsOfOutsideCertificates(t *testing.T) {
 	t.Parallel()
 	p := newOutsidePKI(t)
 	first, second := startCleatd(t, p.settings()...), startCleatd(t, p.settings()...)
-	from := "unix://" + first.socket
+	from := first.Endpoint()
 	revoke := func(at member, name string) (awaitRefused func()) {
 		c := p.Client(t, name)
 		at.must(t, "cert revoke "+p.file(t, c))
@@ -219,7 +219,7 @@ func TestFollow_CopiesRevocationsOfOutsideCertificates(t *testing.T) {
 		}
 		return call()
 	}, from)
-	if err := newFollower(t, older, faultyClient(t, nil, "unix://"+second.socket)).TakeOver(t.Context(), true); err != nil {
+	if err := newFollower(t, older, faultyClient(t, nil, second.Endpoint())).TakeOver(t.Context(), true); err != nil {
 		t.Fatal(err)
 	}
 	last()
@@ -230,7 +230,7 @@ func TestFollow_CopiesRevocationsOfOutsideCertificates(t *testing.T) {
 func TestFollow_StaysWithItsSource(t *testing.T) {
 	t.Parallel()
 	first, second := startPlace(t, "put k 1"), startCleatd(t)
-	from := "unix://" + first.socket
+	from := first.Endpoint()
 	follower := second.startFollow(t, from)
 	second.awaitValue(t, "k", "1")
 	follower.Await(t, "Following cluster", 1)
@@ -252,7 +252,7 @@ func TestFollow_StaysWithItsSource(t *testing.T) {
 func TestFollow_StaysWithItsSecondSite(t *testing.T) {
 	t.Parallel()
 	first, second := startPlace(t, "put k 1"), startPlace(t)
-	follower := second.startFollow(t, "unix://"+first.socket)
+	follower := second.startFollow(t, first.Endpoint())
 	follower.Await(t, "Following cluster", 1)
 	second.recover(t)
 	first.must(t, "put k 2")
@@ -268,7 +268,7 @@ func TestFollow_LoadsOnlyFromAMemberThatHasCaughtUp(t *testing.T) {
 	first, empty := startCleatd(t), startCleatd(t)
 	first.must(t, "put k v")
 	emptyID := clusterID(t, empty)
-	config := clientv3.Config{Endpoints: []string{"unix://" + empty.socket, "unix://" + first.socket}, Logger: zap.NewNop()}
+	config := clientv3.Config{Endpoints: []string{empty.Endpoint(), first.Endpoint()}, Logger: zap.NewNop()}
 	config.DialOptions = []grpc.DialOption{grpc.WithChainUnaryInterceptor(
 		func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
 			err := invoke(ctx, method, request, reply, conn, options...)
@@ -284,7 +284,7 @@ func TestFollow_LoadsOnlyFromAMemberThatHasCaughtUp(t *testing.T) {
 	defer source.Close()
 	for range 3 {
 		second := startCleatd(t)
-		f := newFollower(t, source, faultyClient(t, nil, "unix://"+second.socket))
+		f := newFollower(t, source, faultyClient(t, nil, second.Endpoint()))
 		ctx, stop := context.WithCancel(t.Context())
 		f.Report = func(string, ...any) { stop() } // the first report follows the load
 		err := f.Run(ctx)
@@ -297,7 +297,7 @@ func TestFollow_LoadsOnlyFromAMemberThatHasCaughtUp(t *testing.T) {
 
 func clusterID(t testing.TB, m member) uint64 {
 	t.Helper()
-	read, err := faultyClient(t, nil, "unix://"+m.socket).Get(t.Context(), "k")
+	read, err := faultyClient(t, nil, m.Endpoint()).Get(t.Context(), "k")
 	if err != nil {
 		t.Fatal(err)
 	}

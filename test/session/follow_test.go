@@ -22,7 +22,7 @@ import (
 // follow starts cleatctl follow for an etcd and waits until it follows.
 func (m member) follow(t testing.TB, source store) *testprocess.Process {
 	t.Helper()
-	p := testprocess.Start(t, exec.Command(program(t, cleatctl), "--socket="+m.socket, "follow", "--from", "http://"+strings.TrimPrefix(source.flags[0], "--endpoints=")))
+	p := testprocess.Start(t, m.Command(t, "follow", "--from", "http://"+strings.TrimPrefix(source.flags[0], "--endpoints=")))
 	p.Await(t, `Following cluster (\w+) from`, 1)
 	return p
 }
@@ -52,7 +52,7 @@ func TestFollow_TakesOverFromARunningEtcd(t *testing.T) {
 	source := store{t, []string{"--endpoints=" + address}, process}
 	source.writeHistory(7)
 	m := startCleatd(t)
-	here := store{t, []string{"--endpoints=unix://" + m.socket}, m.process}
+	here := store{t, []string{"--endpoints=unix://" + m.Socket()}, m.Process}
 
 	follower := m.follow(t, source)
 	awaitSame(t, source, here)
@@ -64,7 +64,7 @@ func TestFollow_TakesOverFromARunningEtcd(t *testing.T) {
 		t.Errorf("a put while the cluster follows: %v, %s", err, out)
 	}
 
-	if status := mustRun(t, cleatctl, "--socket="+m.socket, "status"); !strings.Contains(status, "follows       cluster ") {
+	if status := mustRun(t, cleatctl, "--socket="+m.Socket(), "status"); !strings.Contains(status, "follows       cluster ") {
 		t.Errorf("the status is\n%s", status)
 	}
 
@@ -76,7 +76,7 @@ func TestFollow_TakesOverFromARunningEtcd(t *testing.T) {
 	follower = m.follow(t, source)
 	awaitSame(t, source, here)
 
-	output := mustRun(t, cleatctl, "--socket="+m.socket, "follow", "--from", "http://"+address, "--take-over", "--fence")
+	output := mustRun(t, cleatctl, "--socket="+m.Socket(), "follow", "--from", "http://"+address, "--take-over", "--fence")
 	if !strings.Contains(output, "has taken over") {
 		t.Errorf("take-over printed %s", output)
 	}
@@ -92,7 +92,7 @@ func TestFollow_TakesOverFromARunningEtcd(t *testing.T) {
 		t.Errorf("users %q", users)
 	}
 	here.ctl("put", "a", "b")
-	if out, err := exec.Command(program(t, cleatctl), "--socket="+m.socket, "follow", "--from", "http://"+address).CombinedOutput(); err == nil || !strings.Contains(string(out), "only an empty one can follow") {
+	if out, err := m.Command(t, "follow", "--from", "http://"+address).CombinedOutput(); err == nil || !strings.Contains(string(out), "only an empty one can follow") {
 		t.Errorf("following again: %v, %s", err, out)
 	}
 }
@@ -141,9 +141,9 @@ func TestFollow_OldEtcd(t *testing.T) {
 	follower := m.follow(t, source)
 	source.ctl("user", "add", "ann:word")
 	source.ctl("put", "last", "1")
-	mustRun(t, cleatctl, "--socket="+m.socket, "follow", "--from", "http://"+address, "--take-over", "--fence")
+	mustRun(t, cleatctl, "--socket="+m.Socket(), "follow", "--from", "http://"+address, "--take-over", "--fence")
 	follower.Wait()
-	here := store{t, []string{"--endpoints=unix://" + m.socket}, m.process}
+	here := store{t, []string{"--endpoints=unix://" + m.Socket()}, m.Process}
 	if got, users := here.ctl("get", "last", "--print-value-only"), here.ctl("user", "list"); got != "1\n" || users != "ann\n" {
 		t.Errorf("after the take-over: last = %q, users %q", got, users)
 	}
@@ -171,15 +171,15 @@ func TestFollow_OldEtcdWithoutUsers(t *testing.T) {
 func TestFollow_AnotherCleat(t *testing.T) {
 	t.Parallel()
 	first, second := startCleatd(t), startCleatd(t)
-	source, here := store{t, []string{"--endpoints=unix://" + first.socket}, first.process}, store{t, []string{"--endpoints=unix://" + second.socket}, second.process}
+	source, here := store{t, []string{"--endpoints=unix://" + first.Socket()}, first.Process}, store{t, []string{"--endpoints=unix://" + second.Socket()}, second.Process}
 	source.writeHistory(7)
-	flags := append([]string{"--socket=" + second.socket, "follow", "--from=https://" + first.client}, first.issue(t)...)
+	flags := append([]string{"--socket=" + second.Socket(), "follow", "--from=https://" + first.client}, first.issue(t)...)
 	follower := testprocess.Start(t, exec.Command(program(t, cleatctl), flags...))
 	awaitSame(t, source, here)
 	source.writeHistory(25)
 	awaitSame(t, source, here)
-	first.process.Signal(t, syscall.SIGKILL) // the first site is lost
-	if output := mustRun(t, cleatctl, "--socket="+second.socket, "follow", "--take-over", "--force"); !strings.Contains(output, "changes of the source are missing") {
+	first.Signal(t, syscall.SIGKILL) // the first site is lost
+	if output := mustRun(t, cleatctl, "--socket="+second.Socket(), "follow", "--take-over", "--force"); !strings.Contains(output, "changes of the source are missing") {
 		t.Errorf("take-over printed %s", output)
 	}
 	follower.Stop()
@@ -191,12 +191,12 @@ func TestFollow_RefusesASourceFromAnOldDiskImage(t *testing.T) {
 	t.Parallel()
 	data, image := filepath.Join(testprocess.TempDir(t), "data"), filepath.Join(testprocess.TempDir(t), "image")
 	first, second := startCleatd(t, "--data-dir="+data), startCleatd(t)
-	first.process.Stop()
+	first.Stop()
 	if out, err := exec.Command("cp", "-a", data, image).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	follow := func() *testprocess.Process {
-		return testprocess.Start(t, exec.Command(program(t, cleatctl), "--socket="+second.socket, "follow", "--from=unix://"+first.socket))
+		return testprocess.Start(t, second.Command(t, "follow", "--from=unix://"+first.Socket()))
 	}
 	first = startCleatd(t, "--data-dir="+data)
 	for _, line := range []string{"put lost 1", "put lost 2", "role add lost"} {
@@ -205,7 +205,7 @@ func TestFollow_RefusesASourceFromAnOldDiskImage(t *testing.T) {
 	follower := follow()
 	follower.Await(t, `Following cluster \w+ from revision 3`, 1)
 	follower.Stop()
-	first.process.Stop()
+	first.Stop()
 
 	first = startCleatd(t, "--data-dir="+image)
 	for _, want := range []string{"behind this cluster at 3", "hash of the keys differs"} {

@@ -7,7 +7,6 @@ package session
 import (
 	"errors"
 	"fmt"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -49,7 +48,7 @@ func checkRemembersLostChanges(t *testing.T, noticedBy string) {
 	refused("--retry")
 	refused("--take-over")
 
-	s.first.process.Stop()
+	s.first.Stop()
 	s.startFirst(t, "data") // the right disk
 	follower := s.second.startFollow(t, s.from, "--retry")
 	follower.Await(t, "has the same hash", 1)
@@ -64,9 +63,9 @@ func TestFollow_RetriesAfterAFullDisk(t *testing.T) {
 	data, socket := "--data-dir="+filepath.Join(dir, "data"), "--socket="+filepath.Join(dir, "cleat.sock")
 	first, second := startCleatd(t), startCleatd(t, data, socket, "--reserve-bytes=1000000000000000")
 	first.must(t, "put k v")
-	follower := second.startFollow(t, "unix://"+first.socket, "--retry")
+	follower := second.startFollow(t, first.Endpoint(), "--retry")
 	follower.Await(t, "trying again: .*no space for the source's snapshot", 1)
-	second.process.Stop()
+	second.Stop()
 	startCleatd(t, data, socket)
 	follower.Await(t, "Revision 2 has the same hash", 1)
 }
@@ -74,7 +73,7 @@ func TestFollow_RetriesAfterAFullDisk(t *testing.T) {
 // startUnit runs the command of cleatctl-follow.service.
 func (m member) startUnit(t testing.TB, login remoteMachine) *testprocess.Process {
 	t.Helper()
-	return testprocess.Start(t, exec.Command(program(t, cleatctl), "--socket="+m.socket, "follow", "--retry", "--context", login.source(t).Dir()))
+	return testprocess.Start(t, m.Command(t, "follow", "--retry", "--context", login.source(t).Dir()))
 }
 
 func (r remoteMachine) source(t testing.TB) *client.Bundle {

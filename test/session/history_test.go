@@ -18,7 +18,6 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
@@ -112,7 +111,7 @@ func TestHistoryAndUndo_SuggestWhatWasMeant(t *testing.T) {
 		"undo --prefix /app/ --to 5": "revision 5 deleted 2 keys: to undo that too, use --to 4", "undo /app/a --to 5": "use --to 4",
 		"undo --prefix /app/ --to 4 --dry-run": "nothing was written", "undo --prefix /kept/ --to 5": "",
 	} {
-		out, err := exec.Command(program(t, cleatctl), append([]string{"--socket=" + m.socket}, strings.Fields(line)...)...).CombinedOutput()
+		out, err := m.Command(t, strings.Fields(line)...).CombinedOutput()
 		if err != nil || !strings.Contains(string(out), want) || want == "" && strings.Contains(string(out), " --") {
 			t.Errorf("cleatctl %s: %v, %s, want %q", line, err, out, want)
 		}
@@ -256,11 +255,7 @@ func (c *loadClient) run(ctx context.Context) {
 func TestUndo_BringsADeletedPrefixBackUnderLoad(t *testing.T) {
 	t.Parallel()
 	m := startTimed(t)
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + m.socket}, Logger: zap.NewNop()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
+	client := m.Client(t)
 	const keys = 1000 // more than one transaction takes
 	for i := range keys {
 		if _, err := client.Put(t.Context(), fmt.Sprintf("/app/%04d", i), strings.Repeat(fmt.Sprint(i), 100)); err != nil {
@@ -305,7 +300,7 @@ func TestUndo_BringsADeletedPrefixBackUnderLoad(t *testing.T) {
 // etcd keeps no times and users, but old revisions.
 func TestUndo_WorksWithEtcd(t *testing.T) {
 	t.Parallel()
-	etcd := member{socket: "unused", client: startEtcd(t)}
+	etcd := member{client: startEtcd(t)}
 	for _, step := range []struct{ line, want string }{
 		{"put a 1", "OK\n"}, {"put a 2", "OK\n"}, {"del a", "1\n"}, {"get a --at 3", "at revision 3\na\n2\n"},
 		{"undo a --yes --to 2", "Put back 1 key in 1 transaction; --to 4 takes that back\n"}, {"get a", "a\n1\n"},

@@ -7,38 +7,11 @@ package session
 import (
 	"errors"
 	"fmt"
-	"os/exec"
 	"strings"
 	"testing"
 
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
-
-// joinable are the flags of a member with addresses for others to join, on any free
-// ports.
-var joinable = []string{"--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0", "--advertise=127.0.0.1"}
-
-func (m member) ctl(t testing.TB, line string) (stdout, stderr string, ok bool) {
-	t.Helper()
-	out, err := exec.Command(program(t, cleatctl), append([]string{"--socket", m.socket}, strings.Fields(line)...)...).Output()
-	if failed := new(exec.ExitError); errors.As(err, &failed) {
-		return string(out), string(failed.Stderr), false
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(out), "", true
-}
-
-// must is ctl for commands that must succeed.
-func (m member) must(t testing.TB, line string) string {
-	t.Helper()
-	stdout, stderr, ok := m.ctl(t, line)
-	if !ok {
-		t.Fatalf("cleatctl %s: %s", line, stderr)
-	}
-	return stdout
-}
 
 // invite returns the arguments of cleatctl for joining, and the address that goes
 // last.

@@ -213,7 +213,7 @@ func TestJSON_EveryCommand(t *testing.T) {
 // json runs a command with --json and returns the last object that it prints.
 func (m member) json(t *testing.T, line, stdin string) (answer map[string]any) {
 	t.Helper()
-	run := exec.Command(program(t, cleatctl), append([]string{"--json", "--command-timeout=1m", "--socket", m.socket}, strings.Fields(line)...)...)
+	run := exec.Command(program(t, cleatctl), append([]string{"--json", "--command-timeout=1m", "--socket", m.Socket()}, strings.Fields(line)...)...)
 	run.Stdin = strings.NewReader(stdin)
 	var stderr bytes.Buffer
 	run.Stderr = &stderr
@@ -253,7 +253,7 @@ func parseJSON(t *testing.T, line string, text []byte) map[string]any {
 
 func (m member) firstJSON(t *testing.T, line string) {
 	t.Helper()
-	run := exec.Command(program(t, cleatctl), append([]string{"--json", "--socket", m.socket}, strings.Fields(line)...)...)
+	run := exec.Command(program(t, cleatctl), append([]string{"--json", "--socket", m.Socket()}, strings.Fields(line)...)...)
 	out, err := run.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -286,7 +286,7 @@ func (m member) promoteMember(t *testing.T) {
 // recoverMember recovers a member after the loss of the only other one.
 func (m member) recoverMember(t *testing.T, other member) {
 	t.Helper()
-	other.process.Stop()
+	other.Stop()
 	testprocess.Eventually(t, "the loss of the leader is noticed", func() error {
 		if status, _, _ := m.ctl(t, "status"); !strings.Contains(status, "the cluster has no leader") {
 			return fmt.Errorf("%s", status)

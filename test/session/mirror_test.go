@@ -46,7 +46,7 @@ func mirrorToCleatd(t *testing.T) mirrorTarget {
 	for _, file := range files {
 		flags = append(flags, "--dest-"+strings.TrimPrefix(file, "--"))
 	}
-	return mirrorTarget{"cleatd over mutual TLS", append(flags, "--dest-insecure-transport=false"), []string{"--endpoints=unix://" + m.socket}}
+	return mirrorTarget{"cleatd over mutual TLS", append(flags, "--dest-insecure-transport=false"), []string{"--endpoints=unix://" + m.Socket()}}
 }
 
 func mirrorToEtcd(t *testing.T, what string, flags ...string) mirrorTarget {
@@ -127,13 +127,13 @@ func TestMakeMirror_CopiesWhatEtcdctlCopies(t *testing.T) {
 func TestMakeMirror_CopiesLargeValuesAndRevisions(t *testing.T) {
 	t.Parallel()
 	first, second := startCleatd(t, "--memory-bytes=134217728", "--max-request-bytes=8388608"), startCleatd(t, "--max-request-bytes=3145728")
-	source := faultyClient(t, nil, "unix://"+first.socket)
+	source := faultyClient(t, nil, first.Endpoint())
 	put := func(key string, bytes int) clientv3.Op { return clientv3.OpPut(key, strings.Repeat("v", bytes)) }
 	for i := range 40 {
 		mustDo(t, source, put(fmt.Sprint("a", i), 1<<20))
 	}
 	mustDo(t, source, put("b", 5<<19))
-	mirror := testprocess.Start(t, exec.Command(program(t, cleatctl), "--socket="+first.socket, "make-mirror", "unix://"+second.socket))
+	mirror := testprocess.Start(t, first.Command(t, "make-mirror", second.Endpoint()))
 	await := func(key string) {
 		testprocess.Eventually(t, key+" is copied", func() error {
 			if second.must(t, "get --keys-only "+key) == "" {
@@ -157,7 +157,7 @@ func TestMakeMirror_CopiesARevisionThatChangesAKeyTwice(t *testing.T) {
 	nested := func(op clientv3.Op) clientv3.Op { return clientv3.OpTxn(nil, []clientv3.Op{op}, nil) }
 	mustDo(t, source, clientv3.OpPut("k", "old"))
 	mustDo(t, source, nested(clientv3.OpPut("k", "new")), nested(clientv3.OpDelete("k")), clientv3.OpPut("other", "v"))
-	mirror := testprocess.Start(t, exec.Command(program(t, cleatctl), "--endpoints="+address, "make-mirror", "--rev=2", "unix://"+second.socket))
+	mirror := testprocess.Start(t, exec.Command(program(t, cleatctl), "--endpoints="+address, "make-mirror", "--rev=2", second.Endpoint()))
 	testprocess.Eventually(t, "both revisions are copied", func() error {
 		if got := second.must(t, "get --from-key a"); got != "other\nv\n" {
 			return fmt.Errorf("the copy has %q, and make-mirror printed %q", got, mirror)

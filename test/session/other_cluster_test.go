@@ -7,11 +7,9 @@ package session
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
@@ -51,21 +49,15 @@ func (p *place) replace(t testing.TB, lines ...string) {
 	for _, line := range lines {
 		next.must(t, line)
 	}
-	next.process.Stop()
-	p.kill(t)
+	next.Stop()
+	p.Kill()
 	p.start(t)
-}
-
-func (p *place) kill(t testing.TB) {
-	t.Helper()
-	p.process.Signal(t, syscall.SIGKILL)
-	p.process.Wait()
 }
 
 func (p *place) recover(t testing.TB) {
 	t.Helper()
-	p.process.Stop()
-	mustRun(t, cleatd, "recover", "--force-new-cluster", p.dataDir(), "--socket="+p.socket)
+	p.Stop()
+	mustRun(t, cleatd, "recover", "--force-new-cluster", p.dataDir(), "--socket="+p.Socket())
 	p.start(t)
 }
 
@@ -76,16 +68,16 @@ func (p *place) backUp(t testing.TB) (restore func(flags ...string)) {
 	p.must(t, "snapshot save "+snapshot)
 	return func(flags ...string) {
 		t.Helper()
-		p.kill(t)
+		p.Kill()
 		p.data++
-		mustRun(t, cleatd, slices.Concat([]string{"restore", p.dataDir(), "--socket=" + p.socket}, flags, []string{snapshot})...)
+		mustRun(t, cleatd, slices.Concat([]string{"restore", p.dataDir(), "--socket=" + p.Socket()}, flags, []string{snapshot})...)
 		p.start(t)
 	}
 }
 
 func (m member) background(t testing.TB, args ...string) *testprocess.Process {
 	t.Helper()
-	return testprocess.Start(t, exec.Command(program(t, cleatctl), append([]string{"--socket=" + m.socket}, args...)...))
+	return testprocess.Start(t, m.Command(t, args...))
 }
 
 func (m member) awaitValue(t testing.TB, key, want string) {
@@ -123,7 +115,7 @@ func TestMakeMirror_StaysWithItsSource(t *testing.T) {
 			t.Parallel()
 			source, copy := startPlace(t, "put gone 1", "put k 1"), startCleatd(t)
 			restore := source.backUp(t)
-			mirror := source.background(t, "make-mirror", "unix://"+copy.socket)
+			mirror := source.background(t, "make-mirror", copy.Endpoint())
 			copy.awaitValue(t, "k", "1")
 			source.recover(t)
 			source.must(t, "del gone")
@@ -144,7 +136,7 @@ func TestMakeMirror_ResumesAfterARecovery(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			source, copy := startPlace(t, "put /p/k 1", "put x 1", "put x 2", "compaction 4"), startCleatd(t)
-			source.background(t, "make-mirror", flag, "unix://"+copy.socket)
+			source.background(t, "make-mirror", flag, copy.Endpoint())
 			source.awaitOutput(t, "watchers", "/p/")
 			source.recover(t)
 			source.must(t, "put /p/new 2")
@@ -156,7 +148,7 @@ func TestMakeMirror_ResumesAfterARecovery(t *testing.T) {
 func TestMakeMirror_RepeatsNoChangeFromBeforeItsCopy(t *testing.T) {
 	t.Parallel()
 	source, copy := startPlace(t, "put x 1", "put k 1", "del x"), startPlace(t, "put x own")
-	source.background(t, "make-mirror", "unix://"+copy.socket)
+	source.background(t, "make-mirror", copy.Endpoint())
 	copy.awaitValue(t, "k", "1")
 	source.recover(t)
 	source.must(t, "put k 2")
@@ -167,7 +159,7 @@ func TestMakeMirror_RepeatsNoChangeFromBeforeItsCopy(t *testing.T) {
 func TestMakeMirror_KnowsItsDestinationBeforeTheFirstWrite(t *testing.T) {
 	t.Parallel()
 	source, copy := startPlace(t, "put /p/k 1"), startPlace(t, "put /p/k 1")
-	mirror := source.background(t, "make-mirror", "--prefix=/p/", "--rev=3", "unix://"+copy.socket)
+	mirror := source.background(t, "make-mirror", "--prefix=/p/", "--rev=3", copy.Endpoint())
 	source.awaitOutput(t, "watchers", "/p/")
 	copy.replace(t, "put /p/k other")
 	source.must(t, "del /p/k")
@@ -185,7 +177,7 @@ func TestMakeMirror_StaysWithItsDestination(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			source, copy := startPlace(t, "put k 1"), startPlace(t)
-			mirror := source.background(t, "make-mirror", "unix://"+copy.socket)
+			mirror := source.background(t, "make-mirror", copy.Endpoint())
 			copy.awaitValue(t, "k", "1")
 			restore := copy.backUp(t)
 			copy.recover(t)
@@ -228,7 +220,7 @@ func TestRender_RefusesTheClusterThatWasGivenUp(t *testing.T) {
 	save(t, p.dir, "t", `={{getv "/a"}}`)
 	renderer := p.background(t, "render", filepath.Join(p.dir, "t"), file)
 	awaitContent(t, file, "=new")
-	p.kill(t)
+	p.Kill()
 	p.data--
 	p.start(t)
 	awaitExit(t, renderer, 3, otherCluster)
@@ -238,13 +230,13 @@ func TestRender_RefusesTheClusterThatWasGivenUp(t *testing.T) {
 func TestMakeMirror_RefusesASalvagedDestination(t *testing.T) {
 	t.Parallel()
 	source, copy := startPlace(t, "put k 1"), startPlace(t)
-	mirror := source.background(t, "make-mirror", "unix://"+copy.socket)
+	mirror := source.background(t, "make-mirror", copy.Endpoint())
 	copy.awaitValue(t, "k", "1")
-	copy.process.Stop()
+	copy.Stop()
 	snapshot := filepath.Join(copy.dir, "salvaged.db")
 	mustRun(t, cleatd, "salvage", filepath.Join(copy.dir, "data0"), snapshot)
 	copy.data++
-	mustRun(t, cleatd, "restore", copy.dataDir(), "--socket="+copy.socket, snapshot)
+	mustRun(t, cleatd, "restore", copy.dataDir(), "--socket="+copy.Socket(), snapshot)
 	copy.start(t)
 	source.must(t, "put later 1")
 	awaitExit(t, mirror, 1, "cleatctl: write to the destination")

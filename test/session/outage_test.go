@@ -89,9 +89,9 @@ func TestOutage_EveryCommandNamesTheMissingMembers(t *testing.T) {
 	if output, code := o.run(t, "login "+status.Doors.CA+" --token="+login.Token, ""); code != 0 {
 		t.Fatal(output)
 	}
-	socket, remote := "--socket="+one.socket+" ", "--context=127.0.0.1 "
+	socket, remote := "--socket="+one.Socket()+" ", "--context=127.0.0.1 "
 	o.await(t, socket+"status", "backups       newest ")
-	if output := o.await(t, remote+"status", "three", "No problems found."); strings.Contains(output, filepath.Dir(one.socket)) {
+	if output := o.await(t, remote+"status", "three", "No problems found."); strings.Contains(output, filepath.Dir(one.Socket())) {
 		t.Errorf("a user sees paths:\n%s", output)
 	}
 	o.await(t, remote+"top --once --interval=100ms", "3 members")
@@ -99,7 +99,7 @@ func TestOutage_EveryCommandNamesTheMissingMembers(t *testing.T) {
 	o.await(t, socket+"endpoint status --cluster", "https://"+others[0].client+", ", "https://"+others[1].client+", ")
 
 	for _, m := range others {
-		m.process.Stop()
+		m.Stop()
 	}
 	named := []string{"no leader", "two (", "three (", " are missing: start cleatd there"}
 	for _, line := range []string{socket + "status", remote + "status", socket + "doctor", socket + "top --once --interval=100ms", remote + "top --once --interval=100ms"} {

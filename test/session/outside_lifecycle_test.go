@@ -10,7 +10,6 @@ import (
 	"os"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 
 	"github.com/cleatd/cleat/internal/testsupport/testca"
@@ -25,8 +24,7 @@ func TestOutside_RevocationSurvivesACrashAndARestore(t *testing.T) {
 	m.must(t, "cert revoke "+p.file(t, alice))
 	m.must(t, "snapshot save "+backup)
 	crashed, restored := m.dataDir(t), p.dir+"/restored"
-	m.process.Signal(t, syscall.SIGKILL)
-	m.process.Wait()
+	m.Kill()
 	mustRun(t, cleatctl, "snapshot", "restore", backup, "--data-dir", restored)
 	for _, dir := range []string{crashed, restored} {
 		m := startCleatd(t, p.settings("--data-dir="+dir)...)

@@ -141,7 +141,7 @@ func TestOutside_OldAndOwnClientsShareThePort(t *testing.T) {
 	if _, err := connectTLS(t, bundle.TLS(), m).Get(t.Context(), "k"); err != nil {
 		t.Error(err)
 	}
-	for _, address := range []string{m.client, m.listener(t, "ca")} {
+	for _, address := range []string{m.client, m.Address(t, "ca")} {
 		if r, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: bundle.TLS()}}).Get("https://" + address + "/health"); err != nil || r.Body.Close() != nil || r.StatusCode != http.StatusOK {
 			t.Errorf("HTTP/1.1 to %s: %v, %v", address, r, err)
 		}
@@ -160,10 +160,6 @@ func TestOutside_OldAndOwnClientsShareThePort(t *testing.T) {
 	if out := m.must(t, "doctor "+strings.TrimPrefix(app[1], "--cert=")); !strings.Contains(out, `the user "app", from "team-ca"`) {
 		t.Errorf("doctor printed %s", out)
 	}
-}
-
-func (m member) listener(t *testing.T, name string) string {
-	return m.process.Await(t, `msg="?ready"? .* `+name+`=(\S+) `, 1)[1]
 }
 
 func connectTLS(t *testing.T, config *tls.Config, members ...member) *clientv3.Client {
@@ -213,7 +209,7 @@ func TestOutside_Refusals(t *testing.T) {
 		config := p.tls(c)
 		config.InsecureSkipVerify = true // these listeners show the member's certificate
 		for _, name := range []string{"peer", "ca"} {
-			conn, err := tls.Dial("tcp", m.listener(t, name), config)
+			conn, err := tls.Dial("tcp", m.Address(t, name), config)
 			if err == nil {
 				defer conn.Close()
 				_, err = conn.Read(make([]byte, 1))
@@ -286,15 +282,15 @@ func TestOutside_ReloadAndStatus(t *testing.T) {
 	one.awaitOutput(t, "status", "the members admit different outside certificates")
 
 	testca.Write(t, settings, fmt.Appendf(nil, "trusted-ca-file = %q\ncert-file = %q\n", p.bundle, p.server))
-	one.process.Signal(t, syscall.SIGHUP)
-	one.process.Await(t, "configuration reloaded", 1)
+	one.Signal(t, syscall.SIGHUP)
+	one.Await(t, "configuration reloaded", 1)
 	if out, _, _ := one.ctl(t, "status"); strings.Contains(out, "different") {
 		t.Error(out)
 	}
 	alice := p.tls(p.Client(t, "alice"))
 	testca.Write(t, p.server, []byte("-----BEGIN CERTIFICATE-----\nMIIB"))
 	two.awaitOutput(t, "status", "reports: cert-file: "+p.server)
-	one.process.Await(t, "file not loaded", 1)
+	one.Await(t, "file not loaded", 1)
 	conn := mustHold(t, one.client, alice)
 	testca.Write(t, p.server, p.Server(t, "last", testca.Valid(-time.Hour, 5*time.Minute)).WithKey(t))
 	two.awaitOutput(t, "status", `reports: the certificate "last" in `+p.server+" expires on")
@@ -302,10 +298,10 @@ func TestOutside_ReloadAndStatus(t *testing.T) {
 	next, revoked := p.Server(t, "next"), p.Client(t, "bob")
 	testca.Write(t, settings, fmt.Appendf(nil, "trusted-ca-file = %q\ntrusted-ca-users = 'bob'\nclient-crl-file = %q\ncert-file = %q\nkey-file = %q\ntls-min-version = 'TLS1.2'\n",
 		p.bundle, testca.Write(t, p.dir+"/crl", p.CRL(t, time.Hour, revoked)), testca.Write(t, p.dir+"/next.crt", testca.PEM(next)), p.dir+"/next.key"))
-	one.process.Signal(t, syscall.SIGHUP)
-	one.process.Await(t, "reload failed.*next.key: no such file", 1)
+	one.Signal(t, syscall.SIGHUP)
+	one.Await(t, "reload failed.*next.key: no such file", 1)
 	testca.Write(t, p.dir+"/next.key", next.WithKey(t))
-	one.process.Signal(t, syscall.SIGHUP)
+	one.Signal(t, syscall.SIGHUP)
 	awaitClosed(t, conn)
 	bob := p.tls(p.Client(t, "bob"))
 	bob.ServerName, bob.MaxVersion = "next", tls.VersionTLS12
@@ -315,7 +311,7 @@ func TestOutside_ReloadAndStatus(t *testing.T) {
 	}
 
 	testca.Write(t, settings, nil)
-	one.process.Signal(t, syscall.SIGHUP)
+	one.Signal(t, syscall.SIGHUP)
 	awaitClosed(t, conn)
 }
 
@@ -419,8 +415,8 @@ func TestOutside_APasswordDecidesWhereCertificatesNameNobody(t *testing.T) {
 	m.awaitOutput(t, "status", warning)
 
 	testca.Write(t, settings, []byte(`trusted-ca-users = ["{}"]`))
-	m.process.Signal(t, syscall.SIGHUP)
-	m.process.Await(t, "configuration reloaded", 1)
+	m.Signal(t, syscall.SIGHUP)
+	m.Await(t, "configuration reloaded", 1)
 	if out, _, _ := m.ctl(t, "status"); strings.Contains(out, warning) {
 		t.Error(out)
 	}

@@ -7,7 +7,6 @@ package session
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -43,14 +42,14 @@ func TestRender_KeepsAFolderUpToDate(t *testing.T) {
 	dir := testprocess.TempDir(t)
 	flags := []string{"--data-dir=" + dir + "/data", "--socket=" + dir + "/s"}
 	m := startCleatd(t, flags...)
-	put := func(key, value string) { t.Helper(); mustRun(t, cleatctl, "--socket="+m.socket, "put", key, value) }
+	put := func(key, value string) { t.Helper(); mustRun(t, cleatctl, "--socket="+m.Socket(), "put", key, value) }
 	put("/a", "1")
 	save(t, dir, "a.tmpl", `{{getv "/a"}}`, "a.toml", "source = \"a.tmpl\"\nfile = \""+dir+"/a\"\nrun = \"echo >> "+dir+"/runs\"")
-	renderer := testprocess.Start(t, exec.Command(program(t, cleatctl), "--socket="+m.socket, "render", "--dir="+dir, "--command-timeout=1s"))
+	renderer := testprocess.Start(t, m.Command(t, "render", "--dir="+dir, "--command-timeout=1s"))
 	awaitContent(t, dir+"/a", "1")
 	awaitContent(t, dir+"/runs", "\n")
 
-	m.process.Signal(t, syscall.SIGKILL)
+	m.Signal(t, syscall.SIGKILL)
 	renderer.Await(t, "cleatctl: no connection to the cluster", 1)
 	awaitContent(t, dir+"/a", "1")
 	m = startCleatd(t, flags...)

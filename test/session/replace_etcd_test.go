@@ -18,6 +18,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -93,7 +94,7 @@ func (g *migration) startMachine(t *testing.T, name, peer, etcdPeer string, etcd
 		"--cert-file="+g.server, "--key-file="+g.server, "--trusted-ca-file="+g.bundle, "--client-cert-auth")
 	m.etcd = testprocess.Start(t, server)
 	testca.Write(t, m.dir+"/pid", fmt.Append(nil, server.Process.Pid))
-	m.socket = m.dir + "/cleat.sock"
+	m.Member = &testcluster.Member{Dir: m.dir}
 	config := testca.Write(t, m.dir+"/cleatd.toml", fmt.Appendf(nil, `name = %q
 data-dir = %q
 socket = %q
@@ -103,9 +104,10 @@ listen-peer = %q
 listen-ca = "127.0.0.1:0"
 trusted-ca-file = [%q]
 cert-file = %q
-`, name, m.dir+"/cleat", m.socket, freeAddress(t), peer, g.bundle, g.server))
-	m.process = testprocess.Start(t, exec.Command(program(t, cleatd), "--config", config))
-	m.process.Await(t, `msg="?ready`, 1)
+`, name, m.dir+"/cleat", m.Socket(), freeAddress(t), peer, g.bundle, g.server))
+	// The script edits the settings file, so no flag may override it.
+	m.Process = testprocess.Start(t, exec.Command(program(t, cleatd), "--config", config))
+	m.Await(t, `msg="?ready`, 1)
 	return m
 }
 
@@ -120,7 +122,7 @@ func (m etcdMachine) settings(t *testing.T) []byte {
 func (g *migration) follow(t *testing.T) {
 	one := g.machines[0]
 	mustDo(t, g.connect(t, one), clientv3.OpPut("before", "v"))
-	testprocess.Start(t, exec.Command(program(t, cleatctl), append([]string{"--socket=" + one.socket, "follow"}, g.flags...)...)).Await(t, "Following", 1)
+	testprocess.Start(t, one.Command(t, append([]string{"follow"}, g.flags...)...)).Await(t, "Following", 1)
 	for _, m := range g.machines {
 		mustRun(t, cleatd, "reload", "--config", m.dir+"/cleatd.toml")
 	}
@@ -144,7 +146,7 @@ func (g *migration) replace(t *testing.T, options string, machines []etcdMachine
 	}
 	script := exec.CommandContext(t.Context(), "sh", slices.Concat([]string{"../../packaging/replace-etcd.sh"}, args, []string{"--"}, g.flags)...)
 	script.Env = append(os.Environ(), "PATH="+g.root+":"+os.Getenv("PATH"), "SSH="+g.root+"/ssh", "MACHINES="+g.root,
-		"CLEATCTL_SOCKET="+g.machines[0].socket, "CLEATD_CONFIG="+g.machines[0].dir+"/cleatd.toml")
+		"CLEATCTL_SOCKET="+g.machines[0].Socket(), "CLEATD_CONFIG="+g.machines[0].dir+"/cleatd.toml")
 	out, err := script.CombinedOutput()
 	if (err == nil) != succeeds || slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(string(out), text) }) {
 		t.Fatalf("replace-etcd %s: %v, want %q in\n%s", args, err, want, out)

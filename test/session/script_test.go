@@ -35,9 +35,9 @@ func TestScripts_OverTheSocket(t *testing.T) {
 			runScripts(t, path, func() []string {
 				m := startCleatd(t)
 				if path == cleatctl {
-					return []string{"--socket=" + m.socket}
+					return []string{"--socket=" + m.Socket()}
 				}
-				return []string{"--endpoints=unix://" + m.socket}
+				return []string{"--endpoints=unix://" + m.Socket()}
 			})
 		})
 	}
@@ -163,11 +163,11 @@ func pollScript(ts *testscript.TestScript, try func() error) {
 func TestScripts_SameOutputWithCleatctl(t *testing.T) {
 	t.Parallel()
 	for server, start := range map[string]func() string{
-		"cleatd": func() string { return "unix://" + startCleatd(t, "--bcrypt-cost=4").socket },
+		"cleatd": func() string { return startCleatd(t, "--bcrypt-cost=4").Endpoint() },
 		"etcd":   func() string { return startEtcd(t) },
 		"agent": func() string {
 			_, agent := startAgent(t, "--bcrypt-cost=4")
-			return "unix://" + agent.socket
+			return agent.Endpoint()
 		},
 	} {
 		t.Run(server, func(t *testing.T) {

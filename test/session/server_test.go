@@ -13,9 +13,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -84,29 +86,43 @@ func awaitClusterVersion(t testing.TB, address string) {
 	})
 }
 
-// member is a running cleatd.
+// member is a running cleatd, with what the tests of this package do to it.
 type member struct {
-	socket, client string
-	process        *testprocess.Process
+	*testcluster.Member
+	client string // the address of the client listener at the start
 }
 
 // startCleatd runs a member on an empty data directory, unless a flag names another.
 func startCleatd(t testing.TB, flags ...string) member {
 	t.Helper()
-	dir := testprocess.TempDir(t)
-	process := testprocess.Start(t, exec.Command(program(t, cleatd), append([]string{
-		"--name=one", "--data-dir=" + filepath.Join(dir, "data"), "--socket=" + filepath.Join(dir, "cleat.sock"), "--listen-client=127.0.0.1:0",
-	}, flags...)...))
-	found := process.Await(t, `msg="?ready"? .*socket=(\S+) client=(\S+)\n`, 1)
-	return member{socket: found[1], client: found[2], process: process}
+	m := testcluster.Start(t, flags...)
+	return member{Member: m, client: m.Address(t, "client")}
 }
 
-// issue issues a client certificate and returns the flags with which clients use it.
+// joinable are the flags of a member that others can join. Parallel tests append to it, so it
+// must have no spare capacity.
+var joinable = slices.Clip(testcluster.Joinable())
+
+// ctl runs a line of cleatctl. It returns stderr only if the command fails.
+func (m member) ctl(t testing.TB, line string) (stdout, stderr string, ok bool) {
+	t.Helper()
+	stdout, stderr, ok = m.TryCtl(t, strings.Fields(line)...)
+	if ok {
+		return stdout, "", true
+	}
+	return stdout, stderr, false
+}
+
+// must is ctl for commands that must succeed.
+func (m member) must(t testing.TB, line string) string {
+	t.Helper()
+	return m.Ctl(t, strings.Fields(line)...)
+}
+
+// issue issues alice's client certificate and returns the flags with which clients use it.
 func (m member) issue(t testing.TB) []string {
 	t.Helper()
-	dir := filepath.Join(t.TempDir(), "alice")
-	m.must(t, "cert issue alice --out "+dir)
-	return []string{"--cacert=" + dir + "/ca.crt", "--cert=" + dir + "/alice.crt", "--key=" + dir + "/alice.key"}
+	return m.IssueCertificate(t, "alice").Flags()
 }
 
 // clientCommand returns a command of cleatctl or etcdctl. Hundreds of them run, and Go's

@@ -46,7 +46,7 @@ func (u undoer) do(lines ...string) {
 }
 
 func (u undoer) connect() *clientv3.Client {
-	client := store{t: u.t, flags: []string{"--endpoints=unix://" + u.socket}}.client()
+	client := store{t: u.t, flags: []string{"--endpoints=unix://" + u.Socket()}}.client()
 	u.t.Cleanup(func() { _ = client.Close() })
 	return client
 }
@@ -74,7 +74,7 @@ func (u undoer) command(line string) *exec.Cmd {
 	command := exec.Command(program(u.t, cleatctl), strings.Fields("undo "+line)...)
 	command.Env = append(command.Environ(), "TMPDIR="+u.tmpdir)
 	if !strings.Contains(line, "--endpoints") {
-		command.Args = append(command.Args, "--socket="+u.socket)
+		command.Args = append(command.Args, "--socket="+u.Socket())
 	}
 	return command
 }
@@ -161,7 +161,7 @@ func TestUndoFrom_ChoosesAmongHistories(t *testing.T) {
 	target, data := t.TempDir(), filepath.Join(testprocess.TempDir(t), "data")
 	old := undoer{startCleatd(t, "--backup-to="+target), t, t.TempDir()}
 	old.do("put /k old", "backup now")
-	old.process.Stop()
+	old.Stop()
 	mustRun(t, cleatd, "restore", target, "--data-dir="+data, "--at=2")
 	u := undoer{startCleatd(t, "--backup-to="+target, "--data-dir="+data), t, t.TempDir()}
 	u.do("put /k new", "backup now", "put /k bad")

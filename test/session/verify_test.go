@@ -35,7 +35,7 @@ func startChainMember(t *testing.T, flags ...string) chainMember {
 
 // check runs cleatctl, and returns its output and how that differs from what is expected.
 func (m chainMember) check(line string, succeeds bool, want string) (string, error) {
-	out, err := clientCommand(m.t.Context(), program(m.t, cleatctl), append([]string{"--socket=" + m.socket}, strings.Fields(line)...)...).CombinedOutput()
+	out, err := clientCommand(m.t.Context(), program(m.t, cleatctl), append([]string{"--socket=" + m.Socket()}, strings.Fields(line)...)...).CombinedOutput()
 	if (err == nil) != succeeds || !regexp.MustCompile("(?s)"+want).Match(out) {
 		return string(out), fmt.Errorf("%s: %v, want %s:\n%s", line, err, want, out)
 	}
@@ -105,7 +105,7 @@ func TestBackupVerify_ProvesOnlyTheRightIdentity(t *testing.T) {
 	if left, err := filepath.Glob(filepath.Join(m.data, "*.tmp")); err != nil || len(left) > 0 {
 		t.Errorf("left in the data directory: %v, %v", left, err)
 	}
-	if strings.Contains(m.process.String(), id.String()) {
+	if strings.Contains(m.Log(), id.String()) {
 		t.Error("the identity is in the log")
 	}
 }
