@@ -148,7 +148,7 @@ func (c *cluster) stepCertificate(u *stepUser, name, token string, usage x509.Ex
 func (c *cluster) checkStepCommand(t *testing.T) {
 	t.Helper()
 	u := &stepUser{t, testprocess.Program(t, ".build/tools/step"), t.TempDir()}
-	line := strings.Fields(ctl(t, c.first, "token", "step", "--server=api.example.org,10.0.0.7"))
+	line := strings.Fields(c.first.Ctl(t, "token", "step", "--server=api.example.org,10.0.0.7"))
 	line[len(line)-2], line[len(line)-1] = u.file("crt"), u.file("key")
 	u.step(line[1:]...)
 	if leaf := certificate(t, u.file("crt")); leaf.VerifyHostname("api.example.org") != nil || leaf.VerifyHostname("10.0.0.7") != nil {

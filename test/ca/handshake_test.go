@@ -12,7 +12,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"sync"
@@ -20,9 +19,9 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/zap"
-
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 )
 
 const (
@@ -41,14 +40,9 @@ const (
 //
 //	go test -tags integration ./test/ca -run '^$' -bench Puts -benchtime 1x
 func BenchmarkPuts_DuringHandshakes(b *testing.B) {
-	home := b.TempDir()
-	process := startMember(b, home, "m1")
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + filepath.Join(home, "s")}, Logger: zap.NewNop()})
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer func() { _ = c.Close() }()
-	handshaking := startHandshakeProcess(b, process.Await(b, readyLine, 1)[1])
+	m := testcluster.StartCluster(b, 1, acmeFlags...)[0]
+	c := m.Client(b)
+	handshaking := startHandshakeProcess(b, m.Address(b, "ca"))
 	for b.Loop() {
 		var idle, during []time.Duration
 		for len(idle) < measuredPuts {

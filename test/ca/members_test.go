@@ -5,79 +5,45 @@
 package ca
 
 import (
-	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 )
 
 // cluster is three members as child processes.
 type cluster struct {
-	first     string         // the directory of the first member
+	first     *testcluster.Member
 	authority *pki.Authority // a copy of the first member's CA
 	root      string         // the file with the root certificate
 	addresses [3]string      // of the CA listeners
 	anyMember string         // an address that forwards to each of them in turn
 }
 
-// readyLine is what cleatd logs when it serves, with the address of its CA listener.
-const readyLine = `msg=ready .*ca=(\S+)`
+// acmeFlags let the clients on this machine get certificates for acmeNames.
+var acmeFlags = []string{"--acme-names=*.example.internal", "--acme-allow=127.0.0.0/8"}
 
 func startCluster(t *testing.T) *cluster {
 	t.Helper()
-	dir := testprocess.TempDir(t)
-	c := &cluster{first: filepath.Join(dir, "0"), root: filepath.Join(dir, "root.pem")}
-	invitation := ""
-	for i := range c.addresses {
-		home := filepath.Join(dir, fmt.Sprint(i))
-		process := startMember(t, home, fmt.Sprint("m", i+1))
-		if i == 0 {
-			c.addresses[i] = process.Await(t, readyLine, 1)[1]
-			invitation = ctl(t, home, "invite", "--uses=2")
-			continue
-		}
-		ctl(t, home, strings.Fields(invitation)[1:]...)
-		c.addresses[i] = process.Await(t, readyLine, 2)[1] // once more after the join
+	members := testcluster.StartCluster(t, 3, acmeFlags...)
+	c := &cluster{first: members[0], root: filepath.Join(testprocess.TempDir(t), "root.pem")}
+	for i, m := range members {
+		c.addresses[i] = m.Address(t, "ca")
 	}
-	c.authority = copyAuthority(t, filepath.Join(c.first, "data", "pki"))
+	c.authority = copyAuthority(t, filepath.Join(c.first.DataDir(), "pki"))
 	if err := os.WriteFile(c.root, c.authority.Bundle(), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	c.anyMember = roundRobin(t, c.addresses[:])
 	return c
-}
-
-// startMember starts a member and waits until it serves.
-func startMember(t testing.TB, home, name string) *testprocess.Process {
-	t.Helper()
-	process := testprocess.Start(t, exec.Command(testprocess.Program(t, "bin/cleatd"), "--name="+name, "--data-dir="+filepath.Join(home, "data"),
-		"--socket="+filepath.Join(home, "s"), "--advertise=127.0.0.1", "--listen-client=127.0.0.1:0",
-		"--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0", "--acme-names=*.example.internal", "--acme-allow=127.0.0.0/8"))
-	process.Await(t, readyLine, 1)
-	return process
-}
-
-func ctl(t testing.TB, home string, args ...string) string {
-	t.Helper()
-	c := exec.Command(testprocess.Program(t, "bin/cleatctl"), append([]string{"--socket=" + filepath.Join(home, "s")}, args...)...)
-	stderr := new(bytes.Buffer)
-	c.Stderr = stderr
-	text, err := c.Output()
-	if err != nil {
-		t.Fatalf("cleatctl %s: %v: %s", args[0], err, stderr)
-	}
-	return string(text)
 }
 
 // copyAuthority opens a copy of a member's CA, to create tokens with it.
