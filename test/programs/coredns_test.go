@@ -64,9 +64,9 @@ func TestCoreDNS_AnswersWithHealthyServices(t *testing.T) {
 		t.Skip("only root has a network of its own, in which the ports are free")
 	}
 	dir := testprocess.TempDir(t)
-	m := startMember(t, dir)
+	m, app := startMember(t, dir)
 	config := filepath.Join(dir, "Corefile")
-	if err := os.WriteFile(config, fmt.Appendf(nil, corefile, m.endpoint, m.crt, m.key, m.ca), 0o600); err != nil {
+	if err := os.WriteFile(config, fmt.Appendf(nil, corefile, clientAddress, app.CertFile, app.KeyFile, app.CAFile), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	testprocess.Start(t, exec.Command(testprocess.Program(t, ".build/tools/coredns"), "-conf", config))
@@ -80,8 +80,7 @@ func TestCoreDNS_AnswersWithHealthyServices(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = listener.Close() }) // it may be closed
-		return listener, testprocess.Start(t, exec.Command(testprocess.Program(t, "bin/cleatctl"),
-			"--socket", dir+"/s", "register", "web", address, "--interval=100ms", "--ttl=2"))
+		return listener, testprocess.Start(t, m.Command(t, "register", "web", address, "--interval=100ms", "--ttl=2"))
 	}
 	one, registration := service("127.0.0.1:8001")
 	_, dying := service("127.0.0.2:8002")

@@ -13,44 +13,37 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/internal/testsupport/isolate"
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func TestMain(m *testing.M) { isolate.Main(m, nil) }
 
-// member is a cleatd with the certificate of one client.
-type member struct {
-	endpoint     string // HOST:PORT
-	ca, crt, key string
-}
+// clientAddress is that of the member from startMember.
+const clientAddress = "127.0.0.1:2379"
 
-// startMember starts cleatd with its default client port.
-func startMember(t *testing.T, dir string) member {
+// start starts a cleatd with its default name and ports, which are free in the tests' network.
+func start(t *testing.T, flags ...string) *testcluster.Member {
 	t.Helper()
-	m := member{endpoint: "127.0.0.1:2379", ca: dir + "/client/ca.crt", crt: dir + "/client/app.crt", key: dir + "/client/app.key"}
-	testprocess.Start(t, exec.Command(testprocess.Program(t, "bin/cleatd"), "--data-dir", dir+"/data", "--socket", dir+"/s", "--listen-client", m.endpoint)).
-		Await(t, "msg=ready", 1)
-	run(t, exec.Command(testprocess.Program(t, "bin/cleatctl"), "--socket", dir+"/s", "cert", "issue", "app", "--out", dir+"/client"))
+	m := &testcluster.Member{Dir: testprocess.TempDir(t), Flags: flags}
+	m.Start(t)
 	return m
 }
 
-// startAgent starts a member, and an agent that also listens on loopback.
-func startAgent(t *testing.T, dir, listen string) {
+// startMember starts a member at clientAddress, and issues the certificate of one client. Its
+// files are below dir, which a test may open to a program of another user.
+func startMember(t *testing.T, dir string) (*testcluster.Member, testcluster.Certificate) {
 	t.Helper()
-	start := func(name string, flags ...string) (ctl func(args ...string) *exec.Cmd) {
-		flags = append(flags, "--data-dir", dir+"/"+name, "--socket", dir+"/"+name+".sock")
-		testprocess.Start(t, exec.Command(testprocess.Program(t, "bin/cleatd"), flags...)).Await(t, "msg=ready", 1)
-		return func(args ...string) *exec.Cmd {
-			return exec.Command(testprocess.Program(t, "bin/cleatctl"), append([]string{"--socket", dir + "/" + name + ".sock"}, args...)...)
-		}
-	}
-	member := start("member", "--advertise", "127.0.0.1")
-	login, err := member("token", "create", "--client", "app").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	agent := start("agent", "--listen-client", "127.0.0.1:0", "--listen-agent", listen)
-	run(t, agent(append(strings.Fields(string(login))[1:], "--agent")...))
+	m := start(t, "--listen-client="+clientAddress)
+	return m, m.IssueCertificateIn(t, dir+"/client", "app")
+}
+
+// startAgent starts a member, and an agent that also listens on loopback.
+func startAgent(t *testing.T, listen string) {
+	t.Helper()
+	login := start(t, "--advertise=127.0.0.1").Ctl(t, "token", "create", "--client", "app")
+	agent := start(t, "--listen-client=127.0.0.1:0", "--listen-agent="+listen)
+	agent.Ctl(t, append(strings.Fields(login)[1:], "--agent")...)
 }
 
 // run runs a command that must succeed.

@@ -25,6 +25,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -65,11 +66,8 @@ func TestHAProxy_FollowsTheKeys(t *testing.T) {
 		t.Fatalf("%v: run make setup", err)
 	}
 	dir := testprocess.TempDir(t)
-	startMember(t, dir)
-	ctl := func(args ...string) *exec.Cmd {
-		return exec.Command(testprocess.Program(t, "bin/cleatctl"), append([]string{"--socket", dir + "/s"}, args...)...)
-	}
-	put := func(key, value string) { t.Helper(); run(t, ctl("put", key, value)) }
+	m, _ := startMember(t, dir)
+	put := func(key, value string) { t.Helper(); m.Ctl(t, "put", key, value) }
 	const text = `it's "a" \ #b	c`
 	put("/text", text)
 	put("/services/web/a", backend(t, "a"))
@@ -77,7 +75,7 @@ func TestHAProxy_FollowsTheKeys(t *testing.T) {
 	if err := os.WriteFile(template, []byte(haproxyTemplate), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	run(t, ctl("render", template, file, "--check", "haproxy -c -f {}", "--once"))
+	m.Ctl(t, "render", template, file, "--check", "haproxy -c -f {}", "--once")
 	proxy := testprocess.Start(t, exec.Command("haproxy", "-W", "-f", file))
 	await := func(want string) {
 		t.Helper()
@@ -97,8 +95,8 @@ func TestHAProxy_FollowsTheKeys(t *testing.T) {
 		})
 	}
 	await("a")
-	renderer := testprocess.Start(t, ctl("render", template, file, "--check", "haproxy -c -f {}", "--run", fmt.Sprint("kill -USR2 ", proxy.PID())))
-	run(t, ctl("del", "/services/web/a"))
+	renderer := testprocess.Start(t, m.Command(t, "render", template, file, "--check", "haproxy -c -f {}", "--run", fmt.Sprint("kill -USR2 ", proxy.PID())))
+	m.Ctl(t, "del", "/services/web/a")
 	put("/services/web/b", backend(t, "b"))
 	await("b")
 	put("/services/web/c", "127.0.0.1:none")
@@ -107,7 +105,7 @@ func TestHAProxy_FollowsTheKeys(t *testing.T) {
 	renderer.Await(t, "haproxy.cfg stays as it was: .*haproxy.tmpl:14: .* is not one word", 1)
 	await("b")
 	put("/services/web/c", backend(t, "c"))
-	run(t, ctl("del", "/services/web/b"))
+	m.Ctl(t, "del", "/services/web/b")
 	await("c")
 }
 
@@ -186,26 +184,20 @@ func TestHAProxy_BalancesClientsDuringARollingRestart(t *testing.T) {
 		t.Skip("only root has a network of its own, in which the ports are free")
 	}
 	dir, names := testprocess.TempDir(t), []string{"one", "two", "three"}
-	ctl := func(i int, args ...string) *exec.Cmd {
-		return exec.Command(testprocess.Program(t, "bin/cleatctl"), append([]string{"--socket", dir + "/" + names[i] + ".sock"}, args...)...)
+	var members testcluster.Cluster
+	for i, name := range names {
+		host := fmt.Sprint("127.0.0.", i+1)
+		m := start(t, "--name="+name, "--advertise="+host, "--listen-metrics="+host+":2382",
+			"--cert-names=etcd.example.internal,127.0.0.100")
+		if i > 0 {
+			m.Join(t, members[0])
+		}
+		members = append(members, m)
 	}
-	members := make([]*testprocess.Process, len(names))
-	start := func(i int) {
-		host, home := fmt.Sprint("127.0.0.", i+1), dir+"/"+names[i]
-		members[i] = testprocess.Start(t, exec.Command(testprocess.Program(t, "bin/cleatd"), "--name", names[i], "--data-dir", home, "--socket", home+".sock",
-			"--advertise", host, "--listen-metrics", host+":2382", "--cert-names", "etcd.example.internal,127.0.0.100"))
-		members[i].Await(t, "msg=ready", 1)
-	}
-	start(0)
-	invitation, err := ctl(0, "invite", "--uses", "2").Output()
-	if err := errors.Join(err, os.WriteFile(dir+"/haproxy.cfg", balancerConfig(t), 0o600)); err != nil {
+	if err := os.WriteFile(dir+"/haproxy.cfg", balancerConfig(t), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for i := 1; i < len(names); i++ {
-		start(i)
-		run(t, ctl(i, strings.Fields(string(invitation))[1:]...))
-	}
-	run(t, ctl(0, "cert", "issue", "app", "--out", dir+"/client"))
+	members[0].IssueCertificateIn(t, dir+"/client", "app")
 	proxy := testprocess.Start(t, exec.Command("haproxy", "-db", "-f", dir+"/haproxy.cfg"))
 	writers := startWriters(t, dir+"/client")
 	awaitProgress(t, writers, "at first")
@@ -213,7 +205,7 @@ func TestHAProxy_BalancesClientsDuringARollingRestart(t *testing.T) {
 		members[i].Stop()
 		awaitProgress(t, writers, "without "+name)
 		proxy.Await(t, "cleat/"+name+" is DOWN", 1)
-		start(i)
+		members[i].Start(t)
 		proxy.Await(t, "cleat/"+name+" is UP", 1)
 	}
 	for _, w := range writers {

@@ -30,12 +30,12 @@ func TestHostName_OnLoopbackIsReported(t *testing.T) {
 	t.Cleanup(func() { _ = syscall.Unmount("/etc/hosts", 0) }) // the namespace is the test program's
 	const warning = "resolves to the loopback address 127.0.1.1"
 	cleatd, cleatctl := testprocess.Program(t, "bin/cleatd"), testprocess.Program(t, "bin/cleatctl")
-	flags := []string{"--data-dir", dir + "/data", "--socket", dir + "/s", "--advertise", "store1"}
-	member := testprocess.Start(t, exec.Command(cleatd, flags...))
-	member.Await(t, warning, 1)
-	member.Await(t, "msg=ready", 1)
+	m := start(t, "--advertise=store1")
+	m.Await(t, warning, 1)
 	for _, args := range [][]string{
-		append([]string{cleatd, "check"}, flags...), {cleatctl, "--socket", dir + "/s", "status"}, {cleatctl, "--socket", dir + "/s", "invite"},
+		{cleatd, "check", "--data-dir", m.DataDir(), "--socket", m.Socket(), "--advertise", "store1"},
+		{cleatctl, "--socket", m.Socket(), "status"},
+		{cleatctl, "--socket", m.Socket(), "invite"},
 	} {
 		testprocess.Eventually(t, fmt.Sprint(args, " warns"), func() error {
 			if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil || !strings.Contains(string(out), warning) {

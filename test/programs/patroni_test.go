@@ -158,9 +158,10 @@ func (p *postgres) await(t *testing.T, want map[string]string) {
 func TestPatroni_SwitchesPostgreSQLsLeader(t *testing.T) {
 	dir := testprocess.TempDir(t)
 	p := newPostgres(t, dir)
-	m := startMember(t, dir)
-	p.own(t, filepath.Dir(m.key), m.ca, m.crt, m.key)
-	p.etcd3 = fmt.Sprintf("hosts: %q, protocol: https, cacert: %s, cert: %s, key: %s", m.endpoint, m.ca, m.crt, m.key)
+	_, app := startMember(t, dir)
+	p.own(t, app.Dir, app.CAFile, app.CertFile, app.KeyFile)
+	p.etcd3 = fmt.Sprintf("hosts: %q, protocol: https, cacert: %s, cert: %s, key: %s",
+		clientAddress, app.CAFile, app.CertFile, app.KeyFile)
 	p.switchLeader(t)
 }
 
@@ -168,7 +169,7 @@ func TestPatroni_SwitchesPostgreSQLsLeader(t *testing.T) {
 func TestPatroni_UsesAnAgent(t *testing.T) {
 	dir := testprocess.TempDir(t)
 	p := newPostgres(t, dir)
-	startAgent(t, dir, "app@127.0.0.1:2390")
+	startAgent(t, "app@127.0.0.1:2390")
 	p.etcd3 = `hosts: "127.0.0.1:2390", use_proxies: true`
 	p.switchLeader(t)
 }
