@@ -7,6 +7,7 @@ package upgrade
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"encoding/binary"
 	"errors"
@@ -17,16 +18,13 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/cleatd/cleat/ctl"
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
-
-// waitLimit is how long anything may take before it counts as failed; a loaded
-// machine needs it, a quiet one never waits.
-const waitLimit = 60 * time.Second
 
 // host is a directory with what a released version left there, and a clock.
 type host struct {
@@ -40,12 +38,7 @@ type host struct {
 // newHost unpacks an archive that write.sh has made.
 func newHost(t *testing.T, archive string) *host {
 	t.Helper()
-	// Not below t.TempDir, whose long names a socket's path has no room for.
-	dir, err := os.MkdirTemp("", "cleat")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	dir := testprocess.TempDir(t)
 	file, err := os.Open(archive)
 	if err != nil {
 		t.Fatal(err)
@@ -104,58 +97,31 @@ func unpack(path string, mode os.FileMode, from io.Reader) error {
 	}
 }
 
-func (h *host) socket() string { return filepath.Join(h.dir, "cleat.sock") }
+func (h *host) socket() string { return testcluster.NewIn(h.dir).Socket() }
 
 // start runs cleatd on the data directory until stop is called or the test ends.
 func (h *host) start(t *testing.T) (stop func()) {
 	t.Helper()
-	program := h.program
-	if program == "" {
-		program = os.Args[0]
-	}
-	member := exec.Command(program, "--name=one", "--data-dir="+filepath.Join(h.dir, "data"), "--socket="+h.socket(),
-		"--raft-log="+h.log, "--bcrypt-cost=4", "--auto-compaction-retention=0", "--log-level=warn",
-		"--advertise=127.0.0.1", "--listen-client=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0")
-	var said bytes.Buffer
-	member.Stderr = &said
-	member.Env = append(os.Environ(), asProgram+"=cleatd")
+	m := testcluster.NewIn(h.dir, testcluster.Joinable(
+		"--raft-log="+h.log, "--bcrypt-cost=4", "--auto-compaction-retention=0", "--log-level=warn")...)
+	m.Cleatd = cmp.Or(h.program, os.Args[0])
+	m.Env = []string{asProgram + "=cleatd"}
 	if h.program != "" {
 		clock := filepath.Join(h.dir, "clock")
 		if err := os.WriteFile(clock, binary.NativeEndian.AppendUint64(nil, uint64(h.shift/time.Second)), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		member.Env = append(member.Env, "CLEAT_FAULT_CLOCK="+clock)
+		m.Env = append(m.Env, "CLEAT_FAULT_CLOCK="+clock)
 	}
-	// What this test leaves when it is itself killed ends with it.
-	member.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := member.Start(); err != nil {
-		t.Fatal(err)
-	}
-	ended := make(chan struct{})
-	go func() {
-		_ = member.Wait() // what it said tells more
-		close(ended)
-	}()
-	stop = func() {
-		_ = member.Process.Kill() // gone already when it was stopped before
-		<-ended
-	}
-	t.Cleanup(stop)
-	for deadline := time.Now().Add(waitLimit); ; {
+	m.Launch(t)
+	testprocess.Eventually(t, "cleatd serves", func() error {
 		_, err := h.ctl("get", "ready")
-		if err == nil {
-			return stop
+		if err != nil && m.HasExited() {
+			t.Fatalf("cleatd exited with code %d", m.Wait())
 		}
-		select {
-		case <-ended:
-			t.Fatalf("cleatd ended with %v and said:\n%s", member.ProcessState, &said)
-		case <-time.After(50 * time.Millisecond):
-		}
-		if time.Now().After(deadline) {
-			stop()
-			t.Fatalf("cleatd does not serve: %v; it said:\n%s", err, &said)
-		}
-	}
+		return err
+	})
+	return m.Kill
 }
 
 // oneCommand serializes ctl.Main, because urfave/cli writes to its global help flag.
