@@ -47,7 +47,7 @@ func TestWrites_NeverReachAnotherCluster(t *testing.T) {
 			b := first.open("--write")
 			send := prepare(b)
 			first.member.Stop()
-			must(t, os.Rename(second.dir+"/cleat.sock", first.dir+"/cleat.sock"))
+			must(t, os.Rename(second.member.Socket(), first.member.Socket()))
 			b.sees("header", "second")
 			send()
 			b.sees("main", "nothing was written", "now leads to cluster")

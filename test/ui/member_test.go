@@ -13,8 +13,8 @@ import (
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
+	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -23,7 +23,7 @@ type machine struct {
 	t      *testing.T
 	dir    string
 	env    []string
-	member *testprocess.Process
+	member *testcluster.Member
 	client *clientv3.Client
 }
 
@@ -35,17 +35,10 @@ func newMachine(t *testing.T) *machine {
 func startMember(t *testing.T, name string, flags ...string) *machine {
 	t.Helper()
 	m := newMachine(t)
-	socket := m.dir + "/cleat.sock"
-	m.env = append(m.env, "CLEATCTL_SOCKET="+socket)
-	command := exec.Command(testprocess.Program(t, "bin/cleatd"), "--name="+name, "--data-dir="+m.dir+"/data", "--socket="+socket,
-		"--listen-client=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0", "--advertise=127.0.0.1")
-	command.Args = append(command.Args, flags...)
-	m.member = testprocess.Start(t, command)
-	m.member.Await(t, `msg="?ready"? `, 1)
-	var err error
-	m.client, err = clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + socket}, Logger: zap.NewNop()})
-	must(t, err)
-	t.Cleanup(func() { _ = m.client.Close() })
+	m.member = testcluster.NewIn(m.dir, append(testcluster.Joinable("--name="+name), flags...)...)
+	m.member.Start(t)
+	m.client = m.member.Client(t)
+	m.env = append(m.env, "CLEATCTL_SOCKET="+m.member.Socket())
 	return m
 }
 

@@ -122,7 +122,7 @@ func TestUndo_NeverWritesToAnotherCluster(t *testing.T) {
 	b.click("Undo these changes")
 	b.sees("dialog")
 	first.member.Stop()
-	must(t, os.Rename(second.dir+"/cleat.sock", first.dir+"/cleat.sock"))
+	must(t, os.Rename(second.member.Socket(), first.member.Socket()))
 	b.choose("Put back 1 key")
 	b.sees("main .notice")
 	second.holds("", "k=precious")
