@@ -15,7 +15,7 @@
 // link.go says how the objects form ranges.
 //
 // The invariant: what [Chain.Replay] builds has the digest that the cluster had there, and
-// [Chain.Prune] deletes nothing that it needs for a moment of the window.
+// pruning deletes nothing that it needs for a moment of the window. [Chain.Prune] lists the exceptions.
 //
 // Neighbours: daemon/internal/backups decides when to write; internal/objects stores.
 package chain

@@ -21,8 +21,8 @@ import (
 //	base 0 ─┬─ piece 0-30 ─ piece 30-40           the path
 //	        └─ piece 0-20 ─ base 20               a dead end
 //
-// Both branches are valid, but only the one that reaches furthest is the path. Restores, the status
-// and pruning all use Chain.paths, so they agree on that. Pruning depends on it: it must not take
+// Both branches are valid, but only the one that reaches furthest is the path. Replay, Verify,
+// Ranges and Prune all use Chain.paths, so they agree on that. Pruning depends on it: it must not take
 // base 20 for a replacement of base 0, which all moments after entry 20 still need.
 
 // isRestorable reports whether o is a base, or is linked to one. It goes by the names alone: the

@@ -44,8 +44,13 @@ import (
 //     the anchor may be for any recipients. Old recipients can restore their moments until those leave
 //     the window. After that their last base is deleted, even if nobody can decrypt the later ones.
 //     Only [Chain.Verify] with an identity shows that somebody can.
-//   - A piece after the anchor is corrupt. Prune does not read pieces. The older objects could not
-//     replace that piece, but earlier moments are all that is left up to the next base, and they expire.
+//   - Members differ in their recipients. The anchor may then be for other recipients than the pieces
+//     that follow it. Nobody can restore those pieces once their own base is deleted, although they
+//     may be inside the window.
+//   - The anchor's writer has underestimated the uptime; see Chain.anchor. The anchor may then be
+//     inside the window, which is shortened by that error.
+//   - A piece after the anchor is corrupt. Prune does not read pieces. The moments from that piece up
+//     to the next base are lost in any case, and Prune does not keep older ones in their place.
 func (c *Chain) Prune(ctx context.Context, since time.Duration, pause func() error) (deleted int, err error) {
 	surplus := c.abandonedOrphans()
 	anchor := c.anchor(since)

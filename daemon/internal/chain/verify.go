@@ -12,7 +12,7 @@ import (
 )
 
 // Verify replays all ranges, and loads every base. Of objects that no identity fits, it checks only
-// the hash. Dead ends are not read, because no restore uses them.
+// the hash. Dead ends are not read, because no replay uses them.
 //
 // replayed reports whether the state at the newest moment was built. If it was not, because that
 // moment needs an object that no identity fits, that is an error unless there are no identities.
