@@ -19,13 +19,14 @@ import (
 // therefore begins another chain, and never prunes the one that has the lost writes. The chains of
 // other clusters, including those from before a restore or a recovery, are never pruned either.
 //
-// A member prunes once an hour, and only after a read index; see startJob. Without that, a member
-// that is left over from a lost cluster would keep advancing the window on its own, and would delete
-// the past of the very chain from which that cluster must be restored.
+// A member prunes once an hour or after a failed job, and only after a read index; see startJob.
+// Without the read index, a member that is left over from a lost cluster would keep advancing the
+// window on its own, and would delete the past of the chain from which that cluster must be restored.
 //
 // The exception is the pruning that follows a failed base, because the target may be full. It takes
-// no read index of its own, and a stopping member may have begun that base without one. It deletes
-// by the same rule, so it cannot touch the window, and a stopping member does it at most once.
+// no read index of its own, and a stopping member may have begun that base without one. The uptime
+// of such a member includes its time without a quorum, so the window may have advanced by that much.
+// The newest base and all that follows it still stay, and a stopping member prunes at most once.
 //
 // These cases are not covered:
 //

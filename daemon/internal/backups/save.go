@@ -41,7 +41,8 @@ func (s *Service) Save(ctx context.Context, c *settings.Config, done, total *ato
 // lacks. The two could have the same revision, and this member would delete the better one.
 //
 // A member without a quorum gets no read index, and may be stale. It deletes nothing. It may still
-// save a backup, which can be the last chance to do so, but only one that is certainly the newest.
+// save a backup, which can be the last chance to do so, but only one with a higher revision
+// than every listed backup.
 func (s *Service) makeBackup(
 	ctx context.Context, c *settings.Config, kind backupKind, done, total *atomic.Int64,
 ) (_ archive.Backup, err error) {
