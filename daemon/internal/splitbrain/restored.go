@@ -39,6 +39,7 @@ import (
 // that A began its last round no later than B. From the beginning of that round on, A is claiming
 // or serving. B's last round asks A after that, so B finds one of these phases and does not serve.
 // One of them does serve: the lowest ID never waits, and all others stop claiming once they find it.
+// The exception is deliberate: B ignores A if A has a member at B's address; see Detector.siblings.
 //
 // Yielding loses no write, because an undecided member has accepted none. It may have the newer
 // backup, though, since the order of the starts and the IDs decide, and not the revision. It
@@ -46,7 +47,8 @@ import (
 //
 // Siblings may share no CA, so nothing authenticates a response. That is why a member decides only
 // once: a forged response can keep a restore from serving, but cannot stop a cluster that is in use.
-// Siblings that do not reach each other in time all serve, and the probes later report the fault.
+// Siblings that do not reach each other in time all serve. The probes report that fault once they
+// get through.
 type phase string
 
 const (
