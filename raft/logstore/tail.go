@@ -17,12 +17,21 @@ type tail struct {
 
 	mu     sync.RWMutex // held to replace writer, and shared to use it
 	writer types.SegmentWriter
+
+	appendError error // of the first failed Append; raft-wal never calls Append concurrently
 }
 
+// Append refuses every batch after one has failed. raft-wal's writer would put it at the
+// offset of the failed one, which may be in the file. The rest of a longer batch would then
+// follow it, and the next start would refuse the segment as corrupt (segment.go).
 func (t *tail) Append(entries []types.LogEntry) error {
+	if t.appendError != nil {
+		return t.appendError
+	}
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.writer.Append(entries)
+	t.appendError = t.writer.Append(entries)
+	return t.appendError
 }
 
 // Sealed is called after each write. raft-wal begins a rotation if the segment is full.
