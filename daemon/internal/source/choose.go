@@ -54,9 +54,9 @@ func (r *restore) historyOfNamed() []*candidate {
 // the moment belongs.
 //
 // The member decides because the backups cannot. The history with the latest backup may be a drill
-// that ran after production had failed, and the one with the highest revision is often a drill,
-// because a restore raises the revision. Restoring either would lose all that production wrote
-// after the drill's source.
+// that has outlasted production, and the one with the highest revision is often a drill, because a
+// restore raises the revision. Restoring either would lose all that production wrote after the
+// drill's source was saved.
 func (r *restore) chooseHistory(ctx context.Context) (history, error) {
 	all := r.histories()
 	if len(all) == 0 {
@@ -256,7 +256,8 @@ func (r *restore) isOlderAndUnrelated(ctx context.Context, other history) bool {
 // harmless only if the user asks for a moment that the chosen history reaches.
 //
 // A drill that began while production ran, and stopped at most maxDrillOverrun after it, does not
-// count. Otherwise a drill at the time of a failure would block the restore.
+// count unless the member knows that it is superseded. Otherwise a drill at the time of a failure
+// would block the restore.
 func (r *restore) mayHaveReplacedMember(chosen, other history) bool {
 	chosenReachesMoment := r.hasMoment() && !isBefore(chosen.end(), r.At)
 	if chosenReachesMoment {

@@ -61,7 +61,8 @@
 //
 //  7. The CA comes from the newest readable backup of the chosen history, not from the moment
 //     (chooseCA). The CA of a successor overrides it, and so does a rotation that only the member
-//     has, unless the cluster key at hand opens only the earlier CA. The CA of a drill does not.
+//     has. The earlier CA stays if the later one does not continue it, or if the cluster key at
+//     hand opens only the earlier one. The CA of a drill never overrides it.
 //     A later backup that is corrupt is skipped with a warning. If the newest of the later ones
 //     needs another identity, the restore fails, unless the user has named the backup to restore.
 //     A snapshot that is named without a moment keeps its own CA if the cluster key opens only
@@ -99,7 +100,8 @@
 //
 // The times come from the clocks of different machines, so a wrong clock can defeat steps 2, 3 and
 // 7. So can a drill of an idle cluster, which saves no backups and looks as if it had stopped. A
-// restore therefore also warns of the histories that it passes over.
+// test restore that begins after production has stopped counts as its successor, too, and may
+// supply the CA. A restore therefore also warns of the histories that it passes over.
 //
 // Under sudo, the package reads the source as the caller and writes as the service's user. Package
 // chain replays a chain, salvage reads the replaced directory, and daemon loads the result.

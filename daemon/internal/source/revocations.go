@@ -17,8 +17,9 @@ import (
 // A certificate that was revoked after the moment must stay revoked, or the restore would let
 // whoever stole it back in. No single ledger is sure to have all revocations: the member may have
 // some that no backup has yet, and a cluster that was recovered from a lagging member lacks the
-// last ones of its parent. So the result is the union of all, which does not depend on the choice
-// of a history. The price is that a certificate that was revoked in a drill stays revoked, too.
+// last ones of its parent. So the result is the union of all ledgers with the same CA, whichever of
+// their histories was chosen. The price is that a certificate that was revoked in a drill stays
+// revoked, too.
 //
 // The records of issued certificates are merged so that each one that still works can be listed
 // and revoked. [pki.Backup.Lacks] decides which items count. From a ledger with another CA, those
