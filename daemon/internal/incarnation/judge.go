@@ -16,9 +16,9 @@ import (
 // member, in an exchange.
 //
 // The incarnations of a member are ordered, so that of two that conflict, the younger stops and the
-// older continues. Clocks do not decide this order, because a machine that was reset often has a
-// wrong one. At its first exchange, an incarnation places itself after all that it is told of
-// (takePlaceLocked). It then applies two rules in every exchange (findConflict).
+// older continues. The order is that of their start times, but a machine that was reset often
+// has a wrong clock. So at its first exchange, an incarnation places itself after all that it is
+// told of (takePlaceLocked). It then applies two rules in every exchange (findConflict).
 //
 //  1. It is a duplicate if an older incarnation has heard of it (ranAfterStartOf). The older one
 //     was then still running after this one had started.
@@ -58,6 +58,9 @@ import (
 //     had more than maxIncarnations since. In particular, a majority that is reset to old images
 //     is a valid cluster. Exchange.CheckStrangers finds some of these cases, and so does package
 //     splitbrain.
+//   - A clock that is behind the older incarnation's start, if the first exchange is with a member
+//     that does not know that incarnation. The order is then reversed: an outdated incarnation
+//     continues, and of two duplicates the original stops.
 //   - Terms and entries that an incarnation got after its last exchange, and entries that it had
 //     stored but not applied.
 //   - A directory with a later term than the older incarnation's. Its log is not compared.
