@@ -18,8 +18,9 @@ import (
 //
 //	The cluster has the corrupt member's whole history, and its copy of the data is intact.
 //
-// The claim is proved if all six conditions below hold. If one does not, the repair still
-// completes, but the directory stays until an administrator runs cleatctl kept delete.
+// The claim is proved if all six conditions below hold. Otherwise the directory stays until an
+// administrator runs cleatctl kept delete. The repair completes anyway, if the disk has room for
+// both copies of the data.
 //
 // Raft seems to prove the claim already, because every acknowledged write is on a majority, and
 // so on another member. But raft assumes that disks neither forget nor change what they have
@@ -109,7 +110,9 @@ import (
 //     removal, which have the recorded token.
 //   - Wrong data with valid checksums, if no comparison precedes the deletion: after a release, or
 //     with hash-interval = 0, which turns comparisons off. No comparison finds an error that all
-//     members share.
+//     members share, or one outside the keys and their history, such as in users or leases.
+//   - An alarm that is disarmed before any member has committed the voiding of the receipts, on
+//     which condition 5 rests (membership.Service.VoidReceipts).
 //   - Whatever happens to the cluster after the deletion. A kept directory is no backup.
 //
 // The data of a member that is replaced without a repair has its own rules, in kept.go of package

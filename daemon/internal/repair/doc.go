@@ -37,8 +37,8 @@
 //     decides whether a member that cannot run is repaired; [datadir.Dir.MayRepair] has the
 //     conditions on its directory.
 //  2. It asks for its repair with [Ask]. A member that runs does so in [Service.Run] (request.go).
-//     One that cannot run takes this package's repair role, which opens neither the store nor
-//     raft, and reaches the leader through another member's [Service.Forward].
+//     One that cannot run takes the repair role, which opens neither the store nor raft, and
+//     reaches the leader through another member's [Service.Forward].
 //  3. The leader checks the request (leader.go): that it comes from the member and not from a
 //     clone, that the member has no history that the cluster lacks (history.go), that the machine
 //     is within its limit and can join again, and that the other voters are healthy (quorum.go).

@@ -14,7 +14,7 @@ import (
 // JSON, whose field names are part of the protocol between versions.
 type Request struct {
 	// Member is the ID of the corrupt member. A member that forwards the request sets it from the
-	// caller's certificate, so that no machine can request the removal of another.
+	// caller's certificate. The leader trusts it, as it trusts every request of a running member.
 	Member uint64 `json:"member"`
 
 	// Token is the ID of the successor's join token, once the member has stored one.
