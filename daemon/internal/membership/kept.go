@@ -61,8 +61,12 @@ import (
 //     Without this condition: the only member with the right value of W is removed as the odd one
 //     out, joins again, copies the wrong value, and deletes the right one.
 //
-// What is not covered: a difference that no comparison has found yet, because this deletion does not
-// wait for one; and an alarm that is disarmed before any member could commit the voiding.
+// What is not covered:
+//
+//   - A difference that no comparison has found yet, because this deletion does not wait for one.
+//   - An alarm that is disarmed before any member could commit the voiding.
+//   - A removal for which the leader fails to store a receipt, after an earlier one was refused.
+//     The earlier receipt still counts, but proves the history only up to that attempt.
 
 // DeleteReplaced deletes the kept directories for which the conditions above hold, and logs those
 // that stay. It decides once per start of the member, and never fails.
@@ -131,7 +135,7 @@ func (s *Service) HasRole(id uint64) bool {
 const receiptBucket = "members/receipts"
 
 // storeReceipt commits a new receipt for a member that is about to be removed. It returns nil if it
-// fails, and the member's data is then kept. During a CORRUPT alarm the member gets no receipt, and
+// fails, and the dismissal then has no receipt. During a CORRUPT alarm the member gets none, and
 // loses that of an earlier attempt to remove it.
 func (s *Service) storeReceipt(ctx context.Context, member uint64) []byte {
 	var receipt []byte // nil deletes

@@ -148,7 +148,7 @@ func (s *Service) HandleRemoval(ctx context.Context, request []byte) ([]byte, er
 }
 
 // RemoveAsLeader takes the steps of a removal. It returns false if the other voters would have no
-// quorum, and raft.ErrNoLeader if another member has to do it. It is idempotent.
+// quorum, and raft.ErrNoLeader if another member has to do it. A retry replaces the receipt.
 func (s *Service) RemoveAsLeader(ctx context.Context, m raft.Member) (removed bool, err error) {
 	unlock := s.LockRemovals()
 	defer unlock()
