@@ -32,7 +32,7 @@ func TestAccessLog_FollowsReloads(t *testing.T) {
 	}
 	reload := func(file string, rules ...string) error {
 		next.AuditLog, next.AuditLogRules = file, rules
-		return m.d.reload().err
+		return m.d.reload().Err
 	}
 	get("before")
 	if err := reload(filepath.Join(path, "missing")); err == nil || !strings.Contains(err.Error(), "access-log") {

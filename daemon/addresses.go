@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/process"
 )
 
 // addressCheckInterval is how soon the status shows that a name has moved, or that a proxy has started.
@@ -20,12 +21,12 @@ const addressCheckInterval = time.Minute
 func (m *member) checkAdvertised(ctx context.Context) error {
 	network := listen.SystemNetwork()
 	for {
-		config := m.settings.Current()
-		found := m.listeners.Layout().Notices(ctx, network)
+		config := m.Settings.Current()
+		found := m.Listeners.Layout().Notices(ctx, network)
 		for _, n := range found {
 			isSame := func(old *admin.Notice) bool { return old.What == n.What }
 			if !slices.ContainsFunc(m.addressNotices.list(), isSame) {
-				m.log.Warn("an advertised address may be unreachable", "cause", n.What, "advice", n.Advice)
+				m.Log.Warn("an advertised address may be unreachable", "cause", n.What, "advice", n.Advice)
 			}
 		}
 		m.addressNotices.Store(&found)
@@ -40,10 +41,14 @@ func (m *member) checkAdvertised(ctx context.Context) error {
 }
 
 // resolvedChanges reports the listeners that have followed their host name.
-func resolvedChanges(moves []listen.Move) (changes []settingChange) {
+func resolvedChanges(moves []listen.Move) (changes []process.SettingChange) {
 	for _, m := range moves {
 		if m.Resolved {
-			changes = append(changes, settingChange{"listen-" + m.Name, m.Closing[0].Addr().String(), m.Opened[0].Addr().String()})
+			changes = append(changes, process.SettingChange{
+				Name: "listen-" + m.Name,
+				Old:  m.Closing[0].Addr().String(),
+				New:  m.Opened[0].Addr().String(),
+			})
 		}
 	}
 	return changes

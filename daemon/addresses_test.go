@@ -27,7 +27,7 @@ func TestAdvertisedAddress_OfAWildcardListener(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	o.Config.ListenClient, o.Config.ListenPeer = "[::]:0", "0.0.0.0:0"
 	m := startMember(t, o)
-	for listener, urls := range map[string][]string{"client": m.d.listeners.ClientURLs(), "peer": m.d.listeners.PeerURLs()} {
+	for listener, urls := range map[string][]string{"client": m.d.process.Listeners.ClientURLs(), "peer": m.d.process.Listeners.PeerURLs()} {
 		if len(urls) != 1 {
 			t.Fatalf("the %s listener is advertised as %q", listener, urls)
 		}
@@ -45,7 +45,7 @@ func TestAdvertisedAddress_OfAWildcardListener(t *testing.T) {
 		}
 		_ = c.Close()
 	}
-	leaf := shown(t, m.d.listeners.ClientURLs()[0])
+	leaf := shown(t, m.d.process.Listeners.ClientURLs()[0])
 	if err := leaf.VerifyHostname(listen.HostAddress()); err != nil {
 		t.Error(err)
 	}
@@ -73,20 +73,20 @@ func TestMemberUpdate_ChangesTheAddress(t *testing.T) {
 	unraced.Skip(t, "a harmless data race in hraft")
 	members := leaderFirst(t)
 	moved := members[1]
-	proxy := forward(t, moved.d.listeners.PeerAddress())
+	proxy := forward(t, moved.d.process.Listeners.PeerAddress())
 	urls := []string{"https://" + proxy.Addr().String()}
-	if _, err := members[2].client.MemberUpdate(testContext(t), moved.d.dir.MemberID(), urls); err != nil {
+	if _, err := members[2].client.MemberUpdate(testContext(t), moved.d.process.Dir.MemberID(), urls); err != nil {
 		t.Fatal(err)
 	}
 	for range 20 {
 		for _, l := range members {
-			must(t, second(l.client.Put(testContext(t), "k", l.d.config().Name))) // none may fail
-			if m := l.list()[moved.d.config().Name]; !slices.Equal(m.peer, urls) || m.learner {
-				t.Fatalf("%s lists it as %+v", l.d.config().Name, m)
+			must(t, second(l.client.Put(testContext(t), "k", l.d.process.Config().Name))) // none may fail
+			if m := l.list()[moved.d.process.Config().Name]; !slices.Equal(m.peer, urls) || m.learner {
+				t.Fatalf("%s lists it as %+v", l.d.process.Config().Name, m)
 			}
 		}
 	}
-	o := Options{Config: *moved.d.config(), Level: moved.d.level, Logger: moved.d.log}
+	o := Options{Config: *moved.d.process.Config(), Level: moved.d.level, Logger: moved.d.process.Log}
 	o.Config.ListenPeer = proxy.Addr().String()
 	if err := errors.Join(moved.shutdown(), proxy.Close()); err != nil {
 		t.Fatal(err)
@@ -115,10 +115,10 @@ func TestReload_ChangesThePeerAddress(t *testing.T) {
 	two.join(one.invite(new(admin.InviteRequest)))
 	two.awaitVoter()
 	o := two.reloadWith(func(c *settings.Config) { c.Advertise, c.ListenPeer = "localhost", "localhost:0" })
-	if o.err != nil || len(o.changed) == 0 || o.pending != nil {
+	if o.Err != nil || len(o.Changed) == 0 || o.Pending != nil {
 		t.Fatalf("%+v", o)
 	}
-	urls := []string{"https://" + two.d.listeners.PeerAddress()}
+	urls := []string{"https://" + two.d.process.Listeners.PeerAddress()}
 	if !strings.HasPrefix(urls[0], "https://localhost:") {
 		t.Errorf("it is at %v", urls)
 	}
@@ -127,7 +127,7 @@ func TestReload_ChangesThePeerAddress(t *testing.T) {
 			return fmt.Errorf("the other knows %+v, want %v", m, urls)
 		}
 		for _, m := range one.member().node.Members() {
-			if m.ID == two.d.dir.MemberID() && "https://"+m.Address != urls[0] {
+			if m.ID == two.d.process.Dir.MemberID() && "https://"+m.Address != urls[0] {
 				return fmt.Errorf("raft has the address %s", m.Address)
 			}
 		}

@@ -14,6 +14,7 @@ import (
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/outside"
+	"github.com/cleatd/cleat/daemon/internal/process"
 )
 
 // newAdminServer returns the server for the admin API, which also serves status
@@ -24,47 +25,47 @@ func (m *member) newAdminServer() *adminserver.Server {
 		Node:          m.node,
 		LogEnd:        m.node.LogEnd,
 		Store:         m.store,
-		Listeners:     m.listeners.Status,
+		Listeners:     m.Listeners.Status,
 		Disk:          m.guard.Status,
-		Quota:         func() int64 { return max(m.config().QuotaBytes, 0) },
+		Quota:         func() int64 { return max(m.Config().QuotaBytes, 0) },
 		Source:        m.machine.Source,
 		Alarms:        m.guard.Alarms,
 		Refused:       m.incarnations.RecentlyRefused,
 		BackupFailure: m.backups.Failure,
-		Metrics:       m.registry,
+		Metrics:       m.Registry,
 		Members:       m.members.Statuses,
 		CAMembers:     m.view.MemberIDs,
 		TrustsOutside: func() bool { return m.port.Digest() != "" },
 		Join:          m.handover().join,
 		LogInAgent:    m.handover().becomeAgent,
 		Recover:       m.recoverRunning,
-		Reload:        m.requestReload,
-		DeleteKept:    m.deleteKept,
+		Reload:        m.RequestReload,
+		DeleteKept:    m.DeleteKept,
 		CompleteStatus: func(s *admin.StatusResponse) {
-			s.Kept, s.OtherClusters, s.Superseded = membership.KeptData(m.dir, m.machine), m.detector.List(), m.facts.Superseded
+			s.Kept, s.OtherClusters, s.Superseded = membership.KeptData(m.Dir, m.machine), m.detector.List(), m.facts.Superseded
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Status()
-			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
+			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.ReloadFailure()
 			s.Trust, s.Notices = m.port.Digest(), m.notices()
 			s.UnrestrictedNetwork = m.isNetworkUnrestricted(s.Raft)
 			if !s.Raft.CatchingUp { // an empty state has format 1
 				s.DataFormat = m.members.DataFormat()
 			}
 			m.repairs.CompleteStatus(s)
-			m.port.CompleteStatus(s, m.listeners.ClientURLs(), m.hasOwnClients)
+			m.port.CompleteStatus(s, m.Listeners.ClientURLs(), m.hasOwnClients)
 			if lag, known := m.machine.FollowLag(time.Now()); known {
 				s.Database.SourceLag = durationpb.New(lag)
 			}
 		},
-		PeerAddress: m.listeners.PeerAddress, LoginAddress: m.listeners.LoginAddress,
-		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(),
-		Name: m.config().Name, Version: m.version, DataDir: m.dir.Path(), Logger: m.log,
+		PeerAddress: m.Listeners.PeerAddress, LoginAddress: m.Listeners.LoginAddress,
+		ClusterID: m.Dir.ClusterID(), MemberID: m.Dir.MemberID(),
+		Name: m.Config().Name, Version: m.version, DataDir: m.Dir.Path(), Logger: m.Log,
 	})
 }
 
 // isNetworkUnrestricted reports whether other machines can connect while authentication is off.
 // A member that lacks its cluster's state does not know that.
 func (m *member) isNetworkUnrestricted(r *admin.Raft) bool {
-	return !r.Replaying && !m.machine.Rules().Enabled && m.listeners.AcceptsRemoteClients()
+	return !r.Replaying && !m.machine.Rules().Enabled && m.Listeners.AcceptsRemoteClients()
 }
 
 // notices returns the problems that only this member can see.
@@ -99,11 +100,11 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 	}
 	m.adminServer.Register(r)
 	f := &adminserver.Follower{
-		Machine: m.machine, Authority: m.pki, Propose: m.view.Node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve,
-		TrustedCAUsers: func() []string { return m.config().TrustedCAUsers },
+		Machine: m.machine, Authority: m.pki, Propose: m.view.Node.Propose, Dir: m.Dir.Path(), Free: m.Reserve.FreeAboveReserve,
+		TrustedCAUsers: func() []string { return m.Config().TrustedCAUsers },
 	}
-	if m.isTrial() { // it would serve the source's data in plaintext
-		f.Register(refusingRegistrar{r, errTrial, nil})
+	if m.IsTrial() { // it would serve the source's data in plaintext
+		f.Register(refusingRegistrar{r, process.ErrTrial, nil})
 	} else {
 		f.Register(r)
 	}

@@ -46,24 +46,24 @@ func TestStatus_OfAllMembersFromEach(t *testing.T) {
 			t.Fatal(err)
 		}
 		own, all := l.memberStatus("etcd_server_has_leader", "there_is_none")
-		if own.Name != l.d.config().Name || len(all) != 4 || len(own.Alarms) != 1 || own.Alarms[0].Type != "NOSPACE" || own.Alarms[0].Member != 5 {
-			t.Fatalf("%s reports %v", l.d.config().Name, own)
+		if own.Name != l.d.process.Config().Name || len(all) != 4 || len(own.Alarms) != 1 || own.Alarms[0].Type != "NOSPACE" || own.Alarms[0].Member != 5 {
+			t.Fatalf("%s reports %v", l.d.process.Config().Name, own)
 		}
 		if late := all[""]; late == nil || !late.Announced || !late.Learner || late.Status != nil || late.Unreached == "" {
 			t.Errorf("%s reports about the added member %v", own.Name, late)
 		}
 		for _, other := range members {
-			m := all[other.d.config().Name]
+			m := all[other.d.process.Config().Name]
 			s := m.GetStatus()
 			if s.GetMemberId() != m.GetId() || s.GetName() != m.GetName() || s.GetRaft().GetLeader() != own.Raft.Leader || len(s.GetCertificates()) != 3 || len(s.GetMembers()) != 0 {
-				t.Errorf("%[2]s reports about %[1]s %[3]v", other.d.config().Name, own.Name, m)
+				t.Errorf("%[2]s reports about %[1]s %[3]v", other.d.process.Config().Name, own.Name, m)
 			}
 			if other != l && (m.Ahead.AsDuration().Abs() > m.RoundTrip.AsDuration() || m.RoundTrip.AsDuration() <= 0) {
 				t.Errorf("one machine's clock differs from itself by %v within %v", m.Ahead.AsDuration(), m.RoundTrip.AsDuration())
 			}
 			leads := new(dto.MetricFamily)
 			if len(s.GetMetrics()) != 1 || proto.Unmarshal(s.Metrics[0], leads) != nil || leads.GetMetric()[0].GetGauge().GetValue() != 1 {
-				t.Errorf("of %s %s has %d metrics, %v", other.d.config().Name, own.Name, len(s.GetMetrics()), leads)
+				t.Errorf("of %s %s has %d metrics, %v", other.d.process.Config().Name, own.Name, len(s.GetMetrics()), leads)
 			}
 		}
 	}
@@ -128,7 +128,7 @@ func TestAudit_SameOnEveryMember(t *testing.T) {
 	want := []string{"issue at one", "invite at one", "join at one", "join at one", "issue at two", "revoke at two", "refuse at one"}
 	names := map[uint64]string{}
 	for _, m := range members {
-		names[m.d.dir.MemberID()] = m.d.config().Name
+		names[m.d.process.Dir.MemberID()] = m.d.process.Config().Name
 	}
 	for _, m := range members {
 		m.awaitStatus(func(*admin.StatusResponse) error {
@@ -143,7 +143,7 @@ func TestAudit_SameOnEveryMember(t *testing.T) {
 				}
 			}
 			if fmt.Sprint(got) != fmt.Sprint(want) {
-				return fmt.Errorf("%s returns %q, want %q", m.d.config().Name, got, want)
+				return fmt.Errorf("%s returns %q, want %q", m.d.process.Config().Name, got, want)
 			}
 			return nil
 		})

@@ -19,6 +19,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/transient"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -33,9 +34,9 @@ type agentRole struct {
 
 // start runs the agent. Its tasks get the context run, which outlasts ctx.
 func (a *agentRole) start(ctx, run context.Context) error {
-	return a.runSteps(a.advisor, []step{
+	return runSteps(a.Process, a.Advisor, []step{
 		{"open the agent's listeners", func() error {
-			return a.listeners.Apply(ctx, listen.AgentAddresses(a.config()), a.startProgress.SetWaiting)
+			return a.Listeners.Apply(ctx, listen.AgentAddresses(a.Config()), a.StartProgress.SetWaiting)
 		}},
 		{"open the agent", a.openAgent},
 		{"serve requests", func() error { return a.serveAgent(run) }},
@@ -45,7 +46,7 @@ func (a *agentRole) start(ctx, run context.Context) error {
 func (a *agentRole) openAgent() (err error) {
 	service := &agentAdmin{role: a, started: time.Now()}
 	a.agent, err = agent.Open(agent.Options{
-		Dir: a.dir.AgentPath(), Registry: a.registry, Logger: a.log, Loopback: a.loopbackUser, Memory: a.memoryLimit(a.config().MemoryBytes),
+		Dir: a.Dir.AgentPath(), Registry: a.Registry, Logger: a.Log, Loopback: a.loopbackUser, Memory: a.MemoryLimit(a.Config().MemoryBytes),
 		Register: service.register, CacheBytes: a.steps.AgentCacheBytes,
 	})
 	switch {
@@ -55,13 +56,13 @@ func (a *agentRole) openAgent() (err error) {
 		return datadir.SettingError("data-dir", err)
 	}
 	// Without the folder itself, the next start would serve an empty store.
-	return settings.Refusef("%v; delete the contents of %s, start cleatd and log in again", err, a.dir.AgentPath())
+	return settings.Refusef("%v; delete the contents of %s, start cleatd and log in again", err, a.Dir.AgentPath())
 }
 
 func (a *agentRole) loggedOut() bool { return len(a.agent.Status().Rules) == 0 }
 
 func (a *agentRole) loopbackUser() string {
-	user, _ := a.config().AgentAddress()
+	user, _ := a.Config().AgentAddress()
 	return user
 }
 
@@ -73,26 +74,26 @@ func (a *agentRole) serveAgent(run context.Context) error {
 		return err
 	}
 	a.openSocketToAll()
-	for _, l := range a.listeners.Sockets() {
-		a.supervise(run, "listener "+listen.Socket, func(context.Context) error { return a.agent.ServeSocket(l.BorrowForProxy()) })
+	for _, l := range a.Listeners.Sockets() {
+		a.Supervise(run, "listener "+listen.Socket, func(context.Context) error { return a.agent.ServeSocket(l.BorrowForProxy()) })
 	}
 	a.serveListener = func(name string, l *listen.Listener) {
 		if name == listen.Metrics {
 			a.serveMetrics(run, l, a.agent.ServeMetrics)
 			return
 		}
-		a.supervise(run, "listener "+name, func(context.Context) error { return a.agent.ServeLoopback(l.BorrowForProxy()) })
+		a.Supervise(run, "listener "+name, func(context.Context) error { return a.agent.ServeLoopback(l.BorrowForProxy()) })
 	}
 	a.serveNamed(listen.Agent, listen.Metrics)
-	if held := slices.Concat(a.listeners.Named(listen.Client), a.listeners.Named(listen.Peer), a.listeners.Named(listen.CA)); len(held) > 0 {
-		a.log.Warn("an agent does not serve the network listeners of systemd; close them with systemctl disable --now cleatd-net.socket", "address", held[0].Addr())
+	if held := slices.Concat(a.Listeners.Named(listen.Client), a.Listeners.Named(listen.Peer), a.Listeners.Named(listen.CA)); len(held) > 0 {
+		a.Log.Warn("an agent does not serve the network listeners of systemd; close them with systemctl disable --now cleatd-net.socket", "address", held[0].Addr())
 	}
-	a.supervise(run, "status", func(ctx context.Context) error { return a.systemd.ReportStatus(ctx, a.statusText) })
-	attrs := []any{"role", "agent", "socket", a.listeners.SocketPath()}
-	for _, l := range a.listeners.Named(listen.Agent) {
+	a.Supervise(run, "status", func(ctx context.Context) error { return a.Systemd.ReportStatus(ctx, a.statusText) })
+	attrs := []any{"role", "agent", "socket", a.Listeners.SocketPath()}
+	for _, l := range a.Listeners.Named(listen.Agent) {
 		attrs = append(attrs, "agent", l.Addr())
 	}
-	a.log.Info("ready", attrs...)
+	a.Log.Info("ready", attrs...)
 	return nil
 }
 
@@ -108,17 +109,17 @@ const (
 // openSocketToAll lets every user of the machine connect, because an agent serves those
 // that its rules name. A member's socket is open to its group only.
 func (a *agentRole) openSocketToAll() {
-	if err := a.listeners.SetSocketMode(agentSocketMode); err != nil {
-		a.log.Warn("only root and the group cleat can use this agent; to open its socket to others, run systemctl restart cleatd.socket", "cause", err)
+	if err := a.Listeners.SetSocketMode(agentSocketMode); err != nil {
+		a.Log.Warn("only root and the group cleat can use this agent; to open its socket to others, run systemctl restart cleatd.socket", "cause", err)
 	}
 }
 
 // leaveAgent prepares the restart as a member.
 func (a *agentRole) leaveAgent() error {
-	if err := a.listeners.SetSocketMode(memberSocketMode); err != nil {
-		a.log.Warn("every user can still connect to the socket; the member refuses them", "cause", err)
+	if err := a.Listeners.SetSocketMode(memberSocketMode); err != nil {
+		a.Log.Warn("every user can still connect to the socket; the member refuses them", "cause", err)
 	}
-	return a.dir.Reopen(a.config().RaftLog)
+	return a.Dir.Reopen(a.Config().RaftLog)
 }
 
 // statusText is the line that systemctl status shows.
@@ -135,7 +136,7 @@ func (a *agentRole) statusText() string {
 		}
 		parts = append(parts, u.Name+": "+to)
 	}
-	return a.statusLine(parts)
+	return a.StatusLine(parts)
 }
 
 func clusterText(id string) string {
@@ -150,8 +151,8 @@ func clusterText(id string) string {
 var agentSettings = []string{"log-level", "listen-agent", "listen-metrics", "memory-bytes", "data-dir", "socket"}
 
 // reload is the part of a reload that differs from a member's.
-func (a *agentRole) reload(next settings.Config) reloadResult {
-	old := a.config()
+func (a *agentRole) reload(next settings.Config) process.ReloadResult {
+	old := a.Config()
 	r := separatePending(old, &next, func(s settings.Setting) settings.TakesEffect {
 		if !slices.Contains(agentSettings, s.Name) {
 			return settings.OnFirstStart // of a member
@@ -159,21 +160,21 @@ func (a *agentRole) reload(next settings.Config) reloadResult {
 		return s.TakesEffect
 	})
 	if err := next.Validate(); err != nil {
-		return reloadResult{err: err}
+		return process.ReloadResult{Err: err}
 	}
 	if user, _ := next.AgentAddress(); user != "" && !a.agent.Knows(user) {
-		return reloadResult{err: a.unknownAgentUser(user)}
+		return process.ReloadResult{Err: a.unknownAgentUser(user)}
 	}
-	moves, err := a.listeners.OpenMoved(listen.AgentAddresses(&next))
+	moves, err := a.Listeners.OpenMoved(listen.AgentAddresses(&next))
 	if err != nil {
-		return reloadResult{err: err}
+		return process.ReloadResult{Err: err}
 	}
-	a.listeners.CommitMoves(moves)
-	r.changed = append(r.changed, resolvedChanges(moves)...)
-	announce := a.settings.Replace(next)
+	a.Listeners.CommitMoves(moves)
+	r.Changed = append(r.Changed, resolvedChanges(moves)...)
+	announce := a.Settings.Replace(next)
 	a.level.Set(next.LogLevel)
 	if old.MemoryBytes != next.MemoryBytes {
-		a.agent.SetMemory(a.memoryLimit(next.MemoryBytes))
+		a.agent.SetMemory(a.MemoryLimit(next.MemoryBytes))
 	}
 	for _, m := range moves {
 		for _, l := range m.Opened {
@@ -189,10 +190,10 @@ func (a *agentRole) reload(next settings.Config) reloadResult {
 }
 
 func (a *agentRole) logOut(newCluster bool) (*admin.LogOutAgentResponse, error) {
-	if err := a.lockOwner(); err != nil {
+	if err := a.LockOwner(); err != nil {
 		return nil, err
 	}
-	defer a.joinLock.Unlock()
+	defer a.UnlockOwner()
 	if path, err := credential.Path(credential.AgentToken); err != nil || path != "" {
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"cleatd would log in again with the credential %s: remove it (/etc/credstore/%s%s) and restart cleatd first", credential.AgentToken, credential.Prefix, credential.AgentToken)
@@ -201,11 +202,11 @@ func (a *agentRole) logOut(newCluster bool) (*admin.LogOutAgentResponse, error) 
 	for _, u := range a.agent.Status().Users {
 		reply.Users = append(reply.Users, u.Name)
 	}
-	a.requestRestart(restart{"logging out", func() error {
+	a.RequestRestart(process.Restart{Reason: "logging out", Prepare: func() error {
 		if !newCluster {
-			return agent.LogOut(a.dir.AgentPath())
+			return agent.LogOut(a.Dir.AgentPath())
 		}
-		if err := a.dir.RemoveAgent(); err != nil {
+		if err := a.Dir.RemoveAgent(); err != nil {
 			return err
 		}
 		return a.leaveAgent()
@@ -220,7 +221,7 @@ func (a *agentRole) shutdown(ctx context.Context) error {
 	if a.agent != nil {
 		a.agent.Close(ctx)
 	}
-	a.stopTasks()
+	a.StopTasks()
 	a.agent = nil
 	return nil
 }

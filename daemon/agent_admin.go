@@ -78,12 +78,12 @@ func (s *agentAdmin) Status(_ context.Context, r *admin.StatusRequest) (*admin.S
 	}
 	now := s.role.agent.Status()
 	reply := &admin.StatusResponse{
-		Version: s.role.version, Name: s.role.config().Name, ClusterId: parseID(now.Cluster),
-		Doors: &admin.Doors{Socket: s.role.listeners.SocketPath()}, Started: timestamppb.New(s.started),
-		Process: &admin.Process{Pid: int64(os.Getpid()), DataDir: s.role.dir.Path()},
-		Agent:   new(admin.Agent), Kept: membership.KeptData(s.role.dir, nil), ReloadFailure: s.role.reloadFailure(),
+		Version: s.role.version, Name: s.role.Config().Name, ClusterId: parseID(now.Cluster),
+		Doors: &admin.Doors{Socket: s.role.Listeners.SocketPath()}, Started: timestamppb.New(s.started),
+		Process: &admin.Process{Pid: int64(os.Getpid()), DataDir: s.role.Dir.Path()},
+		Agent:   new(admin.Agent), Kept: membership.KeptData(s.role.Dir, nil), ReloadFailure: s.role.ReloadFailure(),
 	}
-	for _, l := range s.role.listeners.Named(listen.Agent) {
+	for _, l := range s.role.Listeners.Named(listen.Agent) {
 		reply.Doors.Agent = l.Addr().String()
 	}
 	for _, r := range now.Rules {
@@ -108,17 +108,17 @@ func parseID(text string) uint64 {
 
 // Join makes the machine a member.
 func (s *agentAdmin) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
-	return s.role.switchCluster(ctx, r, func() (func() error, error) { return s.role.leaveAgent, nil })
+	return switchCluster(s.role.Process, ctx, r, func() (func() error, error) { return s.role.leaveAgent, nil })
 }
 
 // DeleteKept deletes the data of a former member.
 func (s *agentAdmin) DeleteKept(_ context.Context, r *admin.DeleteKeptRequest) (*admin.DeleteKeptResponse, error) {
-	return new(admin.DeleteKeptResponse), s.role.deleteKept(r.Name)
+	return new(admin.DeleteKeptResponse), s.role.DeleteKept(r.Name)
 }
 
 // Reload reloads the settings.
 func (s *agentAdmin) Reload(ctx context.Context, _ *admin.ReloadRequest) (*admin.ReloadResponse, error) {
-	return s.role.requestReload(ctx)
+	return s.role.RequestReload(ctx)
 }
 
 // LogInAgent adds a user of the cluster.

@@ -30,7 +30,7 @@ func awaitStoredCluster(t *testing.T, o Options, of *testMember) {
 	t.Helper()
 	testprocess.Eventually(t, "the agent stores the cluster's ID", func() error {
 		text, err := os.ReadFile(filepath.Join(o.Config.DataDir, "agent", "agent.json"))
-		if !strings.Contains(string(text), hexid.Padded(of.d.dir.ClusterID())) {
+		if !strings.Contains(string(text), hexid.Padded(of.d.process.Dir.ClusterID())) {
 			return fmt.Errorf("%s, %v", text, err)
 		}
 		return nil
@@ -49,7 +49,7 @@ func TestAgent_LogsInAgainAfterAMissedRootRotation(t *testing.T) {
 	path := filepath.Join(o.Config.DataDir, "agent", "agent.json")
 	text, err := os.ReadFile(path)
 	must(t, err)
-	must(t, os.WriteFile(path, []byte(strings.Replace(string(text), hexid.Padded(one.d.dir.ClusterID()), hexid.Padded(1), 1)), 0o600))
+	must(t, os.WriteFile(path, []byte(strings.Replace(string(text), hexid.Padded(one.d.process.Dir.ClusterID()), hexid.Padded(1), 1)), 0o600))
 	two = startMember(t, o)
 	awaitStoredCluster(t, o, one)
 	must(t, two.shutdown())
@@ -120,11 +120,11 @@ func TestAgent_ServesNoStoreFromALogoutToALoginOrJoin(t *testing.T) {
 	if _, err := os.Stat(left); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the identity after the logout: %v", err)
 	}
-	loopback := two.d.listeners.Named(listen.Agent)[0].Addr().String()
+	loopback := two.d.process.Listeners.Named(listen.Agent)[0].Addr().String()
 	if code, text := rangeOverHTTP(t, loopback, "", ""); code != http.StatusForbidden || !strings.Contains(text, "logged out") {
 		t.Errorf("over TCP: %d %s", code, text)
 	}
-	health, err := http.Get("http://" + two.d.listeners.Named(listen.Metrics)[0].Addr().String() + "/health")
+	health, err := http.Get("http://" + two.d.process.Listeners.Named(listen.Metrics)[0].Addr().String() + "/health")
 	must(t, err)
 	defer health.Body.Close()
 	if health.StatusCode != http.StatusServiceUnavailable {

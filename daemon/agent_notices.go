@@ -12,7 +12,7 @@ import (
 // agentOnlyNotices reports what is configured for an agent, and ignored by a member. A member
 // must not serve listen-agent: that would open a port without authentication at an upgrade.
 func (m *member) agentOnlyNotices() (notices []*admin.Notice) {
-	if address := m.config().ListenAgent; address != "" {
+	if address := m.Config().ListenAgent; address != "" {
 		notices = append(notices, &admin.Notice{
 			Check:  "listen-agent",
 			What:   fmt.Sprintf("listen-agent = %q is ignored, because this is a member, and only an agent listens there", address),

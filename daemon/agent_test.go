@@ -126,10 +126,10 @@ func TestAgent_FinishesAnInterruptedLogin(t *testing.T) {
 	if err := left.shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Remove(filepath.Join(left.d.dir.Path(), "LOCK")); err != nil {
+	if err := os.Remove(filepath.Join(left.d.process.Dir.Path(), "LOCK")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.CopyFS(o.Config.DataDir, os.DirFS(left.d.dir.Path())); err != nil {
+	if err := os.CopyFS(o.Config.DataDir, os.DirFS(left.d.process.Dir.Path())); err != nil {
 		t.Fatal(err)
 	}
 	two = startMember(t, o)

@@ -15,11 +15,11 @@ import (
 func TestSnapshot_WithoutDiskSpace(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
-	_, total, err := diskspace.Measure(m.d.dir.Path())
+	_, total, err := diskspace.Measure(m.d.process.Dir.Path())
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.d.reserve.Set(total) // as if nothing were free
+	m.d.process.Reserve.Set(total) // as if nothing were free
 	r, err := m.client.Snapshot(testContext(t))
 	if err == nil {
 		_, err = io.Copy(io.Discard, r)

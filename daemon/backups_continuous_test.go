@@ -217,7 +217,7 @@ func TestContinuous_FollowsItsRecipients(t *testing.T) {
 	r := beginReloading(t, o)
 	r.awaitArchived()
 	id, err := age.GenerateX25519Identity()
-	must(t, err, r.reloadWith(func(c *settings.Config) { c.BackupRecipients = []string{id.Recipient().String()} }).err)
+	must(t, err, r.reloadWith(func(c *settings.Config) { c.BackupRecipients = []string{id.Recipient().String()} }).Err)
 	testprocess.Eventually(t, "an encrypted base", func() error {
 		if found, _ := filepath.Glob(filepath.Join(to, "*", "*.verified")); len(found) != 2 {
 			return fmt.Errorf("the bases are %v", found)
@@ -226,7 +226,7 @@ func TestContinuous_FollowsItsRecipients(t *testing.T) {
 	})
 	r.awaitArchived()
 	verifiedRanges(t, to, 1, id)
-	must(t, r.reloadWith(func(c *settings.Config) { c.BackupRecipients = nil }).err)
+	must(t, r.reloadWith(func(c *settings.Config) { c.BackupRecipients = nil }).Err)
 	r.awaitWrite()
 	r.awaitChainFailure("has no backup-recipients")
 }
@@ -284,7 +284,7 @@ func TestContinuous_RemembersThatItsChainIsBroken(t *testing.T) {
 	continuously(&o, to)
 	r := beginReloading(t, o)
 	broken := r.awaitArchived().Newest.Revision
-	must(t, r.reloadWith(func(c *settings.Config) { c.ContinuousBackupTo = "" }).err)
+	must(t, r.reloadWith(func(c *settings.Config) { c.ContinuousBackupTo = "" }).Err)
 	must(t, r.member().backups.MarkBroken(t.Context()), r.shutdown())
 	m := startMember(t, o)
 	m.awaitRestorable()
@@ -448,7 +448,7 @@ func TestContinuous_InABucketThatRefusesWrites(t *testing.T) {
 		}
 	}
 	checkExposure(r.testMember, "the failure", "s3://")
-	must(t, r.reloadWith(func(c *settings.Config) { c.BackupS3CAFile = "/missing/ca.pem" }).err)
+	must(t, r.reloadWith(func(c *settings.Config) { c.BackupS3CAFile = "/missing/ca.pem" }).Err)
 	checkExposure(r.testMember, "a reload", "/missing/ca.pem")
 	must(t, r.shutdown())
 	s.Put(surplus, nil, 0)

@@ -38,7 +38,7 @@ func TestBackups_AreEncryptedAfterAReload(t *testing.T) {
 		must(t, r.reloadWith(func(c *settings.Config) {
 			c.BackupTo, c.BackupRecipients = place, []string{id.Recipient().String()}
 			c.BackupS3Endpoint, c.BackupS3CAFile = s.URL, s.CAFile
-		}).err)
+		}).Err)
 		var all []archive.Backup
 		testprocess.Eventually(t, "a scheduled backup", func() error {
 			all, err = r.member().listBackups(t)
@@ -86,7 +86,7 @@ func TestBackups_PruneBothKindsByOneRule(t *testing.T) {
 	id, err := age.GenerateHybridIdentity()
 	must(t, err)
 	m := startMember(t, testOptions(t, shortDir(t)))
-	plain := *m.d.config()
+	plain := *m.d.process.Config()
 	plain.BackupTo, plain.BackupKeep = t.TempDir(), "1 hourly"
 	encrypted := plain
 	encrypted.BackupRecipients = []string{id.Recipient().String()}

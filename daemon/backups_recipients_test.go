@@ -42,7 +42,7 @@ func TestContinuous_HasAllWritesAfterTheStopOfAFollowerIfTheLeaderWasReconfigure
 			follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
 
 			before := leader.recipientsOf(leader.testMember)
-			must(t, os.Rename(mount, away), os.WriteFile(mount, nil, 0o600), leader.reloadWith(change).err)
+			must(t, os.Rename(mount, away), os.WriteFile(mount, nil, 0o600), leader.reloadWith(change).Err)
 			testprocess.Eventually(t, "the follower knows of the reload", func() error {
 				if follower.recipientsOf(leader.testMember) == before {
 					return errors.New("the ledger has the old settings")

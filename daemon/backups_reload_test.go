@@ -27,7 +27,7 @@ func TestBackups_ContinuousOneFollowsReloads(t *testing.T) {
 		func(c *settings.Config) { c.ContinuousBackupEvery = 2 * time.Hour },
 	} {
 		r.mustPut("k", "v")
-		must(t, r.reloadWith(change).err)
+		must(t, r.reloadWith(change).Err)
 		testprocess.Eventually(t, "the chain has the write", func() error {
 			return want(service.ChainStatus().Newest.Revision, r.member().store.Revision())
 		})
@@ -37,7 +37,7 @@ func TestBackups_ContinuousOneFollowsReloads(t *testing.T) {
 		must(t, r.reloadWith(func(c *settings.Config) {
 			c.BackupTo, c.ContinuousBackupTo = "s3://bucket", "s3://bucket"
 			c.BackupS3Endpoint, c.BackupS3Credentials = "https://127.0.0.1:1", step.credentials
-		}).err)
+		}).Err)
 		testprocess.Eventually(t, "both backups use "+step.credentials, func() error {
 			for _, failure := range []string{service.Failure(), service.ChainStatus().Failure} {
 				if !strings.Contains(failure, step.want) {

@@ -39,7 +39,7 @@ func TestBackups_AreSnapshotsOfTheCluster(t *testing.T) {
 	m := startMember(t, o)
 	for i := range 3 {
 		m.mustPut("k", fmt.Sprint(i))
-		if _, err := m.member().backups.Save(testContext(t), m.d.config(), new(atomic.Int64), new(atomic.Int64)); err != nil {
+		if _, err := m.member().backups.Save(testContext(t), m.d.process.Config(), new(atomic.Int64), new(atomic.Int64)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -66,7 +66,7 @@ func TestBackups_FollowReloads(t *testing.T) {
 	r := beginReloading(t, testOptions(t, dir))
 	r.mustPut("k", "v")
 	for _, name := range []string{"one", "two"} {
-		if err := r.reloadWith(func(c *settings.Config) { c.BackupTo = filepath.Join(dir, name) }).err; err != nil {
+		if err := r.reloadWith(func(c *settings.Config) { c.BackupTo = filepath.Join(dir, name) }).Err; err != nil {
 			t.Fatal(err)
 		}
 		testprocess.Eventually(t, "a backup in the new folder", func() error {
@@ -91,7 +91,7 @@ func TestBackups_ToABucket(t *testing.T) {
 		for ca, want := range map[string]string{"/missing/ca.pem": "/missing/ca.pem: no such file", s.CAFile: ""} {
 			err := r.reloadWith(func(c *settings.Config) {
 				c.BackupTo, c.BackupS3Endpoint, c.BackupS3CAFile = "s3://"+s3server.Bucket+"/"+c.Name, s.URL, ca
-			}).err
+			}).Err
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -104,7 +104,7 @@ func TestBackups_ToABucket(t *testing.T) {
 			})
 		}
 	}
-	if err := r.reloadWith(func(c *settings.Config) { c.BackupS3Addressing = "virtual-host" }).err; err != nil {
+	if err := r.reloadWith(func(c *settings.Config) { c.BackupS3Addressing = "virtual-host" }).Err; err != nil {
 		t.Fatal(err)
 	}
 	testprocess.Eventually(t, "the addressing takes effect", func() error {
@@ -130,7 +130,7 @@ func TestBackups_StatusGathersNoMetrics(t *testing.T) {
 	o.Config.BackupTo = t.TempDir()
 	m := startMember(t, o)
 	var gathered atomic.Bool
-	m.member().registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "gathered"}, func() float64 {
+	m.member().Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "gathered"}, func() float64 {
 		gathered.Store(true)
 		return 0
 	}))
@@ -156,7 +156,7 @@ func TestBackups_WithoutTheirDisk(t *testing.T) {
 		}
 		return nil
 	})
-	_, err := m.member().backups.Save(testContext(t), m.d.config(), new(atomic.Int64), new(atomic.Int64))
+	_, err := m.member().backups.Save(testContext(t), m.d.process.Config(), new(atomic.Int64), new(atomic.Int64))
 	if err == nil || !strings.Contains(err.Error(), "create the directory above it, or mount its disk") {
 		t.Errorf("%v", err)
 	}
@@ -168,7 +168,7 @@ func TestBackups_WithoutTheirDisk(t *testing.T) {
 func TestBackups_FromTheFutureAreNeitherRestoredNorPreferred(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
-	c := *m.d.config()
+	c := *m.d.process.Config()
 	c.BackupTo = t.TempDir()
 	old := m.putAndBackUp(&c)
 	future := old
@@ -197,7 +197,7 @@ func TestBackups_KeepWhatAnOldDiskImageHasLost(t *testing.T) {
 		t.Fatal(err)
 	}
 	m = startMember(t, o)
-	c := *m.d.config()
+	c := *m.d.process.Config()
 	c.BackupTo, c.BackupKeep = t.TempDir(), "1 hourly"
 	m.putAndBackUp(&c)
 	lost := m.putAndBackUp(&c)
@@ -249,7 +249,7 @@ func TestBackups_WithKeysThatCannotDelete(t *testing.T) {
 	s := s3server.StartMemory(t)
 	s.Deny(http.MethodDelete)
 	m := startMember(t, testOptions(t, shortDir(t)))
-	c := *m.d.config()
+	c := *m.d.process.Config()
 	c.BackupTo, c.BackupKeep, c.BackupS3Endpoint, c.BackupS3CAFile = "s3://"+s3server.Bucket, "1 hourly", s.URL, s.CAFile
 	m.putAndBackUp(&c)
 	last := m.putAndBackUp(&c)
@@ -281,7 +281,7 @@ func TestBackups_LeaveTheReserveOfTheirDisk(t *testing.T) {
 	for i := range 20 {
 		m.mustPut(fmt.Sprint(i), strings.Repeat(fmt.Sprint(rand.New(rand.NewPCG(1, 1)).Perm(10_000)), 10))
 	}
-	c := *m.d.config()
+	c := *m.d.process.Config()
 	c.BackupTo = to
 	for _, when := range []string{"during", "before"} {
 		_, err := m.member().backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64))
@@ -307,9 +307,9 @@ func TestBackups_SkipAnUnusedCluster(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	o.Config.BackupTo = t.TempDir()
 	r := beginReloading(t, o)
-	must(t, r.reloadWith(func(c *settings.Config) { c.BackupEvery *= 2 }).err)
+	must(t, r.reloadWith(func(c *settings.Config) { c.BackupEvery *= 2 }).Err)
 	r.mustPut("k", "v")
-	must(t, r.reloadWith(func(c *settings.Config) { c.BackupEvery *= 3 }).err) // which ends the wait for the next poll
+	must(t, r.reloadWith(func(c *settings.Config) { c.BackupEvery *= 3 }).Err) // which ends the wait for the next poll
 	var all []archive.Backup
 	testprocess.Eventually(t, "a backup", func() (err error) {
 		all, err = r.member().listBackups(t)

@@ -11,9 +11,9 @@ import (
 	"slices"
 
 	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/outside"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/audit"
@@ -25,7 +25,7 @@ import (
 // needs no leader: the other members may be waiting for this one to form a
 // quorum.
 func (m *member) openExistingCertificates() error {
-	if _, err := os.Stat(filepath.Join(m.pkiDir(), "ca.json")); err != nil {
+	if _, err := os.Stat(filepath.Join(m.PKIDir(), "ca.json")); err != nil {
 		return nil // no earlier start has created or loaded the CA
 	}
 	return m.openPKI(context.Background(), true)
@@ -36,9 +36,9 @@ func (m *member) openExistingPeers() error {
 	if m.pki == nil && m.view.HasOtherVoters() { // the ledger has the CA, but a read of it needs the others
 		return settings.Refusef("%s is missing, and this member cannot connect to the others without it: "+
 			"run cleatctl member remove and cleatctl invite on another member, and cleatd join with the printed arguments here",
-			filepath.Join(m.pkiDir(), "ca.json"))
+			filepath.Join(m.PKIDir(), "ca.json"))
 	}
-	if m.pki != nil && m.hasPeers(m.node) {
+	if m.pki != nil && m.HasPeers(m.node) {
 		m.openPeers()
 	}
 	return nil
@@ -62,19 +62,8 @@ func (m *member) openCertificates(ctx context.Context) error {
 	return m.openPKI(ctx, false)
 }
 
-// pkiConfig returns what is needed to open the certificates without the store.
-func (t *tasks) pkiConfig() (pki.Config, error) {
-	key, err := credential.Path(credential.ClusterKey)
-	c := t.config()
-	return pki.Config{
-		Dir: t.pkiDir(), ClusterID: t.dir.ClusterID(), MemberID: t.dir.MemberID(), Name: c.Name, MemberTTL: c.CertTTL,
-		Hosts:      c.CertificateHosts(t.listeners.CertificateHost(c, t.advertisedWith(c))),
-		Credential: key, Logger: t.log, Registerer: t.registry,
-	}, err
-}
-
 func (m *member) openPKI(ctx context.Context, offline bool) error {
-	c, err := m.pkiConfig()
+	c, err := m.PKIConfig()
 	if err != nil {
 		return err
 	}
@@ -90,16 +79,9 @@ func (m *member) openPKI(ctx context.Context, offline bool) error {
 	if err != nil {
 		return err
 	}
-	m.port = outside.Open(outsideConfig(m.config()), m.pki, m.log)
-	m.port.Register(m.registry)
+	m.port = outside.Open(process.OutsideConfig(m.Config()), m.pki, m.Log)
+	m.port.Register(m.Registry)
 	return nil
-}
-
-func outsideConfig(c *settings.Config) outside.Config {
-	return outside.Config{
-		CAFiles: c.TrustedCAFiles, Users: c.TrustedCAUsers, CRLFile: c.ClientCRLFile,
-		CertFile: c.CertFile, KeyFile: c.KeyFile, MinVersion: c.MinTLSVersion(),
-	}
 }
 
 // administrators returns the users with the role root, if authentication is enabled.
@@ -113,7 +95,7 @@ func (m *member) administrators() []string {
 
 // followOutsideFiles polls only while the settings name a file.
 func (m *member) followOutsideFiles(ctx context.Context) error {
-	return m.settings.Run(ctx, []string{"trusted-ca-file", "cert-file"}, func(ctx context.Context, c *settings.Config) error {
+	return m.Settings.Run(ctx, []string{"trusted-ca-file", "cert-file"}, func(ctx context.Context, c *settings.Config) error {
 		if len(c.TrustedCAFiles) == 0 && c.CertFile == "" {
 			return nil
 		}
@@ -123,9 +105,9 @@ func (m *member) followOutsideFiles(ctx context.Context) error {
 
 func (m *member) openCA() (err error) {
 	m.ca, err = ca.New(ca.Config{
-		Authority: m.pki, Version: m.version, Policy: m.config().ACMEPolicy(),
-		Handlers: map[string]http.Handler{ca.LoginPrefix: ca.NewLogin(m.pki, func() []string { return clientEndpoints(m.machine) }, m.log)},
-		Logger:   m.log, Registerer: m.registry,
+		Authority: m.pki, Version: m.version, Policy: m.Config().ACMEPolicy(),
+		Handlers: map[string]http.Handler{ca.LoginPrefix: ca.NewLogin(m.pki, func() []string { return clientEndpoints(m.machine) }, m.Log)},
+		Logger:   m.Log, Registerer: m.Registry,
 	})
 	return err
 }

@@ -36,7 +36,7 @@ func TestCertificateRenewal_FailsNoRequest(t *testing.T) {
 		load.Go(func() error {
 			for n := 0; ctx.Err() == nil; n++ {
 				if err := m.checkRequests(fmt.Sprint("by ", i), fmt.Sprint(n)); err != nil {
-					return fmt.Errorf("request %d at %s: %w", n, m.d.config().Name, err)
+					return fmt.Errorf("request %d at %s: %w", n, m.d.process.Config().Name, err)
 				}
 			}
 			return nil
@@ -61,14 +61,14 @@ func TestCertificateRenewal_FailsNoRequest(t *testing.T) {
 	}
 	for _, m := range members {
 		if n := m.metric("cleat_peer_expired_total"); n != 0 {
-			t.Errorf("%s has had %v connections cut by their certificates", m.d.config().Name, n)
+			t.Errorf("%s has had %v connections cut by their certificates", m.d.process.Config().Name, n)
 		}
 	}
 }
 
 // certificates adds the member's current certificate to its earlier ones.
 func (m *testMember) certificates(had map[string]map[string]bool) map[string]bool {
-	name := m.d.config().Name
+	name := m.d.process.Config().Name
 	if had[name] == nil {
 		had[name] = map[string]bool{}
 	}
@@ -131,12 +131,12 @@ func TestCertificateRenewal_AfterTheWholeClusterExpired(t *testing.T) {
 			}
 			return nil
 		})
-		if err := m.checkRequests("by "+m.d.config().Name, "x"); err != nil {
-			t.Errorf("%s: %v", m.d.config().Name, err)
+		if err := m.checkRequests("by "+m.d.process.Config().Name, "x"); err != nil {
+			t.Errorf("%s: %v", m.d.process.Config().Name, err)
 		}
 		r, err := m.client.Get(testContext(t), "kept")
 		if err != nil || len(r.Kvs) != 1 {
-			t.Errorf("%s: %v, %v", m.d.config().Name, r, err)
+			t.Errorf("%s: %v, %v", m.d.process.Config().Name, r, err)
 		}
 	}
 	if err := client.connectAll(members); err != nil {

@@ -40,7 +40,7 @@ type watchingClient struct {
 // connectWatching opens both watches and waits until they have started.
 func (m *testMember) connectWatching(files *tls.Config) *watchingClient {
 	m.t.Helper()
-	c, err := clientv3.New(clientv3.Config{Endpoints: m.d.listeners.ClientURLs(), TLS: files, DialTimeout: testTimeout, Logger: zap.NewNop()})
+	c, err := clientv3.New(clientv3.Config{Endpoints: m.d.process.Listeners.ClientURLs(), TLS: files, DialTimeout: testTimeout, Logger: zap.NewNop()})
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -51,7 +51,7 @@ func (m *testMember) connectWatching(files *tls.Config) *watchingClient {
 	}
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: files.Clone(), DisableKeepAlives: true}}
 	g.watchCtx = testContext(m.t)
-	ask, err := http.NewRequestWithContext(g.watchCtx, http.MethodPost, m.d.listeners.ClientURLs()[0]+"/v3/watch", strings.NewReader(`{"create_request":{"key":"dw=="}}`))
+	ask, err := http.NewRequestWithContext(g.watchCtx, http.MethodPost, m.d.process.Listeners.ClientURLs()[0]+"/v3/watch", strings.NewReader(`{"create_request":{"key":"dw=="}}`))
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -73,14 +73,14 @@ func (m *testMember) connectWatching(files *tls.Config) *watchingClient {
 func (m *testMember) checkRefusedAsRevoked(files *tls.Config) {
 	m.t.Helper()
 	before := m.refusedAsRevoked()
-	conn, err := tls.Dial("tcp", m.d.listeners.Named(listen.Client)[0].Addr().String(), files)
+	conn, err := tls.Dial("tcp", m.d.process.Listeners.Named(listen.Client)[0].Addr().String(), files)
 	if err == nil {
 		_ = conn.SetReadDeadline(time.Now().Add(testTimeout))
 		_, err = conn.Read(make([]byte, 1)) // in TLS 1.3 the client learns of its refusal here
 		_ = conn.Close()
 	}
 	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-		m.t.Errorf("%s accepts it: %v", m.d.config().Name, err)
+		m.t.Errorf("%s accepts it: %v", m.d.process.Config().Name, err)
 	}
 	m.awaitStatus(func(*admin.StatusResponse) error {
 		if n := m.refusedAsRevoked(); n <= before {
@@ -93,7 +93,7 @@ func (m *testMember) checkRefusedAsRevoked(files *tls.Config) {
 // refusedAsRevoked returns the metric of the client listener.
 func (m *testMember) refusedAsRevoked() float64 {
 	m.t.Helper()
-	families, err := m.member().registry.Gather()
+	families, err := m.member().Registry.Gather()
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -182,7 +182,7 @@ func TestRevocation_ClosesClientConnections(t *testing.T) {
 	revoked := time.Since(began)
 	for i, g := range theirs {
 		if _, err := io.Copy(io.Discard, g.web); err == nil || g.watchCtx.Err() != nil {
-			t.Errorf("at %s the gateway's watch is open, or ended without an error: %v", members[i].d.config().Name, err)
+			t.Errorf("at %s the gateway's watch is open, or ended without an error: %v", members[i].d.process.Config().Name, err)
 		}
 	}
 	t.Logf("revoked after %v, cut off everywhere after %v", revoked, time.Since(began))
@@ -192,10 +192,10 @@ func TestRevocation_ClosesClientConnections(t *testing.T) {
 	members[0].mustPut("w", "x")
 	for i, g := range others {
 		if r := nextResponse(t, g.watch); len(r.Events) != 1 {
-			t.Errorf("the watch of another client at %s: %+v", members[i].d.config().Name, r)
+			t.Errorf("the watch of another client at %s: %+v", members[i].d.process.Config().Name, r)
 		}
 		if _, err := g.client.Get(testContext(t), "w"); err != nil {
-			t.Errorf("another client at %s: %v", members[i].d.config().Name, err)
+			t.Errorf("another client at %s: %v", members[i].d.process.Config().Name, err)
 		}
 	}
 	for _, m := range members {
@@ -211,7 +211,7 @@ func (m *testMember) checkCRL(serial string) {
 	roots.AppendCertsFromPEM(m.member().pki.Bundle())
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "localhost"}, DisableKeepAlives: true}}
 	for _, path := range []string{"/crl", "/1.0/crl?pem"} {
-		reply, err := web.Get("https://" + m.d.listeners.Status().Ca + path)
+		reply, err := web.Get("https://" + m.d.process.Listeners.Status().Ca + path)
 		if err != nil {
 			m.t.Fatal(err)
 		}
@@ -225,7 +225,7 @@ func (m *testMember) checkCRL(serial string) {
 		}
 		read, err := x509.ParseRevocationList(list)
 		if err != nil || len(read.RevokedCertificateEntries) != 1 || read.RevokedCertificateEntries[0].SerialNumber.String() != serial {
-			m.t.Errorf("%s at %s: %v, %v", path, m.d.config().Name, read, err)
+			m.t.Errorf("%s at %s: %v, %v", path, m.d.process.Config().Name, read, err)
 		}
 	}
 }
@@ -258,7 +258,7 @@ func TestRevocation_SurvivesRestartAndCheckpoint(t *testing.T) {
 	three.checkRefusedAsRevoked(alice)
 	three.checkRefusedAsRevoked(bob)
 
-	first.Config.ListenPeer = one.d.listeners.Named(listen.Peer)[0].Addr().String()
+	first.Config.ListenPeer = one.d.process.Listeners.Named(listen.Peer)[0].Addr().String()
 	if err := one.shutdown(); err != nil {
 		t.Error(err)
 	}
@@ -284,7 +284,7 @@ func TestRevocation_MemberGetsANewCertificate(t *testing.T) {
 			return nil
 		})
 		if _, err := m.client.Put(testContext(t), "k", "v"); err != nil {
-			t.Errorf("%s: %v", m.d.config().Name, err)
+			t.Errorf("%s: %v", m.d.process.Config().Name, err)
 		}
 	}
 }
@@ -301,7 +301,7 @@ func TestRevocation_OfAnAbsentMember(t *testing.T) {
 	}
 	three := members[2]
 	serial := three.serial()
-	o.Config.ListenPeer = three.d.listeners.Named(listen.Peer)[0].Addr().String()
+	o.Config.ListenPeer = three.d.process.Listeners.Named(listen.Peer)[0].Addr().String()
 	if err := three.shutdown(); err != nil {
 		t.Error(err)
 	}
@@ -319,13 +319,13 @@ func TestRevocation_OfARemovedMember(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
 	removed, other := members[2], members[0]
 	files := removed.member().pki.PeerDialTLS(0)
-	conn, err := tls.Dial("tcp", other.d.listeners.Named(listen.Client)[0].Addr().String(), files)
+	conn, err := tls.Dial("tcp", other.d.process.Listeners.Named(listen.Client)[0].Addr().String(), files)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
 	serial := removed.serial()
-	other.removeID(removed.d.dir.MemberID())
+	other.removeID(removed.d.process.Dir.MemberID())
 	_ = conn.SetReadDeadline(time.Now().Add(testTimeout))
 	if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("its connection is still open: %v", err)
@@ -346,7 +346,7 @@ type caConn struct {
 
 func (m *testMember) connectCA(files *tls.Config) caConn {
 	m.t.Helper()
-	c, err := tls.Dial("tcp", m.d.listeners.Status().Ca, files)
+	c, err := tls.Dial("tcp", m.d.process.Listeners.Status().Ca, files)
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -393,10 +393,10 @@ func TestRevocation_ClosesCAConnections(t *testing.T) {
 	members[2].revoke(serialOf(alice))
 	for i, g := range theirs {
 		if err := g.isClosed(); err != nil {
-			t.Errorf("at %s: %v", members[i].d.config().Name, err)
+			t.Errorf("at %s: %v", members[i].d.process.Config().Name, err)
 		}
 		if err := members[i].connectCA(alice).isClosed(); err != nil {
-			t.Errorf("a new one at %s: %v", members[i].d.config().Name, err)
+			t.Errorf("a new one at %s: %v", members[i].d.process.Config().Name, err)
 		}
 	}
 
@@ -407,7 +407,7 @@ func TestRevocation_ClosesCAConnections(t *testing.T) {
 	}
 	for i, g := range others {
 		if err := g.isClosed(); err != nil {
-			t.Errorf("another's at %s: %v", members[i].d.config().Name, err)
+			t.Errorf("another's at %s: %v", members[i].d.process.Config().Name, err)
 		}
 	}
 }

@@ -90,7 +90,7 @@ func (m *testMember) checkConnect(client *tls.Config, root *x509.CertPool) error
 	config := client.Clone()
 	config.RootCAs = root
 	calls := http.Client{Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true}}
-	r, err := calls.Get("https://" + m.d.listeners.Status().Client + "/version")
+	r, err := calls.Get("https://" + m.d.process.Listeners.Status().Client + "/version")
 	if err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (c caClients) connectAll(members []*testMember) error {
 		for digest, root := range c.roots {
 			for _, m := range members {
 				if err := m.checkConnect(certificate, root); err != nil {
-					return fmt.Errorf("the client %s, holding root %s, at %s: %w", name, digest[:8], m.d.config().Name, err)
+					return fmt.Errorf("the client %s, holding root %s, at %s: %w", name, digest[:8], m.d.process.Config().Name, err)
 				}
 			}
 		}
@@ -130,7 +130,7 @@ func (c caClients) connectAll(members []*testMember) error {
 func awaitLeaderOf(members []*testMember) (now, other *testMember) {
 	members[0].awaitStatus(func(s *admin.StatusResponse) error {
 		for n, l := range members {
-			if l.d.dir.MemberID() == s.Raft.Leader {
+			if l.d.process.Dir.MemberID() == s.Raft.Leader {
 				now, other = l, members[(n+1)%len(members)]
 				return nil
 			}
@@ -155,7 +155,7 @@ func (c caClients) startLoad(t *testing.T, members []*testMember) (stop func() e
 		g.Go(func() error {
 			for n := 0; ctx.Err() == nil; n++ {
 				if err := m.checkRequests(fmt.Sprint("by ", i), fmt.Sprint(n)); err != nil {
-					return fmt.Errorf("request %d at %s: %w", n, m.d.config().Name, err)
+					return fmt.Errorf("request %d at %s: %w", n, m.d.process.Config().Name, err)
 				}
 			}
 			return nil
@@ -235,12 +235,12 @@ func (c caClients) checkRefused(t *testing.T, members []*testMember, before map[
 	for _, m := range members {
 		for _, root := range before {
 			if err := m.checkConnect(c.certificates["of issuing"], root); err == nil {
-				t.Errorf("%s is accepted by a client that trusts only the dropped root", m.d.config().Name)
+				t.Errorf("%s is accepted by a client that trusts only the dropped root", m.d.process.Config().Name)
 			}
 		}
 		for _, root := range fresh.roots {
 			if err := m.checkConnect(c.certificates["of before"], root); err == nil {
-				t.Errorf("%s accepts a client certificate of the dropped root", m.d.config().Name)
+				t.Errorf("%s accepts a client certificate of the dropped root", m.d.process.Config().Name)
 			}
 		}
 		if err := m.checkRequests("afterwards", "x"); err != nil {
@@ -284,7 +284,7 @@ func TestCARotation_SurvivesRestartsAtEveryStep(t *testing.T) {
 		}
 		four := startMember(t, advertisedOptions(t, "four"))
 		invitation := invited
-		invitation.Address = members[0].d.listeners.PeerAddress()
+		invitation.Address = members[0].d.process.Listeners.PeerAddress()
 		four.join(invitation)
 		four.awaitVoter()
 		members = append(members, four)
@@ -302,7 +302,7 @@ func TestCARotation_SurvivesRestartsAtEveryStep(t *testing.T) {
 		t.Error(err)
 	}
 	late := startMember(t, advertisedOptions(t, "late"))
-	_, err := late.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invited.Token, Address: members[0].d.listeners.PeerAddress()})
+	_, err := late.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invited.Token, Address: members[0].d.process.Listeners.PeerAddress()})
 	if err == nil || !strings.Contains(err.Error(), "the token is not for this cluster") {
 		t.Errorf("a token of before the rotation, after it: %v", err)
 	}
@@ -339,7 +339,7 @@ func TestCARotation_AbortSurvivesRestarts(t *testing.T) {
 		})
 		for _, root := range m.roots() {
 			if err := m.checkConnect(all.certificates["of before"], root); err != nil {
-				t.Errorf("back at %s: %v", m.d.config().Name, err)
+				t.Errorf("back at %s: %v", m.d.process.Config().Name, err)
 			}
 		}
 	}

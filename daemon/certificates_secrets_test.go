@@ -140,7 +140,7 @@ func readableData(t *testing.T, m *testMember, backup string, said string) map[s
 	t.Helper()
 	all := map[string][]byte{"the journal": []byte(said)}
 	for name, root := range map[string]string{
-		"state/": filepath.Join(m.d.config().DataDir, "state"), "raft/": filepath.Join(m.d.config().DataDir, "raft"), "a backup": backup,
+		"state/": filepath.Join(m.d.process.Config().DataDir, "state"), "raft/": filepath.Join(m.d.process.Config().DataDir, "raft"), "a backup": backup,
 	} {
 		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 			if err != nil || d.IsDir() {
@@ -155,7 +155,7 @@ func readableData(t *testing.T, m *testMember, backup string, said string) map[s
 		}
 	}
 	// Tables are compressed, which may split a text.
-	store, err := kv.Open(kv.Options{Dir: filepath.Join(m.d.config().DataDir, "state"), Fatal: func(err error) { t.Error(err) }})
+	store, err := kv.Open(kv.Options{Dir: filepath.Join(m.d.process.Config().DataDir, "state"), Fatal: func(err error) { t.Error(err) }})
 	if err != nil {
 		t.Fatal(err)
 	}

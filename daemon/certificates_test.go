@@ -51,20 +51,20 @@ func (m *testMember) health(address string) error {
 
 func TestCAListener_OpenedMovedAndClosedByReload(t *testing.T) {
 	r := beginReloading(t, testOptions(t, shortDir(t)))
-	if r.d.listeners.Named(listen.CA) != nil || r.d.listeners.Status().Ca != "" {
+	if r.d.process.Listeners.Named(listen.CA) != nil || r.d.process.Listeners.Status().Ca != "" {
 		t.Fatal("a member without an advertised address has a CA listener")
 	}
 	for _, listen := range []string{"127.0.0.1:0", "localhost:0"} {
-		if o := r.reloadWith(func(c *settings.Config) { c.ListenCA = listen }); o.err != nil || len(o.changed) != 1 || o.pending != nil {
+		if o := r.reloadWith(func(c *settings.Config) { c.ListenCA = listen }); o.Err != nil || len(o.Changed) != 1 || o.Pending != nil {
 			t.Fatalf("%+v", o)
 		}
-		if err := r.health(r.d.listeners.Status().Ca); err != nil {
+		if err := r.health(r.d.process.Listeners.Status().Ca); err != nil {
 			t.Errorf("at %s: %v", listen, err)
 		}
 	}
-	last := r.d.listeners.Status().Ca
-	if o := r.reloadWith(func(c *settings.Config) { c.ListenCA = "" }); o.err != nil || r.d.listeners.Status().Ca != "" {
-		t.Errorf("%+v, the listener is at %q", o, r.d.listeners.Status().Ca)
+	last := r.d.process.Listeners.Status().Ca
+	if o := r.reloadWith(func(c *settings.Config) { c.ListenCA = "" }); o.Err != nil || r.d.process.Listeners.Status().Ca != "" {
+		t.Errorf("%+v, the listener is at %q", o, r.d.process.Listeners.Status().Ca)
 	}
 	if err := r.until(func() error {
 		if r.health(last) == nil {
@@ -80,7 +80,7 @@ func TestCAListener_ServesWithoutAdvertise(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	o.Config.ListenCA = "127.0.0.1:0"
 	r := beginReloading(t, o)
-	if err := r.health(r.d.listeners.Named(listen.CA)[0].Addr().String()); err != nil {
+	if err := r.health(r.d.process.Listeners.Named(listen.CA)[0].Addr().String()); err != nil {
 		t.Error(err)
 	}
 	if !strings.Contains(r.said.String(), " ca=127.0.0.1:") {
@@ -89,7 +89,7 @@ func TestCAListener_ServesWithoutAdvertise(t *testing.T) {
 }
 
 func (m *testMember) keyFile() string {
-	return filepath.Join(m.d.config().DataDir, "pki", "cluster.key")
+	return filepath.Join(m.d.process.Config().DataDir, "pki", "cluster.key")
 }
 
 // hasKey waits until the member has this cluster key and no other.
@@ -119,12 +119,12 @@ func TestClusterKey_RotatedOnEveryMember(t *testing.T) {
 		t.Fatal(err)
 	}
 	stopped := members[2].d
-	o := Options{Config: *stopped.config(), Level: stopped.level, Logger: stopped.log}
+	o := Options{Config: *stopped.process.Config(), Level: stopped.level, Logger: stopped.process.Log}
 	if err := members[2].shutdown(); err != nil {
 		t.Fatal(err)
 	}
 	r, err := members[1].adminClient().RotateClusterKey(testContext(t), &admin.RotateClusterKeyRequest{PatienceSeconds: 3})
-	if err != nil || r.Old != before.ClusterKey.Id || r.New == r.Old || !slices.Equal(r.Missing, []uint64{stopped.dir.MemberID()}) {
+	if err != nil || r.Old != before.ClusterKey.Id || r.New == r.Old || !slices.Equal(r.Missing, []uint64{stopped.process.Dir.MemberID()}) {
 		t.Fatal(r, err)
 	}
 	if _, err := members[0].adminClient().RotateClusterKey(testContext(t), &admin.RotateClusterKeyRequest{PatienceSeconds: 1}); status.Code(err) != codes.FailedPrecondition {
@@ -151,7 +151,7 @@ func TestClusterKey_RefusedToNonMembers(t *testing.T) {
 	removed := members[2]
 	removed.d.faults.ignoreRemoval = true
 	ask := func() error {
-		at, listed := cluster.FindMember(removed.member().node.Members(), members[0].d.dir.MemberID())
+		at, listed := cluster.FindMember(removed.member().node.Members(), members[0].d.process.Dir.MemberID())
 		if !listed {
 			t.Fatal("the member does not know the others")
 		}
@@ -161,7 +161,7 @@ func TestClusterKey_RefusedToNonMembers(t *testing.T) {
 	if err := ask(); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("a member that has no key to seal it with: %v", err)
 	}
-	members[0].removeID(removed.d.dir.MemberID())
+	members[0].removeID(removed.d.process.Dir.MemberID())
 	if err := ask(); err == nil || status.Code(err) == codes.FailedPrecondition {
 		t.Errorf("a member that was removed: %v", err)
 	}
@@ -181,7 +181,7 @@ func TestClusterKey_MissingOneLocksTheCA(t *testing.T) {
 	}
 	m = startMember(t, o)
 	m.mustPut("k", "v")
-	c, err := clientv3.New(clientv3.Config{Endpoints: m.d.listeners.ClientURLs(), TLS: alice, DialTimeout: testTimeout, Logger: zap.NewNop()})
+	c, err := clientv3.New(clientv3.Config{Endpoints: m.d.process.Listeners.ClientURLs(), TLS: alice, DialTimeout: testTimeout, Logger: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -219,7 +219,7 @@ func TestClusterKey_MissingOneLocksTheCA(t *testing.T) {
 // identity.
 func TestClusterKey_MissingWithTheCertificate(t *testing.T) {
 	members := startThree(t)
-	lost, o, id := members[2], members[2].currentOptions(), members[2].d.dir.MemberID()
+	lost, o, id := members[2], members[2].currentOptions(), members[2].d.process.Dir.MemberID()
 	files := filepath.Dir(lost.keyFile())
 	if err := errors.Join(lost.shutdown(), os.Remove(filepath.Join(files, "cluster.key")), os.Remove(filepath.Join(files, "member.pem"))); err != nil {
 		t.Fatal(err)
@@ -260,7 +260,7 @@ func checkClientAccess(t *testing.T, m *testMember, alice *tls.Config, want bool
 	t.Helper()
 	config := alice.Clone()
 	config.InsecureSkipVerify, config.NextProtos = !want, []string{"http/1.1"}
-	conn, err := tls.Dial("tcp", m.d.listeners.Named(listen.Client)[0].Addr().String(), config)
+	conn, err := tls.Dial("tcp", m.d.process.Listeners.Named(listen.Client)[0].Addr().String(), config)
 	if err == nil {
 		_ = conn.SetDeadline(time.Now().Add(testTimeout)) // in TLS 1.3 a refusal arrives with the first read
 		_, err = conn.Write([]byte("GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"))
@@ -297,7 +297,7 @@ func TestOpen_AdvisesToJoinWithoutTheCA(t *testing.T) {
 	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd join") {
 		t.Fatalf("the member starts with %v", err)
 	}
-	record, err := os.ReadFile(filepath.Join(members[0].member().pkiDir(), "ca.json"))
+	record, err := os.ReadFile(filepath.Join(members[0].member().PKIDir(), "ca.json"))
 	must(t, err)
 	must(t, os.WriteFile(path, record, 0o600))
 	startMember(t, o).awaitVoter()
@@ -305,15 +305,15 @@ func TestOpen_AdvisesToJoinWithoutTheCA(t *testing.T) {
 
 // currentOptions returns the member's settings with its current addresses.
 func (m *testMember) currentOptions() Options {
-	o := Options{Config: *m.d.config(), Level: m.d.level, Logger: m.d.log, stopTimeout: testTimeout}
-	addresses := m.d.listeners.Status()
+	o := Options{Config: *m.d.process.Config(), Level: m.d.level, Logger: m.d.process.Log, stopTimeout: testTimeout}
+	addresses := m.d.process.Listeners.Status()
 	o.Config.ListenPeer, o.Config.ListenClient = addresses.Peer, addresses.Client
 	return o
 }
 
 // restartOptions are those of a member that starts again at the same addresses.
 func (m *testMember) restartOptions() Options {
-	o := Options{Config: *m.d.config(), Logger: m.d.log, Level: m.d.level, stopTimeout: testTimeout}
-	o.Config.ListenPeer = m.d.listeners.Named(listen.Peer)[0].Addr().String()
+	o := Options{Config: *m.d.process.Config(), Logger: m.d.process.Log, Level: m.d.level, stopTimeout: testTimeout}
+	o.Config.ListenPeer = m.d.process.Listeners.Named(listen.Peer)[0].Addr().String()
 	return o
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/outside"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/etcdflags"
 	"github.com/cleatd/cleat/pki"
@@ -97,7 +98,7 @@ func checkAccessLog(c *settings.Config) error {
 // checkOutsideFiles is not in checkMember: a member starts although a file is bad. It skips
 // the files that old names too, so that they do not block other changes.
 func checkOutsideFiles(old, next *settings.Config) (errs []error) {
-	for _, err := range outside.Check(outsideConfig(old), outsideConfig(next)) {
+	for _, err := range outside.Check(process.OutsideConfig(old), process.OutsideConfig(next)) {
 		errs = append(errs, fmt.Errorf("%w: %w", ErrConfig, err))
 	}
 	return errs
@@ -136,12 +137,13 @@ func CheckEtcdVariables(c *settings.Config, environ []string) error {
 		"set join, with token-file or cluster-token-file, or unset %[2]s to start alone (docs/reference/etcd-settings.md)", ErrConfig, variable, reason)
 }
 
-func (p *process) checkSettings() error {
-	if p.dir.IsAgent() {
+func (d *Daemon) checkSettings() error {
+	p := d.process
+	if p.Dir.IsAgent() {
 		return nil
 	}
-	if err := checkClusterToken(p.config()); err != nil {
-		p.log.Warn("without the cluster token, this member neither joins nor admits others by it", "cause", err)
+	if err := checkClusterToken(p.Config()); err != nil {
+		p.Log.Warn("without the cluster token, this member neither joins nor admits others by it", "cause", err)
 	}
-	return cmp.Or(checkMember(p.config())...)
+	return cmp.Or(checkMember(p.Config())...)
 }

@@ -141,7 +141,7 @@ func TestCheck_AgreesWithTheStart(t *testing.T) {
 }
 
 func TestCheck_BesideARunningMember(t *testing.T) {
-	c := startMember(t, testOptions(t, shortDir(t))).d.config()
+	c := startMember(t, testOptions(t, shortDir(t))).d.process.Config()
 	flags := map[string]string{"data-dir": c.DataDir, "socket": c.Socket}
 	_, err := Check("", nil, flags)
 	must(t, err)

@@ -15,9 +15,9 @@ import (
 // monitorClients starts to report the certificates and handshakes of the server's clients. It
 // must be called before the server has a TLS listener.
 func (m *member) monitorClients() error {
-	monitor := clienttls.New(m.server.Connections, m.pki, m.log)
+	monitor := clienttls.New(m.server.Connections, m.pki, m.Log)
 	m.clients.Store(monitor)
-	return m.registry.Register(monitor)
+	return m.Registry.Register(monitor)
 }
 
 func (m *member) onRefusedClient(reason, remote string, err error) {

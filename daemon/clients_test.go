@@ -26,7 +26,7 @@ func TestClients_StatusNamesExpiringAndFailingOnes(t *testing.T) {
 	ca, o := testca.Root(t, "company", testca.Valid(-100*day, 1000*day)), advertisedOptions(t, "one")
 	o.Config.TrustedCAFiles = []string{testca.Write(t, filepath.Join(t.TempDir(), "ca.crt"), testca.PEM(ca))}
 	m := startMember(t, o)
-	address, files := m.d.listeners.Named(listen.Client)[0].Addr().String(), m.issue()
+	address, files := m.d.process.Listeners.Named(listen.Client)[0].Addr().String(), m.issue()
 
 	files.Certificates, files.NextProtos = []tls.Certificate{*ca.Client(t, "billing", testca.Valid(-80*day, 10*day)).Pair()}, []string{"http/1.1"}
 	conn, err := tls.Dial("tcp", address, files)

@@ -42,9 +42,9 @@ func blameLast(t *testing.T, members []*testMember) {
 	t.Helper()
 	hashes := map[uint64]divergence.Hash{}
 	for _, m := range members {
-		hashes[m.d.dir.MemberID()] = divergence.Hash{Sum: 1}
+		hashes[m.d.process.Dir.MemberID()] = divergence.Hash{Sum: 1}
 	}
-	hashes[members[len(members)-1].d.dir.MemberID()] = divergence.Hash{Sum: 2}
+	hashes[members[len(members)-1].d.process.Dir.MemberID()] = divergence.Hash{Sum: 2}
 	members[0].newComparison().Confirm(testContext(t), func() map[uint64]divergence.Hash { return hashes })
 	if alarms := members[0].member().machine.Alarms(); len(alarms) != 1 {
 		t.Fatalf("alarms: %v", alarms)
@@ -81,13 +81,13 @@ func TestKept_RejoinKeepsTheDataDuringACorruptAlarm(t *testing.T) {
 		"the alarm follows the removal, and is disarmed": func(t *testing.T, members []*testMember) {
 			members[0].remove(members[2])
 			blameLast(t, members[:2])
-			members[0].awaitNoReceipt(members[2].d.dir.MemberID())
+			members[0].awaitNoReceipt(members[2].d.process.Dir.MemberID())
 			members[0].disarmAll()
 		},
 		"an earlier removal was refused, and the alarm is disarmed": func(t *testing.T, members []*testMember) {
-			leader, third := members[0], members[2].d.dir.MemberID()
+			leader, third := members[0], members[2].d.process.Dir.MemberID()
 			o := anyPortOptions(t, "two")
-			o.Config = *members[1].d.config()
+			o.Config = *members[1].d.process.Config()
 			must(t, members[1].shutdown())
 			if _, err := leader.client.MemberRemove(testContext(t), third); err == nil {
 				t.Fatal("the removal was not refused")
@@ -107,9 +107,9 @@ func TestKept_RejoinKeepsTheDataDuringACorruptAlarm(t *testing.T) {
 				o.Config.ClusterTokenFile, o.Config.OnRemoval, o.Config.HashInterval = token, settings.RejoinOnRemoval, 0
 			})
 			o := anyPortOptions(t, "three")
-			o.Config = *members[2].d.config()
-			o.Config.Join = []string{members[0].d.listeners.PeerAddress()}
-			former := members[2].d.dir.MemberID()
+			o.Config = *members[2].d.process.Config()
+			o.Config.Join = []string{members[0].d.process.Listeners.PeerAddress()}
+			former := members[2].d.process.Dir.MemberID()
 			removeThird(t, members)
 
 			again := startMember(t, o)
@@ -158,8 +158,8 @@ func TestKept_OutlastsAnAlarmThatIsDisarmedDuringTheCatchUp(t *testing.T) {
 				o.Config.ClusterTokenFile, o.Config.OnRemoval, o.Config.HashInterval = token, settings.RejoinOnRemoval, 0
 			})
 			o := anyPortOptions(t, "three")
-			o.Config = *members[2].d.config()
-			o.Config.Join = []string{members[0].d.listeners.PeerAddress()}
+			o.Config = *members[2].d.process.Config()
+			o.Config.Join = []string{members[0].d.process.Listeners.PeerAddress()}
 			members[0].remove(members[2])
 			blameLast(t, members[:2])
 

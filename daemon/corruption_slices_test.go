@@ -84,7 +84,7 @@ func TestCorruptionCheck_FinishesUnderCompactions(t *testing.T) {
 	leader := members[0]
 	leader.fill(*comparedKeys, *comparedValue)
 	cost := min(int64(*comparedKeys/10), divergence.DefaultSliceCost) // a small store has many slices too
-	for _, want := range [][]uint64{nil, {members[1].d.dir.MemberID()}} {
+	for _, want := range [][]uint64{nil, {members[1].d.process.Dir.MemberID()}} {
 		if want != nil {
 			members[1].diverge(leader, "the last key")
 		}

@@ -40,7 +40,7 @@ func startThreeComparing(t *testing.T) []*testMember {
 
 func TestCorruptionCheck_RaisesTheAlarm(t *testing.T) {
 	members := startThreeComparing(t)
-	at := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader != m.d.dir.MemberID() })
+	at := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader != m.d.process.Dir.MemberID() })
 	odd := members[at].d
 	members[at].diverge(members[(at+1)%3], "new")
 	var err error
@@ -51,8 +51,8 @@ func TestCorruptionCheck_RaisesTheAlarm(t *testing.T) {
 		t.Fatalf("writes go on: %v", err)
 	}
 	alarms, err := members[(at+1)%3].client.AlarmList(testContext(t))
-	if err != nil || len(alarms.Alarms) != 1 || alarms.Alarms[0].MemberID != odd.dir.MemberID() || alarms.Alarms[0].Alarm != pb.AlarmType_CORRUPT {
-		t.Errorf("alarms %v, %v; member %x differs", alarms, err, odd.dir.MemberID())
+	if err != nil || len(alarms.Alarms) != 1 || alarms.Alarms[0].MemberID != odd.process.Dir.MemberID() || alarms.Alarms[0].Alarm != pb.AlarmType_CORRUPT {
+		t.Errorf("alarms %v, %v; member %x differs", alarms, err, odd.process.Dir.MemberID())
 	}
 }
 
@@ -60,7 +60,7 @@ func TestCorruptionCheck_RaisesTheAlarm(t *testing.T) {
 func TestCorruptionCheck_NamesNobodyForAMajorityWithACorruptMember(t *testing.T) {
 	members := startThreeUnchecked(t)
 	leader := members[0]
-	corrupt, receiver, intact := leader.d.dir.MemberID(), members[1].d.dir.MemberID(), members[2].d.dir.MemberID()
+	corrupt, receiver, intact := leader.d.process.Dir.MemberID(), members[1].d.process.Dir.MemberID(), members[2].d.process.Dir.MemberID()
 	for _, received := range []uint32{1, 2} {
 		leader.newComparison().Confirm(testContext(t), func() map[uint64]divergence.Hash {
 			return map[uint64]divergence.Hash{corrupt: {Sum: 2}, receiver: {Sum: received}, intact: {Sum: 1}}
@@ -98,7 +98,7 @@ func startThreeUnchecked(t *testing.T) []*testMember {
 	t.Helper()
 	members := startThreeWith(t, func(o *Options) { o.Config.HashInterval = 24 * time.Hour })
 	testprocess.Eventually(t, "a leader with the newest format", func() error {
-		at := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader == m.d.dir.MemberID() })
+		at := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader == m.d.process.Dir.MemberID() })
 		if at < 0 || members[at].member().machine.Format() < divergence.SliceFormat {
 			return errors.New("there is none")
 		}
@@ -138,7 +138,7 @@ func (m *testMember) diverge(leader *testMember, key string) {
 	if _, err := leader.client.Txn(testContext(m.t)).If(missing).Then(clientv3.OpPut(key, "for all")).Commit(); err != nil {
 		m.t.Fatal(err)
 	}
-	id := startMember(m.t, o).d.dir.MemberID()
+	id := startMember(m.t, o).d.process.Dir.MemberID()
 	testprocess.Eventually(m.t, "the leader reaches the member", func() error {
 		_, err := leader.member().node.LastIndexOf(testContext(m.t), id)
 		return err
@@ -193,7 +193,7 @@ func TestCorruptionCheck_HasNoAgeUnlessItIsDue(t *testing.T) {
 // This is the check of a cluster in which older versions may run.
 func TestCorruptionCheck_ComparesWholeHistories(t *testing.T) {
 	members := startThreeUnchecked(t)
-	for _, want := range [][]uint64{nil, {members[1].d.dir.MemberID()}} {
+	for _, want := range [][]uint64{nil, {members[1].d.process.Dir.MemberID()}} {
 		if want != nil {
 			members[1].diverge(members[0], "k")
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/logqueue"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/kv"
@@ -81,12 +82,13 @@ type faults struct {
 
 // Daemon is one running member, or the agent of a machine without a member.
 type Daemon struct {
-	*process
+	*setup
+	process    *process.Process
 	role       role // nil before the first start, or if abandoned; each restart replaces it
 	loadConfig func() (settings.Config, error)
 	sighup     chan os.Signal
 
-	restoreCredentials func() // set if ignoresSystemd
+	restoreCredentials func() // set if the process ignores systemd
 }
 
 // role is a member, an agent or a repair. The data directory says which one runs. A login or
@@ -94,8 +96,8 @@ type Daemon struct {
 type role interface {
 	statusText() string // the line that systemctl status shows
 	applyProgress() replica.Progress
-	reload(next settings.Config) reloadResult
-	advisor() diagnosis.Advisor
+	reload(next settings.Config) process.ReloadResult
+	Advisor() diagnosis.Advisor
 	shutdown(context.Context) error // is idempotent, and may follow a failed start
 }
 
@@ -104,22 +106,22 @@ type role interface {
 // opened. Errors that the administrator can fix wrap ErrConfig.
 func Open(ctx context.Context, o Options) (*Daemon, error) {
 	d := newDaemon(o)
-	if d.ignoresSystemd() {
+	if d.process.IgnoresSystemd() {
 		d.restoreCredentials = credential.Ignore()
 	} else {
 		signal.Notify(d.sighup, syscall.SIGHUP) // now, because an unhandled SIGHUP terminates the process
 	}
-	endReport := d.startProgress.Report(d.systemd, false)
+	endReport := d.process.StartProgress.Report(d.process.Systemd, false)
 	listening := "open the Unix socket"
-	if d.isTrial() {
+	if d.process.IsTrial() {
 		listening = "open the listeners"
 	}
-	err := d.runSteps(d.advisor, []step{
-		{"open the data directory", d.openDataDir}, // first: its lock protects everything below
-		{listening, d.openListeners},               // early: clients wait instead of being refused
-		{"log in as an agent", func() error { return d.joiner.LogInFromCredential(ctx) }},
+	err := runSteps(d.process, d.process.Advisor, []step{
+		{"open the data directory", d.process.OpenDataDir}, // first: its lock protects everything below
+		{listening, d.process.OpenListeners},               // early: clients wait instead of being refused
+		{"log in as an agent", func() error { return d.process.Joiner.LogInFromCredential(ctx) }},
 		{"check the settings", d.checkSettings}, // before a join uses up its token
-		{"join a cluster", func() error { return d.joiner.AtStart(ctx) }},
+		{"join a cluster", func() error { return d.process.Joiner.AtStart(ctx) }},
 	})
 	if err == nil {
 		err = d.startOrJoin(ctx)
@@ -128,7 +130,7 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 	if err != nil {
 		d.notifyStopping(ctx, err)
 		if closing := d.Close(); closing != nil { // it mostly follows from err, and would hide it
-			d.log.Warn("cannot close cleanly after a failed start", "cause", closing)
+			d.process.Log.Warn("cannot close cleanly after a failed start", "cause", closing)
 		}
 		return nil, err
 	}
@@ -138,9 +140,12 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 func newDaemon(o Options) *Daemon {
 	logs := logqueue.Wrap(o.Logger.Handler())
 	o.Logger = slog.New(logs)
-	d := &Daemon{process: newProcess(o), loadConfig: o.Reload, sighup: make(chan os.Signal, 1)}
-	d.logs = logs
-	return d
+	return &Daemon{
+		setup:      newSetup(o, logs),
+		process:    newProcess(o),
+		loadConfig: o.Reload,
+		sighup:     make(chan os.Signal, 1),
+	}
 }
 
 // errJoinInstead aborts the start of a member that joins another cluster instead.
@@ -153,17 +158,17 @@ func (d *Daemon) startOrJoin(ctx context.Context) error {
 	if !errors.Is(err, errJoinInstead) {
 		return err
 	}
-	d.log.Info(errJoinInstead.Error() + ": joining like a new member")
+	d.process.Log.Info(errJoinInstead.Error() + ": joining like a new member")
 	if err := d.shutdownToRestart(ctx, "joining a cluster"); err != nil {
 		return err
 	}
-	d.dir.SetUnused(true)
-	next := step{"join a cluster", func() error { return d.joiner.FromSettings(ctx) }}
+	d.process.Dir.SetUnused(true)
+	next := step{"join a cluster", func() error { return d.process.Joiner.FromSettings(ctx) }}
 	if join.HasAgentToken() {
-		next = step{"log in as an agent", func() error { return d.joiner.LogInFromCredential(ctx) }}
+		next = step{"log in as an agent", func() error { return d.process.Joiner.LogInFromCredential(ctx) }}
 	}
-	err = d.runSteps(d.advisor, []step{next})
-	d.dir.SetUnused(false)
+	err = runSteps(d.process, d.process.Advisor, []step{next})
+	d.process.Dir.SetUnused(false)
 	if err != nil {
 		return err
 	}
@@ -173,14 +178,14 @@ func (d *Daemon) startOrJoin(ctx context.Context) error {
 // start reads the state of the data directory, which is open, and runs its role.
 // With mayJoin, it may return errJoinInstead.
 func (d *Daemon) start(ctx context.Context, mayJoin bool) error {
-	facts, err := d.dir.ReadFacts()
+	facts, err := d.process.Dir.ReadFacts()
 	if err != nil {
 		return fmt.Errorf("check the data directory: %w", err)
 	}
 	if facts.State() == lifecycle.Repairing {
 		return d.startRepair(ctx, nil)
 	}
-	tasks, run := startTasks(ctx, d.process)
+	tasks, run := d.startTasks(ctx)
 	if facts.State().IsAgent() {
 		a := &agentRole{tasks: tasks}
 		d.role = a
@@ -188,7 +193,7 @@ func (d *Daemon) start(ctx context.Context, mayJoin bool) error {
 	}
 	m := &member{tasks: tasks, facts: facts, mayJoin: mayJoin, strayDials: make(chan string, 1)}
 	d.role = m
-	if err = m.start(ctx, run); d.mayRepair(err) {
+	if err = m.start(ctx, run); mayRepair(d.process, err) {
 		return d.repairInstead(ctx, err)
 	}
 	return d.restartIfWithdrawn(ctx, err)

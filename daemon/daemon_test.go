@@ -192,7 +192,7 @@ func startOnCopy(t *testing.T, o Options) *testMember {
 func TestSupervise_FailedTaskStopsTheMember(t *testing.T) {
 	m := startMember(t, testOptions(t, shortDir(t)))
 	broken := errors.New("broken")
-	m.member().supervise(t.Context(), "a part", func(context.Context) error { return broken })
+	m.member().Supervise(t.Context(), "a part", func(context.Context) error { return broken })
 	if err := m.awaitExit(); !errors.Is(err, broken) || !strings.Contains(err.Error(), "a part") {
 		t.Errorf("the member ended with %v", err)
 	}
@@ -217,7 +217,7 @@ func (m *testMember) adminClient() admin.AdminClient {
 // grpcConn returns a connection to the member's Unix socket.
 func (m *testMember) grpcConn() *grpc.ClientConn {
 	m.t.Helper()
-	conn, err := grpc.NewClient("unix://"+m.d.config().Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient("unix://"+m.d.process.Config().Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -302,8 +302,8 @@ func (m *testMember) awaitVoter() {
 // takeLeadership makes a voter the leader. On a busy machine a transfer can time out.
 func (m *testMember) takeLeadership() {
 	m.t.Helper()
-	testprocess.Eventually(m.t, m.d.config().Name+" leads", func() error {
-		return m.member().members.MoveLeader(testContext(m.t), m.d.dir.MemberID())
+	testprocess.Eventually(m.t, m.d.process.Config().Name+" leads", func() error {
+		return m.member().members.MoveLeader(testContext(m.t), m.d.process.Dir.MemberID())
 	})
 }
 
@@ -352,8 +352,8 @@ func TestCluster_SurvivesRestarts(t *testing.T) {
 	members[0].mustPut("k", "1")
 	options := make([]Options, len(members))
 	for i, m := range members {
-		options[i] = Options{Config: *m.d.config(), Level: m.d.level, Logger: m.d.log}
-		options[i].Config.ListenPeer = m.d.listeners.Named(listen.Peer)[0].Addr().String() // where the others look
+		options[i] = Options{Config: *m.d.process.Config(), Level: m.d.level, Logger: m.d.process.Log}
+		options[i].Config.ListenPeer = m.d.process.Listeners.Named(listen.Peer)[0].Addr().String() // where the others look
 	}
 	members[0].shutdown()
 	if _, err := members[1].client.Put(testContext(t), "k", "2"); err != nil {

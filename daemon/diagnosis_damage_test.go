@@ -59,7 +59,7 @@ func (m *testMember) awaitSnapshot() {
 	m.t.Helper()
 	late := time.After(testTimeout)
 	for {
-		labels, err := filepath.Glob(filepath.Join(m.d.dir.Path(), "raft", "labels", "*.label"))
+		labels, err := filepath.Glob(filepath.Join(m.d.process.Dir.Path(), "raft", "labels", "*.label"))
 		if err != nil {
 			m.t.Fatal(err)
 		}
@@ -255,8 +255,8 @@ func TestDamage_RecordStopsTheMemberThatReadsIt(t *testing.T) {
 
 func TestDamage_MemberOfAClusterIsToldToJoinAgain(t *testing.T) {
 	m := startThreeWith(t, func(o *Options) { o.Config.RepairsPerDay = 0 })[0]
-	remove := "cleatctl member remove " + hexid.Padded(m.d.dir.MemberID())
-	m.d.fail(kv.ErrDamaged)
+	remove := "cleatctl member remove " + hexid.Padded(m.d.process.Dir.MemberID())
+	m.d.process.Fail(kv.ErrDamaged)
 	if err := m.awaitExit(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), remove) || !strings.Contains(err.Error(), "cleatd join") {
 		t.Errorf("the member exited with %v", err)
 	}
@@ -269,7 +269,7 @@ func TestDamage_MemberFileIsRefusedOrUnchangedAfterAFlippedBit(t *testing.T) {
 	identity := func(d *datadir.Dir) string {
 		return fmt.Sprint(d.ClusterID(), d.MemberID(), d.Joined(), d.Advertise(), d.CheckRaftLog(o.Config.RaftLog))
 	}
-	want := identity(m.d.dir)
+	want := identity(m.d.process.Dir)
 	if err := m.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -289,7 +289,7 @@ func TestDamage_MemberFileIsRefusedOrUnchangedAfterAFlippedBit(t *testing.T) {
 			}
 			continue
 		}
-		got := identity(d.dir)
+		got := identity(d.process.Dir)
 		if err := d.Close(); err != nil || got != want {
 			t.Errorf("%s: started as %+v, %v", flipped, got, err)
 		}

@@ -120,7 +120,7 @@ func TestDiscovery_FoundsOneClusterOnce(t *testing.T) {
 	}
 	members[2].mustPut("k", "v")
 	founder := members[0]
-	id := founder.d.dir.MemberID()
+	id := founder.d.process.Dir.MemberID()
 	if err := founder.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -144,7 +144,7 @@ func TestDiscovery_RemovedMemberJoinsAgainIfSet(t *testing.T) {
 		m.awaitVoter()
 	}
 	leaver := members[0] // the founder: it must not found another cluster
-	id := leaver.d.dir.MemberID()
+	id := leaver.d.process.Dir.MemberID()
 	members[1].removeID(id)
 	if err := leaver.awaitExit(); !errors.Is(err, ErrConfig) {
 		t.Fatalf("the removed member ended with %v", err)
@@ -220,7 +220,7 @@ func TestDiscovery_ReplacesADisplacedMember(t *testing.T) {
 	unraced.Skip(t, "a harmless data race in hraft")
 	options := equalOptions(t, "one", "two", "three")
 	members := startRejoining(t, options)
-	lost := members[2].d.dir.MemberID()
+	lost := members[2].d.process.Dir.MemberID()
 	must(t, members[2].shutdown(), os.RemoveAll(options[2].Config.DataDir), members[1].shutdown())
 	options[1].Config.ListenPeer, options[2].Config.ListenPeer = options[2].Config.ListenPeer, options[1].Config.ListenPeer
 	startMember(t, options[1])

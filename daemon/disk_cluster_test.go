@@ -69,7 +69,7 @@ func (m *testMember) deleteAndCompact(n int) {
 func (m *testMember) awaitDiskSpace(free int64) {
 	m.t.Helper()
 	testprocess.Eventually(m.t, "the disk has space", func() error {
-		if now, _, err := m.d.reserve.Free(); err != nil || now < free {
+		if now, _, err := m.d.process.Reserve.Free(); err != nil || now < free {
 			return fmt.Errorf("%d bytes are free, %v; want %d", now, err, free)
 		}
 		return nil
@@ -144,7 +144,7 @@ func TestClusterDisks_DeletingATenthFreesSpace(t *testing.T) {
 	for i := range n {
 		testprocess.Eventually(t, "put", func() error { return m.put(key(i), fakeValue) })
 	}
-	free, _, err := m.d.reserve.Free()
+	free, _, err := m.d.process.Reserve.Free()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -166,11 +166,11 @@ func TestClusterDisks_FullMinorityFallsBehindAndReturns(t *testing.T) {
 	small, other := members[0], members[1]
 	n := 0
 	put := func() error { return other.put(fmt.Sprint(n), fakeValue) }
-	for ; small.d.reserve.Enough(); n++ {
+	for ; small.d.process.Reserve.Enough(); n++ {
 		testprocess.Eventually(t, "put", put)
 	}
 	testprocess.Eventually(t, "another member leads", func() error {
-		if s := small.member().node.Status(); small.d.reserve.Enough() {
+		if s := small.member().node.Status(); small.d.process.Reserve.Enough() {
 			n++
 			return errors.Join(put(), errors.New("the trimmed log has freed space"))
 		} else if s.Leader == s.Member {
@@ -192,7 +192,7 @@ func TestClusterDisks_FullMinorityFallsBehindAndReturns(t *testing.T) {
 func TestClusterDisks_StalledMemberDoesNotCount(t *testing.T) {
 	members, disks := startOnFakeDisks(t, "wal", 1<<40, 1<<40, 1<<40)
 	m, stalled := members[0], members[2]
-	stalled.d.reserve.Set(0)
+	stalled.d.process.Reserve.Set(0)
 	disks[2].size.Store(0)
 	testprocess.Eventually(t, "the member stalls", func() error {
 		if s := stalled.member().guard.Status(); !s.GetStalled() || !s.GetOk() {

@@ -53,7 +53,7 @@ func TestDeleteQuota_RefusesWhatTheDisksCannotHold(t *testing.T) {
 		t.Errorf("deletes are measured on empty disks, up to %d bytes", limit)
 	}
 	for _, i := range []int{1, 2} { // the member that takes the deletes has space
-		free, _, err := members[i].d.reserve.Free()
+		free, _, err := members[i].d.process.Reserve.Free()
 		if err != nil {
 			t.Fatal(err)
 		}

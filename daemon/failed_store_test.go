@@ -18,6 +18,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -68,7 +69,7 @@ func TestRestart_ExitsIfAFailedStoreBlocksTheShutdown(t *testing.T) {
 	m := startMember(t, o)
 	must(t, m.put("k", 10))
 	full.Store(true)
-	m.d.restarts <- restart{"joining a cluster", func() error {
+	m.d.process.Restarts <- process.Restart{Reason: "joining a cluster", Prepare: func() error {
 		t.Error("the restart changes the directory of an open store")
 		return nil
 	}}

@@ -31,9 +31,9 @@ func (m *testMember) awaitKnown(to ...*testMember) {
 	own := m.member().incarnations.Describe(m.member().node.Status())
 	m.awaitStatus(func(*admin.StatusResponse) error {
 		for _, other := range to {
-			known := other.member().incarnations.Of(m.d.dir.MemberID())
+			known := other.member().incarnations.Of(m.d.process.Dir.MemberID())
 			if !slices.ContainsFunc(known, func(k *admin.Incarnation) bool { return k.Id == own.Id && k.Applied >= own.Applied }) {
-				return fmt.Errorf("%s knows %v", other.d.config().Name, known)
+				return fmt.Errorf("%s knows %v", other.d.process.Config().Name, known)
 			}
 		}
 		return nil
@@ -72,7 +72,7 @@ func expectRefusal(t *testing.T, o Options, want string) {
 func TestIdentify_CopiedMemberEnds(t *testing.T) {
 	members := startThree(t)
 	original, others := members[2], members[:2]
-	id, again := original.d.dir.MemberID(), original.restartOptions()
+	id, again := original.d.process.Dir.MemberID(), original.restartOptions()
 	if err := original.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +80,7 @@ func TestIdentify_CopiedMemberEnds(t *testing.T) {
 	copyData(t, again.Config.DataDir, twin.Config.DataDir)
 	original = startMember(t, again)
 	original.awaitKnown(others...)
-	expectRefusal(t, twin, "already runs, at "+original.d.listeners.PeerAddress())
+	expectRefusal(t, twin, "already runs, at "+original.d.process.Listeners.PeerAddress())
 	for _, m := range others {
 		m.awaitRefused(id, incarnation.Duplicate)
 		if n := m.metric("cleat_refused_starts"); n != 1 {
@@ -99,7 +99,7 @@ func TestIdentify_CopiedMemberEnds(t *testing.T) {
 
 func TestIdentify_RestoredMemberEnds(t *testing.T) {
 	one, two, three := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two")), startMember(t, advertisedOptions(t, "three"))
-	id, again, saved := one.d.dir.MemberID(), one.restartOptions(), shortDir(t)
+	id, again, saved := one.d.process.Dir.MemberID(), one.restartOptions(), shortDir(t)
 	restart := func() {
 		t.Helper()
 		if err := one.shutdown(); err != nil {

@@ -20,25 +20,20 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/membership"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki"
 )
 
-var (
-	errJoining    = status.Error(codes.Aborted, "this machine is already joining a cluster or logging in")
-	errRestarting = status.Error(codes.Aborted, "cleatd is already restarting")
-	errTrial      = status.Error(codes.FailedPrecondition, "this member is a trial under the name etcd, and serves in plaintext: start it as cleatd first")
-)
-
 // switchCluster makes this machine join a cluster. When it returns, the new identity is on
 // disk, and the process restarts with it. leave may refuse that, or returns the step of
 // the restart.
-func (p *process) switchCluster(ctx context.Context, r *admin.JoinRequest, leave func() (func() error, error)) (*admin.JoinResponse, error) {
-	if err := p.lockOwner(); err != nil {
+func switchCluster(p *process.Process, ctx context.Context, r *admin.JoinRequest, leave func() (func() error, error)) (*admin.JoinResponse, error) {
+	if err := p.LockOwner(); err != nil {
 		return nil, err
 	}
-	defer p.joinLock.Unlock()
+	defer p.UnlockOwner()
 	token, err := join.ParseToken(r.Token)
 	if err != nil {
 		return nil, err
@@ -48,40 +43,40 @@ func (p *process) switchCluster(ctx context.Context, r *admin.JoinRequest, leave
 		return nil, err
 	}
 	if r.Advertise != "" && settings.CheckAdvertise(r.Advertise) == nil { // after the admission, a typo would stop the member
-		if err := p.listeners.CheckExist(listen.MemberAddresses(p.config(), cmp.Or(p.config().Advertise, r.Advertise))); err != nil {
+		if err := p.Listeners.CheckExist(listen.MemberAddresses(p.Config(), cmp.Or(p.Config().Advertise, r.Advertise))); err != nil {
 			return nil, status.Errorf(codes.InvalidArgument, "%v; correct --advertise, or behind NAT set listen-client, listen-peer and listen-ca", err)
 		}
 	}
-	m, err := p.joiner.RequestAdmission(ctx, token, r.Address, r.Advertise)
+	m, err := p.Joiner.RequestAdmission(ctx, token, r.Address, r.Advertise)
 	if err != nil {
-		p.failIfReplaced("joining a cluster", err)
+		failIfReplaced(p, "joining a cluster", err)
 		return nil, err
 	}
-	p.requestRestart(restart{"joining a cluster", next})
+	p.RequestRestart(process.Restart{Reason: "joining a cluster", Prepare: next})
 	return &admin.JoinResponse{ClusterId: m.ClusterID, MemberId: m.MemberID, Learner: m.Role == pki.RoleLearner}, nil
 }
 
 // failIfReplaced stops the member if a join or a login has failed after its last rename.
 // The next start finishes it, and would move later writes aside.
-func (p *process) failIfReplaced(action string, err error) {
-	if p.dir.ChangesOwner() {
-		p.fail(fmt.Errorf("%s: %w", action, err))
+func failIfReplaced(p *process.Process, action string, err error) {
+	if p.Dir.ChangesOwner() {
+		p.Fail(fmt.Errorf("%s: %w", action, err))
 	}
 }
 
 // handover serves the requests that give the data directory of a running member to another
 // member, to an agent, or to a recovered cluster. Each changes the state by a restart.
 type handover struct {
-	*process
+	*process.Process
 	cluster.View
 	members *membership.Service
 	pki     *pki.Authority
 }
 
-func (m *member) handover() handover { return handover{m.process, m.view, m.members, m.pki} }
+func (m *member) handover() handover { return handover{m.Process, m.view, m.members, m.pki} }
 
 func (h handover) join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
-	return h.switchCluster(ctx, r, func() (func() error, error) {
+	return switchCluster(h.Process, ctx, r, func() (func() error, error) {
 		if err := h.checkMayLeaveCluster(ctx, r.Discard); err != nil {
 			return nil, cmp.Or(h.checkForeignToken(ctx, r.Token), err)
 		}
@@ -92,10 +87,10 @@ func (h handover) join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinRe
 // becomeAgent makes the machine of this member an agent. When it returns, the identity
 // is on disk, and the process restarts with it.
 func (h handover) becomeAgent(ctx context.Context, r *admin.LogInAgentRequest) (*admin.LogInAgentResponse, error) {
-	if err := h.lockOwner(); err != nil {
+	if err := h.LockOwner(); err != nil {
 		return nil, err
 	}
-	defer h.joinLock.Unlock()
+	defer h.UnlockOwner()
 	if r.Who != "" || r.Namespace != "" {
 		return nil, status.Error(codes.FailedPrecondition, "this machine is no agent yet: log in without --for and --namespace first, for root and the group cleat")
 	}
@@ -103,13 +98,13 @@ func (h handover) becomeAgent(ctx context.Context, r *admin.LogInAgentRequest) (
 		return nil, cmp.Or(h.checkForeignToken(ctx, r.Token), err)
 	}
 	next := h.replaceMember(h.isUnused(ctx))
-	if err := agent.Create(ctx, h.dir.AgentPath(), r.Address, r.Token); err != nil {
-		h.failIfReplaced("becoming an agent", err)
+	if err := agent.Create(ctx, h.Dir.AgentPath(), r.Address, r.Token); err != nil {
+		failIfReplaced(h.Process, "becoming an agent", err)
 		return nil, join.LoginError(err)
 	}
-	h.log.Info("logged in as an agent", "by", r.Address)
-	h.requestRestart(restart{"becoming an agent", next})
-	return agentLogin(h.dir.AgentPath())
+	h.Log.Info("logged in as an agent", "by", r.Address)
+	h.RequestRestart(process.Restart{Reason: "becoming an agent", Prepare: next})
+	return agentLogin(h.Dir.AgentPath())
 }
 
 func agentLogin(dir string) (*admin.LogInAgentResponse, error) {
@@ -125,13 +120,13 @@ func agentLogin(dir string) (*admin.LogInAgentResponse, error) {
 // unless discard is set.
 func (h handover) checkMayLeaveCluster(ctx context.Context, discard bool) error {
 	leaderless := h.Node.Status().Leader == 0 // no leader could remove this member
-	if h.hasPeers(h.Node) && !(leaderless && discard) {
-		next := fmt.Sprintf("remove it there first (cleatctl member remove %s)", hexid.Padded(h.dir.MemberID()))
+	if h.HasPeers(h.Node) && !(leaderless && discard) {
+		next := fmt.Sprintf("remove it there first (cleatctl member remove %s)", hexid.Padded(h.Dir.MemberID()))
 		if leaderless {
 			next += "; if that cluster is permanently lost, run the command again with --discard"
 		}
 		return status.Errorf(codes.FailedPrecondition, "this machine is already member %s of cluster %s: %s",
-			hexid.Padded(h.dir.MemberID()), hexid.Padded(h.dir.ClusterID()), next)
+			hexid.Padded(h.Dir.MemberID()), hexid.Padded(h.Dir.ClusterID()), next)
 	}
 	if discard {
 		return nil
@@ -157,11 +152,11 @@ func (h handover) checkForeignToken(ctx context.Context, text string) error {
 		return nil
 	}
 	next := "run the command on the machine that the token is for"
-	if slices.Contains(tokens[at].Joined, h.dir.MemberID()) {
+	if slices.Contains(tokens[at].Joined, h.Dir.MemberID()) {
 		next = "it has joined with this token, and cleatctl status shows its state"
 	}
 	return status.Errorf(codes.FailedPrecondition, "this machine is already member %s of cluster %s, which has created the token: %s",
-		hexid.Padded(h.dir.MemberID()), hexid.Padded(h.dir.ClusterID()), next)
+		hexid.Padded(h.Dir.MemberID()), hexid.Padded(h.Dir.ClusterID()), next)
 }
 
 // existingData lists what a newly created member does not have and clients would miss.
@@ -191,13 +186,13 @@ func (h handover) existingData(ctx context.Context) string {
 // isUnused reports whether this member is alone and has never stored anything, as after
 // the start that follows the installation of a package.
 func (h handover) isUnused(ctx context.Context) bool {
-	if h.hasPeers(h.Node) || h.State.Salvages() || h.Node.AwaitReadIndex(ctx) != nil {
+	if h.HasPeers(h.Node) || h.State.Salvages() || h.Node.AwaitReadIndex(ctx) != nil {
 		return false
 	}
 	if !h.stateIsEmpty() || len(h.Machine.Members()) > 1 || h.Machine.Source() != 0 || h.existingData(ctx) != "" {
 		return false
 	}
-	others, err := h.pki.ListIssued(ctx, func(c pki.IssuedCertificate) bool { return c.Member != h.dir.MemberID() })
+	others, err := h.pki.ListIssued(ctx, func(c pki.IssuedCertificate) bool { return c.Member != h.Dir.MemberID() })
 	if err != nil || len(others) > 0 {
 		return false
 	}
@@ -215,7 +210,7 @@ func (h handover) stateIsEmpty() bool {
 // an agent. Clients may write until the restart, so it looks at the state again.
 func (h handover) replaceMember(unused bool) func() error {
 	return func() error {
-		h.dir.SetUnused(unused && h.stateIsEmpty())
-		return h.dir.Reopen(h.config().RaftLog)
+		h.Dir.SetUnused(unused && h.stateIsEmpty())
+		return h.Dir.Reopen(h.Config().RaftLog)
 	}
 }

@@ -68,7 +68,7 @@ func TestJoin_FromCredentials(t *testing.T) {
 	}
 	two := startMember(t, o)
 	two.awaitVoter()
-	if m := one.list()["two"]; m == nil || m.id != two.d.dir.MemberID() {
+	if m := one.list()["two"]; m == nil || m.id != two.d.process.Dir.MemberID() {
 		t.Errorf("it joined as %+v", m)
 	}
 }
@@ -233,8 +233,8 @@ func TestJoin_BesideAnUnstartedLearner(t *testing.T) {
 	}
 	for _, l := range newcomers {
 		l.awaitStatus(func(s *admin.StatusResponse) error {
-			if m := one.list()[l.d.config().Name]; m == nil || m.learner || s.MemberId != m.id || s.Raft.Leader == 0 {
-				return fmt.Errorf("the others list %s as %+v", l.d.config().Name, m)
+			if m := one.list()[l.d.process.Config().Name]; m == nil || m.learner || s.MemberId != m.id || s.Raft.Leader == 0 {
+				return fmt.Errorf("the others list %s as %+v", l.d.process.Config().Name, m)
 			}
 			return nil
 		})

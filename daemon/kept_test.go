@@ -67,7 +67,7 @@ func stopAll(members []*testMember) {
 // remove removes a member and waits until it has ended.
 func (m *testMember) remove(other *testMember) {
 	m.t.Helper()
-	m.removeID(other.d.dir.MemberID())
+	m.removeID(other.d.process.Dir.MemberID())
 	if err := other.awaitExit(); !errors.Is(err, ErrConfig) {
 		m.t.Fatalf("the removed member ended with %v", err)
 	}
@@ -122,7 +122,7 @@ func TestKept_RejoinDeletesOnlyWhatTheClusterHas(t *testing.T) {
 	following.has("k")
 
 	// Nothing proves that a member that was away has no other history.
-	away := members[2].d.dir.MemberID()
+	away := members[2].d.process.Dir.MemberID()
 	must(t, members[2].shutdown())
 	members[0].removeID(away)
 	must(t, members[0].shutdown(), following.shutdown()) // or the leader still sends it entries
@@ -162,9 +162,9 @@ func TestKept_DataWithAnUnfinishedRecoveryStays(t *testing.T) {
 	members, o := startRejoining(t, options), options[1]
 	members[0].remove(members[1])
 	d := newDaemon(o)
-	must(t, d.openDataDir(), d.openListeners())
-	must(t, d.joiner.AtStart(testContext(t))) // it stops between the admission and the catch-up
-	path := d.dir.KeptPath(d.dir.KeptNames()[0])
+	must(t, d.process.OpenDataDir(), d.process.OpenListeners())
+	must(t, d.process.Joiner.AtStart(testContext(t))) // it stops between the admission and the catch-up
+	path := d.process.Dir.KeptPath(d.process.Dir.KeptNames()[0])
 	must(t, d.Close())
 	kept, err := datadir.Open(path, o.Config.RaftLog)
 	must(t, err)
@@ -196,7 +196,7 @@ func TestRemove_MembersLeaveTogether(t *testing.T) {
 		ctx := testContext(t)
 		leaving.Go(func() error {
 			for {
-				err := m.member().members.Remove(ctx, m.d.dir.MemberID())
+				err := m.member().members.Remove(ctx, m.d.process.Dir.MemberID())
 				if ctx.Err() != nil || !diagnosis.IsAny(err, raft.ErrNoLeader, raft.ErrUnknown, rpctypes.ErrGRPCUnhealthy) { // all Unavailable
 					return err
 				}

@@ -29,7 +29,7 @@ func (m *member) lead(ctx context.Context, term uint64) error {
 
 // superviseAsLeader supervises a task that runs whenever this member leads.
 func (m *member) superviseAsLeader(run context.Context, name string, task func(context.Context) error) {
-	m.supervise(run, name, func(ctx context.Context) error {
+	m.Supervise(run, name, func(ctx context.Context) error {
 		return m.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return task(ctx) })
 	})
 }

@@ -168,7 +168,7 @@ func TestLeaseKeepAlive_AcrossLeaderChange(t *testing.T) {
 		}
 	}
 	keep()
-	if _, err := old.client.MoveLeader(testContext(t), next.d.dir.MemberID()); err != nil {
+	if _, err := old.client.MoveLeader(testContext(t), next.d.process.Dir.MemberID()); err != nil {
 		t.Fatal(err)
 	}
 	keep()
@@ -214,7 +214,7 @@ func TestLeaseExpiry_NotByAFormerLeader(t *testing.T) {
 		return []lease.Ref{l.Ref()}
 	}
 	refs, term := leases(), old.member().node.Status().Term
-	if _, err := old.client.MoveLeader(testContext(t), next.d.dir.MemberID()); err != nil {
+	if _, err := old.client.MoveLeader(testContext(t), next.d.process.Dir.MemberID()); err != nil {
 		t.Fatal(err)
 	}
 	if err := old.member().keeper.proposeExpiry(testContext(t), term, refs); err != nil {

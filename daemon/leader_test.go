@@ -50,8 +50,8 @@ func TestRetention_CountsAcrossARestartAndAReload(t *testing.T) {
 // format.
 func (m *testMember) restartWithFormat(newest uint32) *testMember {
 	m.t.Helper()
-	o := Options{Config: *m.d.config(), Level: m.d.level, Logger: m.d.log, newestFormat: newest}
-	o.Config.ListenPeer = m.d.listeners.Named(listen.Peer)[0].Addr().String() // where the others look
+	o := Options{Config: *m.d.process.Config(), Level: m.d.level, Logger: m.d.process.Log, newestFormat: newest}
+	o.Config.ListenPeer = m.d.process.Listeners.Named(listen.Peer)[0].Addr().String() // where the others look
 	if err := m.shutdown(); err != nil {
 		m.t.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func TestFormat_RaisedOnceAllMembersSupportIt(t *testing.T) {
 		t.Errorf("an older version joined: %v", err)
 	}
 
-	o := Options{Config: *members[2].d.config(), Level: members[2].d.level, Logger: members[2].d.log}
+	o := Options{Config: *members[2].d.process.Config(), Level: members[2].d.level, Logger: members[2].d.process.Log}
 	if err := members[2].shutdown(); err != nil {
 		t.Fatal(err)
 	}

@@ -33,7 +33,7 @@ func (m *testMember) createACMEOrder() {
 		m.t.Fatal(err)
 	}
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
-	c := &acme.Client{Key: key, HTTPClient: web, DirectoryURL: "https://" + m.d.listeners.Status().Ca + "/acme/acme/directory"}
+	c := &acme.Client{Key: key, HTTPClient: web, DirectoryURL: "https://" + m.d.process.Listeners.Status().Ca + "/acme/acme/directory"}
 	if _, err := c.Register(testContext(m.t), new(acme.Account), acme.AcceptTOS); err != nil {
 		m.t.Fatal(err)
 	}

@@ -21,16 +21,16 @@ import (
 func TestListeners_MoveToAnOverlappingAddress(t *testing.T) {
 	o := advertisedOptions(t, "one")
 	r := beginReloading(t, o)
-	_, port, err := net.SplitHostPort(r.d.listeners.Named(listen.Client)[0].Addr().String())
+	_, port, err := net.SplitHostPort(r.d.process.Listeners.Named(listen.Client)[0].Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, to := range []string{"0.0.0.0:" + port, "127.0.0.1:" + port, "127.0.0.1:0"} {
-		old := r.d.listeners.Named(listen.Client)[0].Addr().String()
-		if o := r.reloadWith(func(c *settings.Config) { c.ListenClient = to }); o.err != nil || len(o.changed) != 1 {
+		old := r.d.process.Listeners.Named(listen.Client)[0].Addr().String()
+		if o := r.reloadWith(func(c *settings.Config) { c.ListenClient = to }); o.Err != nil || len(o.Changed) != 1 {
 			t.Fatalf("to %s: %+v", to, o)
 		}
-		now := r.d.listeners.Named(listen.Client)[0].Addr().String()
+		now := r.d.process.Listeners.Named(listen.Client)[0].Addr().String()
 		c, err := net.Dial("tcp", now)
 		if err != nil {
 			t.Fatalf("after %s there is no listener at %s: %v", old, now, err)
@@ -56,7 +56,7 @@ func TestListeners_MoveToAnOverlappingAddress(t *testing.T) {
 
 func TestMetricsListener_OpenedMovedAndClosedByReload(t *testing.T) {
 	r := beginReloading(t, testOptions(t, shortDir(t)))
-	if r.d.listeners.Named(listen.Metrics) != nil {
+	if r.d.process.Listeners.Named(listen.Metrics) != nil {
 		t.Fatal("there is a metrics listener by default")
 	}
 	health := func(address string) error {
@@ -73,18 +73,18 @@ func TestMetricsListener_OpenedMovedAndClosedByReload(t *testing.T) {
 		listen   string
 		warnings int
 	}{{"127.0.0.1:0", 0}, {"localhost:0", 0}, {"0.0.0.0:0", 1}} {
-		if o := r.reloadWith(func(s *settings.Config) { s.ListenMetrics = c.listen }); o.err != nil || len(o.changed) != 1 || o.pending != nil {
+		if o := r.reloadWith(func(s *settings.Config) { s.ListenMetrics = c.listen }); o.Err != nil || len(o.Changed) != 1 || o.Pending != nil {
 			t.Fatalf("%+v", o)
 		}
-		at := net.JoinHostPort("127.0.0.1", portOf(t, r.d.listeners.Named(listen.Metrics)[0].Addr().String()))
+		at := net.JoinHostPort("127.0.0.1", portOf(t, r.d.process.Listeners.Named(listen.Metrics)[0].Addr().String()))
 		if err := r.until(func() error {
 			return errors.Join(health(at), want(strings.Count(r.said.String(), warning), c.warnings))
 		}); err != nil {
 			t.Errorf("at %s: %v", c.listen, err)
 		}
 	}
-	last := net.JoinHostPort("127.0.0.1", portOf(t, r.d.listeners.Named(listen.Metrics)[0].Addr().String()))
-	if o := r.reloadWith(func(s *settings.Config) { s.ListenMetrics = "" }); o.err != nil || r.d.listeners.Named(listen.Metrics) != nil {
+	last := net.JoinHostPort("127.0.0.1", portOf(t, r.d.process.Listeners.Named(listen.Metrics)[0].Addr().String()))
+	if o := r.reloadWith(func(s *settings.Config) { s.ListenMetrics = "" }); o.Err != nil || r.d.process.Listeners.Named(listen.Metrics) != nil {
 		t.Errorf("%+v", o)
 	}
 	if health(last) == nil {

@@ -22,12 +22,15 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/membership"
+	"github.com/cleatd/cleat/daemon/internal/memory"
 	"github.com/cleatd/cleat/daemon/internal/outside"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/repair"
 	"github.com/cleatd/cleat/daemon/internal/scrub"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/internal/tracing"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/ca"
@@ -48,7 +51,10 @@ type member struct {
 	admitsDiscovery atomic.Bool // checkFormerCluster has passed
 
 	// openState
-	storage
+	store        *kv.Store
+	machine      *state.Machine
+	memoryBytes  int64         // the limit of the process; used only by Open and Run
+	caches       memory.Caches // fixed until the store is opened again
 	state        lifecycle.State
 	quota        *disk.Quota
 	salvagingLog bool // set while openRaftForSalvage runs; nothing else applies entries then
@@ -99,21 +105,21 @@ type member struct {
 // which outlasts ctx. A step may refuse the start; package lifecycle lists the reasons.
 func (m *member) start(ctx, run context.Context) error {
 	checkFormerCluster := func(ctx context.Context) error { return m.checkFormerCluster(ctx, run) }
-	return m.runSteps(m.advisor, []step{
+	return runSteps(m.Process, m.Advisor, []step{
 		{"open the network listeners", func() error { return m.openNetworkListeners(ctx) }},
-		{"check the data directory", func() error { return m.advisor().Refusal(m.facts) }},
+		{"check the data directory", func() error { return m.Advisor().Refusal(m.facts) }},
 		{"open the store", m.openState}, // before the log, which replays into it
 		{"check the cluster ID", m.checkCluster},
 		{"load the certificates", m.openExistingCertificates}, // before other members connect
 		{"open the raft log", m.openRaft},
 		{"connect to the other members", m.openExistingPeers}, // an election needs them
-		{"register metrics", func() error { return m.registry.Register(memberMetrics{m}) }},
+		{"register metrics", func() error { return m.Registry.Register(memberMetrics{m}) }},
 		{"start background tasks", func() error { return m.startClusterTasks(run) }},      // before this member can lead
-		{"form the cluster", func() error { return m.cancelOnFatal(ctx, m.formCluster) }}, // before the CA, whose keys are replicated
-		{"create the certificates", func() error { return m.cancelOnFatal(ctx, m.openCertificates) }},
-		{"check whether to join a cluster", func() error { return m.cancelOnFatal(ctx, m.checkInUse) }}, // before anybody can connect to a member that is alone
+		{"form the cluster", func() error { return m.CancelOnFatal(ctx, m.formCluster) }}, // before the CA, whose keys are replicated
+		{"create the certificates", func() error { return m.CancelOnFatal(ctx, m.openCertificates) }},
+		{"check whether to join a cluster", func() error { return m.CancelOnFatal(ctx, m.checkInUse) }}, // before anybody can connect to a member that is alone
 		{"accept other members", m.acceptPeers},
-		{"check for a former cluster", func() error { return m.cancelOnFatal(ctx, checkFormerCluster) }},
+		{"check for a former cluster", func() error { return m.CancelOnFatal(ctx, checkFormerCluster) }},
 		{"look for other restored members", func() error { return m.checkSiblings(ctx, run) }},
 		{"start background tasks", func() error { return m.startOutwardTasks(run) }},
 		{"start tracing", func() error { return m.openTracing(run) }},
@@ -122,18 +128,23 @@ func (m *member) start(ctx, run context.Context) error {
 }
 
 func (m *member) openNetworkListeners(ctx context.Context) error {
-	return m.listeners.Apply(ctx, listen.MemberAddresses(m.config(), m.advertisedWith(m.config())), m.startProgress.SetWaiting)
+	return m.Listeners.Apply(ctx, listen.MemberAddresses(m.Config(), m.AdvertisedWith(m.Config())), m.StartProgress.SetWaiting)
 }
 
 // openState opens the store, which has the last fact about the member's state.
 func (m *member) openState() error {
-	if err := m.storage.open(m.process, m.registry, m.failMachine); err != nil {
+	s, err := m.OpenStorage(m.Registry, m.failMachine)
+	m.store = s.Store // also after an error, for shutdown to close it
+	if err != nil {
 		return err
 	}
+	m.machine = s.Machine
+	m.memoryBytes = s.MemoryBytes
+	m.caches = s.Caches
 	m.facts.Salvage, m.facts.Yielded = m.store.Salvaging(), m.yielded()
 	m.state = m.facts.State()
 	store := m.store // shutdown clears the field
-	m.quota = disk.NewQuota(m.config().QuotaBytes, func() int64 { total, _ := store.Size(); return total }, m.log)
+	m.quota = disk.NewQuota(m.Config().QuotaBytes, func() int64 { total, _ := store.Size(); return total }, m.Log)
 	return nil
 }
 
@@ -142,69 +153,69 @@ func (m *member) checkCluster() error {
 	if err != nil {
 		return err
 	}
-	if cluster != 0 && cluster != m.dir.ClusterID() {
+	if cluster != 0 && cluster != m.Dir.ClusterID() {
 		return lifecycle.Recovering.Errorf("data directory %s: member.json names cluster %s, the state belongs to cluster %s: "+
 			"if cleatd recover was interrupted, run it again",
-			m.dir.Path(), hexid.Padded(m.dir.ClusterID()), hexid.Padded(cluster))
+			m.Dir.Path(), hexid.Padded(m.Dir.ClusterID()), hexid.Padded(cluster))
 	}
 	return nil
 }
 
 // assemble creates the parts that need the raft log.
 func (m *member) assemble() {
-	v := cluster.View{ClusterID: m.dir.ClusterID(), Self: m.dir.MemberID(), State: m.state, Node: m.node, Machine: m.machine, Store: m.store, Peers: m.peers}
+	v := cluster.View{ClusterID: m.Dir.ClusterID(), Self: m.Dir.MemberID(), State: m.state, Node: m.node, Machine: m.machine, Store: m.store, Peers: m.peers}
 	m.view = v
 	m.members = membership.New(v, membership.Config{
-		Dir: m.dir, Settings: m.settings, Listeners: m.listeners, NewestFormat: m.newestFormat, Departure: m.departure, Logger: m.log,
+		Dir: m.Dir, Settings: m.Settings, Listeners: m.Listeners, NewestFormat: m.NewestFormat, Departure: m.departure, Logger: m.Log,
 		Revoke: func(ctx context.Context, id uint64) error { return m.pki.RevokeMember(ctx, id) }, // a new cluster creates its CA later
 		Retire: func(ctx context.Context, id uint64) (bool, error) { return m.repairs.Retire(ctx, id) },
 
 		InRepair: func() []state.Member { return repair.Absent(m.machine) },
 	})
-	m.exchange = incarnation.NewExchange(v, m.incarnations, m.dir, m.fail, m.log)
+	m.exchange = incarnation.NewExchange(v, m.incarnations, m.Dir, m.Fail, m.Log)
 	m.detector = splitbrain.New(v, splitbrain.Config{
-		Dir: m.dir, Settings: m.settings, Listeners: m.listeners, Incarnations: m.incarnations, Members: m.members, Fail: m.fail, Logger: m.log,
+		Dir: m.Dir, Settings: m.Settings, Listeners: m.Listeners, Incarnations: m.incarnations, Members: m.members, Fail: m.Fail, Logger: m.Log,
 		Yield: func() {
-			m.requestRestart(restart{"yielding to a recovered cluster", m.handover().replaceMember(false)})
+			m.RequestRestart(process.Restart{Reason: "yielding to a recovered cluster", Prepare: m.handover().replaceMember(false)})
 		}, // a join may finish meanwhile
 	})
-	m.guard = disk.NewGuard(v, m.reserve, m.quota, m.steps.DiskPoll, m.log)
-	m.keeper = newLeaseKeeper(v, m.guard, m.steps.LeaseCheckpoint, m.registry, m.log)
-	m.clock, m.activity = clock{v, m.log}, &activity{View: v}
-	m.divergence = divergence.New(v, m.settings, m.steps.SliceCost, m.registry, m.log)
-	m.backups = backups.New(v, m.dir.Path(), m.reserve, m.settings, m.log)
-	m.scrub = scrub.New(v, m.settings, m.registry, m.log)
+	m.guard = disk.NewGuard(v, m.Reserve, m.quota, m.steps.DiskPoll, m.Log)
+	m.keeper = newLeaseKeeper(v, m.guard, m.steps.LeaseCheckpoint, m.Registry, m.Log)
+	m.clock, m.activity = clock{v, m.Log}, &activity{View: v}
+	m.divergence = divergence.New(v, m.Settings, m.steps.SliceCost, m.Registry, m.Log)
+	m.backups = backups.New(v, m.Dir.Path(), m.Reserve, m.Settings, m.Log)
+	m.scrub = scrub.New(v, m.Settings, m.Registry, m.Log)
 }
 
 func (m *member) startClusterTasks(run context.Context) error {
-	m.hub = watch.NewHub(m.store, watch.Options{Logger: m.log, Registerer: m.registry, PendingBytes: m.steps.PendingBytes})
-	m.supervise(run, "watch", m.hub.Run)
-	m.supervise(run, "liveness", func(ctx context.Context) error { return m.liveness.run(ctx, m.applyProgress) })
-	m.supervise(run, "status", func(ctx context.Context) error { return m.systemd.ReportStatus(ctx, m.statusText) })
-	m.supervise(run, "check of advertised names", m.checkAdvertised)
+	m.hub = watch.NewHub(m.store, watch.Options{Logger: m.Log, Registerer: m.Registry, PendingBytes: m.steps.PendingBytes})
+	m.Supervise(run, "watch", m.hub.Run)
+	m.Supervise(run, "liveness", func(ctx context.Context) error { return m.liveness.run(ctx, m.applyProgress) })
+	m.Supervise(run, "status", func(ctx context.Context) error { return m.Systemd.ReportStatus(ctx, m.statusText) })
+	m.Supervise(run, "check of advertised names", m.checkAdvertised)
 	if !m.state.Replicates() {
 		return nil
 	}
-	m.supervise(run, "incarnations", m.exchange.Run) // early: until then this member does not vote
-	m.supervise(run, "check for unknown members", func(ctx context.Context) error { return m.exchange.CheckStrangers(ctx, m.detector.NoteCopy) })
-	m.supervise(run, "disk space check", m.guard.WatchDisks)
-	m.supervise(run, "scrub", m.scrub.Run)
-	m.supervise(run, "scrub for repairs", m.scrub.Serve)
-	m.supervise(run, "quota check", m.guard.WatchQuota)
-	m.supervise(run, "compaction", func(ctx context.Context) error { return compaction.Run(ctx, m.view, m.settings, m.log) })
-	m.supervise(run, "join", m.members.RequestMembership)
-	m.supervise(run, "kept data", m.members.DeleteReplaced)
-	m.supervise(run, "removal receipts", m.members.VoidReceipts)
-	m.supervise(run, "token expiry", m.machine.Tokens().Run)
-	m.supervise(run, "member registration", m.members.KeepRegistered)
-	m.supervise(run, "leader tasks", func(ctx context.Context) error { return m.node.RunAsLeader(ctx, m.lead) })
+	m.Supervise(run, "incarnations", m.exchange.Run) // early: until then this member does not vote
+	m.Supervise(run, "check for unknown members", func(ctx context.Context) error { return m.exchange.CheckStrangers(ctx, m.detector.NoteCopy) })
+	m.Supervise(run, "disk space check", m.guard.WatchDisks)
+	m.Supervise(run, "scrub", m.scrub.Run)
+	m.Supervise(run, "scrub for repairs", m.scrub.Serve)
+	m.Supervise(run, "quota check", m.guard.WatchQuota)
+	m.Supervise(run, "compaction", func(ctx context.Context) error { return compaction.Run(ctx, m.view, m.Settings, m.Log) })
+	m.Supervise(run, "join", m.members.RequestMembership)
+	m.Supervise(run, "kept data", m.members.DeleteReplaced)
+	m.Supervise(run, "removal receipts", m.members.VoidReceipts)
+	m.Supervise(run, "token expiry", m.machine.Tokens().Run)
+	m.Supervise(run, "member registration", m.members.KeepRegistered)
+	m.Supervise(run, "leader tasks", func(ctx context.Context) error { return m.node.RunAsLeader(ctx, m.lead) })
 	return nil
 }
 
 // checkInUse returns errJoinInstead for a member that has run before, has stored nothing, and
 // now has settings that name other members.
 func (m *member) checkInUse(ctx context.Context) error {
-	if m.mayJoin && !m.facts.Blank && m.joiner.CanJoinOthers() && m.handover().isUnused(ctx) {
+	if m.mayJoin && !m.facts.Blank && m.Joiner.CanJoinOthers() && m.handover().isUnused(ctx) {
 		return errJoinInstead
 	}
 	return nil
@@ -215,25 +226,25 @@ func (m *member) checkInUse(ctx context.Context) error {
 func (m *member) startOutwardTasks(run context.Context) error {
 	if m.state.Replicates() {
 		m.backups.Unused = m.handover().isUnused
-		m.supervise(run, "backups", func(ctx context.Context) error { return m.backups.Run(ctx, m.registry) })
-		m.supervise(run, "continuous backup", func(ctx context.Context) error { return m.backups.RunContinuous(ctx, m.registry) })
-		m.supervise(run, "search for foreign backups", m.backups.RunSurveys)
-		m.supervise(run, "search for other clusters", func(ctx context.Context) error { return m.detector.Run(ctx, m.pki) })
-		m.supervise(run, "repair", m.repairs.Run)
-		m.supervise(run, "addresses for a repair", m.repairs.KeepPeersNoted)
-		m.supervise(run, "data kept by a repair", m.repairs.DeleteKept)
+		m.Supervise(run, "backups", func(ctx context.Context) error { return m.backups.Run(ctx, m.Registry) })
+		m.Supervise(run, "continuous backup", func(ctx context.Context) error { return m.backups.RunContinuous(ctx, m.Registry) })
+		m.Supervise(run, "search for foreign backups", m.backups.RunSurveys)
+		m.Supervise(run, "search for other clusters", func(ctx context.Context) error { return m.detector.Run(ctx, m.pki) })
+		m.Supervise(run, "repair", m.repairs.Run)
+		m.Supervise(run, "addresses for a repair", m.repairs.KeepPeersNoted)
+		m.Supervise(run, "data kept by a repair", m.repairs.DeleteKept)
 	}
 	return nil
 }
 
-// advisor also knows whether the running member has peers.
-func (m *member) advisor() diagnosis.Advisor {
-	a := m.process.advisor()
+// Advisor also knows whether the running member has peers.
+func (m *member) Advisor() diagnosis.Advisor {
+	a := m.Process.Advisor()
 	a.Standing = func() diagnosis.Standing {
 		switch {
 		case m.node == nil:
-			return m.standing()
-		case m.hasPeers(m.node):
+			return m.Standing()
+		case m.HasPeers(m.node):
 			return diagnosis.InCluster
 		}
 		return diagnosis.Alone
@@ -266,7 +277,7 @@ func (m *member) shutdown(ctx context.Context) (err error) {
 	if m.ca != nil {
 		m.ca.Close()
 	}
-	m.stopTasks() // before the node, because leader tasks may still propose
+	m.StopTasks() // before the node, because leader tasks may still propose
 	if m.node != nil {
 		if err := m.node.Shutdown(ctx); err != nil {
 			// The node and the handlers of other members' calls may still run, so the store stays

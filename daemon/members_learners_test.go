@@ -16,6 +16,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/join"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/state"
 )
@@ -81,12 +82,12 @@ func TestLearner_OneOfTwoConcurrentJoinsInOlderFormats(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, m := range both {
-		if _, err := m.d.joiner.RequestAdmission(testContext(t), token, invitation.Address, ""); err != nil {
+		if _, err := m.d.process.Joiner.RequestAdmission(testContext(t), token, invitation.Address, ""); err != nil {
 			t.Fatal(err)
 		}
 	}
 	anew := func(m *testMember) {
-		m.d.restarts <- restart{"joining", func() error { return m.d.dir.Reopen(m.d.config().RaftLog) }}
+		m.d.process.Restarts <- process.Restart{Reason: "joining", Prepare: func() error { return m.d.process.Dir.Reopen(m.d.process.Config().RaftLog) }}
 	}
 	anew(both[0])
 	one.awaitStatus(func(*admin.StatusResponse) error {

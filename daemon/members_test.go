@@ -71,10 +71,10 @@ func TestMemberList_SameOnEveryMember(t *testing.T) {
 	for _, l := range members {
 		got := l.list()
 		for _, other := range members {
-			name := other.d.config().Name
+			name := other.d.process.Config().Name
 			m := got[name]
-			if m == nil || m.learner || m.id != first[name].id || !slices.Equal(m.urls, other.d.listeners.ClientURLs()) || !slices.Equal(m.peer, other.d.listeners.PeerURLs()) {
-				t.Errorf("%s sees %s as %+v", l.d.config().Name, name, m)
+			if m == nil || m.learner || m.id != first[name].id || !slices.Equal(m.urls, other.d.process.Listeners.ClientURLs()) || !slices.Equal(m.peer, other.d.process.Listeners.PeerURLs()) {
+				t.Errorf("%s sees %s as %+v", l.d.process.Config().Name, name, m)
 			}
 		}
 	}
@@ -90,7 +90,7 @@ func TestMembers_AddedJoinedAndRemoved(t *testing.T) {
 		"remove an unknown member": {func() error { _, err := c.MemberRemove(testContext(t), 7); return err }, rpctypes.ErrMemberNotFound},
 		"remove the last member":   {func() error { _, err := c.MemberRemove(testContext(t), one.list()["one"].id); return err }, rpctypes.ErrMemberNotEnoughStarted},
 		"promote a voter":          {func() error { _, err := c.MemberPromote(testContext(t), one.list()["one"].id); return err }, rpctypes.ErrMemberNotLearner},
-		"a taken URL":              {func() error { _, err := c.MemberAdd(testContext(t), one.d.listeners.PeerURLs()); return err }, rpctypes.ErrPeerURLExist},
+		"a taken URL":              {func() error { _, err := c.MemberAdd(testContext(t), one.d.process.Listeners.PeerURLs()); return err }, rpctypes.ErrPeerURLExist},
 		"update an unknown member": {func() error { _, err := c.MemberUpdate(testContext(t), 7, []string{"https://x:1"}); return err }, rpctypes.ErrMemberNotFound},
 	} {
 		if err := call.do(); !errors.Is(err, call.want) {
@@ -102,7 +102,7 @@ func TestMembers_AddedJoinedAndRemoved(t *testing.T) {
 	if err != nil || !added.Member.IsLearner || len(added.Members) != 2 {
 		t.Fatalf("add: %v, %v", added, err)
 	}
-	if _, err := c.MemberUpdate(testContext(t), added.Member.ID, two.d.listeners.PeerURLs()); err != nil {
+	if _, err := c.MemberUpdate(testContext(t), added.Member.ID, two.d.process.Listeners.PeerURLs()); err != nil {
 		t.Errorf("update: %v", err)
 	}
 	if _, err := c.MemberPromote(testContext(t), added.Member.ID); !errors.Is(err, rpctypes.ErrMemberLearnerNotReady) {
@@ -149,7 +149,7 @@ func TestMembers_AddedJoinedAndRemoved(t *testing.T) {
 
 func TestMembers_LeaderTransferredAndRemoved(t *testing.T) {
 	members := startThree(t)
-	id := func(m *testMember) uint64 { return m.d.dir.MemberID() }
+	id := func(m *testMember) uint64 { return m.d.process.Dir.MemberID() }
 	leader := members[0].member().node.Status().Leader
 	at := slices.IndexFunc(members, func(m *testMember) bool { return id(m) == leader })
 	old, next, third := members[at], members[(at+1)%3], members[(at+2)%3]
@@ -174,7 +174,7 @@ func TestMembers_LeaderTransferredAndRemoved(t *testing.T) {
 	if err := next.awaitExit(); !errors.Is(err, ErrConfig) {
 		t.Errorf("the removed leader ended with %v", err)
 	}
-	if list := old.list(); len(list) != 2 || list[next.d.config().Name] != nil {
+	if list := old.list(); len(list) != 2 || list[next.d.process.Config().Name] != nil {
 		t.Errorf("after the removal: %v", list)
 	}
 }
@@ -184,7 +184,7 @@ func TestMembers_LeaderTransferredAndRemoved(t *testing.T) {
 func TestMemberRemoval_FinishedByTheNextLeader(t *testing.T) {
 	members := startThree(t)
 	removed, left := members[2], members[0]
-	id := removed.d.dir.MemberID()
+	id := removed.d.process.Dir.MemberID()
 	if err := removed.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -217,11 +217,11 @@ func TestMemberRemoval_IsNotUndoneByAnArrival(t *testing.T) {
 		defer m.member().members.LockRemovals()() // no leader finishes the removal
 	}
 	removed, left := members[2].member(), members[0].member()
-	ctx, id := testContext(t), removed.dir.MemberID()
+	ctx, id := testContext(t), removed.Dir.MemberID()
 	must(t, markLeaving(ctx, left.node, id))
 	must(t, left.node.Remove(ctx, id))
-	request := &admin.ArriveRequest{Name: removed.config().Name, PeerUrls: removed.listeners.PeerURLs(), ClientUrls: removed.listeners.ClientURLs(), Format: removed.newestFormat}
-	err := removed.peers.Invoke(ctx, 0, left.listeners.PeerAddress(), admin.Peer_Arrive_FullMethodName, request, new(admin.ArriveResponse))
+	request := &admin.ArriveRequest{Name: removed.Config().Name, PeerUrls: removed.Listeners.PeerURLs(), ClientUrls: removed.Listeners.ClientURLs(), Format: removed.NewestFormat}
+	err := removed.peers.Invoke(ctx, 0, left.Listeners.PeerAddress(), admin.Peer_Arrive_FullMethodName, request, new(admin.ArriveResponse))
 	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "is being removed") {
 		t.Errorf("the arrival returns %v; want Unavailable, because of the removal", err)
 	}
@@ -235,7 +235,7 @@ func TestMemberRemoval_OfItselfIsCompleted(t *testing.T) {
 	log := new(logBuffer)
 	members := startThreeWith(t, func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
 	for _, leaver := range members[1:] {
-		if _, err := leaver.client.MemberRemove(testContext(t), leaver.d.dir.MemberID()); err != nil {
+		if _, err := leaver.client.MemberRemove(testContext(t), leaver.d.process.Dir.MemberID()); err != nil {
 			t.Fatal(err)
 		}
 		if err := leaver.awaitExit(); !errors.Is(err, ErrConfig) {
@@ -256,7 +256,7 @@ func TestMemberRemoval_RefusedForTheQuorum(t *testing.T) {
 	if err := down.shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	id := members[1].d.dir.MemberID()
+	id := members[1].d.process.Dir.MemberID()
 	if _, err := members[0].client.MemberRemove(testContext(t), id); !errors.Is(err, rpctypes.ErrUnhealthy) {
 		t.Errorf("a removal after which one of two votes: %v", err)
 	}
@@ -294,8 +294,8 @@ func TestLearner_PromotedOnlyWhenCaughtUp(t *testing.T) {
 	if _, err := two.client.Get(testContext(t), "k"); err != nil { // until it has caught up once, it serves no read
 		t.Fatal(err)
 	}
-	options := Options{Config: *two.d.config(), Level: two.d.level, Logger: two.d.log}
-	options.Config.ListenPeer = two.d.listeners.Named(listen.Peer)[0].Addr().String()
+	options := Options{Config: *two.d.process.Config(), Level: two.d.level, Logger: two.d.process.Log}
+	options.Config.ListenPeer = two.d.process.Listeners.Named(listen.Peer)[0].Addr().String()
 	if err := two.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -336,7 +336,7 @@ func leaderFirst(t *testing.T) []*testMember {
 	t.Helper()
 	members := startThree(t)
 	leader := members[0].member().node.Status().Leader
-	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.dir.MemberID() == leader })
+	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.process.Dir.MemberID() == leader })
 	members[0], members[at] = members[at], members[0]
 	return members
 }
@@ -393,7 +393,7 @@ func TestMemberList_ClientFindsOtherMembers(t *testing.T) {
 			members := leaderFirst(t)
 			known := members[1]
 			c, err := clientv3.New(clientv3.Config{
-				Endpoints: known.d.listeners.ClientURLs(), TLS: known.issue(), AutoSyncInterval: every,
+				Endpoints: known.d.process.Listeners.ClientURLs(), TLS: known.issue(), AutoSyncInterval: every,
 				DialTimeout: testTimeout, Logger: zap.NewNop(),
 			})
 			if err != nil {
@@ -407,8 +407,8 @@ func TestMemberList_ClientFindsOtherMembers(t *testing.T) {
 			}
 			known.awaitStatus(func(*admin.StatusResponse) error {
 				for _, m := range members {
-					if !slices.Contains(c.Endpoints(), m.d.listeners.ClientURLs()[0]) {
-						return fmt.Errorf("it knows %v, not %v", c.Endpoints(), m.d.listeners.ClientURLs())
+					if !slices.Contains(c.Endpoints(), m.d.process.Listeners.ClientURLs()[0]) {
+						return fmt.Errorf("it knows %v, not %v", c.Endpoints(), m.d.process.Listeners.ClientURLs())
 					}
 				}
 				return nil
@@ -431,7 +431,7 @@ func TestMemberList_ClientFindsOtherMembers(t *testing.T) {
 func TestMember_ReplacedUnderTheSameName(t *testing.T) {
 	members := startThree(t)
 	dead := members[2]
-	id := dead.d.dir.MemberID()
+	id := dead.d.process.Dir.MemberID()
 	if err := dead.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -441,8 +441,8 @@ func TestMember_ReplacedUnderTheSameName(t *testing.T) {
 	fresh.awaitVoter()
 	for _, l := range []*testMember{members[0], members[1], fresh} {
 		list := l.list()
-		if m := list["three"]; len(list) != 3 || m == nil || m.id == id || m.id != fresh.d.dir.MemberID() {
-			t.Errorf("%s knows %v", l.d.config().Name, list)
+		if m := list["three"]; len(list) != 3 || m == nil || m.id == id || m.id != fresh.d.process.Dir.MemberID() {
+			t.Errorf("%s knows %v", l.d.process.Config().Name, list)
 		}
 	}
 	if err := members[0].shutdown(); err != nil { // the other two are a majority
@@ -455,7 +455,7 @@ func TestMember_ReplacedUnderTheSameName(t *testing.T) {
 
 func TestMoveLeader_NamesAMemberThatIsDown(t *testing.T) {
 	members := startThreeWith(t, func(*Options) {})
-	down := members[2].d.dir.MemberID()
+	down := members[2].d.process.Dir.MemberID()
 	must(t, members[2].shutdown())
 	members[0].awaitWrite()
 	err := members[0].member().members.MoveLeader(testContext(t), down)

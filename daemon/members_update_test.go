@@ -26,7 +26,7 @@ func TestMemberUpdate_DisplacedMemberHoldsNoAddress(t *testing.T) {
 	four := startMember(t, withAddressesOf(advertisedOptions(t, "four"), down))
 	id := four.join(one.invite(&admin.InviteRequest{Learner: true}))
 	awaitRegistered(t, one, four)
-	urls := four.d.listeners.PeerURLs()
+	urls := four.d.process.Listeners.PeerURLs()
 	stopForMove(t, four)
 	if _, err := one.client.MemberUpdate(testContext(t), id, urls); err != nil {
 		t.Errorf("update to its own URL: %v", err)
@@ -70,7 +70,7 @@ func TestMembers_RemovedMeanwhileIsNotFound(t *testing.T) {
 		id := learner.join(members[0].invite(&admin.InviteRequest{Learner: true}))
 		awaitRegistered(t, members[0], members[1], members[2], learner)
 		must(t, learner.shutdown())
-		follower := members[slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader != m.d.dir.MemberID() })]
+		follower := members[slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader != m.d.process.Dir.MemberID() })]
 		remove := func() {
 			if _, err := members[0].client.MemberRemove(testContext(t), id); err != nil {
 				t.Error(err)

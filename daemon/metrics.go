@@ -63,7 +63,7 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 	send := func(d *prometheus.Desc, value float64, labels ...string) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
 	}
-	own := hexid.Short(m.dir.MemberID())
+	own := hexid.Short(m.Dir.MemberID())
 	send(descID, 1, own)
 	send(descVersion, 1, version.Version)
 	send(descCluster, 1, version.Cluster(api.ClusterVersion))
@@ -72,11 +72,11 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 	for _, a := range m.machine.Alarms() {
 		send(descAlarm, 1, hexid.Short(a.Member), a.Type.String())
 	}
-	if raised, _ := m.guard.OwnNoSpaceAlarm(); !raised && !m.reserve.Enough() {
+	if raised, _ := m.guard.OwnNoSpaceAlarm(); !raised && !m.Reserve.Enough() {
 		send(descAlarm, 1, own, pb.AlarmType_NOSPACE.String())
 	}
 	for _, other := range m.node.Members() {
-		if other.ID != m.dir.MemberID() {
+		if other.ID != m.Dir.MemberID() {
 			send(descKnown, 1, own, hexid.Short(other.ID))
 		}
 	}
@@ -92,15 +92,15 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 		others = 1
 	}
 	send(descOthers, float64(others))
-	if m.config().QuotaBytes > 0 {
-		send(descQuota, float64(m.config().QuotaBytes))
+	if m.Config().QuotaBytes > 0 {
+		send(descQuota, float64(m.Config().QuotaBytes))
 	}
-	if free, reserve, err := m.reserve.Free(); err == nil {
+	if free, reserve, err := m.Reserve.Free(); err == nil {
 		send(descFree, float64(free))
 		send(descReserve, float64(reserve))
 	}
 	send(descHashAge, m.divergence.Age().Seconds())
-	send(descHashInterval, m.config().HashInterval.Seconds())
+	send(descHashInterval, m.Config().HashInterval.Seconds())
 	send(descFollowLag, m.sourceLagSeconds())
 	if open, err := os.ReadDir("/proc/self/fd"); err == nil {
 		send(descFDs, float64(len(open)))

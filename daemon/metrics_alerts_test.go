@@ -105,7 +105,7 @@ func alertOnPlannedChanges(t *testing.T, p *monitoring) {
 	p.targets = members[:1]
 	p.expect("", "CleatMemberNotScraped")
 
-	members[0].removeID(members[2].d.dir.MemberID())
+	members[0].removeID(members[2].d.process.Dir.MemberID())
 	_ = members[2].awaitExit() // the error names the removal
 	p.targets = members
 	p.expect("", "CleatMemberDown")
@@ -133,7 +133,7 @@ func alertOnAlarms(t *testing.T, p *monitoring) {
 	m := startMember(t, monitoredOptions(t, "one"))
 	p.targets = []*testMember{m}
 	raise := func(alarm pb.AlarmType) {
-		request := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: m.d.dir.MemberID(), Alarm: alarm}
+		request := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: m.d.process.Dir.MemberID(), Alarm: alarm}
 		must(t, second(pb.NewMaintenanceClient(m.grpcConn()).Alarm(testContext(t), request)))
 	}
 	raise(pb.AlarmType_NOSPACE)
@@ -146,7 +146,7 @@ func alertOnDisks(t *testing.T, p *monitoring) {
 	members, disks := startOnFakeDisks(t, "wal", 1<<40, 1<<40, 1<<40)
 	p.client, p.targets = members[0].issue(), members
 	stalled := members[2]
-	stalled.d.reserve.Set(0)
+	stalled.d.process.Reserve.Set(0)
 	disks[2].size.Store(0)
 	testprocess.Eventually(t, "the member stalls", func() error {
 		if s := stalled.member().guard.Status(); !s.GetStalled() {

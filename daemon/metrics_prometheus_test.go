@@ -147,9 +147,9 @@ func (p *monitoring) samples() map[string]float64 {
 
 func (p *monitoring) scrape(m *testMember) (string, error) {
 	if p.client != nil {
-		return fetchText(p.t, p.client, "https://"+m.d.config().ListenClient+"/metrics")
+		return fetchText(p.t, p.client, "https://"+m.d.process.Config().ListenClient+"/metrics")
 	}
-	return fetchText(p.t, nil, "http://"+m.d.config().ListenMetrics+"/metrics")
+	return fetchText(p.t, nil, "http://"+m.d.process.Config().ListenMetrics+"/metrics")
 }
 
 // fetchText offers HTTP/2 and HTTP/1.1, as Prometheus does.

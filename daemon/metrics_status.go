@@ -45,10 +45,10 @@ var (
 // exportStatus registers the metrics, and returns the gatherer for scrapes.
 func (m *member) exportStatus(run context.Context) (prometheus.Gatherer, error) {
 	s := &statusMetrics{member: m, requested: make(chan struct{}, 1)}
-	if err := m.registry.Register(s); err != nil {
+	if err := m.Registry.Register(s); err != nil {
 		return nil, err
 	}
-	m.supervise(run, "status for metrics", s.run)
+	m.Supervise(run, "status for metrics", s.run)
 	return s, nil
 }
 
@@ -58,7 +58,7 @@ func (s *statusMetrics) Gather() ([]*dto.MetricFamily, error) {
 	case s.requested <- struct{}{}:
 	default: // one is pending
 	}
-	return s.member.registry.Gather()
+	return s.member.Registry.Gather()
 }
 
 func (s *statusMetrics) run(ctx context.Context) error {
@@ -136,7 +136,7 @@ func ownFaults(s *admin.StatusResponse) map[string]int {
 // exportFaults registers the agent's counterpart of cleat_faults. Its status needs no call.
 func (a *agentRole) exportFaults() error {
 	running := a.agent // shutdown clears the field
-	return a.registry.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+	return a.Registry.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "cleat_agent_faults",
 		Help: "Users of the cluster whose requests the agent cannot forward, or 1 if it is logged out; cleatctl status says why.",
 	}, func() float64 { return float64(agentFaults(running.Status(), time.Now())) }))

@@ -107,7 +107,7 @@ func TestOtherClusters_OldImageOfARemovedFounderIsReported(t *testing.T) {
 	members := startRejoining(t, options)
 	members[1].remove(members[0])
 	remaining := members[1].restart() // or its last dial can make the unused image yield as a wiped machine
-	if err := startMember(t, image).member().joins.CheckAdmitted(testContext(t), remaining.d.dir.MemberID()); err == nil {
+	if err := startMember(t, image).member().joins.CheckAdmitted(testContext(t), remaining.d.process.Dir.MemberID()); err == nil {
 		t.Error("the old image would add a member that it has not admitted")
 	}
 	remaining.awaitFinding(doctor.Fault, image.Config.ListenPeer+" on copies")
@@ -138,7 +138,7 @@ func TestRecover_OldMajorityStopsWriting(t *testing.T) {
 	recovered.awaitFinding(doctor.Warning, "told to refuse writes")
 	for _, m := range old {
 		// A member without a leader names the recovery too, before it has yielded.
-		m.awaitFinding(doctor.Fault, "was recovered as cluster "+hexid.Padded(recovered.d.dir.ClusterID())+", so this cluster accepts no more writes")
+		m.awaitFinding(doctor.Fault, "was recovered as cluster "+hexid.Padded(recovered.d.process.Dir.ClusterID())+", so this cluster accepts no more writes")
 	}
 	must(t, recovered.put("new", 10), recovered.shutdown(), old[0].shutdown(), old[1].shutdown())
 
@@ -174,7 +174,7 @@ func TestRecover_OldMajorityProbesItsFormerAddresses(t *testing.T) {
 	must(t, old[0].put("old", 10))
 	recovered := startMember(t, options[0])
 	for _, m := range old {
-		m.awaitFinding(doctor.Fault, "was recovered as cluster "+hexid.Padded(recovered.d.dir.ClusterID())+", so this cluster accepts no more writes")
+		m.awaitFinding(doctor.Fault, "was recovered as cluster "+hexid.Padded(recovered.d.process.Dir.ClusterID())+", so this cluster accepts no more writes")
 	}
 }
 

@@ -29,17 +29,17 @@ func (m *member) openPeers() {
 	m.adminServer = m.newAdminServer()
 	m.joins = membership.NewAdmission(m.members, m.pki, m.incarnations)
 	m.repairs = repair.New(m.view, repair.Config{
-		Dir: m.dir, Settings: m.settings, Members: m.members, Incarnations: m.incarnations, Authority: m.pki, Ledger: ledger{m},
-		Scrubber: m.scrub, Recorded: m.corruption, Compared: m.divergence.Included, Registerer: m.registry, Logger: m.log,
-		LacksSpace: func() bool { return m.view.Node.LacksSpace() || !m.reserve.Enough() },
+		Dir: m.Dir, Settings: m.Settings, Members: m.members, Incarnations: m.incarnations, Authority: m.pki, Ledger: ledger{m},
+		Scrubber: m.scrub, Recorded: m.corruption, Compared: m.divergence.Included, Registerer: m.Registry, Logger: m.Log,
+		LacksSpace: func() bool { return m.view.Node.LacksSpace() || !m.Reserve.Enough() },
 	})
 	if m.peers == nil {
 		return
 	}
 	join := adminserver.NewJoinServer(m.pki, m.joins.Check, adminserver.Discovery{
-		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(m.config()) }, Check: m.checkDiscovery,
-	}, m.log)
-	established := m.handover().isEstablished
+		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(m.Config()) }, Check: m.checkDiscovery,
+	}, m.Log)
+	established := m.isEstablished
 	m.peers.Start(m.pki, peer.Services{
 		HandleCall:       m.node.HandleCall,
 		HandleCheckpoint: m.node.ReceiveCheckpoint,
@@ -53,7 +53,7 @@ func (m *member) openPeers() {
 		OnStrayDial:         m.noteStrayDial,
 		OnRemoved:           func() { m.onRemoved(nil) },
 		Supersedes:          m.detector.Supersedes,
-	}, m.listeners.Borrow(listen.Peer)...)
+	}, m.Listeners.Borrow(listen.Peer)...)
 }
 
 type peerServer struct {
@@ -129,7 +129,7 @@ func (s peerServer) ClusterKey(ctx context.Context, r *admin.ClusterKeyRequest) 
 		return nil, status.Errorf(codes.Unavailable, "cannot check whether member %s may have the cluster key: %v", hexid.Padded(id), err)
 	}
 	if _, listed := cluster.FindMember(s.node.Members(), id); !listed || s.machine.Removed(id) {
-		s.log.Warn("cluster key requested by a non-member", "member", hexid.Padded(id))
+		s.Log.Warn("cluster key requested by a non-member", "member", hexid.Padded(id))
 		return nil, status.Errorf(codes.PermissionDenied, "%s is not a member of the cluster", hexid.Padded(id))
 	}
 	sealed, err := s.pki.ShareClusterKey(ctx, id, pki.ClusterKeyRequest{Want: r.Want, Have: r.Have})

@@ -28,7 +28,7 @@ import (
 
 // connect opens an unused connection between two members.
 func (m *testMember) connect(to *testMember) (net.Conn, error) {
-	return m.member().peers.Dial(testContext(m.t), to.d.dir.MemberID(), to.d.listeners.PeerAddress())
+	return m.member().peers.Dial(testContext(m.t), to.d.process.Dir.MemberID(), to.d.process.Listeners.PeerAddress())
 }
 
 // A removed member may not know of its removal, or ignore it. The others close
@@ -50,7 +50,7 @@ func TestMemberRemoval_ClosesConnections(t *testing.T) {
 	target.mustPut("k", "v") // makes it call the leader
 
 	began := time.Now()
-	if _, err := others[0].client.MemberRemove(testContext(t), target.d.dir.MemberID()); err != nil {
+	if _, err := others[0].client.MemberRemove(testContext(t), target.d.process.Dir.MemberID()); err != nil {
 		t.Fatal(err)
 	}
 	removed := time.Since(began)
@@ -67,15 +67,15 @@ func TestMemberRemoval_ClosesConnections(t *testing.T) {
 	for _, other := range others {
 		if link, err := target.connect(other); err == nil { // in TLS 1.3 a refusal arrives with the first read
 			if n, err := link.Read(make([]byte, 1)); err == nil || errors.Is(err, io.EOF) {
-				t.Errorf("%s accepts its connection: %d bytes, %v", other.d.config().Name, n, err)
+				t.Errorf("%s accepts its connection: %d bytes, %v", other.d.process.Config().Name, n, err)
 			}
 		}
-		_, err := target.member().peers.Call(testContext(t), other.d.dir.MemberID(), other.d.listeners.PeerAddress(), nil)
+		_, err := target.member().peers.Call(testContext(t), other.d.process.Dir.MemberID(), other.d.process.Listeners.PeerAddress(), nil)
 		if !errors.Is(err, raft.ErrUnreachable) {
-			t.Errorf("%s accepts its call: %v", other.d.config().Name, err)
+			t.Errorf("%s accepts its call: %v", other.d.process.Config().Name, err)
 		}
 		if _, err := other.connect(target); err == nil {
-			t.Errorf("%s can connect to it", other.d.config().Name)
+			t.Errorf("%s can connect to it", other.d.process.Config().Name)
 		}
 		if _, err := other.client.Put(testContext(t), "k", "w"); err != nil {
 			t.Error(err)
@@ -95,7 +95,7 @@ func (m *testMember) checkNoConnections() error {
 // metric returns the sum of a counter or gauge over all labels.
 func (m *testMember) metric(name string) float64 {
 	m.t.Helper()
-	families, err := m.member().registry.Gather()
+	families, err := m.member().Registry.Gather()
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -126,9 +126,9 @@ func TestPeerListener_AcceptsOnlyItsProtocols(t *testing.T) {
 		"another protocol":                   {[]string{"http/1.1"}, tls.VersionTLS13, "reset|EOF"},
 		"raft's messages in another version": {[]string{"cleat-raft/0"}, tls.VersionTLS13, "no application protocol"},
 	} {
-		config := two.member().pki.PeerDialTLS(one.d.dir.MemberID())
+		config := two.member().pki.PeerDialTLS(one.d.process.Dir.MemberID())
 		config.NextProtos, config.MinVersion, config.MaxVersion = c.protocols, tls.VersionTLS12, c.newest
-		switch err := dialTLS(t, one.d.listeners.PeerAddress(), config); {
+		switch err := dialTLS(t, one.d.process.Listeners.PeerAddress(), config); {
 		case c.want == "" && err != nil:
 			t.Errorf("%s: %v", name, err)
 		case c.want != "" && (err == nil || !regexp.MustCompile(c.want).MatchString(err.Error())):
@@ -159,8 +159,8 @@ func dialTLS(t *testing.T, address string, config *tls.Config) error {
 func TestMemberRemoval_LearnedAtTheNextStart(t *testing.T) {
 	members := startThree(t)
 	removed, other := members[2], members[0]
-	o := Options{Config: *removed.d.config(), Logger: removed.d.log, Level: removed.d.level, stopTimeout: testTimeout}
-	id := removed.d.dir.MemberID()
+	o := Options{Config: *removed.d.process.Config(), Logger: removed.d.process.Log, Level: removed.d.level, stopTimeout: testTimeout}
+	id := removed.d.process.Dir.MemberID()
 	if err := removed.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -182,8 +182,8 @@ func TestMemberRemoval_LearnedAtTheNextStart(t *testing.T) {
 func TestMemberRemoval_LearnedFromTheLastMember(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
 	last, removed := members[0], members[1]
-	last.removeID(members[2].d.dir.MemberID())
-	last.removeID(removed.d.dir.MemberID())
+	last.removeID(members[2].d.process.Dir.MemberID())
+	last.removeID(removed.d.process.Dir.MemberID())
 	o := removed.restartOptions() // the leader usually still delivers the last entry, but need not
 	must(t, removed.shutdown())
 	if err := startMember(t, o).awaitExit(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "was removed from cluster") {
@@ -195,11 +195,11 @@ func TestMemberRemoval_LearnedFromTheLastMember(t *testing.T) {
 // removal. Clients try another member only after Unavailable.
 func TestMemberRemoval_MakesWritesUnavailable(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
-	follower := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader != m.d.dir.MemberID() })
+	follower := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader != m.d.process.Dir.MemberID() })
 	target, other := members[follower], members[(follower+1)%len(members)]
 	client := pb.NewKVClient(target.grpcConn())
 	must(t, target.put("k", 1))
-	must(t, other.member().node.Remove(testContext(t), target.d.dir.MemberID()))
+	must(t, other.member().node.Remove(testContext(t), target.d.process.Dir.MemberID()))
 	if _, err := client.Put(testContext(t), &pb.PutRequest{Key: []byte("k")}); status.Code(err) != codes.Unavailable {
 		t.Errorf("a write at the removed member: %v; want Unavailable", err)
 	}

@@ -47,10 +47,10 @@ func TestQuota_AlarmStopsWritesOnAllMembers(t *testing.T) {
 		}
 	}
 	alarms, err := two.client.AlarmList(testContext(t))
-	if err != nil || len(alarms.Alarms) != 1 || alarms.Alarms[0].Alarm != pb.AlarmType_NOSPACE || alarms.Alarms[0].MemberID != one.d.dir.MemberID() {
+	if err != nil || len(alarms.Alarms) != 1 || alarms.Alarms[0].Alarm != pb.AlarmType_NOSPACE || alarms.Alarms[0].MemberID != one.d.process.Dir.MemberID() {
 		t.Fatalf("after %d puts: %v, %v", n, alarms, err)
 	}
-	if s, err := one.client.Status(testContext(t), "unix://"+one.d.config().Socket); err != nil || s.DbSizeQuota != 8<<20 || s.DbSize < 7<<20 || len(s.Errors) != 1 {
+	if s, err := one.client.Status(testContext(t), "unix://"+one.d.process.Config().Socket); err != nil || s.DbSizeQuota != 8<<20 || s.DbSize < 7<<20 || len(s.Errors) != 1 {
 		t.Errorf("status: %v, %v", s, err)
 	}
 	if _, err := two.client.Grant(testContext(t), 60); !errors.Is(err, rpctypes.ErrNoSpace) {
@@ -65,7 +65,7 @@ func TestQuota_AlarmStopsWritesOnAllMembers(t *testing.T) {
 		t.Errorf("%v, %v", alarms, err)
 	}
 
-	raise := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: one.d.dir.MemberID()}
+	raise := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: one.d.process.Dir.MemberID()}
 	if _, err := pb.NewMaintenanceClient(two.client.ActiveConnection()).Alarm(testContext(t), raise); err != nil {
 		t.Fatal(err)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/incarnation"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/membership"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/peer"
@@ -24,21 +25,21 @@ import (
 )
 
 func (m *member) openRaft() error {
-	c := m.raftConfig()
-	c.Bootstrap = m.machine.AppliedIndex() == 0 && m.dir.Joined() == nil
-	c.ElectionTimeout, c.Registerer = m.config().ElectionTimeout, m.registry
+	c := m.RaftConfig()
+	c.Bootstrap = m.machine.AppliedIndex() == 0 && m.Dir.Joined() == nil
+	c.ElectionTimeout, c.Registerer = m.Config().ElectionTimeout, m.Registry
 	c.HandleRequest, c.DigestAt = m.handleRequest, m.machine.DigestAt
 	c.Removed = func() { m.onRemoved(nil) }
-	c.Fatal = func(err error) { m.fail(noteDivergence(m.dir, err, m.log)) }
-	m.incarnations = incarnation.NewTable(m.listeners.PeerAddress())
-	m.departure = membership.NewDeparture(m.dir, m.machine, m.settings, m.stopAfterRemoval, m.log)
+	c.Fatal = func(err error) { m.Fail(noteDivergence(m.Dir, err, m.Log)) }
+	m.incarnations = incarnation.NewTable(m.Listeners.PeerAddress())
+	m.departure = membership.NewDeparture(m.Dir, m.machine, m.Settings, m.stopAfterRemoval, m.Log)
 	c.MayVote = m.incarnations.MayVote()
-	if m.dir.Joined() != nil {
-		machine, self := m.machine, m.dir.MemberID()
+	if m.Dir.Joined() != nil {
+		machine, self := m.machine, m.Dir.MemberID()
 		c.CaughtUp = func() bool { return machine.KnowsMember(self) }
 	}
-	if address := m.listeners.PeerAddress(); address != "" && m.state.Replicates() {
-		m.peers = peer.New(m.log, m.registry)
+	if address := m.Listeners.PeerAddress(); address != "" && m.state.Replicates() {
+		m.peers = peer.New(m.Log, m.Registry)
 		c.Network, c.Address = m.peers, address
 	}
 	if m.faults.raft != nil {
@@ -54,22 +55,22 @@ func (m *member) openRaft() error {
 		m.node, err = raft.Open(c, machine)
 	}
 	if errors.Is(err, raft.ErrRecovering) {
-		return m.advisor().ToFinishRecovery(lifecycle.Recovering, err, "remove this member there, and run cleatd join with the arguments that cleatctl invite prints")
+		return m.Advisor().ToFinishRecovery(lifecycle.Recovering, err, "remove this member there, and run cleatd join with the arguments that cleatctl invite prints")
 	}
 	if err != nil {
-		return m.advisor().OnDataDir(err)
+		return m.Advisor().OnDataDir(err)
 	}
 	end, err := m.node.LogEnd()
 	if err != nil && !m.state.Salvages() { // a salvage has applied all that it will
-		return m.advisor().OnDataDir(err)
+		return m.Advisor().OnDataDir(err)
 	}
 	m.machine.ForgetLogins(end.Term, end.Index)
 	m.incarnations.StartAt(m.node.Status())
 	m.assemble()
-	if err := m.dir.NoteStart(); err != nil && !datadir.IsDiskFull(err) {
+	if err := m.Dir.NoteStart(); err != nil && !datadir.IsDiskFull(err) {
 		return err
 	}
-	m.corruption, err = m.dir.ResumeDespiteRepair()
+	m.corruption, err = m.Dir.ResumeDespiteRepair()
 	if err != nil { // before this member connects to others
 		return err
 	}
@@ -79,11 +80,11 @@ func (m *member) openRaft() error {
 // stopAfterRemoval stops the removed member, or continues the repair that it has asked for.
 func (m *member) stopAfterRemoval(err error) {
 	m.departed.Do(func() {
-		if note, _ := m.dir.ReadRepair(); note.Token == "" { // unlike the note of the removal, the token is on disk by now
-			m.fail(err)
+		if note, _ := m.Dir.ReadRepair(); note.Token == "" { // unlike the note of the removal, the token is on disk by now
+			m.Fail(err)
 			return
 		}
-		m.requestRestart(restart{repairing, func() error { return nil }})
+		m.RequestRestart(process.Restart{Reason: repairing, Prepare: process.NoChange})
 	})
 }
 
@@ -94,9 +95,9 @@ func (m *member) checkSuperseded() error {
 		return nil
 	}
 	if !m.view.HasOtherVoters() && !m.yielded() {
-		return lifecycle.SupersededAlone.Errorf("data directory %s: %s. This member is the only voter and does not start, so join it with cleatd join instead", m.dir.Path(), why)
+		return lifecycle.SupersededAlone.Errorf("data directory %s: %s. This member is the only voter and does not start, so join it with cleatd join instead", m.Dir.Path(), why)
 	}
-	m.log.Error(why)
+	m.Log.Error(why)
 	return nil
 }
 
@@ -137,7 +138,7 @@ func (m *member) handleRequest(ctx context.Context, _ uint64, request []byte) ([
 // formCluster stores the cluster ID in a new cluster. With other members it does
 // nothing, because they may be down and there may be no leader to wait for.
 func (m *member) formCluster(ctx context.Context) error {
-	if m.hasPeers(m.node) || m.state.Salvages() {
+	if m.HasPeers(m.node) || m.state.Salvages() {
 		return nil
 	}
 	ctx, cancel := withApplyTimeout(ctx, m.machine)
@@ -148,7 +149,7 @@ func (m *member) formCluster(ctx context.Context) error {
 	if cluster, err := m.machine.Cluster(); err != nil || cluster != 0 {
 		return err
 	}
-	if _, err := cluster.Committed(m.node.Propose(ctx, state.FormCommand(m.dir.ClusterID()))); err != nil {
+	if _, err := cluster.Committed(m.node.Propose(ctx, state.FormCommand(m.Dir.ClusterID()))); err != nil {
 		return err
 	}
 	return m.members.Register(ctx)

@@ -60,7 +60,7 @@ func sameHistory(t *testing.T, members ...*testMember) {
 			first = r
 		}
 		if r.Hash != first.Hash || r.CompactRevision != first.CompactRevision || r.HashRevision != first.HashRevision {
-			t.Errorf("%s: hash %d at %d since %d, another %d at %d since %d", m.d.config().Name,
+			t.Errorf("%s: hash %d at %d since %d, another %d at %d since %d", m.d.process.Config().Name,
 				r.Hash, r.HashRevision, r.CompactRevision, first.Hash, first.HashRevision, first.CompactRevision)
 		}
 	}
@@ -167,7 +167,7 @@ func TestLearner_ServesAllRequests(t *testing.T) {
 	}
 	one.mustPut("k", "1")
 	for _, options := range [][]clientv3.OpOption{nil, {clientv3.WithSerializable()}} { // the linearizable get waits until the member has applied the put
-		if r, err := c.Get(testContext(t), "k", options...); err != nil || len(r.Kvs) != 1 || r.Header.MemberId != two.d.dir.MemberID() || r.Header.RaftTerm == 0 {
+		if r, err := c.Get(testContext(t), "k", options...); err != nil || len(r.Kvs) != 1 || r.Header.MemberId != two.d.process.Dir.MemberID() || r.Header.RaftTerm == 0 {
 			t.Errorf("get with %d options: %v, %v", len(options), r, err)
 		}
 	}
@@ -188,7 +188,7 @@ func TestLearner_ServesAllRequests(t *testing.T) {
 	if r, err := txn.Commit(); err != nil || !r.Succeeded {
 		t.Errorf("txn: %v, %v", r, err)
 	}
-	if r, err := c.Status(testContext(t), c.Endpoints()[0]); err != nil || !r.IsLearner || r.Leader != one.d.dir.MemberID() || len(r.Errors) != 0 {
+	if r, err := c.Status(testContext(t), c.Endpoints()[0]); err != nil || !r.IsLearner || r.Leader != one.d.process.Dir.MemberID() || len(r.Errors) != 0 {
 		t.Errorf("status: %v, %v", r, err)
 	}
 }
@@ -234,7 +234,7 @@ func TestNoLeader_RequestsEndInTime(t *testing.T) {
 // deadline. The member must end it with etcd's error.
 func (m *testMember) answersWithoutALeader(lease clientv3.LeaseID) {
 	m.t.Helper()
-	conn, id := m.grpcConn(), m.d.dir.MemberID()
+	conn, id := m.grpcConn(), m.d.process.Dir.MemberID()
 	kv, leases, members := pb.NewKVClient(conn), pb.NewLeaseClient(conn), pb.NewClusterClient(conn)
 	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("k")}}}
 	closed := "https://" + testprocess.ClosedAddress(m.t) // of a member that is added once there is a leader

@@ -18,10 +18,12 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
@@ -46,20 +48,20 @@ func Recover(o Options) (r RecoverResult, err error) {
 	if _, err := os.Stat(file); err != nil {
 		return r, settings.Refusef("there is no member to recover: %v", err)
 	}
-	m := &offline{process: newProcess(o)}
-	if err := m.openDataDir(); err != nil {
+	m := &offline{Process: newProcess(o)}
+	if err := m.OpenDataDir(); err != nil {
 		return r, err
 	}
-	defer func() { err = errors.Join(err, m.dir.Close()) }()
-	if m.dir.IsAgent() {
-		return r, settings.Refusef("%s belongs to an agent, which has no data to recover", m.dir.Path())
+	defer func() { err = errors.Join(err, m.Dir.Close()) }()
+	if m.Dir.IsAgent() {
+		return r, settings.Refusef("%s belongs to an agent, which has no data to recover", m.Dir.Path())
 	}
-	if !raft.HasFiles(filepath.Join(m.dir.Path(), "raft")) {
-		return r, settings.Refusef("there is no member to recover: %s has no raft log", m.dir.Path())
+	if !raft.HasFiles(filepath.Join(m.Dir.Path(), "raft")) {
+		return r, settings.Refusef("there is no member to recover: %s has no raft log", m.Dir.Path())
 	}
 	recovered := new(RecoverResult) // not r, because recoverDir may outlast this call after a fatal error
-	if err := m.unlessFatal(func() error { return m.recoverDir(recovered) }); err != nil {
-		return r, m.toRepeat(err)
+	if err := m.UnlessFatal(func() error { return m.recoverDir(recovered) }); err != nil {
+		return r, m.ToRepeat(err)
 	}
 	return *recovered, nil
 }
@@ -78,24 +80,24 @@ func ReadLogEnd(o Options) (_ raft.LogEnd, err error) {
 // recoverDir recovers the member while only its data directory is open.
 func (m *offline) recoverDir(r *RecoverResult) error {
 	return m.withStorage(func() (err error) {
-		r.Member = m.dir.MemberID()
+		r.Member = m.Dir.MemberID()
 		r.Cluster, err = m.machine.Cluster()
 		if err != nil {
 			return err
 		}
-		if r.Cluster == m.dir.ClusterID() || r.Cluster == 0 {
+		if r.Cluster == m.Dir.ClusterID() || r.Cluster == 0 {
 			err = m.forceNewCluster(r)
 		} else { // an interrupted recovery has come this far
-			err = raft.FinishRecovery(m.raftConfig(), replica.Machine{Machine: m.machine})
+			err = raft.FinishRecovery(m.RaftConfig(), replica.Machine{Machine: m.machine})
 		}
 		if err != nil {
 			return err
 		}
 		r.Revision, r.Format = m.store.Revision(), m.machine.Format()
-		if err := m.dir.SetCluster(r.Cluster); err != nil {
+		if err := m.Dir.SetCluster(r.Cluster); err != nil {
 			return err
 		}
-		m.log.Warn("recovered as a new single-member cluster; writes that this member had not received are lost",
+		m.Log.Warn("recovered as a new single-member cluster; writes that this member had not received are lost",
 			"cluster", hexid.Padded(r.Cluster), "member", hexid.Padded(r.Member), "revision", r.Revision, "removed", len(r.Removed))
 		return nil
 	})
@@ -109,28 +111,28 @@ const incompleteMember = "this member has joined, but has not got its cluster's 
 
 // checkComplete refuses a member whose state, with its log applied, lacks its own admission.
 func (m *offline) checkComplete() error {
-	if m.dir.Joined() == nil || m.machine.KnowsMember(m.dir.MemberID()) {
+	if m.Dir.Joined() == nil || m.machine.KnowsMember(m.Dir.MemberID()) {
 		return nil
 	}
-	added, err := raft.LogAdds(m.raftConfig(), replica.Machine{Machine: m.machine})
+	added, err := raft.LogAdds(m.RaftConfig(), replica.Machine{Machine: m.machine})
 	if added || err != nil {
 		return err
 	}
-	return settings.Refusef("data directory %s: %s", m.dir.Path(), incompleteMember)
+	return settings.Refusef("data directory %s: %s", m.Dir.Path(), incompleteMember)
 }
 
 func (m *offline) forceNewCluster(r *RecoverResult) error {
 	if err := m.checkComplete(); err != nil {
 		return err
 	}
-	if err := m.dir.SuspendRemoval(); err != nil {
+	if err := m.Dir.SuspendRemoval(); err != nil {
 		return err
 	}
 	r.Cluster = cluster.NewID()
 	recorder := &memberRecorder{
-		Machine: replica.Machine{Machine: m.machine}, command: state.RecoverCommand(r.Cluster, r.Member), note: m.dir.NoteRecovery,
+		Machine: replica.Machine{Machine: m.machine}, command: state.RecoverCommand(r.Cluster, r.Member), note: m.Dir.NoteRecovery,
 	}
-	done, err := raft.Recover(m.raftConfig(), recorder, recorder.command)
+	done, err := raft.Recover(m.RaftConfig(), recorder, recorder.command)
 	r.Log = raft.LogEnd{Term: done.LastTerm, Index: done.Last}
 	r.Unconfirmed = done.Last - min(done.Applied, done.Last)
 	for _, other := range recorder.members {
@@ -192,7 +194,7 @@ func (h handover) recoverRunning(ctx context.Context, r *admin.RecoverRequest, c
 	}
 	members := h.members.Statuses(ctx, nil)
 	own := &admin.StatusResponse{
-		MemberId: h.dir.MemberID(), Corrupt: corrupt(), Raft: &admin.Raft{LastTerm: end.Term, LastIndex: end.Index},
+		MemberId: h.Dir.MemberID(), Corrupt: corrupt(), Raft: &admin.Raft{LastTerm: end.Term, LastIndex: end.Index},
 	}
 	if err := checkNewestLog(own, members); err != nil {
 		return nil, err
@@ -204,11 +206,11 @@ func (h handover) recoverRunning(ctx context.Context, r *admin.RecoverRequest, c
 		return nil, status.FromContextError(err).Err()
 	}
 	reply := &admin.RecoverResponse{
-		MemberId: h.dir.MemberID(), Revision: h.Store.Revision(), Unconfirmed: s.Last - min(s.Applied, s.Last),
+		MemberId: h.Dir.MemberID(), Revision: h.Store.Revision(), Unconfirmed: s.Last - min(s.Applied, s.Last),
 		LastTerm: end.Term, LastIndex: end.Index,
 	}
 	for _, other := range h.members.Known() {
-		if other.ID != h.dir.MemberID() {
+		if other.ID != h.Dir.MemberID() {
 			record, _ := h.Machine.Member(other.ID) // zero if only the log knows the member
 			reply.Removed = append(reply.Removed, &admin.Member{Id: other.ID, Name: other.Name, PeerUrls: other.PeerURLs, ClientUrls: other.ClientURLs, Learner: record.Learner})
 		}
@@ -216,12 +218,12 @@ func (h handover) recoverRunning(ctx context.Context, r *admin.RecoverRequest, c
 	if why := h.pki.Locked(); why != nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "a recovered member needs a new certificate, and this one cannot issue it: %v; run cleatctl ca unlock first", why)
 	}
-	if err := h.lockOwner(); err != nil {
+	if err := h.LockOwner(); err != nil {
 		return nil, err
 	}
-	defer h.joinLock.Unlock()
-	if !h.requestRestart(restart{recovering, h.recoverBeforeRestart}) {
-		return nil, errRestarting
+	defer h.UnlockOwner()
+	if !h.RequestRestart(process.Restart{Reason: recovering, Prepare: func() error { return recoverBeforeRestart(h.Process) }}) {
+		return nil, process.ErrRestarting
 	}
 	return reply, nil
 }
@@ -230,15 +232,15 @@ func (h handover) recoverRunning(ctx context.Context, r *admin.RecoverRequest, c
 const recovering = "recovering"
 
 // recoverBeforeRestart is the step of the restart that recovers a running member.
-func (p *process) recoverBeforeRestart() error {
-	_ = p.takeFatal() // an error of the stopped member
-	err := p.unlessFatal(func() error { return (&offline{process: p}).recoverDir(new(RecoverResult)) })
+func recoverBeforeRestart(p *process.Process) error {
+	_ = p.TakeFatal() // an error of the stopped member
+	err := p.UnlessFatal(func() error { return (&offline{Process: p}).recoverDir(new(RecoverResult)) })
 	if err == nil {
 		return nil
 	}
-	err = p.advisor().OnContent(err)
+	err = p.Advisor().OnContent(err)
 	if errno := syscall.Errno(0); errors.As(err, &errno) && !errors.Is(err, ErrConfig) {
-		return fmt.Errorf("%w; free space on the disk of %s or repair it, stop cleatd, and run cleatd recover --force-new-cluster with this member's settings and user", err, p.dir.Path())
+		return fmt.Errorf("%w; free space on the disk of %s or repair it, stop cleatd, and run cleatd recover --force-new-cluster with this member's settings and user", err, p.Dir.Path())
 	}
 	return err
 }
@@ -247,18 +249,18 @@ func (p *process) recoverBeforeRestart() error {
 // may take, which includes an election. A leader alone does not prove that: its
 // followers may vote and yet be unable to append. The command changes nothing.
 func (h handover) canCommit(ctx context.Context) (bool, error) {
-	probe, cancel := cluster.WithinHalf(ctx, h.config().RequestTimeout())
+	probe, cancel := cluster.WithinHalf(ctx, h.Config().RequestTimeout())
 	defer cancel()
 	before := h.Node.Status().Commit
 	for {
-		_, err := h.Node.Propose(probe, state.FormCommand(h.dir.ClusterID()))
+		_, err := h.Node.Propose(probe, state.FormCommand(h.Dir.ClusterID()))
 		switch {
 		case err == nil, h.Node.Status().Commit > before: // this member may be slow to apply
 			return true, nil
 		case errors.Is(err, raft.ErrStopped):
 			return false, status.Error(codes.Aborted, "this member is stopping")
 		}
-		if backoff.Sleep(probe, h.config().ElectionTimeout) != nil {
+		if backoff.Sleep(probe, h.Config().ElectionTimeout) != nil {
 			return false, nil
 		}
 	}
@@ -330,4 +332,19 @@ func checkUnreportedLogs(ctx context.Context, own raft.LogEnd, members []*admin.
 			m.Name, hexid.Padded(m.Id), known, own.Term, own.Index)
 	}
 	return nil
+}
+
+// offline is a member that does not run, for a recovery or a restore.
+type offline struct {
+	*process.Process
+	store   *kv.Store
+	machine *state.Machine
+}
+
+func (m *offline) withStorage(use func() error) error {
+	return m.WithStorage(func(s process.Storage) error {
+		m.store = s.Store
+		m.machine = s.Machine
+		return use()
+	})
 }

@@ -110,11 +110,11 @@ func TestRecover_RunningMemberExitsWithAdviceOnAReadError(t *testing.T) {
 
 func TestRecover_RunningMemberExitsWithAdviceOnCorruption(t *testing.T) {
 	o, _ := stoppedByAWrite(t)
-	d := &offline{process: newProcess(o)}
-	must(t, d.openDataDir())
-	d.fail(errors.New("an error of the stopped member"))
-	err := d.recoverBeforeRestart()
-	must(t, d.dir.Close())
+	d := &offline{Process: newProcess(o)}
+	must(t, d.OpenDataDir())
+	d.Fail(errors.New("an error of the stopped member"))
+	err := recoverBeforeRestart(d.Process)
+	must(t, d.Dir.Close())
 	if !errors.Is(err, kv.ErrCorruptFile) || !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd salvage") {
 		t.Errorf("it exited with %v", err)
 	}
@@ -135,7 +135,7 @@ func TestRecover_UnfinishedRecoveryOfARemovedMemberRefusesTheStart(t *testing.T)
 	d, err := Open(testContext(t), o)
 	if err == nil {
 		t.Errorf("it runs as member %x of cluster %x, and the old one is %x; kept: %v",
-			d.dir.MemberID(), d.dir.ClusterID(), members[0].d.dir.ClusterID(), d.dir.KeptNames())
+			d.process.Dir.MemberID(), d.process.Dir.ClusterID(), members[0].d.process.Dir.ClusterID(), d.process.Dir.KeptNames())
 		must(t, d.Close())
 	} else if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd recover") {
 		t.Errorf("open: %v", err)

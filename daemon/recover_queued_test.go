@@ -9,21 +9,22 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/process"
 )
 
 // Yielding to a recovered cluster takes no lock, so it can queue its restart after a
 // recovery has passed lockOwner. The test bypasses requestRestart to get that order.
 func TestRecover_IsRefusedIfItsRestartIsNotQueued(t *testing.T) {
 	one, _ := startWithoutQuorum(t)
-	one.d.restarts <- restart{reason: "yielding"}
+	one.d.process.Restarts <- process.Restart{Reason: "yielding"}
 	_, err := one.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true})
-	if !errors.Is(err, errRestarting) {
+	if !errors.Is(err, process.ErrRestarting) {
 		t.Errorf("the recovery returns %v, want a refusal", err)
 	}
-	if !one.d.restarting.Load() {
+	if !one.d.process.IsRestarting() {
 		t.Error("the recovery was refused before it requested its restart")
 	}
-	if next := <-one.d.restarts; next.reason != "yielding" {
-		t.Errorf("the pending restart is %q, want the first one", next.reason)
+	if next := <-one.d.process.Restarts; next.Reason != "yielding" {
+		t.Errorf("the pending restart is %q, want the first one", next.Reason)
 	}
 }

@@ -26,7 +26,7 @@ func (m *testMember) forceRecovery() error {
 
 func TestRecover_RefusesWhileACorruptMemberHasANewerLog(t *testing.T) {
 	c := startRepairCluster(t, func(*Options) {})
-	cluster := c.members[0].d.dir.ClusterID()
+	cluster := c.members[0].d.process.Dir.ClusterID()
 	c.members[0].mustPut("k", "v")
 	c.stop(2)
 	testprocess.Eventually(t, "a put", func() error { return c.members[0].put("newer", 1) })
@@ -122,7 +122,7 @@ func TestRecover_AcceptsAMemberWhoseLogHasItsAdmission(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			one, o := startMember(t, advertisedOptions(t, "one")), advertisedOptions(t, "two")
-			cluster, two := one.d.dir.ClusterID(), startMember(t, o)
+			cluster, two := one.d.process.Dir.ClusterID(), startMember(t, o)
 			two.join(one.invite(&admin.InviteRequest{}))
 			two.awaitVoter()
 			two.mustPut("k", "v")

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -41,7 +42,7 @@ func TestJoin_IsRefusedBeforeTheRestartOfARecovery(t *testing.T) {
 	must(t, err)
 	invitation := other.invite(&admin.InviteRequest{})
 	_, err = one.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address, Discard: true})
-	if !errors.Is(err, errRestarting) || one.d.dir.JoinPending() {
+	if !errors.Is(err, process.ErrRestarting) || one.d.process.Dir.JoinPending() {
 		t.Errorf("the join returns %v, want a refusal", err)
 	}
 }
@@ -52,15 +53,15 @@ func TestRecover_DoesNotApplyToTheMemberThatJoinedMeanwhile(t *testing.T) {
 	invitation := other.invite(&admin.InviteRequest{})
 	joined, err := one.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address, Discard: true})
 	must(t, err)
-	next := <-one.d.restarts
+	next := <-one.d.process.Restarts
 	_, _ = one.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true}) // it may refuse
 	must(t, one.d.restart(testContext(t), next))
 	select {
-	case next = <-one.d.restarts:
+	case next = <-one.d.process.Restarts:
 		err = one.d.restart(testContext(t), next)
 	default:
 	}
-	if cluster := one.d.dir.ClusterID(); err != nil || cluster != joined.ClusterId {
+	if cluster := one.d.process.Dir.ClusterID(); err != nil || cluster != joined.ClusterId {
 		t.Errorf("it joined cluster %x, and is in %x: %v", joined.ClusterId, cluster, err)
 	}
 }

@@ -54,7 +54,7 @@ func (m *testMember) goesOn(before uint64) {
 func TestRecover_RunningMember(t *testing.T) {
 	members := startThree(t)
 	one, two, three := members[0], members[1], members[2]
-	cluster := three.d.dir.ClusterID()
+	cluster := three.d.process.Dir.ClusterID()
 	one.mustPut("k", "v")
 	if _, err := three.client.Get(testContext(t), "k"); err != nil {
 		t.Fatal(err)
@@ -63,7 +63,7 @@ func TestRecover_RunningMember(t *testing.T) {
 	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "has a leader") {
 		t.Errorf("recover with a leader: %v", err)
 	}
-	twos := Options{Config: *two.d.config(), Level: two.d.level, Logger: two.d.log}
+	twos := Options{Config: *two.d.process.Config(), Level: two.d.level, Logger: two.d.process.Log}
 	_, _ = one.shutdown(), two.shutdown()
 	three.awaitStatus(func(s *admin.StatusResponse) error {
 		if s.Raft.Leader != 0 {
@@ -118,8 +118,8 @@ func TestRecover_ClosesTheStoreIfItCannotLoadTheState(t *testing.T) {
 
 func TestRecover_StoppedMember(t *testing.T) {
 	members := startThree(t)
-	o := Options{Config: *members[2].d.config(), Level: members[2].d.level, Logger: members[2].d.log}
-	cluster := members[2].d.dir.ClusterID()
+	o := Options{Config: *members[2].d.process.Config(), Level: members[2].d.level, Logger: members[2].d.process.Log}
+	cluster := members[2].d.process.Dir.ClusterID()
 	l, err := members[0].client.Grant(testContext(t), 1000)
 	if err != nil {
 		t.Fatal(err)
@@ -200,7 +200,7 @@ func TestRecover_DiskFault(t *testing.T) {
 func TestRecover_UnfinishedRecoveryRefusesTheStart(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
-	cluster := m.d.dir.ClusterID()
+	cluster := m.d.process.Dir.ClusterID()
 	if err := errors.Join(m.put("k", 100), m.shutdown()); err != nil {
 		t.Fatal(err)
 	}
@@ -223,7 +223,7 @@ func TestRecover_NotesTheOldMembersBeforeItForgetsThem(t *testing.T) {
 	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
 	two.join(one.invite(&admin.InviteRequest{}))
 	two.awaitVoter()
-	address, dir, o := two.d.listeners.PeerAddress(), one.d.dir, one.restartOptions()
+	address, dir, o := two.d.process.Listeners.PeerAddress(), one.d.process.Dir, one.restartOptions()
 	err := errors.Join(one.put("k", 10), two.shutdown(), one.shutdown(),
 		dir.WriteNote(datadir.RecoveredNote, `{"was_removed":true}`), // by an earlier recovery
 		os.RemoveAll(filepath.Join(dir.Path(), "state")))             // only the log names the members
@@ -266,7 +266,7 @@ func copyOptions(t *testing.T, o Options) Options {
 // Both members have crashed, so their revisions say nothing about their logs.
 func TestRecover_ChoosesTheNewestLog(t *testing.T) {
 	members := startThree(t)
-	cluster := members[0].d.dir.ClusterID()
+	cluster := members[0].d.process.Dir.ClusterID()
 	fourth := startMember(t, advertisedOptions(t, "four")) // two of four are no quorum
 	fourth.join(members[0].invite(&admin.InviteRequest{}))
 	fourth.awaitVoter()
@@ -281,7 +281,7 @@ func TestRecover_ChoosesTheNewestLog(t *testing.T) {
 	}
 
 	// The fourth has never flushed its store, so only its log names the others.
-	if err := os.RemoveAll(filepath.Join(fourth.d.dir.Path(), "state")); err != nil {
+	if err := os.RemoveAll(filepath.Join(fourth.d.process.Dir.Path(), "state")); err != nil {
 		t.Fatal(err)
 	}
 	one, fourth := startMember(t, members[0].restartOptions()), startMember(t, fourth.restartOptions())
@@ -375,7 +375,7 @@ func TestRecover_LeaderThatCannotCommit(t *testing.T) {
 	leader.stopTimeout = defaultStopTimeout                                                // its restart waits that long for the uncommitted entry
 	leader.Config.ElectionTimeout, o.Config.ElectionTimeout = 3*time.Second, 3*time.Second // it keeps leading on a busy machine
 	one, two := startMember(t, leader), startMember(t, o)
-	cluster := one.d.dir.ClusterID()
+	cluster := one.d.process.Dir.ClusterID()
 	two.join(one.invite(&admin.InviteRequest{}))
 	two.awaitVoter()
 	if err := one.put("k", 10); err != nil {

@@ -62,8 +62,8 @@ func awaitRegistered(t *testing.T, members ...*testMember) {
 				own := m.member().members.OwnRecord()
 				record, _ := at.member().machine.Member(own.ID)
 				s, _ := cluster.FindMember(at.member().node.Members(), own.ID)
-				if !slices.Equal(record.PeerURLs, own.PeerURLs) || !slices.Equal(record.ClientURLs, own.ClientURLs) || s.Address != m.d.listeners.PeerAddress() {
-					return fmt.Errorf("%s has %+v at %s, want %+v", at.d.config().Name, record, s.Address, own)
+				if !slices.Equal(record.PeerURLs, own.PeerURLs) || !slices.Equal(record.ClientURLs, own.ClientURLs) || s.Address != m.d.process.Listeners.PeerAddress() {
+					return fmt.Errorf("%s has %+v at %s, want %+v", at.d.process.Config().Name, record, s.Address, own)
 				}
 			}
 		}
@@ -102,14 +102,14 @@ func TestRegistry_AllMembersRotateAddresses(t *testing.T) {
 func TestRegistry_AllAddressesChange(t *testing.T) {
 	o := stopForMove(t, startMovable(t, state.Format)...)
 	stranger := startMember(t, advertisedOptions(t, "stranger"))
-	join := []string{stranger.d.listeners.PeerAddress()}
+	join := []string{stranger.d.process.Listeners.PeerAddress()}
 	for i := range o {
 		o[i].Config.ListenPeer = testprocess.FreeAddress(t, 24_000)
 		join = append(join, o[i].Config.ListenPeer)
 	}
 	one, two, three := beginReloading(t, o[0]), startMember(t, o[1]), startMember(t, o[2])
-	if r := one.reloadWith(func(c *settings.Config) { c.Join = join }); r.err != nil {
-		t.Fatal(r.err)
+	if r := one.reloadWith(func(c *settings.Config) { c.Join = join }); r.Err != nil {
+		t.Fatal(r.Err)
 	}
 	awaitRegistered(t, one.testMember, two, three)
 	two.awaitWrite()
@@ -120,7 +120,7 @@ func TestRegistry_AllAddressesChange(t *testing.T) {
 
 func TestRegistry_NewMemberDisplacesOneThatIsDown(t *testing.T) {
 	members := startMovable(t, state.Format)
-	one, id := members[0], members[2].d.dir.MemberID()
+	one, id := members[0], members[2].d.process.Dir.MemberID()
 	down := stopForMove(t, members[2])[0]
 	one.awaitWrite()
 	four := startMember(t, withAddressesOf(advertisedOptions(t, "four"), down))
@@ -144,7 +144,7 @@ func TestMemberUpdate_DisplacesAnotherMemberOnlyWhereThisOneRuns(t *testing.T) {
 	members := startMovable(t, state.Format)
 	one, four := members[0], startMember(t, advertisedOptions(t, "four"))
 	id := four.join(one.invite(&admin.InviteRequest{Learner: true}))
-	urls := members[2].d.listeners.PeerURLs()
+	urls := members[2].d.process.Listeners.PeerURLs()
 	o := stopForMove(t, four, members[2])
 	one.awaitWrite()
 	if _, err := one.client.MemberUpdate(testContext(t), id, urls); !errors.Is(err, rpctypes.ErrPeerURLExist) {
@@ -177,7 +177,7 @@ func TestRegistry_MemberRestoresItsRecord(t *testing.T) {
 
 func TestRegistry_RemovedMemberLeavesRaftsConfiguration(t *testing.T) {
 	members := startThreeWith(t, func(*Options) {})
-	one, id := members[0], members[2].d.dir.MemberID()
+	one, id := members[0], members[2].d.process.Dir.MemberID()
 	must(t, members[2].shutdown())
 	one.awaitWrite()
 	_, err := cluster.Committed(one.member().node.Propose(testContext(t), state.MemberRemoveCommand(cluster.Root, id)))
@@ -189,10 +189,10 @@ func TestRegistry_RemovedMemberLeavesRaftsConfiguration(t *testing.T) {
 
 func TestMemberUpdate_RefusesAnotherSpellingOfATakenURL(t *testing.T) {
 	members := startThreeWith(t, func(*Options) {})
-	one, id := members[0], members[2].d.dir.MemberID()
+	one, id := members[0], members[2].d.process.Dir.MemberID()
 	must(t, members[2].shutdown())
 	one.awaitWrite()
-	taken := []string{"HTTPS://" + members[1].d.listeners.PeerAddress()}
+	taken := []string{"HTTPS://" + members[1].d.process.Listeners.PeerAddress()}
 	if _, err := one.client.MemberUpdate(testContext(t), id, taken); !errors.Is(err, rpctypes.ErrPeerURLExist) {
 		t.Errorf("got %v, want %v", err, rpctypes.ErrPeerURLExist)
 	}

@@ -4,17 +4,13 @@ package daemon
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"runtime/debug"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
-	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/memory"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -26,98 +22,82 @@ import (
 //	     │                                       │              │
 //	     └──────────── an error: the old configuration stays ───┘
 
-type settingChange struct{ name, old, new string }
-
-// reloadResult tells which settings have changed, and which will at the next
-// restart.
-type reloadResult struct {
-	changed, pending []settingChange
-	err              error
-}
-
 // reload applies a changed configuration, and reports the result to the log, to
 // systemd and to the caller.
-func (d *Daemon) reload() reloadResult {
-	d.systemd.Reloading("reloading")
+func (d *Daemon) reload() process.ReloadResult {
+	d.process.Systemd.Reloading("reloading")
 	r := d.reloadSettings()
-	if r.err != nil {
-		text := diagnosis.OneLine(r.err)
-		d.reloadError.Store(&text)
-		d.log.Error("configuration reload failed; the previous configuration stays active", "cause", text)
+	if r.Err != nil {
+		text := diagnosis.OneLine(r.Err)
+		d.process.NoteReloadFailure(text)
+		d.process.Log.Error("configuration reload failed; the previous configuration stays active", "cause", text)
 	} else {
-		d.reloadError.Store(nil)
-		for _, c := range r.changed {
-			d.log.Info("setting changed", "setting", c.name, "old", c.old, "new", c.new)
+		d.process.NoteReloadSuccess()
+		for _, c := range r.Changed {
+			d.process.Log.Info("setting changed", "setting", c.Name, "old", c.Old, "new", c.New)
 		}
-		for _, c := range r.pending {
-			d.log.Warn("setting changes only at the next restart", "setting", c.name, "old", c.old, "new", c.new)
+		for _, c := range r.Pending {
+			d.process.Log.Warn("setting changes only at the next process.Restart", "setting", c.Name, "old", c.Old, "new", c.New)
 		}
-		d.log.Info("configuration reloaded", "log_level", d.config().LogLevel, "changed", len(r.changed), "pending", len(r.pending))
+		d.process.Log.Info("configuration reloaded", "log_level", d.process.Config().LogLevel, "changed", len(r.Changed), "pending", len(r.Pending))
 	}
-	d.systemd.Ready(d.role.statusText())
+	d.process.Systemd.Ready(d.role.statusText())
 	return r
 }
 
-// reloadFailure returns why the last reload failed, or "".
-func (p *process) reloadFailure() string {
-	if why := p.reloadError.Load(); why != nil {
-		return *why
-	}
-	return ""
-}
-
-func (d *Daemon) reloadSettings() reloadResult {
+func (d *Daemon) reloadSettings() process.ReloadResult {
 	if d.loadConfig == nil {
-		return d.role.reload(*d.config())
+		return d.role.reload(*d.process.Config())
 	}
 	next, err := d.loadConfig()
 	if err != nil {
-		return reloadResult{err: err}
+		return process.ReloadResult{Err: err}
 	}
 	return d.role.reload(next)
 }
 
-func (m *member) reload(next settings.Config) reloadResult {
+func (m *member) reload(next settings.Config) process.ReloadResult {
 	if err := m.checkFixedSettings(&next); err != nil {
-		return reloadResult{err: err}
+		return process.ReloadResult{Err: err}
 	}
-	if err := cmp.Or(checkOutsideFiles(m.config(), &next)...); err != nil {
-		return reloadResult{err: err}
+	if err := cmp.Or(checkOutsideFiles(m.Config(), &next)...); err != nil {
+		return process.ReloadResult{Err: err}
 	}
 	// A peer listener can only be added or removed by a restart, because raft's network is
 	// fixed when the node opens.
-	needsRestart := (m.peers == nil) != (next.PeerAddress(m.advertisedWith(&next)) == "")
-	r := separatePending(m.config(), &next, func(s settings.Setting) settings.TakesEffect {
+	needsRestart := (m.peers == nil) != (next.PeerAddress(m.AdvertisedWith(&next)) == "")
+	r := separatePending(m.Config(), &next, func(s settings.Setting) settings.TakesEffect {
 		if needsRestart && (s.Name == "advertise" || s.Name == "listen-peer") {
 			return settings.OnRestart
 		}
 		return s.TakesEffect
 	})
 	if err := next.Validate(); err != nil {
-		return reloadResult{err: err}
+		return process.ReloadResult{Err: err}
 	}
-	advertised := m.advertisedWith(&next)
-	moves, err := m.listeners.OpenMoved(listen.MemberAddresses(&next, advertised))
+	advertised := m.AdvertisedWith(&next)
+	moves, err := m.Listeners.OpenMoved(listen.MemberAddresses(&next, advertised))
 	if err != nil {
-		return reloadResult{err: err}
+		return process.ReloadResult{Err: err}
 	}
-	accesses, err := openAccessLog(&next, m.log)
+	accesses, err := openAccessLog(&next, m.Log)
 	if err != nil {
 		listen.AbortMoves(moves)
-		return reloadResult{err: err}
+		return process.ReloadResult{Err: err}
 	}
-	install, err := m.pki.PrepareReload(next.CertificateHosts(m.listeners.CertificateHost(&next, advertised)), next.CertTTL)
+	install, err := m.pki.PrepareReload(next.CertificateHosts(m.Listeners.CertificateHost(&next, advertised)), next.CertTTL)
 	if err != nil {
 		listen.AbortMoves(moves)
 		accesses.Close()
-		return reloadResult{err: fmt.Errorf("certificates: %w", err)}
+		return process.ReloadResult{Err: fmt.Errorf("certificates: %w", err)}
 	}
 	install()
 	m.replaceAccessLog(accesses)
 	m.applyConfig(next, moves)
-	r.changed = append(r.changed, resolvedChanges(moves)...)
+	r.Changed = append(r.Changed, resolvedChanges(moves)...)
 	if have, want := cachesText(m.caches), cachesText(memory.CachesFor(m.memoryBytes)); have != want {
-		r.pending = append(r.pending, settingChange{"memory-bytes", have, want}) // Pebble cannot resize its memtables
+		// Pebble cannot resize its memtables.
+		r.Pending = append(r.Pending, process.SettingChange{Name: "memory-bytes", Old: have, New: want})
 	}
 	return r
 }
@@ -125,32 +105,32 @@ func (m *member) reload(next settings.Config) reloadResult {
 func cachesText(c memory.Caches) string { return fmt.Sprintf("%d MiB for caches", c.Bytes()>>20) }
 
 // checkFixedSettings refuses settings with which the next start would fail.
-func (p *process) checkFixedSettings(next *settings.Config) error {
+func (m *member) checkFixedSettings(next *settings.Config) error {
 	if err := cmp.Or(checkMember(next)...); err != nil {
 		return err
 	}
-	if err := checkClusterToken(next); err != nil && next.ClusterTokenFile != p.config().ClusterTokenFile {
+	if err := checkClusterToken(next); err != nil && next.ClusterTokenFile != m.Config().ClusterTokenFile {
 		return err
 	}
-	if next.DataDir == p.dir.Path() {
-		return p.dir.CheckRaftLog(next.RaftLog)
+	if next.DataDir == m.Dir.Path() {
+		return m.Dir.CheckRaftLog(next.RaftLog)
 	}
 	return nil
 }
 
 // separatePending lists the changes from old to next, and resets in next the settings
 // that need a restart. It omits those of a first start, which have no effect any more.
-func separatePending(old, next *settings.Config, takesEffect func(settings.Setting) settings.TakesEffect) (r reloadResult) {
+func separatePending(old, next *settings.Config, takesEffect func(settings.Setting) settings.TakesEffect) (r process.ReloadResult) {
 	for _, s := range settings.All() {
 		if s.Equal(old, next) || s.ReplacedBy() != "" {
 			continue
 		}
-		c := settingChange{s.Name, s.Text(old), s.Text(next)}
+		c := process.SettingChange{Name: s.Name, Old: s.Text(old), New: s.Text(next)}
 		switch takesEffect(s) {
 		case settings.OnReload:
-			r.changed = append(r.changed, c)
+			r.Changed = append(r.Changed, c)
 		case settings.OnRestart:
-			r.pending = append(r.pending, c)
+			r.Pending = append(r.Pending, c)
 			s.Copy(next, old)
 		}
 	}
@@ -159,57 +139,36 @@ func separatePending(old, next *settings.Config, takesEffect func(settings.Setti
 
 // applyConfig makes a configuration active. It cannot fail.
 func (m *member) applyConfig(next settings.Config, moves []listen.Move) {
-	m.listeners.CommitMoves(moves)
-	old := m.config()
-	announce := m.settings.Replace(next)
+	m.Listeners.CommitMoves(moves)
+	old := m.Config()
+	announce := m.Settings.Replace(next)
 	m.level.Set(next.LogLevel)
-	m.reserve.Set(next.ReserveBytes)
+	m.Reserve.Set(next.ReserveBytes)
 	m.quota.SetLimit(next.QuotaBytes)
 	m.machine.Tokens().SetTTL(next.TokenTTL())
 	m.passwords.SetCost(int(next.BcryptCost))
 	m.tracing.SetRate(next.TracingRate)
 	if old.MemoryBytes != next.MemoryBytes {
-		m.memoryBytes = m.memoryLimit(next.MemoryBytes)
-		if excess := m.caches.Excess(m.memoryBytes); excess > 0 && !m.sharesRuntime() {
+		m.memoryBytes = m.MemoryLimit(next.MemoryBytes)
+		if excess := m.caches.Excess(m.memoryBytes); excess > 0 && !m.SharesRuntime() {
 			debug.SetMemoryLimit(m.memoryBytes + excess) // or the collector would thrash until the restart
 		}
 	}
 	m.server.SetLimits(m.limits())
 	m.server.RestrictAdministration(next.Administrators == settings.RootAdministrator)
-	m.port.Configure(outsideConfig(&next))
+	m.port.Configure(process.OutsideConfig(&next))
 	m.ca.SetPolicy(next.ACMEPolicy())
 	for _, move := range moves {
 		for _, l := range move.Opened {
 			m.serveListener(move.Name, l)
-			m.log.Info("listener moved", "listener", move.Name, "address", l.Addr())
+			m.Log.Info("listener moved", "listener", move.Name, "address", l.Addr())
 		}
 		for _, l := range move.Closing {
 			l.Retire() // the new one is open
 		}
 	}
-	if address := m.listeners.PeerAddress(); address != "" && m.peers != nil {
+	if address := m.Listeners.PeerAddress(); address != "" && m.peers != nil {
 		m.node.Advertise(address)
 	}
 	announce() // last: it covers all of the above
-}
-
-func (p *process) requestReload(ctx context.Context) (*admin.ReloadResponse, error) {
-	reply := make(chan reloadResult, 1)
-	select {
-	case p.reloadRequests <- reply:
-	case <-ctx.Done():
-		return nil, status.FromContextError(ctx.Err()).Err()
-	}
-	r := <-reply
-	if r.err != nil {
-		return nil, status.Error(codes.FailedPrecondition, diagnosis.OneLine(r.err))
-	}
-	return &admin.ReloadResponse{Changed: adminSettings(r.changed), Waiting: adminSettings(r.pending)}, nil
-}
-
-func adminSettings(changes []settingChange) (out []*admin.Setting) {
-	for _, c := range changes {
-		out = append(out, &admin.Setting{Name: c.name, Old: c.old, New: c.new})
-	}
-	return out
 }

@@ -17,7 +17,7 @@ func TestReload_AsksForARestartIfTheCachesCouldGrow(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	o.Config.MemoryBytes = 1 << 30
 	got := beginReloading(t, o).reloadWith(func(next *settings.Config) { next.MemoryBytes = 8 << 30 })
-	if got.err != nil || len(got.pending) != 1 || debug.SetMemoryLimit(-1) != 8<<30 {
+	if got.Err != nil || len(got.Pending) != 1 || debug.SetMemoryLimit(-1) != 8<<30 {
 		t.Errorf("%+v; want it applied, with one pending change", got)
 	}
 }
@@ -35,7 +35,7 @@ func TestReload_AsksForARestartWhileTheCachesExceedTheirShare(t *testing.T) {
 		pending          int
 	}{{8 << 30, 8 << 30, 0}, {least, withCaches, 1}, {least, withCaches, 1}, {first, first, 0}} {
 		got := r.reloadWith(func(next *settings.Config) { next.MemoryBytes = c.setting })
-		if got.err != nil || len(got.pending) != c.pending || r.member().limits().MemoryBytes != c.setting {
+		if got.Err != nil || len(got.Pending) != c.pending || r.member().limits().MemoryBytes != c.setting {
 			t.Errorf("memory-bytes %d: %+v; want it applied, with %d pending changes", c.setting, got, c.pending)
 		}
 		if limit := debug.SetMemoryLimit(-1); limit != c.goLimit {

@@ -28,6 +28,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -52,18 +53,18 @@ func beginReloading(t *testing.T, o Options) *reloadableMember {
 }
 
 // reloadWith changes the settings and reloads them.
-func (r *reloadableMember) reloadWith(change func(*settings.Config)) reloadResult {
+func (r *reloadableMember) reloadWith(change func(*settings.Config)) process.ReloadResult {
 	r.t.Helper()
 	c := *r.next.Load()
 	change(&c)
 	r.next.Store(&c)
-	result := make(chan reloadResult, 1)
+	result := make(chan process.ReloadResult, 1)
 	select {
-	case r.d.reloadRequests <- result:
+	case r.d.process.ReloadRequests <- result:
 		return <-result
 	case <-testContext(r.t).Done():
 		r.t.Fatal("the member does not reload")
-		return reloadResult{}
+		return process.ReloadResult{}
 	}
 }
 
@@ -95,16 +96,16 @@ var effects = map[string]struct {
 		return want(strings.Join(r.member().members.SearchAddresses(r.t.Context()), ","), "127.0.0.1:1")
 	}},
 	"cluster-token-file": {"DIR/token", func(r *reloadableMember) error {
-		_, err := credential.ClusterToken(r.d.config()) // each machine that asks is checked with it
+		_, err := credential.ClusterToken(r.d.process.Config()) // each machine that asks is checked with it
 		return err
 	}},
-	"hash-interval": {"7m", func(r *reloadableMember) error { return want(r.d.config().HashInterval, 7*time.Minute) }}, // and TestRunWithSettings_RestartsTheTask
+	"hash-interval": {"7m", func(r *reloadableMember) error { return want(r.d.process.Config().HashInterval, 7*time.Minute) }}, // and TestRunWithSettings_RestartsTheTask
 	"cert-ttl": {"100h", func(r *reloadableMember) error {
 		certificates := r.member().pki.Certificates()
 		leaf := certificates[len(certificates)-1]
 		return want(leaf.NotAfter.Sub(leaf.NotBefore).Round(time.Hour), 100*time.Hour)
 	}},
-	"auth-token-ttl": {"60", func(r *reloadableMember) error { return want(r.d.config().TokenTTL(), time.Minute) }}, // and auth: TestToken_TTLChangesForExistingTokens
+	"auth-token-ttl": {"60", func(r *reloadableMember) error { return want(r.d.process.Config().TokenTTL(), time.Minute) }}, // and auth: TestToken_TTLChangesForExistingTokens
 	"bcrypt-cost": {"5", func(r *reloadableMember) error {
 		hash, err := r.member().passwords.Hash(testContext(r.t), "x")
 		if err != nil {
@@ -117,7 +118,7 @@ var effects = map[string]struct {
 		return r.until(func() error { return wantError(r.put("k", 1), rpctypes.ErrNoSpace) })
 	}},
 	"quota-backend-bytes": {"1", func(r *reloadableMember) error {
-		s, err := r.client.Status(testContext(r.t), "unix://"+r.d.config().Socket)
+		s, err := r.client.Status(testContext(r.t), "unix://"+r.d.process.Config().Socket)
 		if err != nil {
 			return err
 		}
@@ -128,11 +129,11 @@ var effects = map[string]struct {
 		return want(r.member().tracing.String(), "TraceIDRatioBased{7e-06}")
 	}},
 	"auto-compaction-mode": {"revision", func(r *reloadableMember) error {
-		_, revisions := r.d.config().Retention() // and package compaction: TestCompactor_TakesTheSettings
+		_, revisions := r.d.process.Config().Retention() // and package compaction: TestCompactor_TakesTheSettings
 		return want(revisions, 1000000)
 	}},
 	"auto-compaction-retention": {"2h", func(r *reloadableMember) error {
-		retention, _ := r.d.config().Retention()
+		retention, _ := r.d.process.Config().Retention()
 		return want(retention, 2*time.Hour)
 	}},
 	"advertise-client": {"db.example:7", func(r *reloadableMember) error {
@@ -150,15 +151,15 @@ var effects = map[string]struct {
 		return want(r.d.role.(*member).limits().MetricsUsers, 5) // and api: TestActivity_CountsForTheUserOfAToken
 	}},
 	"acme-names": {"*.example.internal", func(r *reloadableMember) error {
-		return want(len(r.d.config().ACMENames), 1) // and pki/ca: TestACME_IsOffWithoutAllowedNames
+		return want(len(r.d.process.Config().ACMENames), 1) // and pki/ca: TestACME_IsOffWithoutAllowedNames
 	}},
 	"administrators":       {"", nil}, // TestAdministrators_FollowReloads
 	"access-log":           {"", nil}, // TestAccessLog_FollowsReloads
 	"access-log-rules":     {"", nil}, // likewise
 	"audit-log":            {"", nil}, // likewise
 	"audit-log-rules":      {"", nil}, // likewise
-	"acme-allow":           {"127.0.0.0/8", func(r *reloadableMember) error { return want(len(r.d.config().ACMEPolicy().Allow), 1) }},
-	"acme-deny":            {"10.0.0.0/8,10.1.2.3", func(r *reloadableMember) error { return want(len(r.d.config().ACMEPolicy().Deny), 2) }},
+	"acme-allow":           {"127.0.0.0/8", func(r *reloadableMember) error { return want(len(r.d.process.Config().ACMEPolicy().Allow), 1) }},
+	"acme-deny":            {"10.0.0.0/8,10.1.2.3", func(r *reloadableMember) error { return want(len(r.d.process.Config().ACMEPolicy().Deny), 2) }},
 	"listen-ca":            {"", nil}, // TestCAListener_OpenedMovedAndClosedByReload
 	"listen-metrics":       {"", nil}, // TestMetricsListener_OpenedMovedAndClosedByReload
 	"backup-to":            {"", nil}, // TestBackups_FollowReloads
@@ -222,8 +223,8 @@ func TestReload_SettingsTakeEffectAsDocumented(t *testing.T) {
 	options.Config.MemoryBytes = 8 << 30 // the caches have their full size, whatever the machine has
 	r := beginReloading(t, options)
 	for _, s := range settings.All() {
-		before := *r.d.config()
-		set := func(value string) reloadResult {
+		before := *r.d.process.Config()
+		set := func(value string) process.ReloadResult {
 			return r.reloadWith(func(c *settings.Config) {
 				if err := s.Set(c, value); err != nil {
 					t.Fatal(err)
@@ -240,14 +241,14 @@ func TestReload_SettingsTakeEffectAsDocumented(t *testing.T) {
 				continue
 			}
 			o := set(strings.Replace(e.value, "DIR", dir, 1))
-			if o.err != nil || len(o.changed) != 1 || o.changed[0].name != s.Name || o.pending != nil {
+			if o.Err != nil || len(o.Changed) != 1 || o.Changed[0].Name != s.Name || o.Pending != nil {
 				t.Errorf("%s: %+v", s.Name, o)
 			}
 			if err := e.seen(r); err != nil {
 				t.Errorf("%s: %v", s.Name, err)
 			}
-			if o := set(s.Text(&before)); o.err != nil {
-				t.Errorf("%s, back: %v", s.Name, o.err)
+			if o := set(s.Text(&before)); o.Err != nil {
+				t.Errorf("%s, back: %v", s.Name, o.Err)
 			}
 		case settings.OnRestart, settings.OnFirstStart:
 			value, known := fixed[s.Name]
@@ -259,17 +260,17 @@ func TestReload_SettingsTakeEffectAsDocumented(t *testing.T) {
 				continue
 			}
 			o := set(value)
-			if o.err != nil || o.changed != nil || (len(o.pending) == 1) != (s.TakesEffect == settings.OnRestart) {
+			if o.Err != nil || o.Changed != nil || (len(o.Pending) == 1) != (s.TakesEffect == settings.OnRestart) {
 				t.Errorf("%s: %+v", s.Name, o)
 			}
-			if now := r.d.config(); s.TakesEffect == settings.OnRestart && !s.Equal(&before, now) {
+			if now := r.d.process.Config(); s.TakesEffect == settings.OnRestart && !s.Equal(&before, now) {
 				t.Errorf("%s has become %s", s.Name, s.Text(now))
 			}
 			old := s.Text(&before)
 			if old == "" {
 				old = `""`
 			}
-			line := fmt.Sprintf("at the next restart\" setting=%s old=%s new=", s.Name, old)
+			line := fmt.Sprintf("at the next process.Restart\" setting=%s old=%s new=", s.Name, old)
 			if logged := strings.Contains(r.said.String(), line); logged != (s.TakesEffect == settings.OnRestart) {
 				t.Errorf("%s: the log names it: %v", s.Name, logged)
 			}
@@ -290,7 +291,7 @@ func TestReload_InvalidConfigurationChangesNothing(t *testing.T) {
 	}
 	defer busy.Close()
 	r := beginReloading(t, testOptions(t, shortDir(t)))
-	pem := filepath.Join(r.member().pkiDir(), "member.pem")
+	pem := filepath.Join(r.member().PKIDir(), "member.pem")
 	kept, err := os.ReadFile(pem)
 	if err != nil {
 		t.Fatal(err)
@@ -325,7 +326,7 @@ func TestReload_InvalidConfigurationChangesNothing(t *testing.T) {
 					}
 				}()
 			}
-			listener, errorsBefore := r.d.listeners.Named(listen.Client)[0], strings.Count(r.said.String(), "level=ERROR")
+			listener, errorsBefore := r.d.process.Listeners.Named(listen.Client)[0], strings.Count(r.said.String(), "level=ERROR")
 			o := r.reloadWith(func(now *settings.Config) {
 				now.MaxTxnOps, now.LogLevel = 1, slog.LevelError // valid changes
 				if c.change != nil {
@@ -333,10 +334,10 @@ func TestReload_InvalidConfigurationChangesNothing(t *testing.T) {
 				}
 			})
 			r.bad = nil
-			if o.err == nil || !strings.Contains(o.err.Error(), c.want) {
-				t.Errorf("got %v, want %q", o.err, c.want)
+			if o.Err == nil || !strings.Contains(o.Err.Error(), c.want) {
+				t.Errorf("got %v, want %q", o.Err, c.want)
 			}
-			if now := *r.d.config(); !reflect.DeepEqual(now, good) || r.d.level.Level() != slog.LevelInfo || r.d.listeners.Named(listen.Client)[0] != listener {
+			if now := *r.d.process.Config(); !reflect.DeepEqual(now, good) || r.d.level.Level() != slog.LevelInfo || r.d.process.Listeners.Named(listen.Client)[0] != listener {
 				t.Errorf("something has changed: %+v", now)
 			}
 			if n := strings.Count(r.said.String(), "level=ERROR") - errorsBefore; n != 1 {
@@ -350,8 +351,8 @@ func TestReload_InvalidConfigurationChangesNothing(t *testing.T) {
 			}
 		})
 	}
-	if o := r.reloadWith(func(c *settings.Config) { c.MaxTxnOps = 7 }); o.err != nil || strings.Contains(r.member().statusText(), "failed") {
-		t.Errorf("after a good one: %v, %s", o.err, r.member().statusText())
+	if o := r.reloadWith(func(c *settings.Config) { c.MaxTxnOps = 7 }); o.Err != nil || strings.Contains(r.member().statusText(), "failed") {
+		t.Errorf("after a good one: %v, %s", o.Err, r.member().statusText())
 	}
 	if s, err := r.adminClient().Status(testContext(t), new(admin.StatusRequest)); err != nil || s.ReloadFailure != "" {
 		t.Errorf("after a good one the status has %q, %v", s.GetReloadFailure(), err)
@@ -421,7 +422,7 @@ func TestReload_FailsNoRequest(t *testing.T) {
 			c.HashInterval = time.Duration(n%3) * time.Minute
 			c.WatchProgressInterval = time.Duration(1+n%5) * time.Minute
 		})
-		if o.err != nil || len(o.changed) == 0 {
+		if o.Err != nil || len(o.Changed) == 0 {
 			t.Fatalf("reload %d: %+v", n, o)
 		}
 		select {
@@ -459,10 +460,10 @@ func TestReload_FailsNoRequest(t *testing.T) {
 func TestReload_FirstPeerListenerNeedsARestart(t *testing.T) {
 	r := beginReloading(t, testOptions(t, shortDir(t)))
 	o := r.reloadWith(func(c *settings.Config) { c.Advertise = "localhost" })
-	if o.err != nil || o.changed != nil || len(o.pending) != 1 || o.pending[0] != (settingChange{"advertise", "", "localhost"}) {
+	if o.Err != nil || o.Changed != nil || len(o.Pending) != 1 || o.Pending[0] != (process.SettingChange{Name: "advertise", Old: "", New: "localhost"}) {
 		t.Errorf("%+v", o)
 	}
-	if r.d.config().Advertise != "" || r.d.listeners.Named(listen.Peer) != nil {
+	if r.d.process.Config().Advertise != "" || r.d.process.Listeners.Named(listen.Peer) != nil {
 		t.Error("it has already taken effect")
 	}
 }
@@ -475,7 +476,7 @@ func TestRunWithSettings_RestartsTheTask(t *testing.T) {
 	began := make(chan time.Duration)
 	ended := make(chan error, 1)
 	go func() {
-		ended <- r.d.settings.Run(ctx, []string{"hash-interval"}, func(ctx context.Context, c *settings.Config) error {
+		ended <- r.d.process.Settings.Run(ctx, []string{"hash-interval"}, func(ctx context.Context, c *settings.Config) error {
 			began <- c.HashInterval
 			if c.HashInterval == 0 {
 				return nil // the task has nothing to do

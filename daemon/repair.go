@@ -24,6 +24,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/outside"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/repair"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -53,19 +54,19 @@ type repairRole struct {
 }
 
 // mayRepair reports whether err is corruption that other members may be able to repair.
-func (p *process) mayRepair(err error) bool {
-	return diagnosis.IsAny(err, kv.ErrDamaged, raft.ErrDamaged) && p.config().RepairsPerDay > 0 &&
-		p.listeners.PeerAddress() != "" && p.dir.MayRepair() && len(p.repairAddresses()) > 0
+func mayRepair(p *process.Process, err error) bool {
+	return diagnosis.IsAny(err, kv.ErrDamaged, raft.ErrDamaged) && p.Config().RepairsPerDay > 0 &&
+		p.Listeners.PeerAddress() != "" && p.Dir.MayRepair() && len(repairAddresses(p)) > 0
 }
 
 // repairAddresses returns where other members may be.
-func (p *process) repairAddresses() []string {
-	addresses, known := p.dir.ReadPeers()
+func repairAddresses(p *process.Process) []string {
+	addresses, known := p.Dir.ReadPeers()
 	if known && len(addresses) == 0 {
 		return nil
 	}
-	more, _ := credential.JoinAddresses(p.config()) // the setting is optional
-	if j := p.dir.Joined(); j != nil {
+	more, _ := credential.JoinAddresses(p.Config()) // the setting is optional
+	if j := p.Dir.Joined(); j != nil {
 		more = append(more, j.Address)
 	}
 	for _, a := range more {
@@ -73,60 +74,60 @@ func (p *process) repairAddresses() []string {
 			addresses = append(addresses, a)
 		}
 	}
-	return slices.DeleteFunc(addresses, func(a string) bool { return a == p.listeners.PeerAddress() })
+	return slices.DeleteFunc(addresses, func(a string) bool { return a == p.Listeners.PeerAddress() })
 }
 
 // explainFatal adds advice to the error that stops the running role. A corrupt member exits
 // with code 1, because Pebble does not return from a fatal error, and its next start repairs it.
 func (d *Daemon) explainFatal(err error) error {
 	cause := err
-	if errors.Is(err, fs.ErrNotExist) && !raft.HasFiles(filepath.Join(d.dir.Path(), "raft")) {
+	if errors.Is(err, fs.ErrNotExist) && !raft.HasFiles(filepath.Join(d.process.Dir.Path(), "raft")) {
 		cause = fmt.Errorf("%w: the log is missing: %w", raft.ErrDamaged, err)
 	}
-	if !errors.Is(err, ErrConfig) && d.mayRepair(cause) {
-		note, unreadable := d.dir.ReadRepair()
+	if !errors.Is(err, ErrConfig) && mayRepair(d.process, cause) {
+		note, unreadable := d.process.Dir.ReadRepair()
 		note.Cause = diagnosis.OneLine(cause)
 		if m, isMember := d.role.(*member); isMember && !m.node.Status().Replaying {
 			note.Applied = m.node.LastApplied()
 		}
-		if unreadable == nil && d.dir.NoteRepair(note) == nil {
-			return fmt.Errorf("data directory %s: %w; the next start of cleatd repairs this member", d.dir.Path(), cause)
+		if unreadable == nil && d.process.Dir.NoteRepair(note) == nil {
+			return fmt.Errorf("data directory %s: %w; the next start of cleatd repairs this member", d.process.Dir.Path(), cause)
 		}
 	}
-	return d.role.advisor().OnDisk(d.role.advisor().OnContent(err))
+	return d.role.Advisor().OnDisk(d.role.Advisor().OnContent(err))
 }
 
 // repairInstead runs the repair in place of a member whose start has found corruption.
 func (d *Daemon) repairInstead(ctx context.Context, refusal error) error {
-	d.fail(refusal) // a failed store may block the shutdown
+	d.process.Fail(refusal) // a failed store may block the shutdown
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.stopTimeout)
 	defer cancel()
 	if err := d.shutdownToRestart(closing, repairing); err != nil && (d.role == nil || !errors.Is(err, kv.ErrFailed)) {
 		return err
 	}
-	_ = d.takeFatal() // an error of the stopped member
+	_ = d.process.TakeFatal() // an error of the stopped member
 	return d.startRepair(ctx, diagnosis.CauseOf(refusal))
 }
 
 // startRepair starts the role. cause is nil if the member was removed.
 func (d *Daemon) startRepair(ctx context.Context, cause error) error {
-	tasks, run := startTasks(ctx, d.process)
+	tasks, run := d.startTasks(ctx)
 	r := &repairRole{tasks: tasks}
 	r.removed, r.remove = context.WithCancel(run)
 	r.waiting.Store(&repair.Response{Reason: "it is asking the other members", Advice: "nothing is to be done"})
 	d.role = r
-	return r.runSteps(r.advisor, []step{
+	return runSteps(r.Process, r.Advisor, []step{
 		{"open the network listeners", func() error {
-			return r.listeners.Apply(ctx, listen.MemberAddresses(r.config(), r.advertisedWith(r.config())), r.startProgress.SetWaiting)
+			return r.Listeners.Apply(ctx, listen.MemberAddresses(r.Config(), r.AdvertisedWith(r.Config())), r.StartProgress.SetWaiting)
 		}},
 		{"prepare the repair", func() error { return r.prepare(cause) }},
 		{"connect to the other members", func() error { return r.openPeers(ctx) }},
-		{"serve requests", func() error { r.serve(run); r.supervise(run, "repair", r.run); return nil }},
+		{"serve requests", func() error { r.serve(run); r.Supervise(run, "repair", r.run); return nil }},
 	})
 }
 
 func (r *repairRole) prepare(cause error) error {
-	note, err := r.dir.ReadRepair()
+	note, err := r.Dir.ReadRepair()
 	if err != nil {
 		return err
 	}
@@ -140,14 +141,14 @@ func (r *repairRole) prepare(cause error) error {
 	}
 	r.logEnd = note.Applied
 	if !errors.Is(cause, raft.ErrDamaged) { // a corrupt log may end too early
-		if end, err := raft.ReadLogEnd(r.raftConfig()); err == nil {
+		if end, err := raft.ReadLogEnd(r.RaftConfig()); err == nil {
 			r.logEnd = end
 		}
 	}
 	if !r.request.Committed {
 		r.request.Position = r.logEnd
 	}
-	r.log.Error("this member is corrupt: it serves nothing, and asks its cluster for a repair", "member", hexid.Padded(r.dir.MemberID()), "cause", r.request.Cause)
+	r.Log.Error("this member is corrupt: it serves nothing, and asks its cluster for a repair", "member", hexid.Padded(r.Dir.MemberID()), "cause", r.request.Cause)
 	return nil
 }
 
@@ -156,7 +157,7 @@ func (r *repairRole) run(ctx context.Context) error {
 	pause := backoff.Delay{Min: 100 * time.Millisecond, Max: 2 * time.Second}
 	for ; r.removed.Err() == nil; _ = pause.Wait(r.removed) {
 		if !r.expires.IsZero() && time.Now().After(r.expires) {
-			r.requestRestart(restart{"renewing the certificate", func() error { return nil }})
+			r.RequestRestart(process.Restart{Reason: "renewing the certificate", Prepare: process.NoChange})
 			return nil
 		}
 		if err := r.requestRemoval(); err != nil {
@@ -166,7 +167,7 @@ func (r *repairRole) run(ctx context.Context) error {
 	if r.peers != nil { // the others would take a removed member that listens for a second cluster
 		_ = r.peers.Close() // nothing was received that could be lost
 	}
-	note, err := r.dir.ReadRepair()
+	note, err := r.Dir.ReadRepair()
 	if err != nil || ctx.Err() != nil {
 		return err
 	}
@@ -175,7 +176,7 @@ func (r *repairRole) run(ctx context.Context) error {
 	}
 	token, err := join.ParseToken(note.Token)
 	if err != nil { // an administrator has removed the member
-		return r.dir.RemovedError()
+		return r.Dir.RemovedError()
 	}
 	for pause = (backoff.Delay{Min: pause.Min, Max: pause.Max}); ctx.Err() == nil; _ = pause.Wait(ctx) {
 		if done, err := r.requestAdmission(ctx, token); done || err != nil {
@@ -187,11 +188,11 @@ func (r *repairRole) run(ctx context.Context) error {
 
 func (r *repairRole) requestRemoval() error {
 	request := r.request
-	request.Limit = r.config().RepairsPerDay
+	request.Limit = r.Config().RepairsPerDay
 	if request.Limit == 0 {
-		return r.advisor().Unrepaired(request.Cause, "repairs-per-day is 0", "")
+		return r.Advisor().Unrepaired(request.Cause, "repairs-per-day is 0", "")
 	}
-	response, err := repair.Ask(r.dir, request, r.send)
+	response, err := repair.Ask(r.Dir, request, r.send)
 	switch {
 	case err != nil:
 		return err
@@ -199,9 +200,9 @@ func (r *repairRole) requestRemoval() error {
 		r.remove()
 	case response.Verdict == repair.Outdated:
 		why := fmt.Sprintf("this member is corrupt (%s), and is not repaired: %s; %s", request.Cause, response.Reason, response.Advice)
-		return errors.Join(lifecycle.Outdated.Errorf("data directory %s: %s", r.dir.Path(), why), r.dir.WriteNote(datadir.OutdatedNote, why))
+		return errors.Join(lifecycle.Outdated.Errorf("data directory %s: %s", r.Dir.Path(), why), r.Dir.WriteNote(datadir.OutdatedNote, why))
 	case response.Verdict == repair.Exhausted:
-		return r.advisor().Unrepaired(request.Cause, response.Reason, response.Advice)
+		return r.Advisor().Unrepaired(request.Cause, response.Reason, response.Advice)
 	case response.Reason != "" && r.removed.Err() == nil:
 		r.wait(response)
 	}
@@ -212,8 +213,8 @@ func (r *repairRole) requestRemoval() error {
 func (r *repairRole) send(request repair.Request) repair.Response {
 	last := repair.Response{Reason: "no other member responds", Advice: "start the other members; " +
 		"if one was recovered or restored, run cleatctl invite there, and its command here with --discard; " +
-		"if they are corrupt or lost too, stop cleatd and run " + r.advisor().SalvageCommand()}
-	for _, address := range r.repairAddresses() {
+		"if they are corrupt or lost too, stop cleatd and run " + r.Advisor().SalvageCommand()}
+	for _, address := range repairAddresses(r.Process) {
 		ctx, cancel := context.WithTimeout(r.removed, repair.AskTimeout)
 		response, err := repair.Send(ctx, r.peers, address, request)
 		cancel()
@@ -230,36 +231,36 @@ func (r *repairRole) send(request repair.Request) repair.Response {
 }
 
 func (r *repairRole) noteRemoval() error {
-	if removal, err := r.dir.ReadRemoval(); removal != nil || err != nil {
+	if removal, err := r.Dir.ReadRemoval(); removal != nil || err != nil {
 		return err
 	}
-	return r.dir.NoteRemoval(datadir.Removal{Addresses: r.repairAddresses()})
+	return r.Dir.NoteRemoval(datadir.Removal{Addresses: repairAddresses(r.Process)})
 }
 
 // requestAdmission asks each member once. Only a void token is final: the machine has no other
 // credential, and a wrong clock or a locked CA can be fixed.
 func (r *repairRole) requestAdmission(ctx context.Context, token pki.Token) (done bool, _ error) {
-	if r.lockOwner() != nil {
+	if r.LockOwner() != nil {
 		return false, nil // an administrator makes the machine join
 	}
-	defer r.joinLock.Unlock()
+	defer r.UnlockOwner()
 	why := repair.Response{Reason: "no other member is known", Advice: repair.AskOthers}
-	for _, address := range r.repairAddresses() {
+	for _, address := range repairAddresses(r.Process) {
 		attempt, cancel := context.WithTimeout(ctx, repair.AskTimeout)
-		m, err := r.joiner.RequestAdmission(attempt, token, address, r.dir.Advertise())
+		m, err := r.Joiner.RequestAdmission(attempt, token, address, r.Dir.Advertise())
 		cancel()
 		switch {
 		case err == nil:
-			r.log.Warn("this member was corrupt, and is replaced by a new one that gets its data from the cluster",
-				"old", hexid.Padded(r.dir.MemberID()), "member", hexid.Padded(m.MemberID), "cause", r.request.Cause)
-			return r.requestRestart(restart{repairing, r.reopen}), nil
-		case datadir.IsDiskFailure(err), r.dir.ChangesOwner(): // the next start finishes or repeats the attempt
+			r.Log.Warn("this member was corrupt, and is replaced by a new one that gets its data from the cluster",
+				"old", hexid.Padded(r.Dir.MemberID()), "member", hexid.Padded(m.MemberID), "cause", r.request.Cause)
+			return r.RequestRestart(process.Restart{Reason: repairing, Prepare: r.reopen}), nil
+		case datadir.IsDiskFailure(err), r.Dir.ChangesOwner(): // the next start finishes or repeats the attempt
 			return false, err
 		case status.Code(err) == codes.PermissionDenied:
-			if err := r.dir.NoteRepair(datadir.Repair{Cause: r.request.Cause}); err != nil {
+			if err := r.Dir.NoteRepair(datadir.Repair{Cause: r.request.Cause}); err != nil {
 				return false, err
 			}
-			return false, fmt.Errorf("%s: %w", status.Convert(err).Message(), r.dir.RemovedError())
+			return false, fmt.Errorf("%s: %w", status.Convert(err).Message(), r.Dir.RemovedError())
 		case errors.Is(err, pki.ErrTokenDigest): // not final: another address may still have a member with that root
 			why.Reason = "the member at " + address + " lacks the root that its token names, as after a rotation of the root"
 			why.Advice = repair.JoinAgain
@@ -272,17 +273,17 @@ func (r *repairRole) requestAdmission(ctx context.Context, token pki.Token) (don
 	return false, nil
 }
 
-func (r *repairRole) reopen() error { return r.dir.Reopen(r.config().RaftLog) }
+func (r *repairRole) reopen() error { return r.Dir.Reopen(r.Config().RaftLog) }
 
 func (r *repairRole) wait(why repair.Response) {
 	if r.waiting.Swap(&why).Reason != why.Reason {
-		r.log.Warn("the repair waits", "reason", why.Reason, "advice", why.Advice)
+		r.Log.Warn("the repair waits", "reason", why.Reason, "advice", why.Advice)
 	}
 }
 
 func (r *repairRole) statusText() string {
 	why := r.waiting.Load()
-	return r.statusLine([]string{fmt.Sprintf("%s (%s): %s", lifecycle.Repairing.Status(), r.request.Cause, why.Reason), why.Advice})
+	return r.StatusLine([]string{fmt.Sprintf("%s (%s): %s", lifecycle.Repairing.Status(), r.request.Cause, why.Reason), why.Advice})
 }
 
 // applyProgress never shows a hang, because no log is open.
@@ -290,17 +291,17 @@ func (r *repairRole) applyProgress() replica.Progress { return replica.Progress{
 
 // reload applies the settings that a repair uses. The others wait for the successor's start,
 // and need another reload then.
-func (r *repairRole) reload(next settings.Config) reloadResult {
-	result := separatePending(r.config(), &next, func(s settings.Setting) settings.TakesEffect {
+func (r *repairRole) reload(next settings.Config) process.ReloadResult {
+	result := separatePending(r.Config(), &next, func(s settings.Setting) settings.TakesEffect {
 		if slices.Contains([]string{"log-level", "join", "repairs-per-day"}, s.Name) {
 			return settings.OnReload
 		}
 		return settings.OnRestart
 	})
 	if err := next.Validate(); err != nil {
-		return reloadResult{err: err}
+		return process.ReloadResult{Err: err}
 	}
-	r.settings.Replace(next)()
+	r.Settings.Replace(next)()
 	r.level.Set(next.LogLevel)
 	return result
 }
@@ -313,6 +314,6 @@ func (r *repairRole) shutdown(ctx context.Context) error {
 	if r.peers != nil {
 		_ = r.peers.Close() // nothing was received that could be lost
 	}
-	r.stopTasks()
+	r.StopTasks()
 	return nil
 }

@@ -30,7 +30,7 @@ import (
 func TestRepair_RemovesNoMemberWithAnOldToken(t *testing.T) {
 	c := startRepairCluster(t, func(*Options) {})
 	m := c.members[2].member()
-	id, asked := m.dir.MemberID(), ledger{c.members[0].member()}
+	id, asked := m.Dir.MemberID(), ledger{c.members[0].member()}
 	ask := func(token string) (response repair.Response) {
 		testprocess.Eventually(t, "a verdict", func() error {
 			leader, _ := awaitLeaderOf(c.members)
@@ -69,7 +69,7 @@ func TestRepair_NeverRevokesTheRecordedToken(t *testing.T) {
 	c := startRepairCluster(t, func(*Options) {})
 	m := c.members[2].member()
 	ask := func(s *repair.Service) (response repair.Response, _ error) {
-		request, _ := json.Marshal(repair.Request{Member: m.dir.MemberID(), Nonce: m.incarnations.ID(), Limit: 2, Time: time.Now()})
+		request, _ := json.Marshal(repair.Request{Member: m.Dir.MemberID(), Nonce: m.incarnations.ID(), Limit: 2, Time: time.Now()})
 		raw, err := s.Handle(testContext(t), request)
 		err = errors.Join(err, json.Unmarshal(raw, &response))
 		return response, err
@@ -134,7 +134,7 @@ func TestRepair_TellsTheOnlyVoterToSalvage(t *testing.T) {
 	one.mustPut("k", "v")
 	two.has("k")
 	testprocess.Eventually(t, "the address is noted", func() error {
-		noted, _ := one.d.dir.ReadPeers()
+		noted, _ := one.d.process.Dir.ReadPeers()
 		return want(len(noted), 1)
 	})
 	must(t, one.shutdown())

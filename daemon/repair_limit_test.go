@@ -3,13 +3,14 @@
 package daemon
 
 import (
-	"context"
 	"crypto/tls"
 	"log/slog"
 	"net"
 	"net/http"
 	"testing"
 	"testing/synctest"
+
+	"github.com/cleatd/cleat/daemon/internal/process"
 )
 
 // backlog is a listener whose connections wait in a channel.
@@ -38,14 +39,14 @@ func TestRepair_LimitsSilentConnections(t *testing.T) {
 			defer client.Close()
 			waiting <- server
 		}
-		r := &repairRole{tasks: &tasks{process: &process{log: slog.New(slog.DiscardHandler)}}}
-		run, stop := context.WithCancel(t.Context())
+		p := process.New(process.Options{Logger: slog.New(slog.DiscardHandler), SharesRuntime: true})
+		started, run := p.StartTasks(t.Context(), nil)
+		r := &repairRole{tasks: &tasks{Tasks: started}}
 		r.serveHTTP(run, waiting, new(tls.Config), http.NotFoundHandler())
 		synctest.Wait()
 		if len(waiting) != 1 {
 			t.Errorf("%d connections wait, want 1", len(waiting))
 		}
-		stop()
-		r.running.Wait()
+		r.StopTasks()
 	})
 }

@@ -24,27 +24,27 @@ import (
 // serveNetwork serves the metrics of a corrupt member wherever Prometheus may scrape them.
 // All other clients must go on to another member, so their connections are closed.
 func (r *repairRole) serveNetwork(run context.Context) {
-	metrics := promhttp.HandlerFor(r.registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
+	metrics := promhttp.HandlerFor(r.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
 	probes := http.NewServeMux()
 	probes.Handle("/metrics", metrics)
 	probes.HandleFunc("/livez", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok\n") })
 	probes.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, "this member is corrupt; run cleatctl status on its machine", http.StatusServiceUnavailable)
 	})
-	for _, l := range r.listeners.Borrow(listen.Metrics) {
+	for _, l := range r.Listeners.Borrow(listen.Metrics) {
 		r.serveHTTP(run, l, nil, probes)
 	}
-	for _, l := range r.listeners.Borrow(listen.CA) {
+	for _, l := range r.Listeners.Borrow(listen.CA) {
 		r.refuseAll(run, l)
 	}
 	if r.port == nil { // the certificate of a removed member is revoked
-		for _, l := range r.listeners.Borrow(listen.Client) {
+		for _, l := range r.Listeners.Borrow(listen.Client) {
 			r.refuseAll(run, l)
 		}
 		return
 	}
-	r.supervise(run, "outside certificates", r.port.Run)
-	for _, l := range r.listeners.Borrow(listen.Client) {
+	r.Supervise(run, "outside certificates", r.port.Run)
+	for _, l := range r.Listeners.Borrow(listen.Client) {
 		r.serveHTTP(run, l, scrapeTLS(r.port), onlyMetrics(metrics))
 	}
 }
@@ -60,19 +60,19 @@ func (r *repairRole) serveHTTP(run context.Context, l net.Listener, config *tls.
 	}
 	web := &http.Server{
 		Handler: handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
-		ErrorLog: slog.NewLogLogger(r.log.Handler(), slog.LevelDebug),
+		ErrorLog: slog.NewLogLogger(r.Log.Handler(), slog.LevelDebug),
 	}
-	r.running.Go(func() { _ = web.Serve(l) }) // returns when the role stops
+	r.Go(func() { _ = web.Serve(l) }) // returns when the role stops
 	r.closeWith(run, web)
 }
 
 func (r *repairRole) refuseAll(run context.Context, l net.Listener) {
-	r.running.Go(func() { closeAll(l.Accept) })
+	r.Go(func() { closeAll(l.Accept) })
 	r.closeWith(run, l)
 }
 
 func (r *repairRole) closeWith(run context.Context, c io.Closer) {
-	r.running.Go(func() {
+	r.Go(func() {
 		<-run.Done()
 		_ = c.Close() // a listener has nothing to lose
 	})

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/outside"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/repair"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/internal/accept"
@@ -42,16 +43,16 @@ func (r *repairRole) openPeers(ctx context.Context) error {
 	if r.removed.Err() != nil {
 		return nil
 	}
-	c, err := r.pkiConfig()
+	c, err := r.PKIConfig()
 	if err != nil {
 		return err
 	}
 	c.Offline, c.Ledger = true, noLedger{}
 	authority, err := pki.Open(ctx, c)
 	if err != nil {
-		return r.advisor().Unrepaired(r.request.Cause, "its certificates cannot be loaded: "+err.Error(), "")
+		return r.Advisor().Unrepaired(r.request.Cause, "its certificates cannot be loaded: "+err.Error(), "")
 	}
-	r.port = outside.Open(outsideConfig(r.config()), authority, r.log)
+	r.port = outside.Open(process.OutsideConfig(r.Config()), authority, r.Log)
 	r.request.Locked = authority.Locked() != nil
 	for _, own := range authority.Certificates() {
 		if own.Kind == "member" && time.Now().Before(own.NotAfter) {
@@ -59,7 +60,7 @@ func (r *repairRole) openPeers(ctx context.Context) error {
 		}
 	}
 	unavailable, corrupt := r.refusal(codes.Unavailable), errors.New("this member is corrupt")
-	r.peers = peer.New(r.log, r.registry)
+	r.peers = peer.New(r.Log, r.Registry)
 	r.peers.Start(authority, peer.Services{
 		HandleCall:       func(context.Context, uint64, []byte) ([]byte, error) { return nil, corrupt },
 		HandleCheckpoint: func(context.Context, uint64, io.Reader) error { return corrupt },
@@ -73,8 +74,8 @@ func (r *repairRole) openPeers(ctx context.Context) error {
 			splitbrain.RegisterCorrupt(to)
 		},
 		OnRemoved: r.remove,
-	}, r.listeners.Borrow(listen.Peer)...)
-	r.running.Go(func() { closeAll(r.peers.Accept) })
+	}, r.Listeners.Borrow(listen.Peer)...)
+	r.Go(func() { closeAll(r.peers.Accept) })
 	return nil
 }
 
@@ -86,17 +87,17 @@ func closeAll(accept func() (net.Conn, error)) {
 }
 
 func (r *repairRole) serve(run context.Context) {
-	repair.RegisterCorrupt(r.registry, func() bool { return true })
+	repair.RegisterCorrupt(r.Registry, func() bool { return true })
 	r.socket = grpc.NewServer(grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error {
 		return status.Error(codes.Unavailable, "this member is "+r.statusText())
 	}))
 	registerExplained(r.socket, admin.Admin_ServiceDesc, repairAdmin{role: r}, r.refusal(codes.FailedPrecondition))
-	for _, l := range r.listeners.Sockets() {
-		borrowed := administrators{l.Borrow(), r.listeners.SocketPath()}
-		r.running.Go(func() { _ = r.socket.Serve(borrowed) }) // returns when the role stops
+	for _, l := range r.Listeners.Sockets() {
+		borrowed := administrators{l.Borrow(), r.Listeners.SocketPath()}
+		r.Go(func() { _ = r.socket.Serve(borrowed) }) // returns when the role stops
 	}
 	r.serveNetwork(run)
-	r.supervise(run, "status", func(ctx context.Context) error { return r.systemd.ReportStatus(ctx, r.statusText) })
+	r.Supervise(run, "status", func(ctx context.Context) error { return r.Systemd.ReportStatus(ctx, r.statusText) })
 }
 
 // administrators accepts only the users that may use a member's socket.
@@ -129,7 +130,7 @@ type repairAdmin struct {
 
 // Join gives up a repair that cannot finish, as after a recovery of another member.
 func (s repairAdmin) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
-	return s.role.switchCluster(ctx, r, func() (func() error, error) {
+	return switchCluster(s.role.Process, ctx, r, func() (func() error, error) {
 		if !r.Discard {
 			return nil, status.Error(codes.FailedPrecondition, "this would give up the data of a corrupt member: run the command again with --discard, which moves the data aside")
 		}
@@ -139,12 +140,12 @@ func (s repairAdmin) Join(ctx context.Context, r *admin.JoinRequest) (*admin.Joi
 
 // DeleteKept deletes the data of a former member.
 func (s repairAdmin) DeleteKept(_ context.Context, r *admin.DeleteKeptRequest) (*admin.DeleteKeptResponse, error) {
-	return new(admin.DeleteKeptResponse), s.role.deleteKept(r.Name)
+	return new(admin.DeleteKeptResponse), s.role.DeleteKept(r.Name)
 }
 
 // Reload reloads the settings.
 func (s repairAdmin) Reload(ctx context.Context, _ *admin.ReloadRequest) (*admin.ReloadResponse, error) {
-	return s.role.requestReload(ctx)
+	return s.role.RequestReload(ctx)
 }
 
 type repairPeer struct {

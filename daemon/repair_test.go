@@ -58,11 +58,11 @@ func (c *repairCluster) stop(i int) uint64 {
 	m.awaitKeys()
 	m.awaitKnown(slices.DeleteFunc(slices.Clone(c.members), func(other *testMember) bool { return other == m || other.closed })...)
 	testprocess.Eventually(c.t, "the addresses are noted", func() error {
-		noted, _ := m.d.dir.ReadPeers()
+		noted, _ := m.d.process.Dir.ReadPeers()
 		return want(len(noted), 2)
 	})
 	must(c.t, m.shutdown())
-	return m.d.dir.MemberID()
+	return m.d.process.Dir.MemberID()
 }
 
 func (c *repairCluster) start(i int) *testMember {
@@ -283,7 +283,7 @@ func TestRepair_WaitsForAnAlarmAndAWrongClock(t *testing.T) {
 	m := c.members[2].member()
 	testprocess.Eventually(t, "a refusal of the clock", func() error {
 		leader, _ := awaitLeaderOf(c.members)
-		request := fmt.Appendf(nil, `{"member":%d,"nonce":%d,"limit":2,"time":"2001-01-01T00:00:00Z"}`, m.dir.MemberID(), m.incarnations.ID())
+		request := fmt.Appendf(nil, `{"member":%d,"nonce":%d,"limit":2,"time":"2001-01-01T00:00:00Z"}`, m.Dir.MemberID(), m.incarnations.ID())
 		response, err := leader.member().repairs.Handle(testContext(t), request)
 		if strings.Contains(string(response), `"invited"`) {
 			t.Fatal("a machine that no member would admit is invited")
@@ -438,7 +438,7 @@ func TestRepair_NeedsThreeVoters(t *testing.T) {
 // The member is the leader, and serves until its removal.
 func TestRepair_FollowsAFindingOfTheScrub(t *testing.T) {
 	c := startRepairCluster(t, func(o *Options) { o.Config.HashInterval = time.Hour })
-	m, old := c.members[2], c.members[2].d.dir.MemberID()
+	m, old := c.members[2], c.members[2].d.process.Dir.MemberID()
 	m.takeLeadership()
 	running := m.member()
 	flip(t, c.file(2, "raft/wal/*.wal"), byteAt(50))

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"regexp"
 	"strings"
 	"time"
@@ -18,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -29,13 +29,13 @@ type replacement struct {
 }
 
 // openReplacement refuses an occupied directory at once if confirm is nil.
-func (p *process) openReplacement(confirm func(string) bool) (*replacement, error) {
-	if err := datadir.CheckForeignFiles(p.config()); err != nil {
+func openReplacement(p *process.Process, confirm func(string) bool) (*replacement, error) {
+	if err := datadir.CheckForeignFiles(p.Config()); err != nil {
 		return nil, err
 	}
-	dir, occupied, err := datadir.OpenToReplace(p.config().DataDir)
+	dir, occupied, err := datadir.OpenToReplace(p.Config().DataDir)
 	if err != nil {
-		return nil, p.toRepeat(err)
+		return nil, p.ToRepeat(err)
 	}
 	r := &replacement{dir, occupied, confirm}
 	if occupied && confirm == nil {
@@ -49,14 +49,6 @@ func (r *replacement) effect() string {
 		return "replaces the agent and deletes its certificates"
 	}
 	return "replaces the member and moves its data to " + r.KeptPath("")
-}
-
-// toRepeat adds advice to the error of an offline command.
-func (p *process) toRepeat(err error) error {
-	if errors.Is(err, fs.ErrPermission) && !errors.Is(err, ErrConfig) {
-		return settings.Refusef("%w; make the user of cleatd the owner of all files in %s (chown -R), and run the same command again", err, p.config().DataDir)
-	}
-	return p.advisor().ToRepeat(err)
 }
 
 // ask returns nil if the old member may be replaced. The warning follows the question.
@@ -79,7 +71,7 @@ var nameTaken = regexp.MustCompile(`member ([0-9a-f]{16}) already has the name "
 // ErrConfig.
 func Join(o Options, r *admin.JoinRequest, confirm func(question string) bool) (_ *admin.JoinResponse, err error) {
 	p := newProcess(o)
-	target, err := p.openReplacement(confirm)
+	target, err := openReplacement(p, confirm)
 	if err != nil {
 		return nil, err
 	}
@@ -87,23 +79,23 @@ func Join(o Options, r *admin.JoinRequest, confirm func(question string) bool) (
 	if err := target.ask(""); err != nil {
 		return nil, err
 	}
-	p.dir, p.listeners = target.Dir, new(listen.Set)
-	p.joiner = join.New(p.dir, nil, p.settings, p.listeners, &p.startProgress, p.newestFormat, p.log)
+	p.Dir, p.Listeners = target.Dir, new(listen.Set)
+	p.Joiner = join.New(p.Dir, nil, p.Settings, p.Listeners, &p.StartProgress, p.NewestFormat, p.Log)
 	ctx, cancel := context.WithTimeout(context.Background(), joinTimeout)
 	defer cancel()
-	joined, err := p.switchCluster(ctx, r, func() (func() error, error) { return nil, nil })
+	joined, err := switchCluster(p, ctx, r, func() (func() error, error) { return nil, nil })
 	if err == nil {
-		err = p.dir.KeepOrphanedKeys()
+		err = p.Dir.KeepOrphanedKeys()
 	}
 	if err == nil {
-		err = p.dir.Reopen(o.Config.RaftLog)
+		err = p.Dir.Reopen(o.Config.RaftLog)
 	}
 	refusal, isStatus := status.FromError(err)
 	switch taken := nameTaken.FindStringSubmatch(refusal.Message()); {
 	case err == nil:
 		return joined, nil
 	case !isStatus:
-		return nil, p.toRepeat(err)
+		return nil, p.ToRepeat(err)
 	case taken != nil:
 		return nil, settings.Refusef("%s; if this machine replaces it, run cleatctl member remove %s on a running member, and then this command again",
 			taken[0], taken[1])

@@ -28,8 +28,8 @@ func TestRestore_ReplacesAMemberOnlyIfItSucceeds(t *testing.T) {
 	check := func(want string, kept int) *testMember {
 		t.Helper()
 		m := startMember(t, o)
-		if r, err := m.client.Get(testContext(t), "k"); err != nil || string(r.Kvs[0].Value) != want || len(m.d.dir.KeptNames()) != kept {
-			t.Fatalf("%v, %v, and it keeps %v; want %s", r, err, m.d.dir.KeptNames(), want)
+		if r, err := m.client.Get(testContext(t), "k"); err != nil || string(r.Kvs[0].Value) != want || len(m.d.process.Dir.KeptNames()) != kept {
+			t.Fatalf("%v, %v, and it keeps %v; want %s", r, err, m.d.process.Dir.KeptNames(), want)
 		}
 		return m
 	}
@@ -69,7 +69,7 @@ func TestJoin_ReplacesAStoppedMemberThatCannotStart(t *testing.T) {
 	members := startThree(t)
 	healthy, broken := members[0], members[2]
 	healthy.mustPut("k", "v")
-	o, id := broken.currentOptions(), broken.d.dir.MemberID()
+	o, id := broken.currentOptions(), broken.d.process.Dir.MemberID()
 	by := healthy.invite(&admin.InviteRequest{})
 	request := &admin.JoinRequest{Token: by.Token, Address: by.Address}
 	if _, err := Join(o, request, agree); err == nil || !strings.Contains(err.Error(), "in use") {
@@ -96,7 +96,7 @@ func TestJoin_ReplacesAStoppedMemberThatCannotStart(t *testing.T) {
 	must(t, err)
 	m := startMember(t, o)
 	m.awaitVoter()
-	if m.d.dir.MemberID() != joined.MemberId || len(m.d.dir.KeptNames()) != 1 || m.member().store.Revision() < 2 {
-		t.Errorf("member %x keeps %v", m.d.dir.MemberID(), m.d.dir.KeptNames())
+	if m.d.process.Dir.MemberID() != joined.MemberId || len(m.d.process.Dir.KeptNames()) != 1 || m.member().store.Revision() < 2 {
+		t.Errorf("member %x keeps %v", m.d.process.Dir.MemberID(), m.d.process.Dir.KeptNames())
 	}
 }

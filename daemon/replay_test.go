@@ -85,7 +85,7 @@ func (m *testMember) awaitBackups(revision int64) {
 }
 
 func (m *testMember) backUpNow() error {
-	_, err := m.member().backups.Save(testContext(m.t), m.d.config(), new(atomic.Int64), new(atomic.Int64))
+	_, err := m.member().backups.Save(testContext(m.t), m.d.process.Config(), new(atomic.Int64), new(atomic.Int64))
 	return err
 }
 
@@ -233,7 +233,7 @@ func TestBackups_NeverFollowANewerOneWithoutAQuorum(t *testing.T) {
 	folder := t.TempDir()
 	members := startThreeWith(t, func(o *Options) { o.Config.BackupTo, o.Config.BackupKeep = folder, "1 hourly" })
 	m := members[0]
-	newer := filepath.Join(folder, archive.Backup{Cluster: m.d.dir.ClusterID(), Time: time.Now().Add(-time.Minute), Revision: 1000}.Name())
+	newer := filepath.Join(folder, archive.Backup{Cluster: m.d.process.Dir.ClusterID(), Time: time.Now().Add(-time.Minute), Revision: 1000}.Name())
 	if err := errors.Join(os.WriteFile(newer, nil, 0o600), m.backUpNow()); err != nil {
 		t.Fatalf("with a quorum: %v", err)
 	}
@@ -259,7 +259,7 @@ func TestBackups_WithoutAQuorumNeitherPruneNorRepeatARevision(t *testing.T) {
 	o := members[0].restartOptions()
 	o.Config.BackupTo, o.Config.BackupKeep = folder, "1 hourly"
 	m := startMember(t, o)
-	older := archive.Backup{Cluster: m.d.dir.ClusterID(), Time: time.Now().Add(-time.Minute), Revision: 1}
+	older := archive.Backup{Cluster: m.d.process.Dir.ClusterID(), Time: time.Now().Add(-time.Minute), Revision: 1}
 	if err := errors.Join(os.WriteFile(filepath.Join(folder, older.Name()), nil, 0o600), m.backUpNow()); err != nil {
 		t.Fatalf("at a higher revision: %v", err)
 	}

@@ -94,7 +94,7 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 	if r.Progress == nil {
 		r.Progress = new(RestoreProgress)
 	}
-	m := &offline{process: newProcess(o)}
+	m := &offline{Process: newProcess(o)}
 	var target *replacement
 	defer func() {
 		if target != nil {
@@ -102,7 +102,7 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 		}
 	}()
 	lock := sync.OnceValues(func() (_ string, err error) {
-		target, err = m.openReplacement(r.Confirm)
+		target, err = openReplacement(m.Process, r.Confirm)
 		return datadir.ScratchPath(o.Config.DataDir), err
 	})
 	// Reading the source may take an hour, so the lock comes first. A bad file creates no directory.
@@ -131,11 +131,11 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 	}
 	revision, err := m.restoreInto(target.Dir, snapshot, found, r)
 	if err != nil {
-		return done, m.toRepeat(err)
+		return done, m.ToRepeat(err)
 	}
 	return RestoreResult{
 		File: snapshot.Name, DatedLater: snapshot.DatedLater, Voters: countVoters(snapshot.Reader),
-		Cluster: m.dir.ClusterID(), Member: m.dir.MemberID(), Revision: revision,
+		Cluster: m.Dir.ClusterID(), Member: m.Dir.MemberID(), Revision: revision,
 		Changes: found.Changes, Leases: len(found.Leases), Users: len(found.Auth.Users), Roles: len(found.Auth.Roles),
 		SourceRevision: found.Revision, SourceTime: snapshot.Reached.Time, Warnings: snapshot.Warnings,
 		CAKept: r.installKey != nil, CertificateHolders: snapshot.CA.Holders(), AddedRevocations: snapshot.Revocations,
@@ -226,12 +226,12 @@ func (r *RestoreOptions) caveats(snapshot *source.Result) (text string) {
 // restoreInto builds the new member beside the old one, and then replaces that.
 func (m *offline) restoreInto(target *datadir.Dir, snapshot *source.Result, found backup.Contents, r RestoreOptions) (int64, error) {
 	var err error
-	m.dir, err = target.BeginRestore(m.config().RaftLog)
+	m.Dir, err = target.BeginRestore(m.Config().RaftLog)
 	if err != nil {
 		return 0, err
 	}
 	var revision int64
-	err = m.unlessFatal(func() error {
+	err = m.UnlessFatal(func() error {
 		return m.withStorage(func() (err error) {
 			revision, err = m.restore(snapshot, found, r)
 			return err
@@ -241,7 +241,7 @@ func (m *offline) restoreInto(target *datadir.Dir, snapshot *source.Result, foun
 		_ = target.AbortRestore() // the next start or restore deletes the rest
 		return 0, err
 	}
-	return revision, target.FinishRestore(m.dir)
+	return revision, target.FinishRestore(m.Dir)
 }
 
 func countVoters(snapshot *file.Reader) (n int) {
@@ -266,10 +266,10 @@ func (m *offline) restore(snapshot *source.Result, found backup.Contents, r Rest
 	if err := m.restoreLedger(snapshot, r); err != nil {
 		return 0, err
 	}
-	if err := splitbrain.NoteRestore(m.machine, m.dir.ClusterID(), found.Members); err != nil {
+	if err := splitbrain.NoteRestore(m.machine, m.Dir.ClusterID(), found.Members); err != nil {
 		return 0, err
 	}
-	_, err = raft.Recover(m.raftConfig(), replica.Machine{Machine: m.machine}, state.FormCommand(m.dir.ClusterID()))
+	_, err = raft.Recover(m.RaftConfig(), replica.Machine{Machine: m.machine}, state.FormCommand(m.Dir.ClusterID()))
 	return revision, err
 }
 
@@ -301,5 +301,5 @@ func (m *offline) restoreLedger(snapshot *source.Result, r RestoreOptions) error
 	if err != nil || r.installKey == nil {
 		return err
 	}
-	return r.installKey(m.pkiDir())
+	return r.installKey(m.PKIDir())
 }

@@ -61,7 +61,7 @@ func newMishap(t *testing.T) (h mishap) {
 		return pieces
 	}
 	save := func() {
-		c := *m.d.config()
+		c := *m.d.process.Config()
 		c.BackupTo = t.TempDir() // where it deletes no earlier one
 		saved, err := m.member().backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64))
 		must(t, err)

@@ -142,7 +142,7 @@ func TestRestore_RefusalWritesNothing(t *testing.T) {
 			t.Errorf("%s: it wrote %v, %v", file, left, err)
 		}
 	}
-	if _, err := Restore(Options{Config: *m.d.config(), Level: o.Level, Logger: o.Logger}, RestoreOptions{File: good}); err == nil || !strings.Contains(err.Error(), "in use") {
+	if _, err := Restore(Options{Config: *m.d.process.Config(), Level: o.Level, Logger: o.Logger}, RestoreOptions{File: good}); err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("into a directory in use: %v", err)
 	}
 	full := testOptions(t, shortDir(t))

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -19,42 +20,36 @@ import (
 // cluster or is recovered restarts within Run, with the same listeners.
 func (d *Daemon) Run(ctx context.Context) error {
 	for {
-		d.systemd.Ready(d.role.statusText())
-		stopWatchdog := d.systemd.StartWatchdog(d.role.applyProgress, d.fail)
+		d.process.Systemd.Ready(d.role.statusText())
+		stopWatchdog := d.process.Systemd.StartWatchdog(d.role.applyProgress, d.process.Fail)
 		next, err := d.awaitEnd(ctx)
 		stopWatchdog()
-		if next.prepare != nil {
+		if next.Prepare != nil {
 			err = d.restart(ctx, next)
 		}
-		if next.prepare == nil || err != nil {
+		if next.Prepare == nil || err != nil {
 			d.notifyStopping(ctx, err)
 			return err
 		}
 	}
 }
 
-// restart is a pending restart. The zero value is a stop.
-type restart struct {
-	reason  string       // for logs and systemd
-	prepare func() error // changes the data directory while the member is stopped
-}
-
-func (d *Daemon) restart(ctx context.Context, next restart) error {
-	d.systemd.Reloading(next.reason)
-	defer d.startProgress.Report(d.systemd, true)()
+func (d *Daemon) restart(ctx context.Context, next process.Restart) error {
+	d.process.Systemd.Reloading(next.Reason)
+	defer d.process.StartProgress.Report(d.process.Systemd, true)()
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.stopTimeout)
 	defer cancel()
-	if err := d.shutdownToRestart(closing, next.reason); err != nil {
-		if next.reason == recovering { // unlike a join, it is not on disk yet
+	if err := d.shutdownToRestart(closing, next.Reason); err != nil {
+		if next.Reason == recovering { // unlike a join, it is not on disk yet
 			err = fmt.Errorf("%w; the recovery has not begun: repeat it then", err)
 		}
 		return err
 	}
-	d.restarting.Store(len(d.restarts) > 0)
-	if err := next.prepare(); err != nil {
-		return fmt.Errorf("%s: %w", next.reason, err)
+	d.process.NoteRoleStopped()
+	if err := next.Prepare(); err != nil {
+		return fmt.Errorf("%s: %w", next.Reason, err)
 	}
-	_ = d.takeFatal() // an error of the stopped member
+	_ = d.process.TakeFatal() // an error of the stopped member
 	return d.start(ctx, false)
 }
 
@@ -63,7 +58,7 @@ func (d *Daemon) restart(ctx context.Context, next restart) error {
 // exit. The error does not wrap ErrConfig, because another process can continue.
 func (d *Daemon) shutdownToRestart(ctx context.Context, reason string) error {
 	if err := d.shutdownOrAbandon(ctx); err != nil {
-		return d.advisor().OnDisk(fmt.Errorf("stop the member before %s: %w", reason, err))
+		return d.process.Advisor().OnDisk(fmt.Errorf("stop the member before %s: %w", reason, err))
 	}
 	return nil
 }
@@ -77,11 +72,11 @@ func (d *Daemon) shutdownOrAbandon(ctx context.Context) error {
 	select {
 	case err := <-done:
 		return err
-	case fatal = <-d.fatal:
+	case fatal = <-d.process.Fatal:
 	}
 	select {
 	case err := <-done:
-		d.fail(fatal)
+		d.process.Fail(fatal)
 		return err
 	case <-time.After(d.stopTimeout + d.timeToClose()):
 	}
@@ -93,20 +88,20 @@ func (d *Daemon) shutdownOrAbandon(ctx context.Context) error {
 }
 
 // awaitEnd handles reloads until the member has to stop or to restart.
-func (d *Daemon) awaitEnd(ctx context.Context) (next restart, err error) {
+func (d *Daemon) awaitEnd(ctx context.Context) (next process.Restart, err error) {
 	for {
 		select {
 		case <-ctx.Done():
-			d.log.Info("stopping", "reason", context.Cause(ctx))
-			return restart{}, nil
-		case err := <-d.fatal:
-			return restart{}, d.explainFatal(err)
-		case next := <-d.restarts:
+			d.process.Log.Info("stopping", "reason", context.Cause(ctx))
+			return process.Restart{}, nil
+		case err := <-d.process.Fatal:
+			return process.Restart{}, d.explainFatal(err)
+		case next := <-d.process.Restarts:
 			return next, nil
 		case <-d.sighup:
 			d.reload()
-		case reply := <-d.reloadRequests:
-			reply <- d.reload()
+		case result := <-d.process.ReloadRequests:
+			result <- d.reload()
 		}
 	}
 }
@@ -135,7 +130,7 @@ func (d *Daemon) Close() error {
 
 // timeToClose is how long a stop may take after the last request.
 func (d *Daemon) timeToClose() time.Duration {
-	if d.config().ContinuousBackupTo != "" {
+	if d.process.Config().ContinuousBackupTo != "" {
 		return d.closeTimeout + backups.StopTimeout
 	}
 	return d.closeTimeout
@@ -143,7 +138,7 @@ func (d *Daemon) timeToClose() time.Duration {
 
 func (d *Daemon) closeInOrder(ctx context.Context) error {
 	signal.Stop(d.sighup)
-	if d.ignoresSystemd() {
+	if d.process.IgnoresSystemd() {
 		defer d.restoreCredentials()
 	}
 	var errs []error
@@ -152,11 +147,11 @@ func (d *Daemon) closeInOrder(ctx context.Context) error {
 			errs = append(errs, err)
 		}
 	}
-	if d.listeners != nil {
-		d.listeners.Close()
+	if d.process.Listeners != nil {
+		d.process.Listeners.Close()
 	}
-	if d.dir != nil {
-		errs = append(errs, d.dir.Close()) // last: it releases the lock
+	if d.process.Dir != nil {
+		errs = append(errs, d.process.Dir.Close()) // last: it releases the lock
 	}
 	return errors.Join(errs...)
 }
@@ -166,5 +161,5 @@ func (d *Daemon) notifyStopping(ctx context.Context, err error) {
 	if err != nil && ctx.Err() == nil {
 		reason = diagnosis.OneLine(err)
 	}
-	d.systemd.Stopping(reason)
+	d.process.Systemd.Stopping(reason)
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -44,7 +45,7 @@ func TestRestart_ExitsIfTheStoreStaysOpen(t *testing.T) {
 	m := startMember(t, o)
 	must(t, m.put("k", 10))
 	broken.Store(true)
-	m.d.restarts <- restart{"joining a cluster", func() error {
+	m.d.process.Restarts <- process.Restart{Reason: "joining a cluster", Prepare: func() error {
 		t.Error("the restart changes the directory of an open store")
 		return nil
 	}}
@@ -76,7 +77,7 @@ func TestRestart_SaysToRepeatARecoveryThatHasNotBegun(t *testing.T) {
 	m := startMember(t, o)
 	must(t, m.put("k", 10))
 	broken.Store(true)
-	m.d.restarts <- restart{recovering, m.member().recoverBeforeRestart}
+	m.d.process.Restarts <- process.Restart{Reason: recovering, Prepare: func() error { return recoverBeforeRestart(m.member().Process) }}
 	if err := m.awaitExit(); err == nil || !strings.Contains(err.Error(), "the recovery has not begun") {
 		t.Errorf("it exited with %v", err)
 	}

@@ -18,12 +18,12 @@ import (
 
 // openRaftForSalvage opens a node that has applied the log and stopped.
 func (m *member) openRaftForSalvage(c raft.Config) (*raft.Node, error) {
-	if len(m.fatal) > 0 { // the machine has not loaded its members or permissions
-		return nil, <-m.fatal
+	if len(m.Fatal) > 0 { // the machine has not loaded its members or permissions
+		return nil, <-m.Fatal
 	}
 	c.Salvage, c.Bootstrap = true, false
 	opened := make(chan *raft.Node, 1)
-	err := m.unlessFatal(func() error {
+	err := m.UnlessFatal(func() error {
 		m.salvagingLog = true
 		node, err := raft.Open(c, replica.Machine{Machine: m.machine})
 		m.salvagingLog = false
@@ -53,8 +53,8 @@ func (m *member) salvageNotices() []*admin.Notice {
 // failMachine stops the member, unless a salvage has applied all that it can.
 func (m *member) failMachine(err error) {
 	if m.salvagingLog && errors.Is(err, kv.ErrUnreadable) {
-		m.log.Error("a log entry needs a corrupt block", "cause", err)
+		m.Log.Error("a log entry needs a corrupt block", "cause", err)
 		return
 	}
-	m.fail(err)
+	m.Fail(err)
 }

@@ -309,7 +309,7 @@ func TestSalvageCommand_ReadsPastACorruptEntry(t *testing.T) {
 func TestSalvageCommand_ReportsTheUnconfirmedWritesOfASurvivor(t *testing.T) {
 	members := startThreeWith(t, useSmallSegments)
 	members[0].mustPut("flushed", "v")
-	dir := members[0].d.config().DataDir
+	dir := members[0].d.process.Config().DataDir
 	served := crashAfterPuts(t, members, 2)
 	r, err := salvageDir(t, dir)
 	must(t, err)
@@ -344,7 +344,7 @@ func TestSalvageCommand_EnablesAuthenticationIfItsTableIsLost(t *testing.T) {
 func TestSalvageCommand_WarnsOfAnOutdatedMemberAndANewerFormat(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
-	must(t, m.member().dir.WriteNote(datadir.OutdatedNote, "it has diverged"), m.shutdown())
+	must(t, m.member().Dir.WriteNote(datadir.OutdatedNote, "it has diverged"), m.shutdown())
 	replaceIn(t, filepath.Join(o.Config.DataDir, "member.json"), `"format": 1`, `"format": 3`)
 	r, err := salvageDir(t, o.Config.DataDir)
 	must(t, err)

@@ -101,17 +101,17 @@ func TestSalvage_ServesTheStateBeforeAnEntryThatFails(t *testing.T) {
 
 func TestSalvage_WorksAfterAFailedRecovery(t *testing.T) {
 	o, _ := stoppedByAWrite(t)
-	d := &offline{process: newProcess(o)} // Recover would return before the store is closed
-	if err := d.openDataDir(); err != nil {
+	d := &offline{Process: newProcess(o)} // Recover would return before the store is closed
+	if err := d.OpenDataDir(); err != nil {
 		t.Fatal(err)
 	}
-	if err := d.recoverDir(new(RecoverResult)); err == nil || len(d.fatal) == 0 {
+	if err := d.recoverDir(new(RecoverResult)); err == nil || len(d.Fatal) == 0 {
 		t.Fatalf("the recovery did not find the corruption: %v", err)
 	}
-	if err := d.dir.Close(); err != nil {
+	if err := d.Dir.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := d.advisor().ToRepeat(<-d.fatal); !errors.Is(err, kv.ErrCorruptFile) || strings.Contains(err.Error(), kv.CorruptFile) {
+	if err := d.Advisor().ToRepeat(<-d.Fatal); !errors.Is(err, kv.ErrCorruptFile) || strings.Contains(err.Error(), kv.CorruptFile) {
 		t.Errorf("the recovery failed with %v, want no advice about a missing file", err)
 	}
 	startMember(t, o).checkSalvaged("behind its log", "early", "late")
@@ -130,7 +130,7 @@ func TestSalvage_NeedsNoQuorumAndKeepsTheMemberOutOfItsCluster(t *testing.T) {
 	if err != nil || revision != served {
 		t.Fatalf("a snapshot of revision %d, want %d: %v", revision, served, err)
 	}
-	if _, err := m.member().backups.Save(testContext(t), m.d.config(), nil, nil); err == nil || !strings.Contains(err.Error(), "salvaged") {
+	if _, err := m.member().backups.Save(testContext(t), m.d.process.Config(), nil, nil); err == nil || !strings.Contains(err.Error(), "salvaged") {
 		t.Errorf("a backup: %v", err)
 	}
 	if err := errors.Join(saved.Close(), m.shutdown(), os.Remove(note)); err != nil {

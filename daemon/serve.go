@@ -25,7 +25,7 @@ import (
 )
 
 func (m *member) serve(run context.Context) error {
-	tokens, err := parseAuthToken(m.config())
+	tokens, err := parseAuthToken(m.Config())
 	if err != nil {
 		return err
 	}
@@ -33,21 +33,21 @@ func (m *member) serve(run context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.passwords = auth.NewPasswords(int(m.config().BcryptCost))
+	m.passwords = auth.NewPasswords(int(m.Config().BcryptCost))
 	m.server, err = api.New(api.Config{
 		Node: m.nodeForClients(), Machine: m.machine, Hub: m.hub, LeaseKeeper: m.keeper,
-		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(), Version: m.version,
+		ClusterID: m.Dir.ClusterID(), MemberID: m.Dir.MemberID(), Version: m.version,
 		Members: m.members, ForwardToLeader: m.keeper.forwardToLeader, OtherActivity: m.activity.ofOthers, EstimateRemaining: m.keeper.estimateRemaining,
-		Passwords: m.passwords, JWT: tokens, Limits: m.limits(), EventBytes: m.steps.EventBytes, NetworkOptions: keepaliveOptions(m.config()),
-		MinLeaseTTL: m.config().MinLeaseTTL(), RequestTimeout: m.config().RequestTimeout(), StreamWorkers: m.steps.StreamWorkers,
-		ReserveSpace: m.guard.AdmitWrite, DiskHasSpace: m.reserve.Enough, ShortMembers: m.guard.Blocking, Deletes: m.guard.Deletes(),
-		AuthorizeSocketUser: listen.AuthorizeSocketUser(m.listeners.SocketPath(), os.Getuid()),
+		Passwords: m.passwords, JWT: tokens, Limits: m.limits(), EventBytes: m.steps.EventBytes, NetworkOptions: keepaliveOptions(m.Config()),
+		MinLeaseTTL: m.Config().MinLeaseTTL(), RequestTimeout: m.Config().RequestTimeout(), StreamWorkers: m.steps.StreamWorkers,
+		ReserveSpace: m.guard.AdmitWrite, DiskHasSpace: m.Reserve.Enough, ShortMembers: m.guard.Blocking, Deletes: m.guard.Deletes(),
+		AuthorizeSocketUser: listen.AuthorizeSocketUser(m.Listeners.SocketPath(), os.Getuid()),
 		Hangs:               m.liveness.hangs,
 		Withheld:            func(bool) error { return m.refuseIfWiped() },
 		PartialStatus:       m.adminServer.PartialStatus,
-		RegisterAdmin:       api.LogAdministration(m.log, m.registerAdmin),
+		RegisterAdmin:       api.LogAdministration(m.Log, m.registerAdmin),
 		Tracer:              m.tracing.Tracer(),
-		Logger:              m.log, Registerer: m.registry, Gatherer: gatherer,
+		Logger:              m.Log, Registerer: m.Registry, Gatherer: gatherer,
 		Snapshot:           m.backups.Snapshot,
 		LoadRevocations:    m.pki.LoadRevocations,
 		CertificateRevoked: m.pki.Revoked, AdmitOutside: m.port.Admit, OnRefusedConnection: m.onRefusedClient,
@@ -59,39 +59,39 @@ func (m *member) serve(run context.Context) error {
 		return err
 	}
 	m.activity.server.Store(m.server)
-	accesses, err := openAccessLog(m.config(), m.log)
+	accesses, err := openAccessLog(m.Config(), m.Log)
 	if err != nil {
 		return err
 	}
 	m.replaceAccessLog(accesses)
-	m.server.RestrictAdministration(m.config().Administrators == settings.RootAdministrator)
-	for _, l := range m.listeners.Sockets() {
-		m.supervise(run, "listener "+listen.Socket, func(context.Context) error { return m.server.ServeSocket(l.Borrow()) })
+	m.server.RestrictAdministration(m.Config().Administrators == settings.RootAdministrator)
+	for _, l := range m.Listeners.Sockets() {
+		m.Supervise(run, "listener "+listen.Socket, func(context.Context) error { return m.server.ServeSocket(l.Borrow()) })
 	}
 	m.serveListener = func(name string, l *listen.Listener) { m.serveOn(run, name, l) }
 	m.serveNamed(listen.Client, listen.Metrics)
 	if err := m.openCA(); err != nil {
 		return err
 	}
-	m.supervise(run, "revocations", m.pki.FollowRevocations)
-	m.supervise(run, "outside certificates", m.followOutsideFiles)
-	m.supervise(run, "renewals of clients", m.clients.Load().Run)
-	m.supervise(run, "closing revoked connections", m.closeRevokedConnections)
+	m.Supervise(run, "revocations", m.pki.FollowRevocations)
+	m.Supervise(run, "outside certificates", m.followOutsideFiles)
+	m.Supervise(run, "renewals of clients", m.clients.Load().Run)
+	m.Supervise(run, "closing revoked connections", m.closeRevokedConnections)
 	m.superviseAsLeader(run, "member names in ACME certificates", m.pki.GuardMemberNames)
 	m.superviseAsLeader(run, "CRL publication", m.pki.PublishCRLs)
 	m.serveNamed(listen.CA)
-	m.supervise(run, "certificate renewal", m.pki.Run)
+	m.Supervise(run, "certificate renewal", m.pki.Run)
 	m.superviseAsLeader(run, "CA rotation", func(ctx context.Context) error { return m.pki.RunRotation(ctx, caMembers{m.view}) })
-	attrs := []any{"name", m.config().Name}
-	for _, l := range []struct{ name, address string }{{"peer", m.listeners.Status().Peer}, {"ca", m.listeners.Status().Ca}} {
+	attrs := []any{"name", m.Config().Name}
+	for _, l := range []struct{ name, address string }{{"peer", m.Listeners.Status().Peer}, {"ca", m.Listeners.Status().Ca}} {
 		if l.address != "" {
 			attrs = append(attrs, l.name, l.address)
 		}
 	}
-	for _, l := range m.listeners.Named(listen.Metrics) {
+	for _, l := range m.Listeners.Named(listen.Metrics) {
 		attrs = append(attrs, "metrics", l.Addr())
 	}
-	m.log.Info("ready", append(attrs, "socket", m.listeners.SocketPath(), "client", m.listeners.Named(listen.Client)[0].Addr())...)
+	m.Log.Info("ready", append(attrs, "socket", m.Listeners.SocketPath(), "client", m.Listeners.Named(listen.Client)[0].Addr())...)
 	return nil
 }
 
@@ -113,7 +113,7 @@ func (m *member) serveOn(run context.Context, name string, l *listen.Listener) {
 	}
 	switch name {
 	case listen.Client:
-		if m.isTrial() {
+		if m.IsTrial() {
 			m.serveUntilRetired(run, name, l, m.server.ServePlaintext)
 			return
 		}
@@ -121,14 +121,14 @@ func (m *member) serveOn(run context.Context, name string, l *listen.Listener) {
 	case listen.Peer:
 		m.peers.AddListener(l.Borrow())
 	case listen.CA:
-		m.supervise(run, "listener "+name, func(ctx context.Context) error { return m.ca.Serve(ctx, l.Borrow()) })
+		m.Supervise(run, "listener "+name, func(ctx context.Context) error { return m.ca.Serve(ctx, l.Borrow()) })
 	case listen.Metrics:
 		m.serveMetrics(run, l, m.server.ServeMetrics)
 	}
 }
 
 func (m *member) limits() api.Limits {
-	c := m.config()
+	c := m.Config()
 	return api.Limits{
 		MaxRequestBytes: int(c.MaxRequestBytes), MaxTxnOps: int(c.MaxTxnOps),
 		WatchProgressInterval: c.WatchProgressInterval, QuotaBytes: max(c.QuotaBytes, 0),
@@ -147,7 +147,7 @@ func keepaliveOptions(c *settings.Config) []grpc.ServerOption {
 }
 
 func (m *member) openTracing(ctx context.Context) (err error) {
-	m.tracing, err = tracing.Open(ctx, m.config(), m.version, m.dir.MemberID(), m.log)
+	m.tracing, err = tracing.Open(ctx, m.Config(), m.version, m.Dir.MemberID(), m.Log)
 	return err
 }
 
@@ -172,7 +172,7 @@ func openAccessLog(c *settings.Config, log *slog.Logger) (*accesslog.Log, error)
 func (m *member) replaceAccessLog(next *accesslog.Log) {
 	m.server.SetAccessLog(next)
 	if err := m.accessLog.Close(); err != nil {
-		m.log.Warn("cannot close the access log", "err", err)
+		m.Log.Warn("cannot close the access log", "err", err)
 	}
 	m.accessLog = next
 }

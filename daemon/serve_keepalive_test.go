@@ -20,7 +20,7 @@ func connectIdle(t *testing.T, o Options) *http2.Framer {
 	m := startMember(t, o)
 	config := m.issue()
 	config.NextProtos = []string{"h2"}
-	conn, err := tls.Dial("tcp", m.d.listeners.Status().Client, config)
+	conn, err := tls.Dial("tcp", m.d.process.Listeners.Status().Client, config)
 	must(t, err)
 	t.Cleanup(func() { _ = conn.Close() }) // the member may have closed it
 	_, err = io.WriteString(conn, http2.ClientPreface)

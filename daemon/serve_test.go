@@ -37,7 +37,7 @@ func (m *testMember) logIn(name string, members ...*testMember) *clientv3.Client
 	m.t.Helper()
 	var endpoints []string
 	for _, member := range members {
-		endpoints = append(endpoints, member.d.listeners.ClientURLs()...)
+		endpoints = append(endpoints, member.d.process.Listeners.ClientURLs()...)
 	}
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: endpoints, TLS: m.issue(), Username: name, Password: name, DialTimeout: testTimeout, Logger: zap.NewNop(),

@@ -42,8 +42,8 @@ func (m *member) checkSiblings(ctx, run context.Context) error {
 	if !m.state.Replicates() {
 		return nil
 	}
-	return m.cancelOnFatal(ctx, func(ctx context.Context) error {
-		yielded, err := m.detector.Decide(ctx, m.startProgress.SetWaiting)
+	return m.CancelOnFatal(ctx, func(ctx context.Context) error {
+		yielded, err := m.detector.Decide(ctx, m.StartProgress.SetWaiting)
 		if yielded && err == nil {
 			return errYielded
 		}
@@ -68,7 +68,7 @@ func (m *member) checkDiscovery(ctx context.Context, r *admin.DiscoverRequest) e
 	if m.detector.Undecided() {
 		return status.Error(codes.Unavailable, "it was restored, and is checking whether another machine was restored too")
 	}
-	if !m.admitsDiscovery.Load() && !m.hasPeers(m.view.Node) {
+	if !m.admitsDiscovery.Load() && !m.HasPeers(m.view.Node) {
 		return status.Error(codes.Unavailable, "it is new, and is checking whether another cluster expects a member at its address")
 	}
 	return m.joins.CheckDiscovery(ctx, r)

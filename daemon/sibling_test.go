@@ -64,7 +64,7 @@ func restoredAt(t *testing.T, o Options, r RestoreOptions) Options {
 // hasYielded checks that the member refuses all clients, and names the one that serves.
 func (m *testMember) hasYielded(to *testMember) {
 	m.t.Helper()
-	m.awaitFinding(doctor.Fault, "also restored at "+to.d.config().ListenPeer)
+	m.awaitFinding(doctor.Fault, "also restored at "+to.d.process.Config().ListenPeer)
 	if line, notices := m.member().statusText(), m.member().salvageNotices(); !strings.HasPrefix(line, "yielded to another restored member") || notices != nil {
 		m.t.Errorf("its status is %q, with the notices %v", line, notices)
 	}
@@ -74,7 +74,7 @@ func (m *testMember) hasYielded(to *testMember) {
 	if _, err := m.adminClient().Invite(testContext(m.t), &admin.InviteRequest{}); err == nil {
 		m.t.Error("it invites")
 	}
-	conn, err := net.Dial("tcp", m.d.config().ListenClient)
+	conn, err := net.Dial("tcp", m.d.process.Config().ListenClient)
 	must(m.t, err)
 	defer conn.Close()
 	if _, err := conn.Read(make([]byte, 1)); err == nil {
@@ -107,7 +107,7 @@ func TestSiblings_AtMostOneServes(t *testing.T) {
 		yielded[0].has("new")
 
 		serving[0].awaitRegistered(2)
-		replaced := slices.IndexFunc(old, func(o Options) bool { return o.Config.Name == serving[0].d.config().Name })
+		replaced := slices.IndexFunc(old, func(o Options) bool { return o.Config.Name == serving[0].d.process.Config().Name })
 		_ = serving[0].shutdown() // the transfer of leadership may fail
 		again := startMember(t, restoredAt(t, old[replaced], withoutKey))
 		again.mustPut("new", "v")

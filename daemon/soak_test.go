@@ -207,7 +207,7 @@ func soakReads(ctx context.Context, m *testMember, n int) error {
 
 // soakConnections closes a connection that has an open watcher.
 func soakConnections(ctx context.Context, m *testMember, n int) error {
-	conn, err := grpc.NewClient("unix://"+m.d.config().Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient("unix://"+m.d.process.Config().Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		return err
 	}

@@ -4,7 +4,6 @@ package daemon
 
 import (
 	"fmt"
-	"strings"
 
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -13,7 +12,7 @@ import (
 
 func (m *member) statusText() string {
 	members := m.node.Members()
-	parts := []string{roleText(m.view, members, m.dir.Joined() != nil) + " of cluster " + hexid.Padded(m.dir.ClusterID())}
+	parts := []string{roleText(m.view, members, m.Dir.Joined() != nil) + " of cluster " + hexid.Padded(m.Dir.ClusterID())}
 	voters := 0
 	for _, server := range members {
 		if !server.Learner {
@@ -23,7 +22,7 @@ func (m *member) statusText() string {
 	if count := fmt.Sprintf("%d members, %d voters", len(members), voters); len(members) > 1 {
 		parts = append(parts, count)
 	}
-	if !m.reserve.Enough() {
+	if !m.Reserve.Enough() {
 		parts = append(parts, "writes are refused: free disk space is below reserve-bytes")
 	} else if len(m.guard.Blocking()) > 0 {
 		parts = append(parts, "writes are refused: other members have no disk space")
@@ -31,7 +30,7 @@ func (m *member) statusText() string {
 	if raised, _ := m.guard.OwnNoSpaceAlarm(); raised {
 		parts = append(parts, "writes are refused: the storage quota is exceeded")
 	}
-	return m.statusLine(parts)
+	return m.StatusLine(parts)
 }
 
 func roleText(v cluster.View, members []raft.Member, joined bool) string {
@@ -50,12 +49,4 @@ func roleText(v cluster.View, members []raft.Member, joined bool) string {
 		return "learner of " + v.MemberName(s.Leader) + ", member"
 	}
 	return "follower of " + v.MemberName(s.Leader) + ", member"
-}
-
-// statusLine joins the parts of the line that systemctl status shows.
-func (p *process) statusLine(parts []string) string {
-	if err := p.reloadError.Load(); err != nil {
-		parts = append(parts, "configuration reload failed: "+*err)
-	}
-	return strings.Join(parts, "; ")
 }

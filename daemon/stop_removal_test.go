@@ -23,7 +23,7 @@ func TestClose_SucceedsIfTheQuorumIsLostDuringARemoval(t *testing.T) {
 	two.awaitVoter()
 	id := three.join(one.invite(&admin.InviteRequest{}))
 	three.awaitVoter()
-	address := three.d.listeners.Status().Peer
+	address := three.d.process.Listeners.Status().Peer
 	must(t, three.shutdown())
 	silent, err := net.Listen("tcp", address) // like a machine that is off
 	must(t, err)

@@ -34,9 +34,9 @@ func TestClose_KeepsTheStoreOpenForASlowRequest(t *testing.T) {
 	}
 	for name, prepare := range map[string]func(*testMember) (request func(context.Context)){
 		"gRPC": func(m *testMember) func(context.Context) { return slowStatus(m.adminClient()) },
-		"HTTP": func(m *testMember) func(context.Context) { return scrape(m.d.listeners.Sockets()[0].Addr()) },
+		"HTTP": func(m *testMember) func(context.Context) { return scrape(m.d.process.Listeners.Sockets()[0].Addr()) },
 		"metrics listener": func(m *testMember) func(context.Context) {
-			return scrape(m.d.listeners.Named(listen.Metrics)[0].Addr())
+			return scrape(m.d.process.Listeners.Named(listen.Metrics)[0].Addr())
 		},
 		"peer": statusThroughPeer,
 	} {
@@ -82,7 +82,7 @@ func (m *testMember) stopDuring(request func(context.Context), stall time.Durati
 	m.t.Helper()
 	ctx, running := testContext(m.t), m.member()
 	began, stopped, used := make(chan struct{}), make(chan struct{}), make(chan error, 1)
-	promauto.With(running.registry).NewGaugeFunc(prometheus.GaugeOpts{Name: "slow"}, sync.OnceValue(func() float64 {
+	promauto.With(running.Registry).NewGaugeFunc(prometheus.GaugeOpts{Name: "slow"}, sync.OnceValue(func() float64 {
 		close(began)
 		select {
 		case <-stopped:

@@ -29,7 +29,7 @@ func TestActivity_CountsAConnectionWithoutRequests(t *testing.T) {
 	m := startMember(t, testOptions(t, shortDir(t)))
 	files := m.issue()
 	files.NextProtos = []string{"http/1.1"}
-	conn, err := tls.Dial("tcp", m.d.listeners.Status().Client, files)
+	conn, err := tls.Dial("tcp", m.d.process.Listeners.Status().Client, files)
 	must(t, err)
 	defer conn.Close()
 	testprocess.Eventually(t, "the connection is reported", func() error {

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/internal/backoff"
 )
 
@@ -73,15 +74,15 @@ func (m *member) noteStrayDial(remote string) {
 // returns errWiped if there is one. Otherwise it leaves a task that waits for later ones.
 func (m *member) checkFormerCluster(ctx, run context.Context) error {
 	if m.state == lifecycle.Wiped {
-		m.log.Error("this member serves no data", "cause", m.facts.Wiped, "advice", wipedAdvice)
+		m.Log.Error("this member serves no data", "cause", m.facts.Wiped, "advice", wipedAdvice)
 	}
-	if !m.state.Replicates() || m.handover().isEstablished(ctx) {
+	if !m.state.Replicates() || m.isEstablished(ctx) {
 		m.admitsDiscovery.Store(true)
 		return nil
 	}
 	listened := time.Now()
 	if m.handover().isUnused(ctx) {
-		err := m.dir.WriteNote(datadir.FoundingNote, m.machine.Uptime().String())
+		err := m.Dir.WriteNote(datadir.FoundingNote, m.machine.Uptime().String())
 		if err != nil && !datadir.IsDiskFull(err) {
 			return err
 		}
@@ -97,10 +98,10 @@ func (m *member) checkFormerCluster(ctx, run context.Context) error {
 		sign = m.signOfDial(remote)
 	default:
 	}
-	if sign != "" && !m.hasPeers(m.node) {
+	if sign != "" && !m.HasPeers(m.node) {
 		return cmp.Or(m.noteWiped(sign), errWiped)
 	}
-	m.supervise(run, "check for a former cluster", m.awaitFormerCluster)
+	m.Supervise(run, "check for a former cluster", m.awaitFormerCluster)
 	m.admitsDiscovery.Store(true)
 	return nil
 }
@@ -109,41 +110,43 @@ func (m *member) checkFormerCluster(ctx, run context.Context) error {
 // twice per election timeout, and a candidate at least once in two. Nobody expects a member at
 // a port that the kernel chooses.
 func (m *member) listeningTime() time.Duration {
-	_, port, _ := net.SplitHostPort(m.config().PeerAddress(m.advertisedWith(m.config()))) // m.peers is nil without one
+	_, port, _ := net.SplitHostPort(m.Config().PeerAddress(m.AdvertisedWith(m.Config()))) // m.peers is nil without one
 	if m.peers == nil || port == "0" || m.faults.skipListening {
 		return 0
 	}
-	return min(2*m.config().ElectionTimeout, maxListening)
+	return min(2*m.Config().ElectionTimeout, maxListening)
 }
 
 // isEstablished is false for a single member that cannot tell, as while it stops.
-func (h handover) isEstablished(ctx context.Context) bool {
-	_, recovered, _ := h.dir.ReadNote(datadir.RecoveredNote) // the detector stops the member if it is unreadable
+func (m *member) isEstablished(ctx context.Context) bool {
+	h := m.handover()
+	_, recovered, _ := h.Dir.ReadNote(datadir.RecoveredNote) // the detector stops the member if it is unreadable
 	if recovered || h.hasGrown() {
 		return true
 	}
-	return !h.isYoung() && !h.isUnused(ctx) && h.Node.AwaitReadIndex(ctx) == nil && ctx.Err() == nil
+	return !m.isYoung() && !h.isUnused(ctx) && h.Node.AwaitReadIndex(ctx) == nil && ctx.Err() == nil
 }
 
-func (h handover) hasGrown() bool { return h.hasPeers(h.Node) || len(h.Machine.Members()) > 1 }
+func (h handover) hasGrown() bool { return h.HasPeers(h.Node) || len(h.Machine.Members()) > 1 }
 
 // isYoung measures by the cluster's uptime, which outlasts a restart and needs no clock.
-func (h handover) isYoung() bool {
-	text, _, _ := h.dir.ReadNote(datadir.FoundingNote) // an unreadable note counts as none
+func (m *member) isYoung() bool {
+	h := m.handover()
+	text, _, _ := h.Dir.ReadNote(datadir.FoundingNote) // an unreadable note counts as none
 	unusedAt, err := time.ParseDuration(text)
-	return err == nil && max(h.Machine.Uptime()-unusedAt, 0) < cmp.Or(h.faults.foundingPeriod, foundingPeriod)
+	return err == nil && max(h.Machine.Uptime()-unusedAt, 0) < cmp.Or(m.faults.foundingPeriod, foundingPeriod)
 }
 
 // awaitFormerCluster restarts the member as a wiped one, or returns once it is established.
 func (m *member) awaitFormerCluster(ctx context.Context) error {
-	h, pause := m.handover(), backoff.Delay{Min: time.Second, Max: maxJoinProbeInterval}
+	pause := backoff.Delay{Min: time.Second, Max: maxJoinProbeInterval}
 	for sign := ""; ctx.Err() == nil; {
 		changed := m.machine.MembersChanged()
-		if h.isEstablished(ctx) {
-			return m.dir.RemoveNote(datadir.FoundingNote) // so that it stays established if the others leave
+		if m.isEstablished(ctx) {
+			return m.Dir.RemoveNote(datadir.FoundingNote) // so that it stays established if the others leave
 		}
-		if sign != "" && ctx.Err() == nil && m.lockOwner() == nil { // otherwise a join is in flight; if that fails, the next sign counts
-			defer m.joinLock.Unlock()
+		if sign != "" && ctx.Err() == nil && m.LockOwner() == nil { // otherwise a join is in flight; if that fails, the next sign counts
+			defer m.UnlockOwner()
 			return m.restartAsWiped(sign)
 		}
 		sign = ""
@@ -161,7 +164,7 @@ func (m *member) awaitFormerCluster(ctx context.Context) error {
 
 func (m *member) signOfDial(remote string) string {
 	host, _, _ := net.SplitHostPort(remote) // the port is not that of its listener
-	return fmt.Sprintf("a member of another one at %s expects its peer at %s", host, m.listeners.PeerAddress())
+	return fmt.Sprintf("a member of another one at %s expects its peer at %s", host, m.Listeners.PeerAddress())
 }
 
 // signInJoin returns "" if there is none.
@@ -177,12 +180,12 @@ func (m *member) restartAsWiped(sign string) error {
 	if err := m.noteWiped(sign); err != nil {
 		return err
 	}
-	m.requestRestart(restart{"yielding to another cluster", func() error { return nil }})
+	m.RequestRestart(process.Restart{Reason: "yielding to another cluster", Prepare: process.NoChange})
 	return nil
 }
 
 func (m *member) noteWiped(sign string) error {
-	return m.dir.WriteNote(datadir.WipedNote, "this machine has founded a new cluster, but "+sign+
+	return m.Dir.WriteNote(datadir.WipedNote, "this machine has founded a new cluster, but "+sign+
 		", so the machine has probably lost its data or has yet to join, and serves none")
 }
 
@@ -206,13 +209,13 @@ func (m *member) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 	if m.state != lifecycle.Wiped || !r.ForceNewCluster {
 		return m.handover().recoverRunning(ctx, r, m.repairs.IsCorrupt)
 	}
-	if err := m.lockOwner(); err != nil {
+	if err := m.LockOwner(); err != nil {
 		return nil, err
 	}
-	defer m.joinLock.Unlock()
+	defer m.UnlockOwner()
 	reply := &admin.RecoverResponse{MemberId: m.view.Self, Revision: m.view.Store.Revision()}
-	if !m.requestRestart(restart{recovering, m.recoverBeforeRestart}) {
-		return nil, errRestarting
+	if !m.RequestRestart(process.Restart{Reason: recovering, Prepare: func() error { return recoverBeforeRestart(m.Process) }}) {
+		return nil, process.ErrRestarting
 	}
 	return reply, nil
 }
@@ -223,10 +226,10 @@ func (m *member) wipeNotices() []*admin.Notice {
 	if m.state == lifecycle.Wiped {
 		return []*admin.Notice{{Check: "cluster", Fault: true, What: m.facts.Wiped, Advice: wipedAdvice}}
 	}
-	if m.config().CertFile == "" || len(m.view.Node.Members()) < 2 {
+	if m.Config().CertFile == "" || len(m.view.Node.Members()) < 2 {
 		return nil
 	}
-	join, err := credential.JoinAddresses(m.config())
+	join, err := credential.JoinAddresses(m.Config())
 	if len(join) > 0 || err != nil { // a new machine does not start with a bad credential
 		return nil
 	}

@@ -42,7 +42,7 @@ func startWiped(t *testing.T) (intact, wiped *testMember, lost uint64) {
 	t.Helper()
 	members := startThree(t)
 	members[0].mustPut("k", "v")
-	lost = members[2].d.dir.MemberID()
+	lost = members[2].d.process.Dir.MemberID()
 	wiped = startMember(t, members[2].wipe())
 	wiped.awaitFinding(doctor.Fault, wipedFault)
 	return members[0], wiped, lost
@@ -68,7 +68,7 @@ func (m *testMember) servesNoData() {
 			m.t.Errorf("%s: %v", name, err)
 		}
 	}
-	for _, address := range []string{m.d.config().ListenClient, m.d.config().ListenPeer} {
+	for _, address := range []string{m.d.process.Config().ListenClient, m.d.process.Config().ListenPeer} {
 		conn, err := net.Dial("tcp", address)
 		must(m.t, err)
 		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
@@ -145,7 +145,7 @@ func TestWiped_KeepsEarlierWritesAndServesThemAfterARecovery(t *testing.T) {
 // keepNewCluster does what cleatctl recover --force-new-cluster does.
 func (m *testMember) keepNewCluster() {
 	m.t.Helper()
-	before := m.d.dir.ClusterID()
+	before := m.d.process.Dir.ClusterID()
 	_, err := m.adminClient().Recover(testContext(m.t), &admin.RecoverRequest{ForceNewCluster: true})
 	must(m.t, err)
 	m.awaitStatus(func(s *admin.StatusResponse) error { return want(s.ClusterId != before, true) })
@@ -164,7 +164,7 @@ func TestWiped_StartEndsInThatStateAfterAnEarlyDial(t *testing.T) {
 	m := startMember(t, advertisedOptions(t, "one"))
 	r := m.member() // a copy has no task that could receive the dial first
 	starting := &member{
-		tasks: r.tasks, storage: storage{machine: r.machine}, state: r.state, view: r.view, node: r.node, peers: r.peers, pki: r.pki,
+		tasks: r.tasks, machine: r.machine, state: r.state, view: r.view, node: r.node, peers: r.peers, pki: r.pki,
 		detector: r.detector, strayDials: make(chan string, 1),
 	}
 	starting.noteStrayDial("127.0.0.2:1")
@@ -187,8 +187,8 @@ func TestWiped_NoDialStopsAnEstablishedMember(t *testing.T) {
 	grown.member().noteStrayDial("127.0.0.2:1")
 	for _, m := range []*testMember{old, grown} {
 		must(t, m.member().awaitFormerCluster(testContext(t)))
-		if exists(filepath.Join(m.d.dir.Path(), datadir.WipedNote)) {
-			t.Fatalf("%s stops", m.d.config().Name)
+		if exists(filepath.Join(m.d.process.Dir.Path(), datadir.WipedNote)) {
+			t.Fatalf("%s stops", m.d.process.Config().Name)
 		}
 	}
 
@@ -201,7 +201,7 @@ func TestWiped_NoDialStopsAnEstablishedMember(t *testing.T) {
 }
 
 func (m *testMember) isEstablished() bool {
-	return m.member().handover().isEstablished(testContext(m.t))
+	return m.member().isEstablished(testContext(m.t))
 }
 
 func TestWiped_AWriteAndARestartDoNotEstablishIt(t *testing.T) {
@@ -257,9 +257,9 @@ func TestStatus_WarnsOfACertFileWithoutJoin(t *testing.T) {
 	two := startMember(t, advertisedOptions(t, "two"))
 	two.join(one.invite(&admin.InviteRequest{}))
 	one.awaitFinding(doctor.Warning, "cert-file is set and join is not")
-	next := *one.d.config()
-	next.Join = []string{two.d.config().ListenPeer}
-	must(t, one.member().reload(next).err)
+	next := *one.d.process.Config()
+	next.Join = []string{two.d.process.Config().ListenPeer}
+	must(t, one.member().reload(next).Err)
 	if notices := one.member().wipeNotices(); notices != nil {
 		t.Errorf("with join it reports %v", notices)
 	}
