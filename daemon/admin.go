@@ -15,6 +15,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/outside"
 	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/internal/recovery"
 )
 
 // newAdminServer returns the server for the admin API, which also serves status
@@ -60,6 +61,17 @@ func (m *member) newAdminServer() *adminserver.Server {
 		ClusterID: m.Dir.ClusterID(), MemberID: m.Dir.MemberID(),
 		Name: m.Config().Name, Version: m.version, DataDir: m.Dir.Path(), Logger: m.Log,
 	})
+}
+
+func (m *member) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
+	running := recovery.Running{
+		Process:   m.Process,
+		View:      m.view,
+		Members:   m.members,
+		Authority: m.pki,
+		IsCorrupt: m.repairs.IsCorrupt,
+	}
+	return running.Recover(ctx, r)
 }
 
 // isNetworkUnrestricted reports whether other machines can connect while authentication is off.

@@ -20,6 +20,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/recovery"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -110,10 +111,10 @@ func TestRecover_RunningMemberExitsWithAdviceOnAReadError(t *testing.T) {
 
 func TestRecover_RunningMemberExitsWithAdviceOnCorruption(t *testing.T) {
 	o, _ := stoppedByAWrite(t)
-	d := &offline{Process: newProcess(o)}
+	d := newProcess(o)
 	must(t, d.OpenDataDir())
 	d.Fail(errors.New("an error of the stopped member"))
-	err := recoverBeforeRestart(d.Process)
+	err := recovery.Restart(d).Prepare()
 	must(t, d.Dir.Close())
 	if !errors.Is(err, kv.ErrCorruptFile) || !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd salvage") {
 		t.Errorf("it exited with %v", err)

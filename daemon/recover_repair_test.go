@@ -17,6 +17,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/daemon/internal/recovery"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -53,36 +54,6 @@ func TestRecover_RefusesWhileACorruptMemberHasANewerLog(t *testing.T) {
 	}
 }
 
-func TestCheckNewestLog_PrefersAnIntactMember(t *testing.T) {
-	running := func(index uint64, corrupt bool) *admin.MemberStatus {
-		own := &admin.StatusResponse{Corrupt: corrupt, Raft: &admin.Raft{LastTerm: 3, LastIndex: index}}
-		return &admin.MemberStatus{Id: 2, Status: own}
-	}
-	waiting := &admin.MemberStatus{Id: 2, Corrupt: &admin.CorruptMember{LastTerm: 3, LastIndex: 11}}
-	down := &admin.MemberStatus{Id: 3}
-	for name, c := range map[string]struct {
-		corrupt bool
-		others  []*admin.MemberStatus
-		refusal string
-	}{
-		"an intact one has the same log": {true, []*admin.MemberStatus{running(10, false), down}, "member 0000000000000002 is intact"},
-		"an intact one has an older log": {true, []*admin.MemberStatus{running(9, false), down}, ""},
-		"both are corrupt":               {true, []*admin.MemberStatus{running(10, true), down}, ""},
-		"a corrupt one has a newer log":  {false, []*admin.MemberStatus{running(11, true), down}, "a salvage may lose keys"},
-		"it is one of two voters":        {false, []*admin.MemberStatus{waiting}, ""},
-		"both of two voters are corrupt": {true, []*admin.MemberStatus{waiting}, "cleatd salvage"},
-		"it may have promoted a learner": {false, []*admin.MemberStatus{waiting, {Id: 3, Learner: true}}, "cleatd salvage"},
-		"the learner is a permanent one": {false, []*admin.MemberStatus{waiting, {Id: 3, Learner: true, LearnerForGood: true}}, ""},
-	} {
-		own := running(10, c.corrupt).Status
-		own.MemberId = 1
-		err := checkNewestLog(own, append(c.others, &admin.MemberStatus{Id: 1}))
-		if (err == nil) != (c.refusal == "") || err != nil && !strings.Contains(err.Error(), c.refusal) {
-			t.Errorf("%s: got %v, want %q", name, err, c.refusal)
-		}
-	}
-}
-
 func TestRecover_RefusesAMemberThatHasNotCaughtUp(t *testing.T) {
 	one, o := startMember(t, advertisedOptions(t, "one")), advertisedOptions(t, "two")
 	one.mustPut("k", "v")
@@ -90,7 +61,7 @@ func TestRecover_RefusesAMemberThatHasNotCaughtUp(t *testing.T) {
 	must(t, second(Join(o, &admin.JoinRequest{Token: by.Token, Address: by.Address}, agree)), one.shutdown())
 
 	two := startMember(t, o)
-	if err := two.forceRecovery(); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), incompleteMember) {
+	if err := two.forceRecovery(); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), recovery.IncompleteMember) {
 		t.Errorf("while it runs: %v", err)
 	}
 	s, err := two.adminClient().Status(testContext(t), &admin.StatusRequest{Members: true})
@@ -99,7 +70,7 @@ func TestRecover_RefusesAMemberThatHasNotCaughtUp(t *testing.T) {
 	if found := doctor.Advise(s, s.Time.AsTime()); !s.Raft.Incomplete || slices.ContainsFunc(found, advisesRecovery) {
 		t.Errorf("its status has %v and %v", s.Raft, found)
 	}
-	if _, err := Recover(o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), incompleteMember) {
+	if _, err := Recover(o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), recovery.IncompleteMember) {
 		t.Errorf("while it is stopped: %v", err)
 	}
 

@@ -5,7 +5,6 @@
 package daemon
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"os"
@@ -296,51 +295,6 @@ func TestRecover_ChoosesTheNewestLog(t *testing.T) {
 	one.goesOn(cluster)
 	if r, err := one.client.Get(testContext(t), "4"); err != nil || len(r.Kvs) != 1 || r.Kvs[0].ModRevision != served {
 		t.Errorf("the last write: %v, %v", r, err)
-	}
-}
-
-func TestCheckNewestLog_ComparesTermThenIndex(t *testing.T) {
-	for name, c := range map[string]struct {
-		other   *admin.Raft
-		refused bool
-	}{
-		"unreachable":             {nil, false},
-		"equal":                   {&admin.Raft{LastTerm: 3, LastIndex: 10}, false},
-		"longer in an older term": {&admin.Raft{LastTerm: 2, LastIndex: 99}, false},
-		"longer":                  {&admin.Raft{LastTerm: 3, LastIndex: 11}, true},
-		"shorter in a newer term": {&admin.Raft{LastTerm: 4, LastIndex: 9}, true},
-	} {
-		own := &admin.StatusResponse{MemberId: 1, Raft: &admin.Raft{LastTerm: 3, LastIndex: 10}}
-		err := checkNewestLog(own, []*admin.MemberStatus{{Status: &admin.StatusResponse{Raft: c.other}}})
-		if (err != nil) != c.refused {
-			t.Errorf("%s: %v", name, err)
-		}
-	}
-}
-
-// An older version reports only what it has applied, which after a crash says
-// nothing about its log.
-func TestCheckUnreportedLogs_RefusesUnlessANewerLogIsRuledOut(t *testing.T) {
-	for name, c := range map[string]struct {
-		other   *admin.Raft
-		last    uint64
-		err     error
-		refused bool
-	}{
-		"unreachable":             {nil, 0, raft.ErrUnreachable, false},
-		"reported":                {&admin.Raft{Term: 9, LastTerm: 3, LastIndex: 10}, 10, nil, false},
-		"equal":                   {&admin.Raft{Term: 3}, 10, nil, false},
-		"empty":                   {&admin.Raft{Term: 9}, 0, nil, false},
-		"longer in an older term": {&admin.Raft{Term: 2}, 99, nil, false},
-		"longer and not applied":  {&admin.Raft{Term: 3, Applied: 5}, 11, nil, true},
-		"perhaps of a newer term": {&admin.Raft{Term: 4}, 9, nil, true},
-		"without its last index":  {&admin.Raft{Term: 3}, 0, raft.ErrUnknown, true},
-	} {
-		members := []*admin.MemberStatus{{Status: &admin.StatusResponse{Raft: c.other}}}
-		lastIndex := func(context.Context, uint64) (uint64, error) { return c.last, c.err }
-		if err := checkUnreportedLogs(t.Context(), raft.LogEnd{Term: 3, Index: 10}, members, lastIndex); (err != nil) != c.refused {
-			t.Errorf("%s: %v", name, err)
-		}
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/source"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/replica"
@@ -26,6 +27,7 @@ import (
 	"github.com/cleatd/cleat/internal/agefile"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/usertext"
+	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -302,4 +304,19 @@ func (m *offline) restoreLedger(snapshot *source.Result, r RestoreOptions) error
 		return err
 	}
 	return r.installKey(m.PKIDir())
+}
+
+// offline is a member that does not run, for a recovery or a restore.
+type offline struct {
+	*process.Process
+	store   *kv.Store
+	machine *state.Machine
+}
+
+func (m *offline) withStorage(use func() error) error {
+	return m.WithStorage(func(s process.Storage) error {
+		m.store = s.Store
+		m.machine = s.Machine
+		return use()
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/internal/recovery"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -40,7 +41,7 @@ func (d *Daemon) restart(ctx context.Context, next process.Restart) error {
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.stopTimeout)
 	defer cancel()
 	if err := d.shutdownToRestart(closing, next.Reason); err != nil {
-		if next.Reason == recovering { // unlike a join, it is not on disk yet
+		if next.Reason == recovery.RestartReason { // unlike a join, it is not on disk yet
 			err = fmt.Errorf("%w; the recovery has not begun: repeat it then", err)
 		}
 		return err

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/internal/recovery"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -77,7 +78,7 @@ func TestRestart_SaysToRepeatARecoveryThatHasNotBegun(t *testing.T) {
 	m := startMember(t, o)
 	must(t, m.put("k", 10))
 	broken.Store(true)
-	m.d.process.Restarts <- process.Restart{Reason: recovering, Prepare: func() error { return recoverBeforeRestart(m.member().Process) }}
+	m.d.process.Restarts <- recovery.Restart(m.d.process)
 	if err := m.awaitExit(); err == nil || !strings.Contains(err.Error(), "the recovery has not begun") {
 		t.Errorf("it exited with %v", err)
 	}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/recovery"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
@@ -101,11 +102,11 @@ func TestSalvage_ServesTheStateBeforeAnEntryThatFails(t *testing.T) {
 
 func TestSalvage_WorksAfterAFailedRecovery(t *testing.T) {
 	o, _ := stoppedByAWrite(t)
-	d := &offline{Process: newProcess(o)} // Recover would return before the store is closed
+	d := newProcess(o) // Recover would return before the store is closed
 	if err := d.OpenDataDir(); err != nil {
 		t.Fatal(err)
 	}
-	if err := d.recoverDir(new(RecoverResult)); err == nil || len(d.Fatal) == 0 {
+	if _, err := recovery.Apply(d); err == nil || len(d.Fatal) == 0 {
 		t.Fatalf("the recovery did not find the corruption: %v", err)
 	}
 	if err := d.Dir.Close(); err != nil {

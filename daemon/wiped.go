@@ -204,22 +204,6 @@ var wipedMethods = []string{
 	admin.Admin_Recover_FullMethodName, admin.Admin_Reload_FullMethodName, admin.Admin_DeleteKept_FullMethodName,
 }
 
-// recoverRunning also accepts a wiped member, although its cluster of one has a quorum.
-func (m *member) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
-	if m.state != lifecycle.Wiped || !r.ForceNewCluster {
-		return m.handover().recoverRunning(ctx, r, m.repairs.IsCorrupt)
-	}
-	if err := m.LockOwner(); err != nil {
-		return nil, err
-	}
-	defer m.UnlockOwner()
-	reply := &admin.RecoverResponse{MemberId: m.view.Self, Revision: m.view.Store.Revision()}
-	if !m.RequestRestart(process.Restart{Reason: recovering, Prepare: func() error { return recoverBeforeRestart(m.Process) }}) {
-		return nil, process.ErrRestarting
-	}
-	return reply, nil
-}
-
 // wipeNotices reports a wiped member, and settings with which a new machine would pose as the
 // cluster: once the lost member is removed, nobody dials its address.
 func (m *member) wipeNotices() []*admin.Notice {

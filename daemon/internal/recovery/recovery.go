@@ -1,0 +1,242 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package recovery makes one surviving member a new cluster, after the quorum of its old cluster
+// is permanently lost.
+//
+// The member keeps its ID and its data, and applies its whole log, including the entries that it
+// does not know to be committed. The cluster gets a new ID, so that the other members cannot take
+// part in it if they come back. Writes that the member has not received are lost.
+//
+// There are two ways in, which end in the same steps:
+//
+//	cleatd recover   ─ [Stopped] ─────────────────────────────────────┐
+//	cleatctl recover ─ [Running.Recover] ─ asks the others ─ restart ─┤
+//	                                                                  ▼
+//	    1. refuse a member that has never had its cluster's data
+//	    2. keep a removed member from joining its old cluster again
+//	    3. apply the log, note the old members, apply the command with the new cluster ID
+//	    4. write the new cluster ID to member.json
+//
+// The invariant: the new cluster has every entry of this member's log, however often the steps
+// are interrupted and repeated. A member that they have begun to change does not start until they
+// are complete.
+//
+// Only a running member can ask the others, so only its recovery is refused while the cluster
+// commits, or while a reachable member has a newer log (logs.go). For a stopped member, the
+// administrator must compare the logs; see [ReadLogEnd]. Neither way knows the log of a member that
+// is unreachable.
+//
+// Package raft rewrites the log. Package splitbrain later stops the old members that it finds.
+package recovery
+
+import (
+	"bytes"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+)
+
+// Result describes the cluster after a recovery. It is released as daemon.RecoverResult.
+type Result struct {
+	Cluster, Member uint64 // IDs of the new cluster and of its only member
+	Revision        int64
+	Format          uint32         // of its data; the first start upgrades it to the newest that its version supports
+	Log             raft.LogEnd    // of the old cluster; zero if an interrupted recovery had applied it
+	Unconfirmed     uint64         // applied entries that were not known to be committed
+	Removed         []state.Member // the members of the old cluster except this one
+}
+
+// IncompleteMember is the refusal of a member that has joined, but has not received the log up to
+// its own admission.
+//
+// Such a member has the certificates of the cluster, and so its clients would trust it. But it
+// lacks writes that were acknowledged before it joined, and may have none at all. Its recovery
+// would pass off a cluster without the keys, users and revocations as the old one.
+const IncompleteMember = "this member has joined, but has not got its cluster's data yet, " +
+	"so its recovery would lose acknowledged writes: recover another member; " +
+	"if none is left, restore a backup, or what cleatd salvage saves of a directory in kept/"
+
+// Stopped recovers the member in the data directory of a process that has opened nothing yet.
+// Errors that the administrator can fix wrap settings.ErrConfig.
+func Stopped(p *process.Process) (_ Result, err error) {
+	// OpenDataDir would create a member, and a mistyped path would yield an empty cluster.
+	if _, err := os.Stat(filepath.Join(p.Config().DataDir, "member.json")); err != nil {
+		return Result{}, settings.Refusef("there is no member to recover: %v", err)
+	}
+	if err := p.OpenDataDir(); err != nil {
+		return Result{}, err
+	}
+	defer func() { err = errors.Join(err, p.Dir.Close()) }()
+	if p.Dir.IsAgent() {
+		return Result{}, settings.Refusef("%s belongs to an agent, which has no data to recover", p.Dir.Path())
+	}
+	if !raft.HasFiles(p.RaftConfig().Dir) {
+		return Result{}, settings.Refusef("there is no member to recover: %s has no raft log", p.Dir.Path())
+	}
+	var recovered Result // must not be read after an error, because Apply may still run then
+	err = p.UnlessFatal(func() (err error) {
+		recovered, err = Apply(p)
+		return err
+	})
+	if err != nil {
+		return Result{}, p.ToRepeat(err)
+	}
+	return recovered, nil
+}
+
+// ReadLogEnd returns the end of a stopped member's log, by which the member to recover is chosen.
+// It leaves the member as it is.
+func ReadLogEnd(c *settings.Config, log *slog.Logger) (_ raft.LogEnd, err error) {
+	dir, err := datadir.OpenAsIs(c.DataDir, c.RaftLog)
+	if err != nil {
+		return raft.LogEnd{}, err
+	}
+	defer func() { err = errors.Join(err, dir.Close()) }()
+	return raft.ReadLogEnd(raft.Config{
+		Dir:      filepath.Join(dir.Path(), "raft"),
+		Member:   dir.MemberID(),
+		LogStore: c.RaftLog,
+		Logger:   log,
+	})
+}
+
+// Apply takes the steps of the package comment, while only the data directory is open. It may
+// never return after a fatal error; see [process.Process.WithStorage].
+func Apply(p *process.Process) (Result, error) {
+	var r Result
+	err := p.WithStorage(func(s process.Storage) (err error) {
+		r, err = stoppedMember{p, s}.recover()
+		return err
+	})
+	return r, err
+}
+
+// stoppedMember is a member whose storage is open, and whose log is not.
+type stoppedMember struct {
+	*process.Process
+	process.Storage
+}
+
+func (m stoppedMember) recover() (Result, error) {
+	inState, err := m.Machine.Cluster()
+	if err != nil {
+		return Result{}, err
+	}
+	// A recovery changes the cluster ID in the state first, and in member.json last. So two
+	// different IDs show a recovery that was interrupted in between, which only has to be finished.
+	//
+	// A state without an ID shows no such thing. Its member has crashed before the first flush of
+	// the store, and has everything in its log. To "finish" its recovery would skip that log, and
+	// write the ID zero to member.json.
+	interrupted := inState != 0 && inState != m.Dir.ClusterID()
+
+	r := Result{Cluster: inState, Member: m.Dir.MemberID()}
+	if interrupted {
+		err = raft.FinishRecovery(m.RaftConfig(), m.replica())
+	} else {
+		r, err = m.forceNewCluster()
+	}
+	if err != nil {
+		return Result{}, err
+	}
+	r.Revision = m.Store.Revision()
+	r.Format = m.Machine.Format()
+	if err := m.Dir.SetCluster(r.Cluster); err != nil {
+		return Result{}, err
+	}
+	m.Log.Warn("recovered as a new single-member cluster; writes that this member had not received are lost",
+		"cluster", hexid.Padded(r.Cluster), "member", hexid.Padded(r.Member),
+		"revision", r.Revision, "removed", len(r.Removed))
+	return r, nil
+}
+
+// forceNewCluster takes steps 1 to 3. Its result lacks the revision and the format.
+func (m stoppedMember) forceNewCluster() (Result, error) {
+	if err := m.checkComplete(); err != nil {
+		return Result{}, err
+	}
+	// A removed member may be set to join its cluster again at its next start, which replaces its
+	// data. If this recovery is interrupted, that must not happen to what may be the last copy.
+	if err := m.Dir.SuspendRemoval(); err != nil {
+		return Result{}, err
+	}
+	r := Result{Cluster: cluster.NewID(), Member: m.Dir.MemberID()}
+	recorder := &memberRecorder{Machine: m.replica(), dir: m.Dir, command: state.RecoverCommand(r.Cluster, r.Member)}
+	done, err := raft.Recover(m.RaftConfig(), recorder, recorder.command)
+	if recorder.err != nil { // raft knows only that the command was not applied
+		return Result{}, recorder.err
+	}
+	if err != nil {
+		return Result{}, err
+	}
+	r.Log = raft.LogEnd{Term: done.LastTerm, Index: done.Last}
+	r.Unconfirmed = countUnapplied(done.Applied, done.Last)
+	for _, old := range recorder.members {
+		if old.ID != r.Member {
+			r.Removed = append(r.Removed, old)
+		}
+	}
+	return r, nil
+}
+
+// checkComplete refuses a member that is described at IncompleteMember.
+//
+// A founder has had its cluster's data from the beginning. A member that has joined has it once its
+// admission is in its state, or in the part of its log that the recovery will apply. The state
+// alone cannot decide, because a crash may have left it far behind the log.
+func (m stoppedMember) checkComplete() error {
+	isFounder := m.Dir.Joined() == nil
+	if isFounder || m.Machine.KnowsMember(m.Dir.MemberID()) {
+		return nil
+	}
+	admissionInLog, err := raft.LogAdds(m.RaftConfig(), m.replica())
+	if err != nil {
+		return err
+	}
+	if !admissionInLog {
+		return settings.Refusef("data directory %s: %s", m.Dir.Path(), IncompleteMember)
+	}
+	return nil
+}
+
+func (m stoppedMember) replica() replica.Machine { return replica.Machine{Machine: m.Machine} }
+
+// countUnapplied returns the number of entries after applied in a log that ends at last.
+func countUnapplied(applied, last uint64) uint64 { return last - min(applied, last) }
+
+// memberRecorder notes the old members in the data directory, just before the recovery's command
+// removes them. Package splitbrain looks for them at those addresses.
+//
+// No other moment would do. Before the log is applied, the state may not know all members. After
+// the command it knows none of the others, so a crash before the note would lose them for good.
+// For the same reason the command is not applied if the note cannot be written.
+type memberRecorder struct {
+	replica.Machine
+	dir     *datadir.Dir
+	command []byte // of the recovery
+
+	members []state.Member // as noted
+	err     error          // of the note
+}
+
+// Apply gets one entry at a time.
+func (r *memberRecorder) Apply(entries []raft.Entry) [][]byte {
+	if bytes.Equal(entries[0].Commands[0], r.command) {
+		r.members = r.Members()
+		r.err = r.dir.NoteRecovery(r.members)
+		if r.err != nil {
+			return nil
+		}
+	}
+	return r.Machine.Apply(entries)
+}

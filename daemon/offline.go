@@ -1,0 +1,28 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"github.com/cleatd/cleat/daemon/internal/recovery"
+	"github.com/cleatd/cleat/raft"
+)
+
+// The commands in this file work on the data directory of a cleatd that is stopped.
+
+// RecoverResult describes the cluster after a recovery.
+type RecoverResult = recovery.Result
+
+// Recover turns a stopped member into a new cluster of one, after the majority
+// of its cluster is permanently lost. Writes that the member has not received
+// are lost; one that has not caught up since it joined is refused. Recover can be
+// interrupted and repeated; a member that it has begun to change does not start
+// until then. Errors that the administrator can fix wrap ErrConfig.
+func Recover(o Options) (RecoverResult, error) {
+	return recovery.Stopped(newProcess(o))
+}
+
+// ReadLogEnd returns the end of a stopped member's log, by which the member to
+// recover is chosen. It leaves the member as it is.
+func ReadLogEnd(o Options) (raft.LogEnd, error) {
+	return recovery.ReadLogEnd(&o.Config, o.Logger)
+}
