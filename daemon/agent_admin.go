@@ -17,6 +17,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/daemon/internal/handover"
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/membership"
@@ -108,7 +109,7 @@ func parseID(text string) uint64 {
 
 // Join makes the machine a member.
 func (s *agentAdmin) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
-	return switchCluster(s.role.Process, ctx, r, func() (func() error, error) { return s.role.leaveAgent, nil })
+	return handover.SwitchCluster(ctx, s.role.Process, r, func() (func() error, error) { return s.role.leaveAgent, nil })
 }
 
 // DeleteKept deletes the data of a former member.

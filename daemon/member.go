@@ -18,6 +18,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/disk"
 	"github.com/cleatd/cleat/daemon/internal/divergence"
+	"github.com/cleatd/cleat/daemon/internal/handover"
 	"github.com/cleatd/cleat/daemon/internal/incarnation"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
@@ -176,8 +177,9 @@ func (m *member) assemble() {
 	m.detector = splitbrain.New(v, splitbrain.Config{
 		Dir: m.Dir, Settings: m.Settings, Listeners: m.Listeners, Incarnations: m.incarnations, Members: m.members, Fail: m.Fail, Logger: m.Log,
 		Yield: func() {
-			m.RequestRestart(process.Restart{Reason: "yielding to a recovered cluster", Prepare: m.handover().replaceMember(false)})
-		}, // a join may finish meanwhile
+			reopen := m.owner().ReopenKeepingData // a join may finish meanwhile
+			m.RequestRestart(process.Restart{Reason: "yielding to a recovered cluster", Prepare: reopen})
+		},
 	})
 	m.guard = disk.NewGuard(v, m.Reserve, m.quota, m.steps.DiskPoll, m.Log)
 	m.keeper = newLeaseKeeper(v, m.guard, m.steps.LeaseCheckpoint, m.Registry, m.Log)
@@ -212,10 +214,16 @@ func (m *member) startClusterTasks(run context.Context) error {
 	return nil
 }
 
+// owner returns this member as the owner of its data directory. It has the certificates only once
+// they are open.
+func (m *member) owner() handover.Member {
+	return handover.Member{Process: m.Process, View: m.view, Authority: m.pki}
+}
+
 // checkInUse returns errJoinInstead for a member that has run before, has stored nothing, and
 // now has settings that name other members.
 func (m *member) checkInUse(ctx context.Context) error {
-	if m.mayJoin && !m.facts.Blank && m.Joiner.CanJoinOthers() && m.handover().isUnused(ctx) {
+	if m.mayJoin && !m.facts.Blank && m.Joiner.CanJoinOthers() && m.owner().IsUnused(ctx) {
 		return errJoinInstead
 	}
 	return nil
@@ -225,7 +233,7 @@ func (m *member) checkInUse(ctx context.Context) error {
 // another one instead of serving must not run them.
 func (m *member) startOutwardTasks(run context.Context) error {
 	if m.state.Replicates() {
-		m.backups.Unused = m.handover().isUnused
+		m.backups.Unused = m.owner().IsUnused
 		m.Supervise(run, "backups", func(ctx context.Context) error { return m.backups.Run(ctx, m.Registry) })
 		m.Supervise(run, "continuous backup", func(ctx context.Context) error { return m.backups.RunContinuous(ctx, m.Registry) })
 		m.Supervise(run, "search for foreign backups", m.backups.RunSurveys)

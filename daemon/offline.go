@@ -3,6 +3,8 @@
 package daemon
 
 import (
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/handover"
 	"github.com/cleatd/cleat/daemon/internal/recovery"
 	"github.com/cleatd/cleat/raft"
 )
@@ -25,4 +27,12 @@ func Recover(o Options) (RecoverResult, error) {
 // recover is chosen. It leaves the member as it is.
 func ReadLogEnd(o Options) (raft.LogEnd, error) {
 	return recovery.ReadLogEnd(&o.Config, o.Logger)
+}
+
+// Join replaces a stopped member, which need not be able to start, by a new member of the
+// cluster that has created the token. The old data moves to kept/ after the admission, and
+// only if confirm returns true; nil refuses. Errors that the administrator can fix wrap
+// ErrConfig.
+func Join(o Options, r *admin.JoinRequest, confirm func(question string) bool) (*admin.JoinResponse, error) {
+	return handover.JoinStopped(newProcess(o), r, confirm)
 }

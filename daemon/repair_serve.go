@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/handover"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/outside"
 	"github.com/cleatd/cleat/daemon/internal/process"
@@ -130,7 +131,7 @@ type repairAdmin struct {
 
 // Join gives up a repair that cannot finish, as after a recovery of another member.
 func (s repairAdmin) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
-	return switchCluster(s.role.Process, ctx, r, func() (func() error, error) {
+	return handover.SwitchCluster(ctx, s.role.Process, r, func() (func() error, error) {
 		if !r.Discard {
 			return nil, status.Error(codes.FailedPrecondition, "this would give up the data of a corrupt member: run the command again with --discard, which moves the data aside")
 		}

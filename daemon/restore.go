@@ -19,6 +19,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/handover"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/source"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
@@ -97,14 +98,14 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 		r.Progress = new(RestoreProgress)
 	}
 	m := &offline{Process: newProcess(o)}
-	var target *replacement
+	var target *handover.Replacement
 	defer func() {
 		if target != nil {
 			err = errors.Join(err, target.Close())
 		}
 	}()
 	lock := sync.OnceValues(func() (_ string, err error) {
-		target, err = openReplacement(m.Process, r.Confirm)
+		target, err = handover.OpenReplacement(m.Process, r.Confirm)
 		return datadir.ScratchPath(o.Config.DataDir), err
 	})
 	// Reading the source may take an hour, so the lock comes first. A bad file creates no directory.
@@ -128,7 +129,7 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 		return done, err
 	}
 	r.installKey = r.findClusterKey(target.Dir, snapshot.CA)
-	if err := target.ask(r.caveats(snapshot)); err != nil {
+	if err := target.Ask(r.caveats(snapshot)); err != nil {
 		return done, err
 	}
 	revision, err := m.restoreInto(target.Dir, snapshot, found, r)

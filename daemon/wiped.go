@@ -16,6 +16,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/handover"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/internal/backoff"
@@ -81,7 +82,7 @@ func (m *member) checkFormerCluster(ctx, run context.Context) error {
 		return nil
 	}
 	listened := time.Now()
-	if m.handover().isUnused(ctx) {
+	if m.owner().IsUnused(ctx) {
 		err := m.Dir.WriteNote(datadir.FoundingNote, m.machine.Uptime().String())
 		if err != nil && !datadir.IsDiskFull(err) {
 			return err
@@ -119,19 +120,19 @@ func (m *member) listeningTime() time.Duration {
 
 // isEstablished is false for a single member that cannot tell, as while it stops.
 func (m *member) isEstablished(ctx context.Context) bool {
-	h := m.handover()
+	h := m.owner()
 	_, recovered, _ := h.Dir.ReadNote(datadir.RecoveredNote) // the detector stops the member if it is unreadable
-	if recovered || h.hasGrown() {
+	if recovered || hasGrown(h) {
 		return true
 	}
-	return !m.isYoung() && !h.isUnused(ctx) && h.Node.AwaitReadIndex(ctx) == nil && ctx.Err() == nil
+	return !m.isYoung() && !h.IsUnused(ctx) && h.Node.AwaitReadIndex(ctx) == nil && ctx.Err() == nil
 }
 
-func (h handover) hasGrown() bool { return h.HasPeers(h.Node) || len(h.Machine.Members()) > 1 }
+func hasGrown(h handover.Member) bool { return h.HasPeers(h.Node) || len(h.Machine.Members()) > 1 }
 
 // isYoung measures by the cluster's uptime, which outlasts a restart and needs no clock.
 func (m *member) isYoung() bool {
-	h := m.handover()
+	h := m.owner()
 	text, _, _ := h.Dir.ReadNote(datadir.FoundingNote) // an unreadable note counts as none
 	unusedAt, err := time.ParseDuration(text)
 	return err == nil && max(h.Machine.Uptime()-unusedAt, 0) < cmp.Or(m.faults.foundingPeriod, foundingPeriod)

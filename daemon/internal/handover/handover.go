@@ -1,0 +1,101 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package handover gives a data directory that is in use to a new owner. The owner of a directory
+// is the member or the agent whose identity is in it.
+//
+// A cleatd that runs takes these steps for cleatctl join and cleatctl login --agent:
+//
+//  1. Reserve the change of owner, with [process.Process.LockOwner].
+//  2. Decide whether the present owner may leave. [Member] does that for a running member.
+//  3. Get the new identity from the cluster, and store it durably beside the old one.
+//  4. Restart. Once the old owner has stopped, its data moves to kept/.
+//
+// Until step 3 is complete, a failure or a crash leaves the old owner as it was. From then on the
+// directory belongs to the new one, and the next start finishes the change if step 4 does not.
+// For a cleatd that is stopped, [Replacement] locks the directory, and a person takes step 2.
+//
+// The invariant: a handover deletes the data of the old member only if no key was ever written to
+// it, and it has no lease, user or role; see [Member.IsUnused]. Other data moves to kept/.
+//
+// Package join talks to the cluster, and package datadir moves the files.
+package handover
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/join"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/pki"
+)
+
+// LeaveFunc is step 2 for the present owner. It refuses, or returns what changes the directory in
+// step 4.
+type LeaveFunc func() (prepare func() error, err error)
+
+// SwitchCluster makes this machine a member of the cluster that has created the request's token.
+// When it returns nil, the new identity is on disk, and the process restarts with it.
+func SwitchCluster(
+	ctx context.Context, p *process.Process, r *admin.JoinRequest, leave LeaveFunc,
+) (*admin.JoinResponse, error) {
+	const action = "joining a cluster"
+	if err := p.LockOwner(); err != nil {
+		return nil, err
+	}
+	defer p.UnlockOwner()
+	token, err := join.ParseToken(r.Token)
+	if err != nil {
+		return nil, err
+	}
+	prepare, err := leave()
+	if err != nil {
+		return nil, err
+	}
+	if err := checkCanListen(p, r.Advertise); err != nil {
+		return nil, err
+	}
+	admitted, err := p.Joiner.RequestAdmission(ctx, token, r.Address, r.Advertise)
+	if err != nil {
+		failIfReplaced(p, action, err)
+		return nil, err
+	}
+	p.RequestRestart(process.Restart{Reason: action, Prepare: prepare})
+	return &admin.JoinResponse{
+		ClusterId: admitted.ClusterID,
+		MemberId:  admitted.MemberID,
+		Learner:   admitted.Role == pki.RoleLearner,
+	}, nil
+}
+
+// checkCanListen refuses a host to advertise at which this machine cannot listen. After the
+// admission, such a typo would have replaced a working owner by a member that cannot start.
+func checkCanListen(p *process.Process, advertise string) error {
+	if advertise == "" {
+		return nil
+	}
+	if err := settings.CheckAdvertise(advertise); err != nil {
+		return nil // RequestAdmission refuses a malformed host
+	}
+	addresses := listen.MemberAddresses(p.Config(), cmp.Or(p.Config().Advertise, advertise))
+	if err := p.Listeners.CheckExist(addresses); err != nil {
+		return status.Errorf(codes.InvalidArgument,
+			"%v; correct --advertise, or behind NAT set listen-client, listen-peer and listen-ca", err)
+	}
+	return nil
+}
+
+// failIfReplaced stops the process if step 3 has failed after its last rename, as when the sync of
+// the directory fails. The next start then finishes the change of owner. If the old member kept
+// running until then, that start would move the writes aside that it has acknowledged meanwhile.
+func failIfReplaced(p *process.Process, action string, err error) {
+	if p.Dir.ChangesOwner() {
+		p.Fail(fmt.Errorf("%s: %w", action, err))
+	}
+}
