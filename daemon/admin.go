@@ -16,6 +16,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/outside"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/recovery"
+	"github.com/cleatd/cleat/daemon/internal/wiped"
 )
 
 // newAdminServer returns the server for the admin API, which also serves status
@@ -88,7 +89,7 @@ func (m *member) notices() []*admin.Notice {
 		m.addressNotices.list(),
 		m.salvageNotices(),
 		m.loadingNotices(),
-		m.wipeNotices(),
+		m.wipeGuard.Notices(),
 		m.clientNotices(),
 		m.agentOnlyNotices(),
 	)
@@ -107,8 +108,8 @@ func (m *member) loadingNotices() []*admin.Notice {
 
 // registerAdmin adds the services of the Unix socket that are for root only.
 func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
-	if refusal := m.refuseIfWiped(); refusal != nil {
-		r = refusingRegistrar{r, refusal, wipedMethods}
+	if refusal := m.wipeGuard.Refusal(); refusal != nil {
+		r = refusingRegistrar{r, refusal, wiped.AllowedMethods()}
 	}
 	m.adminServer.Register(r)
 	f := &adminserver.Follower{

@@ -76,8 +76,8 @@ type faults struct {
 	diskSpace     func(path string) (free, total int64, err error)
 	ignoreRemoval bool
 
-	skipListening  bool          // see listeningTime
-	foundingPeriod time.Duration // zero: the constant
+	skipListening  bool          // see wiped.Config
+	foundingPeriod time.Duration // see wiped.Config
 }
 
 // Daemon is one running member, or the agent of a machine without a member.
@@ -191,7 +191,7 @@ func (d *Daemon) start(ctx context.Context, mayJoin bool) error {
 		d.role = a
 		return a.start(ctx, run)
 	}
-	m := &member{tasks: tasks, facts: facts, mayJoin: mayJoin, strayDials: make(chan string, 1)}
+	m := &member{tasks: tasks, facts: facts, mayJoin: mayJoin}
 	d.role = m
 	if err = m.start(ctx, run); mayRepair(d.process, err) {
 		return d.repairInstead(ctx, err)

@@ -30,6 +30,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/scrub"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/internal/tracing"
+	"github.com/cleatd/cleat/daemon/internal/wiped"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/peer"
@@ -48,7 +49,6 @@ type member struct {
 	mayJoin bool // see checkInUse
 	stopped bool // shutdown was called
 
-	strayDials      chan string // holds the remote address of one; see noteStrayDial
 	admitsDiscovery atomic.Bool // checkFormerCluster has passed
 
 	// openState
@@ -92,6 +92,7 @@ type member struct {
 	joins       *membership.Admission
 	repairs     *repair.Service
 	adminServer *adminserver.Server
+	wipeGuard   *wiped.Guard
 
 	// openTracing and serve
 	tracing   *tracing.Provider
@@ -226,6 +227,29 @@ func (m *member) checkInUse(ctx context.Context) error {
 	if m.mayJoin && !m.facts.Blank && m.Joiner.CanJoinOthers() && m.owner().IsUnused(ctx) {
 		return errJoinInstead
 	}
+	return nil
+}
+
+func (m *member) newWipeGuard() *wiped.Guard {
+	return wiped.New(wiped.Config{
+		Member:         m.owner(),
+		Detector:       m.detector,
+		Note:           m.facts.Wiped,
+		SkipListening:  m.faults.skipListening,
+		FoundingPeriod: m.faults.foundingPeriod,
+	})
+}
+
+// checkFormerCluster returns wiped.ErrWiped if this machine has probably lost its data.
+func (m *member) checkFormerCluster(ctx, run context.Context) error {
+	mustRun, err := m.wipeGuard.Check(ctx)
+	if err != nil {
+		return err
+	}
+	if mustRun {
+		m.Supervise(run, "check for a former cluster", m.wipeGuard.Run)
+	}
+	m.admitsDiscovery.Store(true)
 	return nil
 }
 

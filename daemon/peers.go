@@ -26,6 +26,7 @@ import (
 
 // openPeers starts the peer listener and lets this member call others.
 func (m *member) openPeers() {
+	m.wipeGuard = m.newWipeGuard()
 	m.adminServer = m.newAdminServer()
 	m.joins = membership.NewAdmission(m.members, m.pki, m.incarnations)
 	m.repairs = repair.New(m.view, repair.Config{
@@ -39,7 +40,7 @@ func (m *member) openPeers() {
 	join := adminserver.NewJoinServer(m.pki, m.joins.Check, adminserver.Discovery{
 		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(m.Config()) }, Check: m.checkDiscovery,
 	}, m.Log)
-	established := m.isEstablished
+	established := m.wipeGuard.IsEstablished
 	m.peers.Start(m.pki, peer.Services{
 		HandleCall:       m.node.HandleCall,
 		HandleCheckpoint: m.node.ReceiveCheckpoint,
@@ -50,7 +51,7 @@ func (m *member) openPeers() {
 		},
 		RegisterJoin:        func(r grpc.ServiceRegistrar) { join.Register(r); m.detector.Register(r, established) },
 		OnRefusedConnection: auditRefused(m.pki, listen.Peer),
-		OnStrayDial:         m.noteStrayDial,
+		OnStrayDial:         m.wipeGuard.NoteStrayDial,
 		OnRemoved:           func() { m.onRemoved(nil) },
 		Supersedes:          m.detector.Supersedes,
 	}, m.Listeners.Borrow(listen.Peer)...)

@@ -43,7 +43,7 @@ func (m *member) serve(run context.Context) error {
 		ReserveSpace: m.guard.AdmitWrite, DiskHasSpace: m.Reserve.Enough, ShortMembers: m.guard.Blocking, Deletes: m.guard.Deletes(),
 		AuthorizeSocketUser: listen.AuthorizeSocketUser(m.Listeners.SocketPath(), os.Getuid()),
 		Hangs:               m.liveness.hangs,
-		Withheld:            func(bool) error { return m.refuseIfWiped() },
+		Withheld:            func(bool) error { return m.wipeGuard.Refusal() },
 		PartialStatus:       m.adminServer.PartialStatus,
 		RegisterAdmin:       api.LogAdministration(m.Log, m.registerAdmin),
 		Tracer:              m.tracing.Tracer(),

@@ -16,6 +16,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
+	"github.com/cleatd/cleat/daemon/internal/wiped"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/raft"
 )
@@ -54,7 +55,7 @@ func (m *member) checkSiblings(ctx, run context.Context) error {
 // restartIfWithdrawn takes the result of a member's start, which may have found that another
 // cluster has the better claim to its clients.
 func (d *Daemon) restartIfWithdrawn(ctx context.Context, err error) error {
-	if !errors.Is(err, errYielded) && !errors.Is(err, errWiped) {
+	if !errors.Is(err, errYielded) && !errors.Is(err, wiped.ErrWiped) {
 		return err
 	}
 	if err := d.shutdownToRestart(ctx, "yielding to another cluster"); err != nil {

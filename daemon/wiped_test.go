@@ -24,6 +24,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/daemon/internal/wiped"
 	"github.com/cleatd/cleat/internal/testsupport/testca"
 )
 
@@ -165,10 +166,11 @@ func TestWiped_StartEndsInThatStateAfterAnEarlyDial(t *testing.T) {
 	r := m.member() // a copy has no task that could receive the dial first
 	starting := &member{
 		tasks: r.tasks, machine: r.machine, state: r.state, view: r.view, node: r.node, peers: r.peers, pki: r.pki,
-		detector: r.detector, strayDials: make(chan string, 1),
+		detector: r.detector,
 	}
-	starting.noteStrayDial("127.0.0.2:1")
-	if err := starting.checkFormerCluster(testContext(t), testContext(t)); !errors.Is(err, errWiped) {
+	starting.wipeGuard = starting.newWipeGuard()
+	starting.wipeGuard.NoteStrayDial("127.0.0.2:1")
+	if err := starting.checkFormerCluster(testContext(t), testContext(t)); !errors.Is(err, wiped.ErrWiped) {
 		t.Errorf("the start goes on: %v", err)
 	}
 	if err := starting.checkDiscovery(testContext(t), &admin.DiscoverRequest{}); status.Code(err) != codes.Unavailable {
@@ -181,12 +183,12 @@ func TestWiped_NoDialStopsAnEstablishedMember(t *testing.T) {
 	o.faults.foundingPeriod = time.Nanosecond
 	old := startMember(t, o)
 	old.mustPut("k", "v")
-	old.member().noteStrayDial("127.0.0.2:1")
+	old.member().wipeGuard.NoteStrayDial("127.0.0.2:1")
 	grown := startMember(t, advertisedOptions(t, "two"))
 	startMember(t, advertisedOptions(t, "three")).join(grown.invite(&admin.InviteRequest{}))
-	grown.member().noteStrayDial("127.0.0.2:1")
+	grown.member().wipeGuard.NoteStrayDial("127.0.0.2:1")
 	for _, m := range []*testMember{old, grown} {
-		must(t, m.member().awaitFormerCluster(testContext(t)))
+		must(t, m.member().wipeGuard.Run(testContext(t)))
 		if exists(filepath.Join(m.d.process.Dir.Path(), datadir.WipedNote)) {
 			t.Fatalf("%s stops", m.d.process.Config().Name)
 		}
@@ -201,14 +203,14 @@ func TestWiped_NoDialStopsAnEstablishedMember(t *testing.T) {
 }
 
 func (m *testMember) isEstablished() bool {
-	return m.member().isEstablished(testContext(m.t))
+	return m.member().wipeGuard.IsEstablished(testContext(m.t))
 }
 
 func TestWiped_AWriteAndARestartDoNotEstablishIt(t *testing.T) {
 	o := advertisedOptions(t, "one")
 	runAlone(t, []Options{o}, 0)
 	m := startMember(t, o)
-	m.member().noteStrayDial("127.0.0.2:1")
+	m.member().wipeGuard.NoteStrayDial("127.0.0.2:1")
 	m.awaitFinding(doctor.Fault, wipedFault)
 }
 
@@ -220,7 +222,7 @@ func TestWiped_FindsAnEstablishedClusterInJoin(t *testing.T) {
 	runAlone(t, options)
 	one, two, three := startMember(t, options[0]), startMember(t, options[1]), startMember(t, options[2])
 	for _, m := range []*testMember{one, two, three} {
-		if sign := m.member().signInJoin(testContext(t)); sign != "" {
+		if sign := m.member().wipeGuard.SignInJoin(testContext(t)); sign != "" {
 			t.Fatalf("unused founders stop each other: %s", sign)
 		}
 	}
@@ -235,7 +237,7 @@ func TestWiped_FoundsAClusterOnceAllInJoinAreNew(t *testing.T) {
 	alone := options[0]
 	alone.Config.Join = nil
 	m := startMember(t, alone)
-	must(t, m.member().noteWiped("a test says so"), m.shutdown())
+	must(t, m.d.process.Dir.WriteNote(datadir.WipedNote, "a test says so"), m.shutdown())
 	token, err := credential.ClusterToken(&options[1].Config)
 	must(t, err)
 	l, err := net.Listen("tcp", options[1].Config.ListenPeer)
@@ -251,7 +253,7 @@ func TestStatus_WarnsOfACertFileWithoutJoin(t *testing.T) {
 	server := testca.Root(t, "corp").Server(t, "etcd.corp")
 	o.Config.CertFile = testca.Write(t, filepath.Join(shortDir(t), "server.pem"), server.WithKey(t))
 	one := startMember(t, o)
-	if notices := one.member().wipeNotices(); notices != nil {
+	if notices := one.member().wipeGuard.Notices(); notices != nil {
 		t.Errorf("a single member has nobody to join, but reports %v", notices)
 	}
 	two := startMember(t, advertisedOptions(t, "two"))
@@ -260,7 +262,7 @@ func TestStatus_WarnsOfACertFileWithoutJoin(t *testing.T) {
 	next := *one.d.process.Config()
 	next.Join = []string{two.d.process.Config().ListenPeer}
 	must(t, one.member().reload(next).Err)
-	if notices := one.member().wipeNotices(); notices != nil {
+	if notices := one.member().wipeGuard.Notices(); notices != nil {
 		t.Errorf("with join it reports %v", notices)
 	}
 }
