@@ -6,10 +6,29 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/handover"
 	"github.com/cleatd/cleat/daemon/internal/recovery"
+	"github.com/cleatd/cleat/daemon/internal/restore"
 	"github.com/cleatd/cleat/raft"
 )
 
 // The commands in this file work on the data directory of a cleatd that is stopped.
+
+// RestoreOptions configures a restore.
+type RestoreOptions = restore.Options
+
+// RestoreProgress counts the bytes that a restore has read.
+type RestoreProgress = restore.Progress
+
+// RestoreResult describes the restored cluster.
+type RestoreResult = restore.Result
+
+// Restore creates a new cluster of one member, with the keys, leases, users and
+// roles of a snapshot. It checks the whole file before it writes anything. A
+// failure or a crash leaves the old member or the new one; a directory that had
+// none does not start until the restore is repeated. Errors that the
+// administrator can fix wrap ErrConfig.
+func Restore(o Options, r RestoreOptions) (RestoreResult, error) {
+	return restore.Run(newProcess(o), r)
+}
 
 // RecoverResult describes the cluster after a recovery.
 type RecoverResult = recovery.Result
