@@ -14,6 +14,7 @@ import (
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/outside"
+	"github.com/cleatd/cleat/daemon/internal/partial"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/recovery"
 	"github.com/cleatd/cleat/daemon/internal/wiped"
@@ -109,7 +110,7 @@ func (m *member) loadingNotices() []*admin.Notice {
 // registerAdmin adds the services of the Unix socket that are for root only.
 func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 	if refusal := m.wipeGuard.Refusal(); refusal != nil {
-		r = refusingRegistrar{r, refusal, wiped.AllowedMethods()}
+		r = partial.Refusing{Next: r, Refusal: refusal, Allowed: wiped.AllowedMethods()}
 	}
 	m.adminServer.Register(r)
 	f := &adminserver.Follower{
@@ -117,34 +118,10 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 		TrustedCAUsers: func() []string { return m.Config().TrustedCAUsers },
 	}
 	if m.IsTrial() { // it would serve the source's data in plaintext
-		f.Register(refusingRegistrar{r, process.ErrTrial, nil})
+		f.Register(partial.Refusing{Next: r, Refusal: process.ErrTrial})
 	} else {
 		f.Register(r)
 	}
 	m.backups.Register(r)
 	admin.RegisterTrustServer(r, outside.Service{Port: m.port})
-}
-
-// refusingRegistrar registers services whose methods return a refusal, except the allowed
-// unary ones.
-type refusingRegistrar struct {
-	next    grpc.ServiceRegistrar
-	refusal error
-	allowed []string // full names
-}
-
-func (r refusingRegistrar) RegisterService(original *grpc.ServiceDesc, implementation any) {
-	service := *original
-	service.Methods, service.Streams = slices.Clone(service.Methods), slices.Clone(service.Streams)
-	for i, method := range service.Methods {
-		if !slices.Contains(r.allowed, "/"+service.ServiceName+"/"+method.MethodName) {
-			service.Methods[i].Handler = func(any, context.Context, func(any) error, grpc.UnaryServerInterceptor) (any, error) {
-				return nil, r.refusal
-			}
-		}
-	}
-	for i := range service.Streams {
-		service.Streams[i].Handler = func(any, grpc.ServerStream) error { return r.refusal }
-	}
-	r.next.RegisterService(&service, implementation)
 }

@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"slices"
 	"strconv"
 	"time"
 
@@ -21,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/membership"
+	"github.com/cleatd/cleat/daemon/internal/partial"
 )
 
 // agentAdmin is the part of the admin API that an agent serves. The other methods
@@ -33,26 +33,10 @@ type agentAdmin struct {
 }
 
 func (s *agentAdmin) register(r grpc.ServiceRegistrar) {
-	registerExplained(r, admin.Admin_ServiceDesc, s, s.explainMissing)
-	registerExplained(r, admin.Backup_ServiceDesc, admin.UnimplementedBackupServer{}, s.explainMissing)
-	registerExplained(r, admin.Follow_ServiceDesc, admin.UnimplementedFollowServer{}, s.explainMissing)
-	registerExplained(r, admin.Trust_ServiceDesc, admin.UnimplementedTrustServer{}, s.explainMissing)
-}
-
-// registerExplained adds a service whose errors pass through explain, which replaces those of
-// the methods that only members have.
-func registerExplained(r grpc.ServiceRegistrar, service grpc.ServiceDesc, server any, explain func(error) error) {
-	service.Methods, service.Streams = slices.Clone(service.Methods), slices.Clone(service.Streams)
-	for i, m := range service.Methods {
-		service.Methods[i].Handler = func(srv any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
-			reply, err := m.Handler(srv, ctx, decode, intercept)
-			return reply, explain(err)
-		}
-	}
-	for i, m := range service.Streams {
-		service.Streams[i].Handler = func(srv any, stream grpc.ServerStream) error { return explain(m.Handler(srv, stream)) }
-	}
-	r.RegisterService(&service, server)
+	partial.Register(r, admin.Admin_ServiceDesc, s, s.explainMissing)
+	partial.Register(r, admin.Backup_ServiceDesc, admin.UnimplementedBackupServer{}, s.explainMissing)
+	partial.Register(r, admin.Follow_ServiceDesc, admin.UnimplementedFollowServer{}, s.explainMissing)
+	partial.Register(r, admin.Trust_ServiceDesc, admin.UnimplementedTrustServer{}, s.explainMissing)
 }
 
 func (s *agentAdmin) explainMissing(err error) error {

@@ -21,6 +21,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/logqueue"
 	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/internal/repair/standin"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/kv"
@@ -193,7 +194,8 @@ func (d *Daemon) start(ctx context.Context, mayJoin bool) error {
 	}
 	m := &member{tasks: tasks, facts: facts, mayJoin: mayJoin}
 	d.role = m
-	if err = m.start(ctx, run); mayRepair(d.process, err) {
+	err = m.start(ctx, run)
+	if standin.MayRepair(d.process, err) {
 		return d.repairInstead(ctx, err)
 	}
 	return d.restartIfWithdrawn(ctx, err)

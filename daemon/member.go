@@ -21,7 +21,6 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/handover"
 	"github.com/cleatd/cleat/daemon/internal/incarnation"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
-	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/memory"
 	"github.com/cleatd/cleat/daemon/internal/outside"
@@ -127,10 +126,6 @@ func (m *member) start(ctx, run context.Context) error {
 		{"start tracing", func() error { return m.openTracing(run) }},
 		{"serve requests", func() error { return m.serve(run) }}, // last: requests need all of the above
 	})
-}
-
-func (m *member) openNetworkListeners(ctx context.Context) error {
-	return m.Listeners.Apply(ctx, listen.MemberAddresses(m.Config(), m.AdvertisedWith(m.Config())), m.StartProgress.SetWaiting)
 }
 
 // openState opens the store, which has the last fact about the member's state.

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/internal/repair/standin"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/peer"
@@ -84,7 +85,7 @@ func (m *member) stopAfterRemoval(err error) {
 			m.Fail(err)
 			return
 		}
-		m.RequestRestart(process.Restart{Reason: repairing, Prepare: process.NoChange})
+		m.RequestRestart(process.Restart{Reason: standin.RestartReason, Prepare: process.NoChange})
 	})
 }
 

@@ -13,7 +13,9 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/recovery"
+	"github.com/cleatd/cleat/daemon/internal/repair/standin"
 	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/raft"
 )
 
 // Run serves until ctx is done or the member fails, and returns the cause of the
@@ -105,6 +107,19 @@ func (d *Daemon) awaitEnd(ctx context.Context) (next process.Restart, err error)
 			result <- d.reload()
 		}
 	}
+}
+
+// explainFatal adds advice to the error that stops the running role.
+func (d *Daemon) explainFatal(err error) error {
+	var node *raft.Node
+	if m, isMember := d.role.(*member); isMember {
+		node = m.node
+	}
+	exit, recorded := standin.RecordForNextStart(d.process, err, node)
+	if recorded {
+		return exit
+	}
+	return d.role.Advisor().OnDisk(d.role.Advisor().OnContent(err))
 }
 
 // Close stops the member in the reverse order of Open: first the network, so

@@ -29,6 +29,12 @@ func (d *Daemon) startTasks(ctx context.Context) (_ *tasks, run context.Context)
 	return &tasks{Tasks: started, setup: d.setup}, run
 }
 
+// openNetworkListeners opens the listeners of a member, which its stand-in has too.
+func (t *tasks) openNetworkListeners(ctx context.Context) error {
+	addresses := listen.MemberAddresses(t.Config(), t.AdvertisedWith(t.Config()))
+	return t.Listeners.Apply(ctx, addresses, t.StartProgress.SetWaiting)
+}
+
 // serveNamed serves the network listeners that have one of the names.
 func (t *tasks) serveNamed(names ...string) {
 	for _, name := range names {

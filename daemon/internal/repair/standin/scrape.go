@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package daemon
+package standin
 
 import (
 	"context"
@@ -23,29 +23,29 @@ import (
 
 // serveNetwork serves the metrics of a corrupt member wherever Prometheus may scrape them.
 // All other clients must go on to another member, so their connections are closed.
-func (r *repairRole) serveNetwork(run context.Context) {
-	metrics := promhttp.HandlerFor(r.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
+func (s *StandIn) serveNetwork(run context.Context) {
+	metrics := promhttp.HandlerFor(s.tasks.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
 	probes := http.NewServeMux()
 	probes.Handle("/metrics", metrics)
 	probes.HandleFunc("/livez", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok\n") })
 	probes.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, "this member is corrupt; run cleatctl status on its machine", http.StatusServiceUnavailable)
 	})
-	for _, l := range r.Listeners.Borrow(listen.Metrics) {
-		r.serveHTTP(run, l, nil, probes)
+	for _, l := range s.tasks.Listeners.Borrow(listen.Metrics) {
+		s.serveHTTP(run, l, nil, probes)
 	}
-	for _, l := range r.Listeners.Borrow(listen.CA) {
-		r.refuseAll(run, l)
+	for _, l := range s.tasks.Listeners.Borrow(listen.CA) {
+		s.refuseAll(run, l)
 	}
-	if r.port == nil { // the certificate of a removed member is revoked
-		for _, l := range r.Listeners.Borrow(listen.Client) {
-			r.refuseAll(run, l)
+	if s.port == nil { // the certificate of a removed member is revoked
+		for _, l := range s.tasks.Listeners.Borrow(listen.Client) {
+			s.refuseAll(run, l)
 		}
 		return
 	}
-	r.Supervise(run, "outside certificates", r.port.Run)
-	for _, l := range r.Listeners.Borrow(listen.Client) {
-		r.serveHTTP(run, l, scrapeTLS(r.port), onlyMetrics(metrics))
+	s.tasks.Supervise(run, "outside certificates", s.port.Run)
+	for _, l := range s.tasks.Listeners.Borrow(listen.Client) {
+		s.serveHTTP(run, l, scrapeTLS(s.port), onlyMetrics(metrics))
 	}
 }
 
@@ -53,26 +53,29 @@ func (r *repairRole) serveNetwork(run context.Context) {
 const maxScrapeConns = 128
 
 // serveHTTP serves plain HTTP if config is nil.
-func (r *repairRole) serveHTTP(run context.Context, l net.Listener, config *tls.Config, handler http.Handler) {
+func (s *StandIn) serveHTTP(run context.Context, l net.Listener, config *tls.Config, handler http.Handler) {
 	l = netutil.LimitListener(l, maxScrapeConns)
 	if config != nil {
 		l = tls.NewListener(l, config)
 	}
 	web := &http.Server{
-		Handler: handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
-		ErrorLog: slog.NewLogLogger(r.Log.Handler(), slog.LevelDebug),
+		Handler:           handler,
+		ReadHeaderTimeout: 10 * time.Second,
+		IdleTimeout:       time.Minute,
+		MaxHeaderBytes:    16 << 10,
+		ErrorLog:          slog.NewLogLogger(s.tasks.Log.Handler(), slog.LevelDebug),
 	}
-	r.Go(func() { _ = web.Serve(l) }) // returns when the role stops
-	r.closeWith(run, web)
+	s.tasks.Go(func() { _ = web.Serve(l) }) // returns when the role stops
+	s.closeWith(run, web)
 }
 
-func (r *repairRole) refuseAll(run context.Context, l net.Listener) {
-	r.Go(func() { closeAll(l.Accept) })
-	r.closeWith(run, l)
+func (s *StandIn) refuseAll(run context.Context, l net.Listener) {
+	s.tasks.Go(func() { closeAll(l.Accept) })
+	s.closeWith(run, l)
 }
 
-func (r *repairRole) closeWith(run context.Context, c io.Closer) {
-	r.Go(func() {
+func (s *StandIn) closeWith(run context.Context, c io.Closer) {
+	s.tasks.Go(func() {
 		<-run.Done()
 		_ = c.Close() // a listener has nothing to lose
 	})
@@ -97,10 +100,10 @@ func scrapeTLS(port *outside.Port) *tls.Config {
 		}
 		config.NextProtos = []string{http1}
 		verifyOwn := config.VerifyConnection
-		config.VerifyConnection = func(s tls.ConnectionState) error {
-			err := verifyOwn(s)
+		config.VerifyConnection = func(state tls.ConnectionState) error {
+			err := verifyOwn(state)
 			if err != nil {
-				_, err = port.Admit(s.PeerCertificates, err)
+				_, err = port.Admit(state.PeerCertificates, err)
 			}
 			return err
 		}

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package daemon
+package standin
 
 import (
 	"crypto/tls"
@@ -40,13 +40,12 @@ func TestRepair_LimitsSilentConnections(t *testing.T) {
 			waiting <- server
 		}
 		p := process.New(process.Options{Logger: slog.New(slog.DiscardHandler), SharesRuntime: true})
-		started, run := p.StartTasks(t.Context(), nil)
-		r := &repairRole{tasks: &tasks{Tasks: started}}
-		r.serveHTTP(run, waiting, new(tls.Config), http.NotFoundHandler())
+		tasks, run := p.StartTasks(t.Context(), nil)
+		New(run, tasks).serveHTTP(run, waiting, new(tls.Config), http.NotFoundHandler())
 		synctest.Wait()
 		if len(waiting) != 1 {
 			t.Errorf("%d connections wait, want 1", len(waiting))
 		}
-		r.StopTasks()
+		tasks.StopTasks()
 	})
 }

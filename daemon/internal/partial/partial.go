@@ -1,0 +1,60 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package partial registers gRPC services of which a role serves only a part, so that the other
+// methods say why they fail. An agent, a wiped member, a trial and the stand-in of a corrupt member
+// use it.
+package partial
+
+import (
+	"context"
+	"slices"
+
+	"google.golang.org/grpc"
+)
+
+// Register adds a service whose errors, nil included, pass through explain. That replaces the
+// errors of the methods which server does not implement.
+func Register(r grpc.ServiceRegistrar, service grpc.ServiceDesc, server any, explain func(error) error) {
+	service.Methods = slices.Clone(service.Methods)
+	service.Streams = slices.Clone(service.Streams)
+	for i, m := range service.Methods {
+		service.Methods[i].Handler = func(
+			srv any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor,
+		) (any, error) {
+			response, err := m.Handler(srv, ctx, decode, intercept)
+			return response, explain(err)
+		}
+	}
+	for i, m := range service.Streams {
+		service.Streams[i].Handler = func(srv any, stream grpc.ServerStream) error {
+			return explain(m.Handler(srv, stream))
+		}
+	}
+	r.RegisterService(&service, server)
+}
+
+// Refusing is a registrar whose services return a refusal, except from the allowed unary methods.
+type Refusing struct {
+	Next    grpc.ServiceRegistrar
+	Refusal error
+	Allowed []string // full names
+}
+
+// RegisterService implements grpc.ServiceRegistrar.
+func (r Refusing) RegisterService(original *grpc.ServiceDesc, implementation any) {
+	service := *original
+	service.Methods = slices.Clone(service.Methods)
+	service.Streams = slices.Clone(service.Streams)
+	refuse := func(any, context.Context, func(any) error, grpc.UnaryServerInterceptor) (any, error) {
+		return nil, r.Refusal
+	}
+	for i, method := range service.Methods {
+		if !slices.Contains(r.Allowed, "/"+service.ServiceName+"/"+method.MethodName) {
+			service.Methods[i].Handler = refuse
+		}
+	}
+	for i := range service.Streams {
+		service.Streams[i].Handler = func(any, grpc.ServerStream) error { return r.Refusal }
+	}
+	r.Next.RegisterService(&service, implementation)
+}
