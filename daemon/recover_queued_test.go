@@ -13,7 +13,7 @@ import (
 )
 
 // Yielding to a recovered cluster takes no lock, so it can queue its restart after a
-// recovery has passed lockOwner. The test bypasses requestRestart to get that order.
+// recovery has passed LockOwner. The test bypasses RequestRestart to get that order.
 func TestRecover_IsRefusedIfItsRestartIsNotQueued(t *testing.T) {
 	one, _ := startWithoutQuorum(t)
 	one.d.process.Restarts <- process.Restart{Reason: "yielding"}

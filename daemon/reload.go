@@ -37,7 +37,7 @@ func (d *Daemon) reload() process.ReloadResult {
 			d.process.Log.Info("setting changed", "setting", c.Name, "old", c.Old, "new", c.New)
 		}
 		for _, c := range r.Pending {
-			d.process.Log.Warn("setting changes only at the next process.Restart", "setting", c.Name, "old", c.Old, "new", c.New)
+			d.process.Log.Warn("setting changes only at the next restart", "setting", c.Name, "old", c.Old, "new", c.New)
 		}
 		d.process.Log.Info("configuration reloaded", "log_level", d.process.Config().LogLevel, "changed", len(r.Changed), "pending", len(r.Pending))
 	}

@@ -270,7 +270,7 @@ func TestReload_SettingsTakeEffectAsDocumented(t *testing.T) {
 			if old == "" {
 				old = `""`
 			}
-			line := fmt.Sprintf("at the next process.Restart\" setting=%s old=%s new=", s.Name, old)
+			line := fmt.Sprintf("at the next restart\" setting=%s old=%s new=", s.Name, old)
 			if logged := strings.Contains(r.said.String(), line); logged != (s.TakesEffect == settings.OnRestart) {
 				t.Errorf("%s: the log names it: %v", s.Name, logged)
 			}
