@@ -45,7 +45,9 @@ func (m *member) newAdminServer() *adminserver.Server {
 		Reload:        m.RequestReload,
 		DeleteKept:    m.DeleteKept,
 		CompleteStatus: func(s *admin.StatusResponse) {
-			s.Kept, s.OtherClusters, s.Superseded = membership.KeptData(m.Dir, m.machine), m.detector.List(), m.facts.Superseded
+			s.Kept = membership.KeptData(m.Dir, m.machine)
+			s.OtherClusters = m.detector.List()
+			s.Superseded = m.facts.Superseded
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Status()
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.ReloadFailure()
 			s.Trust, s.Notices = m.port.Digest(), m.notices()
@@ -114,7 +116,11 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 	}
 	m.adminServer.Register(r)
 	f := &adminserver.Follower{
-		Machine: m.machine, Authority: m.pki, Propose: m.view.Node.Propose, Dir: m.Dir.Path(), Free: m.Reserve.FreeAboveReserve,
+		Machine:        m.machine,
+		Authority:      m.pki,
+		Propose:        m.view.Node.Propose,
+		Dir:            m.Dir.Path(),
+		Free:           m.Reserve.FreeAboveReserve,
 		TrustedCAUsers: func() []string { return m.Config().TrustedCAUsers },
 	}
 	if m.IsTrial() { // it would serve the source's data in plaintext

@@ -46,8 +46,13 @@ func (a *agentRole) start(ctx, run context.Context) error {
 func (a *agentRole) openAgent() (err error) {
 	service := &agentAdmin{role: a, started: time.Now()}
 	a.agent, err = agent.Open(agent.Options{
-		Dir: a.Dir.AgentPath(), Registry: a.Registry, Logger: a.Log, Loopback: a.loopbackUser, Memory: a.MemoryLimit(a.Config().MemoryBytes),
-		Register: service.register, CacheBytes: a.steps.AgentCacheBytes,
+		Dir:        a.Dir.AgentPath(),
+		Registry:   a.Registry,
+		Logger:     a.Log,
+		Loopback:   a.loopbackUser,
+		Memory:     a.MemoryLimit(a.Config().MemoryBytes),
+		Register:   service.register,
+		CacheBytes: a.steps.AgentCacheBytes,
 	})
 	switch {
 	case !errors.Is(err, agent.ErrState):
@@ -68,25 +73,34 @@ func (a *agentRole) loopbackUser() string {
 
 func (a *agentRole) serveAgent(run context.Context) error {
 	if user := a.loopbackUser(); user != "" && !a.agent.Knows(user) && !a.loggedOut() {
-		return fmt.Errorf("%w; both commands need a running agent, so remove the setting until then", a.unknownAgentUser(user))
+		return fmt.Errorf("%w; both commands need a running agent, so remove the setting until then",
+			a.unknownAgentUser(user))
 	}
 	if err := a.exportFaults(); err != nil {
 		return err
 	}
 	a.openSocketToAll()
 	for _, l := range a.Listeners.Sockets() {
-		a.Supervise(run, "listener "+listen.Socket, func(context.Context) error { return a.agent.ServeSocket(l.BorrowForProxy()) })
+		a.Supervise(run, "listener "+listen.Socket, func(context.Context) error {
+			return a.agent.ServeSocket(l.BorrowForProxy())
+		})
 	}
 	a.serveListener = func(name string, l *listen.Listener) {
 		if name == listen.Metrics {
 			a.serveMetrics(run, l, a.agent.ServeMetrics)
 			return
 		}
-		a.Supervise(run, "listener "+name, func(context.Context) error { return a.agent.ServeLoopback(l.BorrowForProxy()) })
+		a.Supervise(run, "listener "+name, func(context.Context) error {
+			return a.agent.ServeLoopback(l.BorrowForProxy())
+		})
 	}
 	a.serveNamed(listen.Agent, listen.Metrics)
-	if held := slices.Concat(a.Listeners.Named(listen.Client), a.Listeners.Named(listen.Peer), a.Listeners.Named(listen.CA)); len(held) > 0 {
-		a.Log.Warn("an agent does not serve the network listeners of systemd; close them with systemctl disable --now cleatd-net.socket", "address", held[0].Addr())
+	held := slices.Concat(
+		a.Listeners.Named(listen.Client), a.Listeners.Named(listen.Peer), a.Listeners.Named(listen.CA))
+	if len(held) > 0 {
+		a.Log.Warn("an agent does not serve the network listeners of systemd; close them with "+
+			"systemctl disable --now cleatd-net.socket",
+			"address", held[0].Addr())
 	}
 	a.Supervise(run, "status", func(ctx context.Context) error { return a.Systemd.ReportStatus(ctx, a.statusText) })
 	attrs := []any{"role", "agent", "socket", a.Listeners.SocketPath()}
@@ -98,7 +112,9 @@ func (a *agentRole) serveAgent(run context.Context) error {
 }
 
 func (a *agentRole) unknownAgentUser(user string) error {
-	return fmt.Errorf("%w: listen-agent: this agent has no identity of user %q: log in as that user (cleatctl login --agent --for NAME), or name one that cleatctl status shows", ErrConfig, user)
+	return fmt.Errorf("%w: listen-agent: this agent has no identity of user %q: "+
+		"log in as that user (cleatctl login --agent --for NAME), or name one that cleatctl status shows",
+		ErrConfig, user)
 }
 
 const (
@@ -110,7 +126,8 @@ const (
 // that its rules name. A member's socket is open to its group only.
 func (a *agentRole) openSocketToAll() {
 	if err := a.Listeners.SetSocketMode(agentSocketMode); err != nil {
-		a.Log.Warn("only root and the group cleat can use this agent; to open its socket to others, run systemctl restart cleatd.socket", "cause", err)
+		a.Log.Warn("only root and the group cleat can use this agent; "+
+			"to open its socket to others, run systemctl restart cleatd.socket", "cause", err)
 	}
 }
 
@@ -196,11 +213,13 @@ func (a *agentRole) logOut(newCluster bool) (*admin.LogOutAgentResponse, error) 
 	defer a.UnlockOwner()
 	if path, err := credential.Path(credential.AgentToken); err != nil || path != "" {
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"cleatd would log in again with the credential %s: remove it (/etc/credstore/%s%s) and restart cleatd first", credential.AgentToken, credential.Prefix, credential.AgentToken)
+			"cleatd would log in again with the credential %s: "+
+				"remove it (/etc/credstore/%s%s) and restart cleatd first",
+			credential.AgentToken, credential.Prefix, credential.AgentToken)
 	}
-	reply := new(admin.LogOutAgentResponse)
+	response := new(admin.LogOutAgentResponse)
 	for _, u := range a.agent.Status().Users {
-		reply.Users = append(reply.Users, u.Name)
+		response.Users = append(response.Users, u.Name)
 	}
 	a.RequestRestart(process.Restart{Reason: "logging out", Prepare: func() error {
 		if !newCluster {
@@ -211,7 +230,7 @@ func (a *agentRole) logOut(newCluster bool) (*admin.LogOutAgentResponse, error) 
 		}
 		return a.leaveAgent()
 	}})
-	return reply, nil
+	return response, nil
 }
 
 // applyProgress never shows a hang, because an agent has no log.

@@ -53,7 +53,8 @@ func (s *agentAdmin) explainMissing(err error) error {
 			where = fmt.Sprintf("on a member, such as %s (%s)", u.Member.Name, u.Member.Address)
 		}
 	}
-	return status.Errorf(codes.FailedPrecondition, "this machine has no member, it is an agent of %s: run this %s", clusterText(now.Cluster), where)
+	return status.Errorf(codes.FailedPrecondition,
+		"this machine has no member, it is an agent of %s: run this %s", clusterText(now.Cluster), where)
 }
 
 // Status describes the agent. Only members have metrics for cleatctl top.
@@ -62,27 +63,42 @@ func (s *agentAdmin) Status(_ context.Context, r *admin.StatusRequest) (*admin.S
 		return nil, status.Error(codes.Unimplemented, "") // see explainMissing
 	}
 	now := s.role.agent.Status()
-	reply := &admin.StatusResponse{
+	response := &admin.StatusResponse{
 		Version: s.role.version, Name: s.role.Config().Name, ClusterId: parseID(now.Cluster),
 		Doors: &admin.Doors{Socket: s.role.Listeners.SocketPath()}, Started: timestamppb.New(s.started),
 		Process: &admin.Process{Pid: int64(os.Getpid()), DataDir: s.role.Dir.Path()},
 		Agent:   new(admin.Agent), Kept: membership.KeptData(s.role.Dir, nil), ReloadFailure: s.role.ReloadFailure(),
 	}
 	for _, l := range s.role.Listeners.Named(listen.Agent) {
-		reply.Doors.Agent = l.Addr().String()
+		response.Doors.Agent = l.Addr().String()
 	}
 	for _, r := range now.Rules {
-		reply.Agent.Access = append(reply.Agent.Access, &admin.AgentAccess{Who: r.Who, User: r.User, Namespace: r.Namespace})
-	}
-	for _, u := range now.Users {
-		reply.Agent.Users = append(reply.Agent.Users, &admin.AgentUser{
-			Name: u.Name, Member: u.Member.Name, MemberId: parseID(u.Member.ID), Address: u.Member.Address, Connected: u.Connected,
-			Endpoints: u.Endpoints, Renewal: u.Renewal, Problem: u.Problem,
-			Certificate: &admin.Certificate{Kind: "client", NotBefore: timestamppb.New(u.NotBefore), NotAfter: timestamppb.New(u.NotAfter), Serial: u.Serial},
+		response.Agent.Access = append(response.Agent.Access, &admin.AgentAccess{
+			Who:       r.Who,
+			User:      r.User,
+			Namespace: r.Namespace,
 		})
 	}
-	reply.Time = timestamppb.Now()
-	return reply, nil
+	for _, u := range now.Users {
+		response.Agent.Users = append(response.Agent.Users, &admin.AgentUser{
+			Name:      u.Name,
+			Member:    u.Member.Name,
+			MemberId:  parseID(u.Member.ID),
+			Address:   u.Member.Address,
+			Connected: u.Connected,
+			Endpoints: u.Endpoints,
+			Renewal:   u.Renewal,
+			Problem:   u.Problem,
+			Certificate: &admin.Certificate{
+				Kind:      "client",
+				NotBefore: timestamppb.New(u.NotBefore),
+				NotAfter:  timestamppb.New(u.NotAfter),
+				Serial:    u.Serial,
+			},
+		})
+	}
+	response.Time = timestamppb.Now()
+	return response, nil
 }
 
 // parseID returns zero for an unknown ID.
@@ -93,7 +109,9 @@ func parseID(text string) uint64 {
 
 // Join makes the machine a member.
 func (s *agentAdmin) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
-	return handover.SwitchCluster(ctx, s.role.Process, r, func() (func() error, error) { return s.role.leaveAgent, nil })
+	return handover.SwitchCluster(ctx, s.role.Process, r, func() (func() error, error) {
+		return s.role.leaveAgent, nil
+	})
 }
 
 // DeleteKept deletes the data of a former member.
@@ -116,7 +134,9 @@ func (s *agentAdmin) LogInAgent(ctx context.Context, r *admin.LogInAgentRequest)
 }
 
 // RemoveAgentAccess revokes the access of a user or group of the machine.
-func (s *agentAdmin) RemoveAgentAccess(_ context.Context, r *admin.RemoveAgentAccessRequest) (*admin.RemoveAgentAccessResponse, error) {
+func (s *agentAdmin) RemoveAgentAccess(
+	_ context.Context, r *admin.RemoveAgentAccessRequest,
+) (*admin.RemoveAgentAccessResponse, error) {
 	if err := s.role.agent.Remove(r.Who); err != nil {
 		return nil, join.LoginError(err)
 	}

@@ -14,16 +14,19 @@ import (
 func (m *member) agentOnlyNotices() (notices []*admin.Notice) {
 	if address := m.Config().ListenAgent; address != "" {
 		notices = append(notices, &admin.Notice{
-			Check:  "listen-agent",
-			What:   fmt.Sprintf("listen-agent = %q is ignored, because this is a member, and only an agent listens there", address),
-			Advice: "remove the setting and use the Unix socket, or make this machine an agent with cleatctl login --agent",
+			Check: "listen-agent",
+			What: fmt.Sprintf("listen-agent = %q is ignored, because this is a member, "+
+				"and only an agent listens there", address),
+			Advice: "remove the setting and use the Unix socket, " +
+				"or make this machine an agent with cleatctl login --agent",
 		})
 	}
 	if join.HasAgentToken() {
 		notices = append(notices, &admin.Notice{
-			Check:  "agent-token",
-			What:   "the credential agent-token is ignored, because this is a member that has data",
-			Advice: "remove /etc/credstore/cleatd.agent-token and restart cleatd, or make this machine an agent with cleatctl login --agent --discard",
+			Check: "agent-token",
+			What:  "the credential agent-token is ignored, because this is a member that has data",
+			Advice: "remove /etc/credstore/cleatd.agent-token and restart cleatd, " +
+				"or make this machine an agent with cleatctl login --agent --discard",
 		})
 	}
 	return notices

@@ -35,7 +35,8 @@ func (m *member) openExistingCertificates() error {
 func (m *member) openExistingPeers() error {
 	if m.pki == nil && m.view.HasOtherVoters() { // the ledger has the CA, but a read of it needs the others
 		return settings.Refusef("%s is missing, and this member cannot connect to the others without it: "+
-			"run cleatctl member remove and cleatctl invite on another member, and cleatd join with the printed arguments here",
+			"run cleatctl member remove and cleatctl invite on another member, "+
+			"and cleatd join with the printed arguments here",
 			filepath.Join(m.PKIDir(), "ca.json"))
 	}
 	if m.pki != nil && m.HasPeers(m.node) {
@@ -71,7 +72,9 @@ func (m *member) openPKI(ctx context.Context, offline bool) error {
 	c.Removed, c.RemovedChanged, c.ConfirmedTime = m.machine.Removed, m.machine.MembersChanged, m.machine.ConfirmedTime
 	c.Members = func() []uint64 { return m.view.MemberIDs() } // m.view is set later
 	c.Replaying = func() bool { return m.view.Node.Status().Replaying }
-	c.FetchClusterKey = func(ctx context.Context, r pki.ClusterKeyRequest) ([]byte, error) { return fetchKey(ctx, m.view, r) }
+	c.FetchClusterKey = func(ctx context.Context, r pki.ClusterKeyRequest) ([]byte, error) {
+		return fetchKey(ctx, m.view, r)
+	}
 	m.pki, err = pki.Open(ctx, c)
 	if diagnosis.IsAny(err, pki.ErrClusterKey, pki.ErrLocked, pki.ErrName, pki.ErrTTL, pki.ErrFormat) {
 		return fmt.Errorf("%w: %w", ErrConfig, err)
@@ -95,7 +98,8 @@ func (m *member) administrators() []string {
 
 // followOutsideFiles polls only while the settings name a file.
 func (m *member) followOutsideFiles(ctx context.Context) error {
-	return m.Settings.Run(ctx, []string{"trusted-ca-file", "cert-file"}, func(ctx context.Context, c *settings.Config) error {
+	names := []string{"trusted-ca-file", "cert-file"}
+	return m.Settings.Run(ctx, names, func(ctx context.Context, c *settings.Config) error {
 		if len(c.TrustedCAFiles) == 0 && c.CertFile == "" {
 			return nil
 		}
@@ -104,9 +108,10 @@ func (m *member) followOutsideFiles(ctx context.Context) error {
 }
 
 func (m *member) openCA() (err error) {
+	login := ca.NewLogin(m.pki, func() []string { return clientEndpoints(m.machine) }, m.Log)
 	m.ca, err = ca.New(ca.Config{
 		Authority: m.pki, Version: m.version, Policy: m.Config().ACMEPolicy(),
-		Handlers: map[string]http.Handler{ca.LoginPrefix: ca.NewLogin(m.pki, func() []string { return clientEndpoints(m.machine) }, m.Log)},
+		Handlers: map[string]http.Handler{ca.LoginPrefix: login},
 		Logger:   m.Log, Registerer: m.Registry,
 	})
 	return err
@@ -146,7 +151,12 @@ func (m *member) closeRevokedConnections(ctx context.Context) error {
 
 func auditRefused(authority *pki.Authority, listener string) func(reason, remote string, err error) {
 	return func(reason, remote string, err error) {
-		authority.AuditDenial(context.Background(), audit.Denial{Listener: listener, Reason: reason, Remote: remote, Err: err})
+		authority.AuditDenial(context.Background(), audit.Denial{
+			Listener: listener,
+			Reason:   reason,
+			Remote:   remote,
+			Err:      err,
+		})
 	}
 }
 

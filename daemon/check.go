@@ -67,11 +67,13 @@ func checkMember(c *settings.Config) []error {
 	_, tokens := parseAuthToken(c)
 	errs := []error{tokens}
 	if c.CertTTL > pki.MaxTTL {
-		errs = append(errs, fmt.Errorf("%w: cert-ttl: %v is more than %dd", ErrConfig, c.CertTTL, pki.MaxTTL/(24*time.Hour)))
+		errs = append(errs, fmt.Errorf("%w: cert-ttl: %v is more than %dd",
+			ErrConfig, c.CertTTL, pki.MaxTTL/(24*time.Hour)))
 	}
 	if host, _, _ := net.SplitHostPort(c.ListenClient); host != "" {
 		if err := pki.CheckHosts("localhost", host); err != nil {
-			errs = append(errs, datadir.SettingError("listen-client", fmt.Errorf("%w; the host is part of this member's certificate", err)))
+			errs = append(errs, datadir.SettingError("listen-client",
+				fmt.Errorf("%w; the host is part of this member's certificate", err)))
 		}
 	}
 	if info, err := os.Lstat(c.Socket); err == nil && info.Mode().Type()&(fs.ModeSocket|fs.ModeSymlink) == 0 {
@@ -86,7 +88,9 @@ func checkAccessLog(c *settings.Config) error {
 		return nil // there is none, or Validate reports it
 	}
 	err := accesslog.Check(c.AuditLog)
-	if _, missing := os.Stat(c.DataDir); missing != nil && (errors.Is(err, fs.ErrPermission) || filepath.Dir(c.AuditLog) == filepath.Clean(c.DataDir)) {
+	_, missing := os.Stat(c.DataDir)
+	inDataDir := filepath.Dir(c.AuditLog) == filepath.Clean(c.DataDir)
+	if missing != nil && (errors.Is(err, fs.ErrPermission) || inDataDir) {
 		return nil // the member's user is unknown, and the start creates that directory
 	}
 	if err != nil {
@@ -134,7 +138,8 @@ func CheckEtcdVariables(c *settings.Config, environ []string) error {
 		reason = fmt.Sprintf("may say that this machine belongs to a cluster (%v)", unreadable)
 	}
 	return fmt.Errorf("%w: %s %s, but cleatd does not use etcd's variables and would found an empty one; "+
-		"set join, with token-file or cluster-token-file, or unset %[2]s to start alone (docs/reference/etcd-settings.md)", ErrConfig, variable, reason)
+		"set join, with token-file or cluster-token-file, or unset %[2]s to start alone "+
+		"(docs/reference/etcd-settings.md)", ErrConfig, variable, reason)
 }
 
 func (d *Daemon) checkSettings() error {

@@ -115,10 +115,13 @@ func (m *member) start(ctx, run context.Context) error {
 		{"open the raft log", m.openRaft},
 		{"connect to the other members", m.openExistingPeers}, // an election needs them
 		{"register metrics", func() error { return m.Registry.Register(memberMetrics{m}) }},
-		{"start background tasks", func() error { return m.startClusterTasks(run) }},      // before this member can lead
-		{"form the cluster", func() error { return m.CancelOnFatal(ctx, m.formCluster) }}, // before the CA, whose keys are replicated
+		// Before this member can lead:
+		{"start background tasks", func() error { return m.startClusterTasks(run) }},
+		// Before the CA, whose keys are replicated:
+		{"form the cluster", func() error { return m.CancelOnFatal(ctx, m.formCluster) }},
 		{"create the certificates", func() error { return m.CancelOnFatal(ctx, m.openCertificates) }},
-		{"check whether to join a cluster", func() error { return m.CancelOnFatal(ctx, m.checkInUse) }}, // before anybody can connect to a member that is alone
+		// Before anybody can connect to a member that is alone:
+		{"check whether to join a cluster", func() error { return m.CancelOnFatal(ctx, m.checkInUse) }},
 		{"accept other members", m.acceptPeers},
 		{"check for a former cluster", func() error { return m.CancelOnFatal(ctx, checkFormerCluster) }},
 		{"look for other restored members", func() error { return m.checkSiblings(ctx, run) }},
@@ -151,8 +154,8 @@ func (m *member) checkCluster() error {
 		return err
 	}
 	if cluster != 0 && cluster != m.Dir.ClusterID() {
-		return lifecycle.Recovering.Errorf("data directory %s: member.json names cluster %s, the state belongs to cluster %s: "+
-			"if cleatd recover was interrupted, run it again",
+		return lifecycle.Recovering.Errorf("data directory %s: member.json names cluster %s, "+
+			"the state belongs to cluster %s: if cleatd recover was interrupted, run it again",
 			m.Dir.Path(), hexid.Padded(m.Dir.ClusterID()), hexid.Padded(cluster))
 	}
 	return nil
@@ -160,18 +163,38 @@ func (m *member) checkCluster() error {
 
 // assemble creates the parts that need the raft log.
 func (m *member) assemble() {
-	v := cluster.View{ClusterID: m.Dir.ClusterID(), Self: m.Dir.MemberID(), State: m.state, Node: m.node, Machine: m.machine, Store: m.store, Peers: m.peers}
+	v := cluster.View{
+		ClusterID: m.Dir.ClusterID(),
+		Self:      m.Dir.MemberID(),
+		State:     m.state,
+		Node:      m.node,
+		Machine:   m.machine,
+		Store:     m.store,
+		Peers:     m.peers,
+	}
 	m.view = v
 	m.members = membership.New(v, membership.Config{
-		Dir: m.Dir, Settings: m.Settings, Listeners: m.Listeners, NewestFormat: m.NewestFormat, Departure: m.departure, Logger: m.Log,
-		Revoke: func(ctx context.Context, id uint64) error { return m.pki.RevokeMember(ctx, id) }, // a new cluster creates its CA later
+		Dir:          m.Dir,
+		Settings:     m.Settings,
+		Listeners:    m.Listeners,
+		NewestFormat: m.NewestFormat,
+		Departure:    m.departure,
+		Logger:       m.Log,
+		// A new cluster creates its CA later.
+		Revoke: func(ctx context.Context, id uint64) error { return m.pki.RevokeMember(ctx, id) },
 		Retire: func(ctx context.Context, id uint64) (bool, error) { return m.repairs.Retire(ctx, id) },
 
 		InRepair: func() []state.Member { return repair.Absent(m.machine) },
 	})
 	m.exchange = incarnation.NewExchange(v, m.incarnations, m.Dir, m.Fail, m.Log)
 	m.detector = splitbrain.New(v, splitbrain.Config{
-		Dir: m.Dir, Settings: m.Settings, Listeners: m.Listeners, Incarnations: m.incarnations, Members: m.members, Fail: m.Fail, Logger: m.Log,
+		Dir:          m.Dir,
+		Settings:     m.Settings,
+		Listeners:    m.Listeners,
+		Incarnations: m.incarnations,
+		Members:      m.members,
+		Fail:         m.Fail,
+		Logger:       m.Log,
 		Yield: func() {
 			reopen := m.owner().ReopenKeepingData // a join may finish meanwhile
 			m.RequestRestart(process.Restart{Reason: "yielding to a recovered cluster", Prepare: reopen})
@@ -186,7 +209,11 @@ func (m *member) assemble() {
 }
 
 func (m *member) startClusterTasks(run context.Context) error {
-	m.hub = watch.NewHub(m.store, watch.Options{Logger: m.Log, Registerer: m.Registry, PendingBytes: m.steps.PendingBytes})
+	m.hub = watch.NewHub(m.store, watch.Options{
+		Logger:       m.Log,
+		Registerer:   m.Registry,
+		PendingBytes: m.steps.PendingBytes,
+	})
 	m.Supervise(run, "watch", m.hub.Run)
 	m.Supervise(run, "liveness", func(ctx context.Context) error { return m.liveness.run(ctx, m.applyProgress) })
 	m.Supervise(run, "status", func(ctx context.Context) error { return m.Systemd.ReportStatus(ctx, m.statusText) })
@@ -195,12 +222,16 @@ func (m *member) startClusterTasks(run context.Context) error {
 		return nil
 	}
 	m.Supervise(run, "incarnations", m.exchange.Run) // early: until then this member does not vote
-	m.Supervise(run, "check for unknown members", func(ctx context.Context) error { return m.exchange.CheckStrangers(ctx, m.detector.NoteCopy) })
+	m.Supervise(run, "check for unknown members", func(ctx context.Context) error {
+		return m.exchange.CheckStrangers(ctx, m.detector.NoteCopy)
+	})
 	m.Supervise(run, "disk space check", m.guard.WatchDisks)
 	m.Supervise(run, "scrub", m.scrub.Run)
 	m.Supervise(run, "scrub for repairs", m.scrub.Serve)
 	m.Supervise(run, "quota check", m.guard.WatchQuota)
-	m.Supervise(run, "compaction", func(ctx context.Context) error { return compaction.Run(ctx, m.view, m.Settings, m.Log) })
+	m.Supervise(run, "compaction", func(ctx context.Context) error {
+		return compaction.Run(ctx, m.view, m.Settings, m.Log)
+	})
 	m.Supervise(run, "join", m.members.RequestMembership)
 	m.Supervise(run, "kept data", m.members.DeleteReplaced)
 	m.Supervise(run, "removal receipts", m.members.VoidReceipts)
@@ -254,9 +285,13 @@ func (m *member) startOutwardTasks(run context.Context) error {
 	if m.state.Replicates() {
 		m.backups.Unused = m.owner().IsUnused
 		m.Supervise(run, "backups", func(ctx context.Context) error { return m.backups.Run(ctx, m.Registry) })
-		m.Supervise(run, "continuous backup", func(ctx context.Context) error { return m.backups.RunContinuous(ctx, m.Registry) })
+		m.Supervise(run, "continuous backup", func(ctx context.Context) error {
+			return m.backups.RunContinuous(ctx, m.Registry)
+		})
 		m.Supervise(run, "search for foreign backups", m.backups.RunSurveys)
-		m.Supervise(run, "search for other clusters", func(ctx context.Context) error { return m.detector.Run(ctx, m.pki) })
+		m.Supervise(run, "search for other clusters", func(ctx context.Context) error {
+			return m.detector.Run(ctx, m.pki)
+		})
 		m.Supervise(run, "repair", m.repairs.Run)
 		m.Supervise(run, "addresses for a repair", m.repairs.KeepPeersNoted)
 		m.Supervise(run, "data kept by a repair", m.repairs.DeleteKept)

@@ -30,9 +30,18 @@ func (m *member) openPeers() {
 	m.adminServer = m.newAdminServer()
 	m.joins = membership.NewAdmission(m.members, m.pki, m.incarnations)
 	m.repairs = repair.New(m.view, repair.Config{
-		Dir: m.Dir, Settings: m.Settings, Members: m.members, Incarnations: m.incarnations, Authority: m.pki, Ledger: ledger{m},
-		Scrubber: m.scrub, Recorded: m.corruption, Compared: m.divergence.Included, Registerer: m.Registry, Logger: m.Log,
-		LacksSpace: func() bool { return m.view.Node.LacksSpace() || !m.Reserve.Enough() },
+		Dir:          m.Dir,
+		Settings:     m.Settings,
+		Members:      m.members,
+		Incarnations: m.incarnations,
+		Authority:    m.pki,
+		Ledger:       ledger{m},
+		Scrubber:     m.scrub,
+		Recorded:     m.corruption,
+		Compared:     m.divergence.Included,
+		Registerer:   m.Registry,
+		Logger:       m.Log,
+		LacksSpace:   func() bool { return m.view.Node.LacksSpace() || !m.Reserve.Enough() },
 	})
 	if m.peers == nil {
 		return
@@ -104,12 +113,13 @@ func fetchKey(ctx context.Context, v cluster.View, r pki.ClusterKeyRequest) ([]b
 		if other.ID == v.Self {
 			continue
 		}
-		reply := new(admin.ClusterKeyResponse)
+		response := new(admin.ClusterKeyResponse)
 		attempt, cancel := context.WithTimeout(ctx, clusterKeyTimeout)
-		err := v.Peers.Invoke(attempt, other.ID, other.Address, admin.Peer_ClusterKey_FullMethodName, &admin.ClusterKeyRequest{Want: r.Want, Have: r.Have}, reply)
+		request := &admin.ClusterKeyRequest{Want: r.Want, Have: r.Have}
+		err := v.Peers.Invoke(attempt, other.ID, other.Address, admin.Peer_ClusterKey_FullMethodName, request, response)
 		cancel()
 		if err == nil {
-			return reply.Sealed, nil
+			return response.Sealed, nil
 		}
 		refused = append(refused, fmt.Errorf("member %s: %s", hexid.Padded(other.ID), status.Convert(err).Message()))
 	}
@@ -127,7 +137,8 @@ func (s peerServer) ClusterKey(ctx context.Context, r *admin.ClusterKeyRequest) 
 		return nil, err
 	}
 	if err := s.node.AwaitReadIndex(ctx); err != nil {
-		return nil, status.Errorf(codes.Unavailable, "cannot check whether member %s may have the cluster key: %v", hexid.Padded(id), err)
+		return nil, status.Errorf(codes.Unavailable,
+			"cannot check whether member %s may have the cluster key: %v", hexid.Padded(id), err)
 	}
 	if _, listed := cluster.FindMember(s.node.Members(), id); !listed || s.machine.Removed(id) {
 		s.Log.Warn("cluster key requested by a non-member", "member", hexid.Padded(id))

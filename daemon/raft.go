@@ -56,7 +56,8 @@ func (m *member) openRaft() error {
 		m.node, err = raft.Open(c, machine)
 	}
 	if errors.Is(err, raft.ErrRecovering) {
-		return m.Advisor().ToFinishRecovery(lifecycle.Recovering, err, "remove this member there, and run cleatd join with the arguments that cleatctl invite prints")
+		return m.Advisor().ToFinishRecovery(lifecycle.Recovering, err,
+			"remove this member there, and run cleatd join with the arguments that cleatctl invite prints")
 	}
 	if err != nil {
 		return m.Advisor().OnDataDir(err)
@@ -81,7 +82,8 @@ func (m *member) openRaft() error {
 // stopAfterRemoval stops the removed member, or continues the repair that it has asked for.
 func (m *member) stopAfterRemoval(err error) {
 	m.departed.Do(func() {
-		if note, _ := m.Dir.ReadRepair(); note.Token == "" { // unlike the note of the removal, the token is on disk by now
+		// Unlike the note of the removal, the token is on disk by now.
+		if note, _ := m.Dir.ReadRepair(); note.Token == "" {
 			m.Fail(err)
 			return
 		}
@@ -96,7 +98,9 @@ func (m *member) checkSuperseded() error {
 		return nil
 	}
 	if !m.view.HasOtherVoters() && !m.yielded() {
-		return lifecycle.SupersededAlone.Errorf("data directory %s: %s. This member is the only voter and does not start, so join it with cleatd join instead", m.Dir.Path(), why)
+		return lifecycle.SupersededAlone.Errorf("data directory %s: %s. "+
+			"This member is the only voter and does not start, so join it with cleatd join instead",
+			m.Dir.Path(), why)
 	}
 	m.Log.Error(why)
 	return nil
@@ -110,10 +114,13 @@ func noteDivergence(dir *datadir.Dir, err error, log *slog.Logger) error {
 		return err
 	}
 	// The note names no path, because it is copied with the directory.
-	err = fmt.Errorf("%w; if this member has the right data, stop those that do not, and run `cleatd recover --force-new-cluster`; "+
-		"otherwise run `cleatctl member remove %x` and `cleatctl invite` on another member, and `cleatd join` with the printed arguments here, which keeps the data in kept/", err, dir.MemberID())
+	err = fmt.Errorf("%w; if this member has the right data, stop those that do not, "+
+		"and run `cleatd recover --force-new-cluster`; "+
+		"otherwise run `cleatctl member remove %x` and `cleatctl invite` on another member, "+
+		"and `cleatd join` with the printed arguments here, which keeps the data in kept/", err, dir.MemberID())
 	if failed := dir.WriteNote(datadir.OutdatedNote, err.Error()); failed != nil {
-		log.Warn("cannot record that the member has diverged; copy its data directory before it starts again", "cause", failed)
+		log.Warn("cannot record that the member has diverged; copy its data directory before it starts again",
+			"cause", failed)
 	}
 	return lifecycle.Outdated.Errorf("data directory %s: %w", dir.Path(), err)
 }

@@ -37,9 +37,11 @@ func (d *Daemon) reload() process.ReloadResult {
 			d.process.Log.Info("setting changed", "setting", c.Name, "old", c.Old, "new", c.New)
 		}
 		for _, c := range r.Pending {
-			d.process.Log.Warn("setting changes only at the next restart", "setting", c.Name, "old", c.Old, "new", c.New)
+			d.process.Log.Warn("setting changes only at the next restart",
+				"setting", c.Name, "old", c.Old, "new", c.New)
 		}
-		d.process.Log.Info("configuration reloaded", "log_level", d.process.Config().LogLevel, "changed", len(r.Changed), "pending", len(r.Pending))
+		d.process.Log.Info("configuration reloaded", "log_level", d.process.Config().LogLevel,
+			"changed", len(r.Changed), "pending", len(r.Pending))
 	}
 	d.process.Systemd.Ready(d.role.statusText())
 	return r
@@ -85,7 +87,8 @@ func (m *member) reload(next settings.Config) process.ReloadResult {
 		listen.AbortMoves(moves)
 		return process.ReloadResult{Err: err}
 	}
-	install, err := m.pki.PrepareReload(next.CertificateHosts(m.Listeners.CertificateHost(&next, advertised)), next.CertTTL)
+	hosts := next.CertificateHosts(m.Listeners.CertificateHost(&next, advertised))
+	install, err := m.pki.PrepareReload(hosts, next.CertTTL)
 	if err != nil {
 		listen.AbortMoves(moves)
 		accesses.Close()
@@ -120,7 +123,9 @@ func (m *member) checkFixedSettings(next *settings.Config) error {
 
 // separatePending lists the changes from old to next, and resets in next the settings
 // that need a restart. It omits those of a first start, which have no effect any more.
-func separatePending(old, next *settings.Config, takesEffect func(settings.Setting) settings.TakesEffect) (r process.ReloadResult) {
+func separatePending(
+	old, next *settings.Config, takesEffect func(settings.Setting) settings.TakesEffect,
+) (r process.ReloadResult) {
 	for _, s := range settings.All() {
 		if s.Equal(old, next) || s.ReplacedBy() != "" {
 			continue

@@ -12,6 +12,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
@@ -34,24 +35,7 @@ func (m *member) serve(run context.Context) error {
 		return err
 	}
 	m.passwords = auth.NewPasswords(int(m.Config().BcryptCost))
-	m.server, err = api.New(api.Config{
-		Node: m.nodeForClients(), Machine: m.machine, Hub: m.hub, LeaseKeeper: m.keeper,
-		ClusterID: m.Dir.ClusterID(), MemberID: m.Dir.MemberID(), Version: m.version,
-		Members: m.members, ForwardToLeader: m.keeper.forwardToLeader, OtherActivity: m.activity.ofOthers, EstimateRemaining: m.keeper.estimateRemaining,
-		Passwords: m.passwords, JWT: tokens, Limits: m.limits(), EventBytes: m.steps.EventBytes, NetworkOptions: keepaliveOptions(m.Config()),
-		MinLeaseTTL: m.Config().MinLeaseTTL(), RequestTimeout: m.Config().RequestTimeout(), StreamWorkers: m.steps.StreamWorkers,
-		ReserveSpace: m.guard.AdmitWrite, DiskHasSpace: m.Reserve.Enough, ShortMembers: m.guard.Blocking, Deletes: m.guard.Deletes(),
-		AuthorizeSocketUser: listen.AuthorizeSocketUser(m.Listeners.SocketPath(), os.Getuid()),
-		Hangs:               m.liveness.hangs,
-		Withheld:            func(bool) error { return m.wipeGuard.Refusal() },
-		PartialStatus:       m.adminServer.PartialStatus,
-		RegisterAdmin:       api.LogAdministration(m.Log, m.registerAdmin),
-		Tracer:              m.tracing.Tracer(),
-		Logger:              m.Log, Registerer: m.Registry, Gatherer: gatherer,
-		Snapshot:           m.backups.Snapshot,
-		LoadRevocations:    m.pki.LoadRevocations,
-		CertificateRevoked: m.pki.Revoked, AdmitOutside: m.port.Admit, OnRefusedConnection: m.onRefusedClient,
-	})
+	m.server, err = api.New(m.apiConfig(tokens, gatherer))
 	if err != nil {
 		return err
 	}
@@ -66,7 +50,9 @@ func (m *member) serve(run context.Context) error {
 	m.replaceAccessLog(accesses)
 	m.server.RestrictAdministration(m.Config().Administrators == settings.RootAdministrator)
 	for _, l := range m.Listeners.Sockets() {
-		m.Supervise(run, "listener "+listen.Socket, func(context.Context) error { return m.server.ServeSocket(l.Borrow()) })
+		m.Supervise(run, "listener "+listen.Socket, func(context.Context) error {
+			return m.server.ServeSocket(l.Borrow())
+		})
 	}
 	m.serveListener = func(name string, l *listen.Listener) { m.serveOn(run, name, l) }
 	m.serveNamed(listen.Client, listen.Metrics)
@@ -81,9 +67,59 @@ func (m *member) serve(run context.Context) error {
 	m.superviseAsLeader(run, "CRL publication", m.pki.PublishCRLs)
 	m.serveNamed(listen.CA)
 	m.Supervise(run, "certificate renewal", m.pki.Run)
-	m.superviseAsLeader(run, "CA rotation", func(ctx context.Context) error { return m.pki.RunRotation(ctx, caMembers{m.view}) })
+	m.superviseAsLeader(run, "CA rotation", func(ctx context.Context) error {
+		return m.pki.RunRotation(ctx, caMembers{m.view})
+	})
+	m.logReady()
+	return nil
+}
+
+func (m *member) apiConfig(tokens *auth.JWT, gatherer prometheus.Gatherer) api.Config {
+	return api.Config{
+		Node:                m.nodeForClients(),
+		Machine:             m.machine,
+		Hub:                 m.hub,
+		LeaseKeeper:         m.keeper,
+		ClusterID:           m.Dir.ClusterID(),
+		MemberID:            m.Dir.MemberID(),
+		Version:             m.version,
+		Members:             m.members,
+		ForwardToLeader:     m.keeper.forwardToLeader,
+		OtherActivity:       m.activity.ofOthers,
+		EstimateRemaining:   m.keeper.estimateRemaining,
+		Passwords:           m.passwords,
+		JWT:                 tokens,
+		Limits:              m.limits(),
+		EventBytes:          m.steps.EventBytes,
+		NetworkOptions:      keepaliveOptions(m.Config()),
+		MinLeaseTTL:         m.Config().MinLeaseTTL(),
+		RequestTimeout:      m.Config().RequestTimeout(),
+		StreamWorkers:       m.steps.StreamWorkers,
+		ReserveSpace:        m.guard.AdmitWrite,
+		DiskHasSpace:        m.Reserve.Enough,
+		ShortMembers:        m.guard.Blocking,
+		Deletes:             m.guard.Deletes(),
+		AuthorizeSocketUser: listen.AuthorizeSocketUser(m.Listeners.SocketPath(), os.Getuid()),
+		Hangs:               m.liveness.hangs,
+		Withheld:            func(bool) error { return m.wipeGuard.Refusal() },
+		PartialStatus:       m.adminServer.PartialStatus,
+		RegisterAdmin:       api.LogAdministration(m.Log, m.registerAdmin),
+		Tracer:              m.tracing.Tracer(),
+		Logger:              m.Log,
+		Registerer:          m.Registry,
+		Gatherer:            gatherer,
+		Snapshot:            m.backups.Snapshot,
+		LoadRevocations:     m.pki.LoadRevocations,
+		CertificateRevoked:  m.pki.Revoked,
+		AdmitOutside:        m.port.Admit,
+		OnRefusedConnection: m.onRefusedClient,
+	}
+}
+
+func (m *member) logReady() {
+	open := m.Listeners.Status()
 	attrs := []any{"name", m.Config().Name}
-	for _, l := range []struct{ name, address string }{{"peer", m.Listeners.Status().Peer}, {"ca", m.Listeners.Status().Ca}} {
+	for _, l := range []struct{ name, address string }{{"peer", open.Peer}, {"ca", open.Ca}} {
 		if l.address != "" {
 			attrs = append(attrs, l.name, l.address)
 		}
@@ -91,8 +127,8 @@ func (m *member) serve(run context.Context) error {
 	for _, l := range m.Listeners.Named(listen.Metrics) {
 		attrs = append(attrs, "metrics", l.Addr())
 	}
-	m.Log.Info("ready", append(attrs, "socket", m.Listeners.SocketPath(), "client", m.Listeners.Named(listen.Client)[0].Addr())...)
-	return nil
+	attrs = append(attrs, "socket", m.Listeners.SocketPath(), "client", m.Listeners.Named(listen.Client)[0].Addr())
+	m.Log.Info("ready", attrs...)
 }
 
 func parseAuthToken(c *settings.Config) (*auth.JWT, error) {
@@ -142,7 +178,10 @@ func keepaliveOptions(c *settings.Config) []grpc.ServerOption {
 	if pings.Time == 0 || pings.Timeout == 0 {
 		pings.Time = math.MaxInt64
 	}
-	policy := keepalive.EnforcementPolicy{MinTime: max(c.KeepaliveMinTime, time.Nanosecond), PermitWithoutStream: c.KeepaliveIdlePings == "allow"}
+	policy := keepalive.EnforcementPolicy{
+		MinTime:             max(c.KeepaliveMinTime, time.Nanosecond),
+		PermitWithoutStream: c.KeepaliveIdlePings == "allow",
+	}
 	return []grpc.ServerOption{grpc.KeepaliveParams(pings), grpc.KeepaliveEnforcementPolicy(policy)}
 }
 

@@ -67,10 +67,12 @@ func (d *Daemon) restartIfWithdrawn(ctx context.Context, err error) error {
 // checkDiscovery lets no machine join a member that may still yield.
 func (m *member) checkDiscovery(ctx context.Context, r *admin.DiscoverRequest) error {
 	if m.detector.Undecided() {
-		return status.Error(codes.Unavailable, "it was restored, and is checking whether another machine was restored too")
+		return status.Error(codes.Unavailable,
+			"it was restored, and is checking whether another machine was restored too")
 	}
 	if !m.admitsDiscovery.Load() && !m.HasPeers(m.view.Node) {
-		return status.Error(codes.Unavailable, "it is new, and is checking whether another cluster expects a member at its address")
+		return status.Error(codes.Unavailable,
+			"it is new, and is checking whether another cluster expects a member at its address")
 	}
 	return m.joins.CheckDiscovery(ctx, r)
 }
@@ -94,11 +96,15 @@ func (m *member) refuseConnections(run context.Context, name string, l *listen.L
 	m.serveUntilRetired(run, name, l, func(l net.Listener) error {
 		defer context.AfterFunc(run, func() { _ = l.Close() })() // which only interrupts Accept
 		for run.Err() == nil {
-			if conn, err := l.Accept(); err == nil {
-				_ = conn.Close() // nothing was sent
-			} else if errors.Is(err, net.ErrClosed) || backoff.Sleep(run, time.Second) != nil {
+			conn, err := l.Accept()
+			if errors.Is(err, net.ErrClosed) {
 				break
 			}
+			if err != nil {
+				_ = backoff.Sleep(run, time.Second) // the loop tests for the cancellation
+				continue
+			}
+			_ = conn.Close() // nothing was sent
 		}
 		return nil
 	})

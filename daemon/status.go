@@ -12,7 +12,8 @@ import (
 
 func (m *member) statusText() string {
 	members := m.node.Members()
-	parts := []string{roleText(m.view, members, m.Dir.Joined() != nil) + " of cluster " + hexid.Padded(m.Dir.ClusterID())}
+	role := roleText(m.view, members, m.Dir.Joined() != nil)
+	parts := []string{role + " of cluster " + hexid.Padded(m.Dir.ClusterID())}
 	voters := 0
 	for _, server := range members {
 		if !server.Learner {

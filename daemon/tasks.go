@@ -48,14 +48,17 @@ func (t *tasks) serveNamed(names ...string) {
 // it, because clients need no certificate.
 func (t *tasks) serveMetrics(run context.Context, l *listen.Listener, serve func(net.Listener) error) {
 	if a, ok := l.Addr().(*net.TCPAddr); !ok || !a.IP.IsLoopback() {
-		t.Log.Warn("listen-metrics is not on loopback: everybody who can connect reads metrics and health, without encryption or a certificate; restrict access with a firewall",
+		t.Log.Warn("listen-metrics is not on loopback: everybody who can connect reads metrics and health, "+
+			"without encryption or a certificate; restrict access with a firewall",
 			"address", l.Addr())
 	}
 	t.serveUntilRetired(run, listen.Metrics, l, serve)
 }
 
 // serveUntilRetired serves a listener that a reload may close.
-func (t *tasks) serveUntilRetired(run context.Context, name string, l *listen.Listener, serve func(net.Listener) error) {
+func (t *tasks) serveUntilRetired(
+	run context.Context, name string, l *listen.Listener, serve func(net.Listener) error,
+) {
 	t.Supervise(run, "listener "+name, func(context.Context) error {
 		if err := serve(l.Borrow()); !l.Retired() {
 			return err
@@ -68,10 +71,12 @@ func (d *Daemon) newRegistry() *prometheus.Registry {
 	r := prometheus.NewRegistry()
 	r.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	r.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
-		Name: "cleat_log_dropped_total", Help: "Log messages that were dropped because their destination was stalled or closed.",
+		Name: "cleat_log_dropped_total",
+		Help: "Log messages that were dropped because their destination was stalled or closed.",
 	}, func() float64 { return float64(d.logs.Dropped()) }))
 	r.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
-		Name: "cleat_fd_refused_total", Help: "Connections that were closed to keep file descriptors for the store and the log.",
+		Name: "cleat_fd_refused_total",
+		Help: "Connections that were closed to keep file descriptors for the store and the log.",
 	}, func() float64 { return float64(d.process.Listeners.Refused()) }))
 	return r
 }
