@@ -26,7 +26,8 @@
 // administrator must compare the logs; see [ReadLogEnd]. Neither way knows the log of a member that
 // is unreachable.
 //
-// Package raft rewrites the log. Package splitbrain later stops the old members that it finds.
+// Package raft rewrites the log. Package splitbrain makes an old member stop writing once it
+// finds the recovered one.
 package recovery
 
 import (
