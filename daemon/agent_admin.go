@@ -81,14 +81,15 @@ func (s *agentAdmin) Status(_ context.Context, r *admin.StatusRequest) (*admin.S
 	}
 	for _, u := range now.Users {
 		response.Agent.Users = append(response.Agent.Users, &admin.AgentUser{
-			Name:      u.Name,
-			Member:    u.Member.Name,
-			MemberId:  parseID(u.Member.ID),
-			Address:   u.Member.Address,
-			Connected: u.Connected,
-			Endpoints: u.Endpoints,
-			Renewal:   u.Renewal,
-			Problem:   u.Problem,
+			Name:          u.Name,
+			Member:        u.Member.Name,
+			MemberId:      parseID(u.Member.ID),
+			Address:       u.Member.Address,
+			Connected:     u.Connected,
+			Endpoints:     u.Endpoints,
+			Renewal:       u.Renewal,
+			Problem:       u.Problem,
+			ProblemReason: u.ProblemReason,
 			Certificate: &admin.Certificate{
 				Kind:      "client",
 				NotBefore: timestamppb.New(u.NotBefore),

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -61,8 +62,8 @@ func TestAgent_LogsInAgainAfterAMissedRootRotation(t *testing.T) {
 	})
 	two = startMember(t, o)
 	two.awaitStatus(func(s *admin.StatusResponse) error {
-		if problem := s.Agent.Users[0].Problem; !strings.Contains(problem, "login --agent") {
-			return fmt.Errorf("the problem is %q", problem)
+		if user := s.Agent.Users[0]; user.ProblemReason != string(reason.AgentNeedsLogin) {
+			return fmt.Errorf("the problem is %q, with the reason %q", user.Problem, user.ProblemReason)
 		}
 		return nil
 	})

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // rotate calls RotateCA and returns the CA's status.
@@ -303,7 +304,7 @@ func TestCARotation_SurvivesRestartsAtEveryStep(t *testing.T) {
 	}
 	late := startMember(t, advertisedOptions(t, "late"))
 	_, err := late.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invited.Token, Address: members[0].d.process.Listeners.PeerAddress()})
-	if err == nil || !strings.Contains(err.Error(), "the token is not for this cluster") {
+	if reason.Attached(err) != reason.TokenOfOtherCluster {
 		t.Errorf("a token of before the rotation, after it: %v", err)
 	}
 }

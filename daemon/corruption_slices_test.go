@@ -126,7 +126,7 @@ func TestCorruptionCheck_IsIncompleteIfItsAlarmIsNotCommitted(t *testing.T) {
 	leader := members[0]
 	hashes := map[uint64]divergence.Hash{}
 	for i, m := range members {
-		hashes[m.d.dir.MemberID()] = divergence.Hash{Sum: uint32(i / 2)} // the third differs
+		hashes[m.d.process.Dir.MemberID()] = divergence.Hash{Sum: uint32(i / 2)} // the third differs
 	}
 	c := leader.newComparison()
 	for _, m := range members[1:] {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -119,22 +120,26 @@ func TestJoin_RefusalChangesNothing(t *testing.T) {
 		who            *testMember
 		token, address string
 		code           codes.Code
+		cause          reason.Reason
 		want           string
 	}{
-		"no token":        {two, "x", good.Address, codes.InvalidArgument, "not a join token"},
-		"nobody there":    {two, good.Token, closed, codes.Unavailable, closed},
-		"another cluster": {two, foreign.Token, good.Address, codes.FailedPrecondition, "root"},
-		"a taken name":    {namesake, good.Token, good.Address, codes.AlreadyExists, `"one"`},
-		"data":            {used, good.Token, good.Address, codes.FailedPrecondition, "--discard"},
+		"no token":        {two, "x", good.Address, codes.InvalidArgument, reason.TokenMalformed, ""},
+		"nobody there":    {two, good.Token, closed, codes.Unavailable, reason.None, closed},
+		"another cluster": {two, foreign.Token, good.Address, codes.FailedPrecondition, reason.TokenOfOtherCluster, ""},
+		"a taken name":    {namesake, good.Token, good.Address, codes.AlreadyExists, reason.NameTaken, `"one"`},
+		"data":            {used, good.Token, good.Address, codes.FailedPrecondition, reason.None, "--discard"},
 	} {
 		_, err := c.who.adminClient().Join(testContext(t), &admin.JoinRequest{Token: c.token, Address: c.address})
 		if status.Code(err) != c.code || !strings.Contains(status.Convert(err).Message(), c.want) {
 			t.Errorf("%s: %v, want %s with %q", name, err, c.code, c.want)
 		}
+		if got := reason.Attached(err); got != c.cause {
+			t.Errorf("%s: reason %q, want %q", name, got, c.cause)
+		}
 	}
 	two.join(good)
 	_, err := used.adminClient().Join(testContext(t), &admin.JoinRequest{Token: good.Token, Address: good.Address, Discard: true})
-	if status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "used up") {
+	if status.Code(err) != codes.PermissionDenied || reason.Attached(err) != reason.TokenUsedUp {
 		t.Errorf("a used token: %v", err)
 	}
 	if got, err := used.client.Get(testContext(t), "k"); err != nil || len(got.Kvs) != 1 {

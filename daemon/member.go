@@ -141,7 +141,7 @@ func (m *member) openState() error {
 	m.machine = s.Machine
 	m.memoryBytes = s.MemoryBytes
 	m.caches = s.Caches
-	m.facts.Salvage, m.facts.Yielded = m.store.Salvaging(), m.yielded()
+	m.facts.Salvage = m.store.Salvaging()
 	m.state = m.facts.State()
 	store := m.store // shutdown clears the field
 	m.quota = disk.NewQuota(m.Config().QuotaBytes, func() int64 { total, _ := store.Size(); return total }, m.Log)

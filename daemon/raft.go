@@ -97,7 +97,7 @@ func (m *member) checkSuperseded() error {
 	if why == "" {
 		return nil
 	}
-	if !m.view.HasOtherVoters() && !m.yielded() {
+	if !m.view.HasOtherVoters() && !m.facts.Yielded {
 		return lifecycle.SupersededAlone.Errorf("data directory %s: %s. "+
 			"This member is the only voter and does not start, so join it with cleatd join instead",
 			m.Dir.Path(), why)

@@ -18,6 +18,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
 	"github.com/cleatd/cleat/daemon/internal/recovery"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -35,6 +36,10 @@ func TestRecover_RefusesWhileACorruptMemberHasANewerLog(t *testing.T) {
 	must(t, c.members[0].shutdown())
 	c.corrupt(1)
 	c.start(1).awaitWaiting("no other member responds")
+	_, refusal := c.members[1].adminClient().Status(testContext(t), new(admin.StatusRequest))
+	if got := reason.Attached(refusal); got != reason.MemberCorrupt {
+		t.Errorf("%v has the reason %q", refusal, got)
+	}
 	lagging := c.start(2)
 	lagging.awaitFinding(doctor.Fault, "which is corrupt but has the newest log")
 	testprocess.Eventually(t, "a refusal", func() error {

@@ -15,7 +15,6 @@ import (
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/internal/wiped"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/raft"
@@ -29,10 +28,8 @@ import (
 // errYielded aborts the start of a member that has just yielded.
 var errYielded = errors.New("this member yields to another restored one")
 
-func (m *member) yielded() bool { return splitbrain.IsYield(m.facts.Superseded) }
-
 // shunsNetwork reports whether the member serves only its Unix socket and its metrics.
-func (m *member) shunsNetwork() bool { return m.yielded() || m.state == lifecycle.Wiped }
+func (m *member) shunsNetwork() bool { return m.facts.Yielded || m.state == lifecycle.Wiped }
 
 // checkSiblings is the last step of the start before the member saves backups or serves.
 func (m *member) checkSiblings(ctx, run context.Context) error {
@@ -80,7 +77,7 @@ func (m *member) checkDiscovery(ctx context.Context, r *admin.DiscoverRequest) e
 // nodeForClients reports a member that has yielded as one without a leader, instead of one that
 // salvages. cleatctl then asks for its status, which has the reason.
 func (m *member) nodeForClients() api.Node {
-	if m.yielded() {
+	if m.facts.Yielded {
 		return leaderless{m.node}
 	}
 	return m.node

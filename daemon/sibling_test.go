@@ -93,8 +93,8 @@ func TestSiblings_AtMostOneServes(t *testing.T) {
 			options = append(options, restoredAt(t, o, withoutKey))
 		}
 		members := startTogether(t, options)
-		yielded := slices.DeleteFunc(slices.Clone(members), func(m *testMember) bool { return !m.member().yielded() })
-		serving := slices.DeleteFunc(members, func(m *testMember) bool { return m.member().yielded() })
+		yielded := slices.DeleteFunc(slices.Clone(members), func(m *testMember) bool { return !m.member().facts.Yielded })
+		serving := slices.DeleteFunc(members, func(m *testMember) bool { return m.member().facts.Yielded })
 		if len(serving) != 1 {
 			t.Fatalf("%d members serve", len(serving))
 		}

@@ -25,6 +25,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/wiped"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/testsupport/testca"
 )
 
@@ -67,6 +68,9 @@ func (m *testMember) servesNoData() {
 	} {
 		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), wipedFault) {
 			m.t.Errorf("%s: %v", name, err)
+		}
+		if got := reason.Attached(err); got != reason.NotServing {
+			m.t.Errorf("%s: %v has the reason %q", name, err, got)
 		}
 	}
 	for _, address := range []string{m.d.process.Config().ListenClient, m.d.process.Config().ListenPeer} {

@@ -23,6 +23,7 @@ import (
 	"github.com/urfave/cli/v2"
 	"golang.org/x/term"
 
+	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
@@ -31,6 +32,7 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/agefile"
 	"github.com/cleatd/cleat/internal/duration"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/usertext"
 	"github.com/cleatd/cleat/pki/export"
 )
@@ -208,6 +210,9 @@ func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
 		Name: o.File, At: source.Moment{Revision: o.AtRevision, Time: o.AtTime}, Identities: identities, SkipHashCheck: o.SkipHashCheck,
 		Member: outputMember(c, m), Config: &m.config, Done: &o.Progress.Done, Total: &o.Progress.Total, KeysOnly: c.IsSet(progressFlag), // for cleatctl undo
 	}, path)
+	if errors.Is(err, backup.ErrNoSpace) || datadir.IsDiskFull(err) {
+		reportReason(c.Int(progressFlag), reason.DiskFull)
+	}
 	end()
 	if err != nil {
 		return source.Advise(err)
@@ -343,6 +348,14 @@ func reportProgress(fd int, p *daemon.RestoreProgress) (end func()) {
 		}
 	})
 	return func() { close(stop); reporting.Wait() }
+}
+
+// reportReason tells cleatctl why the restore has failed, if it reads the progress from fd. It must
+// be called before the progress ends, because the descriptor may be closed afterwards.
+func reportReason(fd int, r reason.Reason) {
+	if fd != 0 {
+		_, _ = syscall.Write(fd, []byte(reason.LinePrefix+string(r)+"\n")) // it only selects a hint
+	}
 }
 
 func progressLine(p *daemon.RestoreProgress) string {

@@ -102,9 +102,6 @@ func Load(path string, environ []string, flags map[string]string) (Config, error
 		if from, given := l.origins[f.Setting]; given {
 			f.Source, f.Setting = from.source, from.name
 		}
-		if strings.HasPrefix(f.Source, "flag ") || strings.HasPrefix(f.Source, "variable ") {
-			f.Setting = "" // Source names it
-		}
 		l.problems = append(l.problems, f)
 	}
 	if path != "" && len(l.problems) > 0 {
@@ -123,7 +120,7 @@ type loader struct {
 type origin struct {
 	layer  int
 	source string // as in Problem
-	name   string // may be the deprecated one
+	name   string // may be the deprecated one; empty if source names it
 }
 
 func (l *loader) report(source, setting, format string, args ...any) {
@@ -143,7 +140,7 @@ func (l *loader) set(s Setting, value, source, name string) {
 		l.report(source, name, "%q conflicts with %q (%s): both name the same setting; keep only %s",
 			s.Text(&l.config), s.Text(&before), other.source, current)
 	}
-	l.origins[current] = origin{l.layer, source, s.Name}
+	l.origins[current] = origin{l.layer, source, name}
 }
 
 func (l *loader) setList(s Setting, values []any, source, name string) {

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// This file recognizes the errors of the versions of cleat that sent no reasons. It is the only
-// place that reads cleat's own messages, and it sees only errors without a reason.
+// This file recognizes the errors and notes of the versions of cleat that had no reasons. It is the
+// only place that reads cleat's own messages, and it sees only those without a reason.
 //
 // The phrases record what programs that are already installed write. They are literals on
 // purpose: do not change one when you reword a message, and add none for a new reason.
@@ -66,4 +66,11 @@ func olderNameHolder(text string) (h Holder, taken bool) {
 		return Holder{}, false
 	}
 	return Holder{ID: match[1], Name: match[2]}, true
+}
+
+// IsOlderYieldNote reports whether the note of a superseded member, which an older version has
+// written without a cause, says that the member has yielded to another restore. Those versions
+// apply the same test, so the note must keep this beginning as long as a downgrade is possible.
+func IsOlderYieldNote(text string) bool {
+	return strings.HasPrefix(text, "a backup of the same cluster was also restored at ")
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -111,7 +112,7 @@ const (
 	ByRecovery Cause = "recovery"
 
 	// ByRestore means that this member was restored, and has yielded to another restore of the
-	// same cluster. The message must satisfy [IsOldYieldMessage], for older versions.
+	// same cluster. The message must satisfy [reason.IsOlderYieldNote], for older versions.
 	ByRestore Cause = "restore"
 )
 
@@ -134,16 +135,10 @@ func parseSupersession(text string) Supersession {
 	if at := strings.LastIndex(text, causeField); at >= 0 {
 		return Supersession{Cause: Cause(text[at+len(causeField):]), Message: text[:at]}
 	}
-	if IsOldYieldMessage(text) {
+	if reason.IsOlderYieldNote(text) {
 		return Supersession{Cause: ByRestore, Message: text}
 	}
 	return Supersession{Cause: ByRecovery, Message: text}
-}
-
-// IsOldYieldMessage is the test by which older versions, which store no cause, recognize the
-// SupersededNote of a member that has yielded. The phrase must never change.
-func IsOldYieldMessage(text string) bool {
-	return strings.HasPrefix(text, "a backup of the same cluster was also restored at ")
 }
 
 // Removal is the text of RemovedNote, in JSON. Older versions wrote none.

@@ -6,8 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -19,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // Replacement is the locked data directory of a stopped cleatd, whose owner a restore or a join
@@ -113,9 +112,6 @@ func joinAndReopen(p *process.Process, r *admin.JoinRequest) (*admin.JoinRespons
 	return joined, nil
 }
 
-// nameTaken matches the refusal of a cluster that lists a member with this machine's name.
-var nameTaken = regexp.MustCompile(`member ([0-9a-f]{16}) already has the name "[^"]*"`)
-
 // adviseOnJoin adds the next step to the error of a join through the member at address. A refusal
 // that a repetition would meet again wraps settings.ErrConfig.
 func adviseOnJoin(p *process.Process, address string, err error) error {
@@ -123,15 +119,16 @@ func adviseOnJoin(p *process.Process, address string, err error) error {
 	if !isStatus {
 		return p.ToRepeat(err)
 	}
-	taken := nameTaken.FindStringSubmatch(refusal.Message())
+	holder, nameTaken := reason.NameHolder(err)
 	switch {
-	case taken != nil:
-		return settings.Refusef("%s; if this machine replaces it, "+
-			"run cleatctl member remove %s on a running member, and then this command again", taken[0], taken[1])
+	case nameTaken:
+		return settings.Refusef("member %s already has the name %q; if this machine replaces it, "+
+			"run cleatctl member remove %s on a running member, and then this command again",
+			holder.ID, holder.Name, holder.ID)
 	case refusal.Code() == codes.Unavailable, refusal.Code() == codes.DeadlineExceeded:
 		return fmt.Errorf("join %s: %s; repeat the command when cleatctl status shows a leader there",
 			address, refusal.Message())
-	case strings.Contains(refusal.Message(), "token"): // gRPC does not preserve sentinel errors
+	case reason.BlamesToken(err):
 		return settings.Refusef("join %s: %s; cleatctl invite on a member creates a new token",
 			address, refusal.Message())
 	}

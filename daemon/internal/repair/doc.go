@@ -37,8 +37,8 @@
 //     decides whether a member that cannot run is repaired; [datadir.Dir.MayRepair] has the
 //     conditions on its directory.
 //  2. It asks for its repair with [Ask]. A member that runs does so in [Service.Run] (request.go).
-//     One that cannot run takes the repair role, which opens neither the store nor raft, and
-//     reaches the leader through another member's [Service.Forward].
+//     For one that cannot run, a stand-in asks (package standin). It opens neither the store nor
+//     raft, and reaches the leader through another member's [Service.Forward].
 //  3. The leader checks the request (leader.go): that it comes from the member and not from a
 //     clone, that the member has no history that the cluster lacks (history.go), that the machine
 //     is within its limit and can join again, and that the other voters are healthy (quorum.go).
@@ -47,8 +47,8 @@
 //  5. The member stores the token on its disk ([datadir.Repair]), and asks again. The token comes
 //     first because the removal revokes the member's certificate, its only other credential.
 //  6. The leader repeats step 3, and removes the member ([membership.Service.RemoveAsLeader]). A
-//     member that still runs then stops ([membership.Departure]), and takes the repair role.
-//  7. The repair role joins with the token (package join). Package datadir moves the old data to
+//     member that still runs then stops ([membership.Departure]), and the stand-in takes over.
+//  7. The stand-in joins with the token (package join). Package datadir moves the old data to
 //     kept/, and package daemon starts the successor.
 //  8. The successor catches up as a learner, and the leader promotes it (package membership),
 //     unless it replaces a permanent learner. Package divergence compares it with the others.

@@ -73,7 +73,7 @@
 //  9. The first revision is at least 10⁹ above the end of every history, and above the member's
 //     (startRevision). The exception is a snapshot that is restored without a moment, and is either
 //     named or of a history without a chain. It keeps its revision, so revisions may repeat.
-//     Package daemon lets --bump-revision override this step.
+//     Package restore lets --bump-revision override this step.
 //
 // # Example
 //
@@ -104,5 +104,5 @@
 // supply the CA. A restore therefore also warns of the histories that it passes over.
 //
 // Under sudo, the package reads the source as the caller and writes as the service's user. Package
-// chain replays a chain, salvage reads the replaced directory, and daemon loads the result.
+// chain replays a chain, salvage reads the replaced directory, and restore loads the result.
 package source

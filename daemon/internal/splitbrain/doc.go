@@ -53,6 +53,6 @@
 // # Neighbours
 //
 // Package datadir stores the notes, and package lifecycle derives the states from them. Package
-// incarnation handles copies of a single member. Package daemon runs the [Detector], and decides
-// case 3.
+// incarnation handles copies of a single member. Package daemon runs the [Detector], and package
+// wiped decides case 3.
 package splitbrain

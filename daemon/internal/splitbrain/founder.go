@@ -11,7 +11,7 @@ import (
 // A machine that has lost its data directory looks like a new one, and may found an empty cluster
 // where clients expect the old one. Such a founder yields, unless it is established: another member
 // has joined it, an operator has recovered it, or it has been in use for some minutes. It keeps the
-// writes that it has accepted. Package daemon makes that decision in wiped.go, and this file looks
+// writes that it has accepted. Package wiped makes that decision, and this file looks
 // for one of its two signs.
 
 // EstablishedInJoin returns an address in the setting join at which an established member of

@@ -175,10 +175,6 @@ func yieldNote(to sibling) datadir.Supersession {
 	return datadir.Supersession{Cause: datadir.ByRestore, Message: message}
 }
 
-// IsYield reports whether the message of datadir.SupersededNote comes from Decide. New callers
-// use lifecycle.Facts.Yielded, which does not depend on the wording.
-func IsYield(message string) bool { return datadir.IsOldYieldMessage(message) }
-
 // siblings makes one round of requests, and returns the siblings that compete with this member.
 //
 // A sibling that has a member at this one's address does not compete. This machine was in that

@@ -3,12 +3,14 @@
 package wiped
 
 import (
+	"fmt"
+
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 const advice = "to join that cluster, run cleatctl invite there and the printed command here, " +
@@ -35,7 +37,7 @@ func (g *Guard) Refusal() error {
 	if !g.member.State.Withholds() {
 		return nil
 	}
-	return status.Errorf(codes.Unavailable, "cleat: %s: %s", g.config.Note, advice)
+	return reason.Error(codes.Unavailable, reason.NotServing, fmt.Sprintf("cleat: %s: %s", g.config.Note, advice))
 }
 
 // Notices reports a wiped member, and settings with which a new machine would pose as the cluster.

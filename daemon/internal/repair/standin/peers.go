@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
@@ -20,6 +19,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/repair"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/pki"
 )
@@ -126,7 +126,7 @@ func (s peerServer) Probe(context.Context, repair.Probe) (repair.Health, error) 
 
 // Forward fails, because this member knows no leader.
 func (s peerServer) Forward(context.Context, repair.Request) (repair.Response, error) {
-	return repair.Response{}, status.Error(codes.Unavailable, "this member is corrupt too")
+	return repair.Response{}, reason.Error(codes.Unavailable, reason.MemberCorrupt, "this member is corrupt too")
 }
 
 // noLedger is the ledger of a member whose store is not open.

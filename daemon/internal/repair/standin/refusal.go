@@ -5,11 +5,13 @@ package standin
 import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // refusal is the response to a call that the stand-in does not serve.
 func (s *StandIn) refusal(code codes.Code) *status.Status {
-	return status.New(code, "this member is "+s.StatusText())
+	return status.Convert(reason.Error(code, reason.MemberCorrupt, "this member is "+s.StatusText()))
 }
 
 // refuseUnimplemented returns the function for partial.Register that replaces the error of a method
