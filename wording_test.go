@@ -65,7 +65,7 @@ var foreignTexts = map[string]string{
 	"ctl/internal/keyfile/yaml.go yamlError":          "yaml has the line and the mistake only in its text",
 	"ctl/render/explain.go explainTemplate":           "text/template has the position only in its text",
 
-	"kv/internal/damage/note.go Record":             "Pebble names a corrupt file only in its text",
+	"kv/internal/corruption/note.go Record":         "Pebble names a corrupt file only in its text",
 	"kv/internal/engine/failure.go nameDamagedBlob": "Pebble has a blob file's number only in its text",
 }
 

@@ -85,12 +85,12 @@ func (r router) choose(ctx context.Context, method string) (grpc.ClientConnInter
 	return nil, status.Error(codes.PermissionDenied, "cleat: only administrators of this machine may do this: run it as root, or in the group cleat")
 }
 
-func (r router) Invoke(ctx context.Context, method string, args, reply any, o ...grpc.CallOption) error {
+func (r router) Invoke(ctx context.Context, method string, args, response any, o ...grpc.CallOption) error {
 	to, err := r.choose(ctx, method)
 	if err != nil {
 		return err
 	}
-	return to.Invoke(ctx, method, args, reply, o...)
+	return to.Invoke(ctx, method, args, response, o...)
 }
 
 func (r router) NewStream(ctx context.Context, d *grpc.StreamDesc, method string, o ...grpc.CallOption) (grpc.ClientStream, error) {

@@ -48,7 +48,7 @@ type Agent struct {
 
 	loopback       func() string
 	refused, plain *handoff.Listener // connections for refuser and http
-	answered       proxy.Answered    // to all programs
+	responded      proxy.Answered    // to all programs
 	limit          connLimit
 	budget         *proxy.Budget
 

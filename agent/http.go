@@ -140,7 +140,7 @@ func (i *identity) newGateway() *httputil.ReverseProxy {
 				if err != nil {
 					return nil, err
 				}
-				return answerConn{won.Conn, &i.agent.answered}, nil
+				return respondingConn{won.Conn, &i.agent.responded}, nil
 			},
 			IdleConnTimeout:    time.Minute,
 			DisableCompression: true,
@@ -155,15 +155,15 @@ func (i *identity) newGateway() *httputil.ReverseProxy {
 
 // answerConn records that a member has responded over HTTP, so that cached reads over gRPC are
 // not older.
-type answerConn struct {
+type respondingConn struct {
 	net.Conn
-	answered *proxy.Answered
+	responded *proxy.Answered
 }
 
-func (c answerConn) Read(b []byte) (int, error) {
+func (c respondingConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 {
-		c.answered.NoteUnknown()
+		c.responded.NoteUnknown()
 	}
 	return n, err
 }

@@ -105,7 +105,7 @@ func (i *identity) proxy(namespace string) *service {
 	}
 	s := &service{
 		Proxy: proxy.New(router{i.upstream, i.agent.admin}, proxy.Options{
-			Namespace: namespace, OnStall: i.stall, OnCachedRead: i.cached.Inc, Answered: &i.agent.answered,
+			Namespace: namespace, OnStall: i.stall, OnCachedRead: i.cached.Inc, Answered: &i.agent.responded,
 			Budget: i.agent.budget, Logger: i.agent.log, User: i.user,
 		}),
 		conns: handoff.New("agent"),

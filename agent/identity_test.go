@@ -14,9 +14,9 @@ func TestIdentity_IsRemovedAfterItsLastRenewal(t *testing.T) {
 	c := newFakeCluster(t)
 	bundle := c.connect(hangingEndpoint(t)).bundle
 	synctest.Test(t, func(t *testing.T) {
-		i, answered := &identity{bundle: bundle, stop: func() {}}, make(chan struct{})
+		i, responded := &identity{bundle: bundle, stop: func() {}}, make(chan struct{})
 		i.writers.Go(func() {
-			<-answered
+			<-responded
 			if err := os.WriteFile(bundle.Files().Key, nil, 0o600); err != nil {
 				t.Errorf("the removal has not waited: %v", err)
 			}
@@ -24,7 +24,7 @@ func TestIdentity_IsRemovedAfterItsLastRenewal(t *testing.T) {
 		removed := make(chan error)
 		go func() { removed <- i.removeFiles() }()
 		synctest.Wait()
-		close(answered)
+		close(responded)
 		if err := <-removed; err != nil {
 			t.Error(err)
 		}

@@ -226,7 +226,7 @@ func (a *Agent) refuse(c *conn, http2 bool) {
 	a.plain.Give(c)
 }
 
-// newRefuser returns a server that answers every request with the caller's refusal,
+// newRefuser returns a server that responds to every request with the caller's refusal,
 // and keeps no connection for long.
 func newRefuser() *grpc.Server {
 	return grpc.NewServer(

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-func TestIdentityDir_IsOneFolderForEachUser(t *testing.T) {
+func TestIdentityDir_IsOneDirForEachUser(t *testing.T) {
 	seen := map[string]string{}
 	for _, user := range []string{"web", ".", "..", "../x", "a/b", "a%2Fb", "a b", "%2E", ".hidden", "über", strings.Repeat("/", 64)} {
 		dir := identityDir("/d", user)

@@ -99,11 +99,11 @@ type fakeMember struct {
 	pb.UnimplementedClusterServer
 	pb.UnimplementedKVServer
 
-	endpoint string
-	server   *grpc.Server
-	alone    atomic.Bool  // it has no quorum
-	ranges   atomic.Int64 // requests that it has received
-	answers  chan error   // of Range; nil: no error at once
+	endpoint  string
+	server    *grpc.Server
+	alone     atomic.Bool  // it has no quorum
+	ranges    atomic.Int64 // requests that it has received
+	responses chan error   // of Range; nil: no error at once
 }
 
 func (c *fakeCluster) startMember(id string) *fakeMember {
@@ -140,11 +140,11 @@ func (m *fakeMember) MemberList(context.Context, *pb.MemberListRequest) (*pb.Mem
 
 func (m *fakeMember) Range(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {
 	m.ranges.Add(1)
-	if m.answers == nil {
+	if m.responses == nil {
 		return new(pb.RangeResponse), nil
 	}
 	select {
-	case err := <-m.answers:
+	case err := <-m.responses:
 		return new(pb.RangeResponse), err
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -218,14 +218,14 @@ func TestUpstream_WaitsForAMemberThatRestarts(t *testing.T) {
 			t.Fatal(err)
 		}
 		m.server.GracefulStop()
-		answer := make(chan error, 1)
-		go func() { answer <- get(t, u) }()
+		response := make(chan error, 1)
+		go func() { response <- get(t, u) }()
 		l, err := net.Listen("tcp", m.endpoint[len("https://"):])
 		if err != nil {
 			t.Fatal(err)
 		}
 		m = c.startMemberOn(l, "0000000000000001")
-		if err := <-answer; err != nil {
+		if err := <-response; err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -235,10 +235,10 @@ func TestUpstream_WaitsForAMemberThatRestarts(t *testing.T) {
 func TestUpstream_RepeatsNoRequestOfUnknownOutcome(t *testing.T) {
 	c := newFakeCluster(t)
 	one, two := c.startMember("0000000000000001"), c.startMember("0000000000000002")
-	one.answers, two.answers = make(chan error), make(chan error)
+	one.responses, two.responses = make(chan error), make(chan error)
 	u := c.connect(one.endpoint, two.endpoint)
-	answer := make(chan error, 1)
-	go func() { answer <- get(t, u) }()
+	response := make(chan error, 1)
+	go func() { response <- get(t, u) }()
 	testprocess.Eventually(t, "a member has the request", func() error {
 		if one.ranges.Load()+two.ranges.Load() == 0 {
 			return context.DeadlineExceeded
@@ -250,7 +250,7 @@ func TestUpstream_RepeatsNoRequestOfUnknownOutcome(t *testing.T) {
 			m.server.Stop()
 		}
 	}
-	if err := <-answer; status.Code(err) != codes.Unavailable {
+	if err := <-response; status.Code(err) != codes.Unavailable {
 		t.Errorf("got %v, want Unavailable", err)
 	}
 	if n := one.ranges.Load() + two.ranges.Load(); n != 1 {
@@ -311,7 +311,7 @@ func TestUpstream_ReturnsToAnAvoidedMemberIfNoOtherResponds(t *testing.T) {
 func TestUpstream_ReplacesConnectionsBeforeTheirCertificateExpires(t *testing.T) {
 	c := newFakeCluster(t)
 	m := c.startMember("0000000000000001")
-	m.answers = make(chan error)
+	m.responses = make(chan error)
 	u := c.connect(m.endpoint)
 	first := u.currentLink()
 	running := make(chan error, 1)
@@ -325,11 +325,11 @@ func TestUpstream_ReplacesConnectionsBeforeTheirCertificateExpires(t *testing.T)
 	if err := u.replace(); err != nil {
 		t.Fatal(err)
 	}
-	go func() { m.answers <- nil }()
+	go func() { m.responses <- nil }()
 	if err := <-running; err != nil {
 		t.Errorf("the request that ran during the change: %v", err)
 	}
-	go func() { m.answers <- nil }()
+	go func() { m.responses <- nil }()
 	if err := get(t, u); err != nil || u.currentLink() == first {
 		t.Errorf("the next request: %v", err)
 	}

@@ -38,28 +38,28 @@ func (s *activityServer) leases(ctx context.Context, c call, r *admin.LeasesRequ
 	if err := checkListing(r.Limit, nil); err != nil {
 		return nil, err
 	}
-	reply, err := readAsAdmin(ctx, s, c, r, s.leasePage)
+	response, err := readAsAdmin(ctx, s, c, r, s.leasePage)
 	if err != nil {
 		return nil, err
 	}
-	reply.Missing = s.completeLeases(ctx, reply.Leases)
-	return reply, nil
+	response.Missing = s.completeLeases(ctx, response.Leases)
+	return response, nil
 }
 
 // readAsAdmin admits a linearizable read by an administrator. list calls reserve for each item
 // that it visits, and may be called again. The read is over before other members are
 // asked, so that one which is down holds up no other reads.
-func readAsAdmin[R, M proto.Message](ctx context.Context, s *activityServer, c call, r R, list func(r R, reserve func(bytes int) error) (M, error)) (reply M, _ error) {
+func readAsAdmin[R, M proto.Message](ctx context.Context, s *activityServer, c call, r R, list func(r R, reserve func(bytes int) error) (M, error)) (response M, _ error) {
 	if err := s.sync(ctx, c.start); err != nil {
-		return reply, err
+		return response, err
 	}
 	if _, err := c.requireAdmin(ctx); err != nil { // the rules may have changed
-		return reply, err
+		return response, err
 	}
 	const itemsPerStep, bytesPerStep = 256, 64 << 10
-	reply, reserved, err := admission.ReadResponse(ctx, s.admission, &c.Caller, func(step func(int) error) (M, int, error) {
+	response, reserved, err := admission.ReadResponse(ctx, s.admission, &c.Caller, func(step func(int) error) (M, int, error) {
 		var items, unreserved int
-		reply, err := list(r, func(bytes int) error {
+		response, err := list(r, func(bytes int) error {
 			items, unreserved = items+1, unreserved+bytes
 			if items < itemsPerStep && unreserved < bytesPerStep {
 				return nil
@@ -67,10 +67,10 @@ func readAsAdmin[R, M proto.Message](ctx context.Context, s *activityServer, c c
 			bytes, items, unreserved = unreserved, 0, 0
 			return step(bytes)
 		})
-		return reply, proto.Size(reply), err
+		return response, proto.Size(response), err
 	})
 	reserved.Adjust(nil)
-	return reply, err
+	return response, err
 }
 
 // leaseOrder has the sorted IDs of the leases at a log index. It is immutable.
@@ -102,15 +102,15 @@ func (s *activityServer) leasePage(r *admin.LeasesRequest, reserve func(int) err
 	if err != nil {
 		return nil, err
 	}
-	reply := &admin.LeasesResponse{Count: int64(len(order.ids)), Index: order.index}
+	response := &admin.LeasesResponse{Count: int64(len(order.ids)), Index: order.index}
 	first := sort.Search(len(order.ids), func(i int) bool { return r.After == 0 || order.ids[i] > r.After })
 	for _, id := range order.ids[first:] {
 		l, live := s.machine.Leases().Lookup(id)
 		if !live {
 			continue
 		}
-		reply.More = len(reply.Leases) == int(r.Limit)
-		if reply.More {
+		response.More = len(response.Leases) == int(r.Limit)
+		if response.More {
 			break
 		}
 		detail := &admin.LeaseDetail{Id: l.ID, Ttl: l.TTL}
@@ -126,9 +126,9 @@ func (s *activityServer) leasePage(r *admin.LeasesRequest, reserve func(int) err
 		if err = cmp.Or(err, reserve(detailBytes)); err != nil {
 			return nil, err
 		}
-		reply.Leases = append(reply.Leases, detail)
+		response.Leases = append(response.Leases, detail)
 	}
-	return reply, nil
+	return response, nil
 }
 
 // completeLeases adds what only the members' memory has: the remaining times, and the
@@ -164,18 +164,18 @@ func (s *activityServer) locks(ctx context.Context, c call, r *admin.LocksReques
 	if err := checkListing(r.Limit, r.Prefix); err != nil {
 		return nil, err
 	}
-	reply, err := readAsAdmin(ctx, s, c, r, s.findLocks)
+	response, err := readAsAdmin(ctx, s, c, r, s.findLocks)
 	if err != nil {
 		return nil, err
 	}
 	var leases []*admin.LeaseDetail
-	for _, queue := range reply.Locks {
+	for _, queue := range response.Locks {
 		for _, contender := range queue.Contenders {
 			leases = append(leases, contender.Lease)
 		}
 	}
-	reply.Missing = s.completeLeases(ctx, leases)
-	return reply, nil
+	response.Missing = s.completeLeases(ctx, leases)
+	return response, nil
 }
 
 // findQueues returns the leases, by name, of the queues that have a key with the prefix.
@@ -215,9 +215,9 @@ func (s *activityServer) findLocks(r *admin.LocksRequest, reserve func(int) erro
 	if err != nil {
 		return nil, err
 	}
-	reply, room := &admin.LocksResponse{Count: int64(len(queues))}, allListedWaiters
+	response, room := &admin.LocksResponse{Count: int64(len(queues))}, allListedWaiters
 	for _, name := range slices.Sorted(maps.Keys(queues)) {
-		if len(reply.Locks) == int(r.Limit) {
+		if len(response.Locks) == int(r.Limit) {
 			break
 		}
 		queue, err := s.readQueue(view.View, name, queues[name], reserve)
@@ -225,7 +225,7 @@ func (s *activityServer) findLocks(r *admin.LocksRequest, reserve func(int) erro
 			return nil, err
 		}
 		if len(queue) == 0 {
-			reply.Count--
+			response.Count--
 			continue
 		}
 		key, blocker, err := s.findBlocker(view.View, name, queue[0].CreateRevision, reserve)
@@ -241,9 +241,9 @@ func (s *activityServer) findLocks(r *admin.LocksRequest, reserve func(int) erro
 		if err := s.addOrigins(listed); err != nil {
 			return nil, err
 		}
-		reply.Locks = append(reply.Locks, &admin.LockQueue{Name: activity.Truncate([]byte(name)), Contenders: listed, Waiters: int64(len(queue) - 1), Blocker: key})
+		response.Locks = append(response.Locks, &admin.LockQueue{Name: activity.Truncate([]byte(name)), Contenders: listed, Waiters: int64(len(queue) - 1), Blocker: key})
 	}
-	return reply, nil
+	return response, nil
 }
 
 // appendContender turns the name of a lock into the key of a lease in its queue.

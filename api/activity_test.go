@@ -269,7 +269,7 @@ func TestActivity_SortsLeasesOnceForAllPages(t *testing.T) {
 // BenchmarkMeter measures all that counting adds to a put. Compare it with BenchmarkPut.
 func BenchmarkMeter(b *testing.B) {
 	s := startServer(b, nil)
-	from, reply := s.admission.NetworkPeer(state.Identity{Name: "kube-apiserver"}, "127.0.0.1:1"), any(make(wire.Message, 30))
+	from, response := s.admission.NetworkPeer(state.Identity{Name: "kube-apiserver"}, "127.0.0.1:1"), any(make(wire.Message, 30))
 	for _, prefixes := range []int{10, 10_000} {
 		b.Run(fmt.Sprint("prefixes=", prefixes), func(b *testing.B) {
 			puts := make([]pb.PutRequest, prefixes)
@@ -280,7 +280,7 @@ func BenchmarkMeter(b *testing.B) {
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
 				s.authorizer.identify(ctx, c.caller, from)
-				s.dispatcher.reportUnary(c, &finishedCall{request: &puts[i%prefixes], received: 300}, reply)
+				s.dispatcher.reportUnary(c, &finishedCall{request: &puts[i%prefixes], received: 300}, response)
 			}
 		})
 	}
@@ -305,8 +305,8 @@ func BenchmarkActivity(b *testing.B) {
 	}
 	conn := s.dial(b)
 	for _, run := range []struct {
-		name, method   string
-		request, reply any
+		name, method      string
+		request, response any
 	}{
 		{"counters", "Report", &admin.ReportRequest{Counters: true}, new(admin.ReportResponse)},
 		{"watchers=1000", "Report", &admin.ReportRequest{WatcherLimit: 1000}, new(admin.ReportResponse)},
@@ -315,7 +315,7 @@ func BenchmarkActivity(b *testing.B) {
 	} {
 		b.Run(run.name, func(b *testing.B) {
 			for b.Loop() {
-				wantStatus(b, run.name, conn.Invoke(b.Context(), "/"+activityService+"/"+run.method, run.request, run.reply), nil)
+				wantStatus(b, run.name, conn.Invoke(b.Context(), "/"+activityService+"/"+run.method, run.request, run.response), nil)
 			}
 		})
 	}

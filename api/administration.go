@@ -85,11 +85,11 @@ func logged[P any](log *slog.Logger, handle handler[P]) handler[P] {
 	denials := new(denialLimiter)
 	return func(ctx context.Context, c call, r P) (any, error) {
 		subject, changes := describeAdministration(r)
-		reply, err := handle(ctx, c, r)
+		response, err := handle(ctx, c, r)
 		if changes && denials.allow(err) {
 			logAdministration(ctx, log, &c.Caller, subject, describeGrant(r), err)
 		}
-		return reply, err
+		return response, err
 	}
 }
 
@@ -212,9 +212,9 @@ func (r loggingRegistrar) RegisterService(original *grpc.ServiceDesc, implementa
 	service.Methods, service.Streams = slices.Clone(service.Methods), slices.Clone(service.Streams)
 	for i, m := range service.Methods {
 		service.Methods[i].Handler = func(server any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
-			reply, err := m.Handler(server, ctx, decode, intercept)
+			response, err := m.Handler(server, ctx, decode, intercept)
 			r.logCall(ctx, err)
-			return reply, err
+			return response, err
 		}
 	}
 	for i, m := range service.Streams {

@@ -39,7 +39,7 @@ func firstResult(ctx context.Context, conn *grpc.ClientConn, r rpc) error {
 		return err
 	}
 	_ = stream.SendMsg(r.request) // RecvMsg has the error
-	return stream.RecvMsg(proto.Clone(r.reply))
+	return stream.RecvMsg(proto.Clone(r.response))
 }
 
 func TestAdministration_IsRestrictedAndLoggedForEveryMethod(t *testing.T) {
@@ -99,8 +99,8 @@ func TestAdministration_IsRestrictedAndLoggedThroughTheGateway(t *testing.T) {
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: ours.clientConfig(ours.issue(t, "alice", time.Now().Add(time.Hour)))}}
 	defer web.CloseIdleConnections()
 	text := s.accessesOf(t, "writes", func() {
-		reply, err := web.Post("https://"+address+"/v3/maintenance/alarm", "application/json", strings.NewReader(`{"action":"ACTIVATE","alarm":"CORRUPT"}`))
-		if code, body := answer(t, reply, err); code != http.StatusForbidden || !strings.Contains(body, "administrators") {
+		response, err := web.Post("https://"+address+"/v3/maintenance/alarm", "application/json", strings.NewReader(`{"action":"ACTIVATE","alarm":"CORRUPT"}`))
+		if code, body := statusAndBody(t, response, err); code != http.StatusForbidden || !strings.Contains(body, "administrators") {
 			t.Errorf("%d %s", code, body)
 		}
 	})

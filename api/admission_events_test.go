@@ -225,7 +225,7 @@ func TestWatchResponses_InTheGatewayCount(t *testing.T) {
 	s := startServer(t, nil)
 	s.put(t, "k", strings.Repeat("v", 1<<20))
 	const create = `{"create_request":{"key":"aw==","start_revision":1}}`
-	reply, err := s.web(t).Post("http://cleat/v3/watch", "application/json", strings.NewReader(create))
+	response, err := s.web(t).Post("http://cleat/v3/watch", "application/json", strings.NewReader(create))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -235,10 +235,10 @@ func TestWatchResponses_InTheGatewayCount(t *testing.T) {
 		}
 		return nil
 	})
-	if _, err := io.CopyN(io.Discard, reply.Body, 1<<20); err != nil {
+	if _, err := io.CopyN(io.Discard, response.Body, 1<<20); err != nil {
 		t.Error(err)
 	}
-	_ = reply.Body.Close()
+	_ = response.Body.Close()
 	s.awaitNothingOpen(t)
 
 	conn, _, err := open(t, s.dialer(), "ws://cleat/v3/watch", http.Header{})

@@ -92,7 +92,7 @@ func (s smallServer) shed(t *testing.T, reason string) bool {
 	return !strings.Contains(text, fmt.Sprintf("cleat_shed_total{reason=%q} 0\n", reason))
 }
 
-// startUnread starts a read whose answer the client does not read. The window
+// startUnread starts a read whose response the client does not read. The window
 // is 64 KiB, so the rest stays in the server.
 func (s smallServer) startUnread(t *testing.T, conn *grpc.ClientConn, r *pb.RangeRequest) (abandon func()) {
 	t.Helper()
@@ -166,7 +166,7 @@ func TestAdmission_LargeReadsStayWithinTheQuota(t *testing.T) {
 	s.expectReleased(t)
 }
 
-func TestAdmission_TooLargeAnswerIsRefusedWithAdvice(t *testing.T) {
+func TestAdmission_TooLargeResponseIsRefusedWithAdvice(t *testing.T) {
 	s := startSmall(t, 16<<20) // a quarter of the list fits
 	c := pb.NewKVClient(s.dial(t))
 	txn := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: listAll()}}}}
@@ -209,7 +209,7 @@ func streamed(t *testing.T, c pb.KVClient) (n int, err error) {
 	return n, err
 }
 
-// A client that does not read its answers holds only its own share of the
+// A client that does not read its responses holds only its own share of the
 // memory, which is released when it goes away.
 func TestAdmission_ClientThatDoesNotReadDoesNotBlockOthers(t *testing.T) {
 	for name, leave := range map[string]func(conn *grpc.ClientConn, abandon func()){
@@ -325,7 +325,7 @@ func TestAdmission_RefusesOnlyTheConnectionWithTooManyLargePuts(t *testing.T) {
 }
 
 // The gateway holds several copies of a response in memory.
-func TestAdmission_CountsAllCopiesOfJSONAnswers(t *testing.T) {
+func TestAdmission_CountsAllCopiesOfJSONResponses(t *testing.T) {
 	s := startSmall(t, 80<<20) // four copies of the list fit, but not five
 	code, text := s.post(t, "/v3/kv/range", `{"key":"bGlzdC8=","range_end":"bGlzdDA="}`)
 	if code == 200 || !strings.Contains(text, "page by page") {

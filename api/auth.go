@@ -201,11 +201,11 @@ func (s *authServer) roleGet(ctx context.Context, c call, r *pb.AuthRoleGetReque
 	if !known {
 		return nil, auth.ErrRoleNotFound
 	}
-	reply := &pb.AuthRoleGetResponse{Header: s.encode.Header(s.revision())}
+	response := &pb.AuthRoleGetResponse{Header: s.encode.Header(s.revision())}
 	for _, p := range role.Permissions {
-		reply.Perm = append(reply.Perm, &authpb.Permission{PermType: p.Type, Key: p.Key, RangeEnd: p.End})
+		response.Perm = append(response.Perm, &authpb.Permission{PermType: p.Type, Key: p.Key, RangeEnd: p.End})
 	}
-	return reply, nil
+	return response, nil
 }
 
 func (s *authServer) roleList(ctx context.Context, c call, _ *pb.AuthRoleListRequest) (any, error) {

@@ -78,9 +78,9 @@ func TestCaller_EveryCommandHasItsIdentity(t *testing.T) {
 	compaction := &pb.CompactionRequest{Revision: 2}
 	alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_CORRUPT, MemberID: 42}
 	for _, c := range []struct {
-		method         string
-		request, reply any
-		want           []byte
+		method            string
+		request, response any
+		want              []byte
 	}{
 		{pb.KV_Put_FullMethodName, put, new(pb.PutResponse), state.PutCommand(alice, put)},
 		{pb.KV_DeleteRange_FullMethodName, deletion, new(pb.DeleteRangeResponse), state.DeleteRangeCommand(alice, deletion)},
@@ -91,7 +91,7 @@ func TestCaller_EveryCommandHasItsIdentity(t *testing.T) {
 		{pb.Maintenance_Alarm_FullMethodName, alarm, new(pb.AlarmResponse),
 			state.AlarmCommand(alice, state.Alarm{Type: alarm.Alarm, Member: alarm.MemberID}, true)},
 	} {
-		if err := conn.Invoke(t.Context(), c.method, c.request, c.reply); err != nil {
+		if err := conn.Invoke(t.Context(), c.method, c.request, c.response); err != nil {
 			t.Fatalf("%s: %v", c.method, err)
 		}
 		if got := <-proposed; !bytes.Equal(got, c.want) {
@@ -119,8 +119,8 @@ func TestCaller_CommandsOverTLSHaveTheCertificatesUser(t *testing.T) {
 
 		web := &http.Client{Transport: &http.Transport{TLSClientConfig: config}}
 		defer web.CloseIdleConnections()
-		reply, err := web.Post("https://"+address+"/v3/kv/put", "application/json", strings.NewReader(`{"key":"Zm9v"}`))
-		if code, body := answer(t, reply, err); code != 200 {
+		response, err := web.Post("https://"+address+"/v3/kv/put", "application/json", strings.NewReader(`{"key":"Zm9v"}`))
+		if code, body := statusAndBody(t, response, err); code != 200 {
 			t.Fatalf("%d %s", code, body)
 		}
 		wantPut(t, proposed, state.Identity{Name: name})
@@ -149,8 +149,8 @@ func TestCaller_GatewayKeepsTheIdentity(t *testing.T) {
 
 func send2(t *testing.T, web *http.Client, r *http.Request) (int, string) {
 	t.Helper()
-	reply, err := web.Do(r)
-	return answer(t, reply, err)
+	response, err := web.Do(r)
+	return statusAndBody(t, response, err)
 }
 
 // startIssued starts a server whose socket has alice with a certificate from an outside CA.
@@ -172,9 +172,9 @@ func (s *testServer) wantIssuers(t *testing.T, want ...string) {
 	var got []string
 	stream, err := admin.NewHistoryClient(s.dial(t)).Changes(t.Context(), &admin.ChangesRequest{Key: []byte("a"), RangeEnd: []byte("b")})
 	for err == nil {
-		var reply *admin.ChangesResponse
-		reply, err = stream.Recv()
-		for _, c := range reply.GetChanges() {
+		var response *admin.ChangesResponse
+		response, err = stream.Recv()
+		for _, c := range response.GetChanges() {
 			got = append(got, c.Issuer)
 		}
 	}

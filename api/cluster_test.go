@@ -38,7 +38,7 @@ type stuckTransfer struct{ oneMember }
 
 func (stuckTransfer) MoveLeader(ctx context.Context, _ uint64) error { <-ctx.Done(); return ctx.Err() }
 
-func TestCluster_AnswersLikeEtcd(t *testing.T) {
+func TestCluster_RespondsLikeEtcd(t *testing.T) {
 	s := startServer(t, func(c *Config) { c.Members, c.RequestTimeout = stuckTransfer{}, 50*time.Millisecond })
 	cluster := pb.NewClusterClient(s.dial(t))
 	ctx := t.Context()

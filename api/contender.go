@@ -78,8 +78,8 @@ func waiting[P proto.Message](s *recipeServer, rpc string, handle handler[P]) ha
 		}
 		ctx, end := s.streams.add(ctx, requiresLeader(ctx))
 		defer end()
-		reply, err := handle(ctx, c, r)
-		return reply, s.recipeError(rpc, err)
+		response, err := handle(ctx, c, r)
+		return response, s.recipeError(rpc, err)
 	}
 }
 

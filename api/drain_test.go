@@ -59,11 +59,11 @@ func TestDrain_EndsAllConnectionsInTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	reply, err := s.web(t).Post("http://cleat/v3/watch", "application/json", strings.NewReader(`{"create_request":{"key":"Zm9v"}}`))
+	response, err := s.web(t).Post("http://cleat/v3/watch", "application/json", strings.NewReader(`{"create_request":{"key":"Zm9v"}}`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer reply.Body.Close()
+	defer response.Body.Close()
 
 	began := time.Now()
 	s.Stop(context.Background())
@@ -175,7 +175,7 @@ func (l *countingListener) Accept() (net.Conn, error) {
 // server answers it, even if the request arrives only after Stop was called. A
 // gRPC client may get GOAWAY before its first call: it then connects again by
 // itself, to the next process.
-func TestDrain_AnswersAcceptedConnections(t *testing.T) {
+func TestDrain_ServesAcceptedConnections(t *testing.T) {
 	ca := newAuthority(t)
 	bundle := ca.clientConfig(ca.issue(t, "alice", time.Now().Add(time.Hour)))
 	bundle.ServerName = "127.0.0.1"

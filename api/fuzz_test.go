@@ -36,10 +36,10 @@ import (
 
 // rpc is one method of the API, with its message types.
 type rpc struct {
-	method         string
-	request, reply proto.Message
-	streams        bool
-	recipe         bool // waits for other clients, and has etcd's codes
+	method            string
+	request, response proto.Message
+	streams           bool
+	recipe            bool // waits for other clients, and has etcd's codes
 }
 
 // requests returns one valid request for each method.
@@ -167,11 +167,11 @@ func rpcs(t testing.TB, s *testServer) (all []rpc) {
 			}
 			method := described.(protoreflect.MethodDescriptor)
 			r.streams = method.IsStreamingClient() || method.IsStreamingServer()
-			reply, err := protoregistry.GlobalTypes.FindMessageByName(method.Output().FullName())
+			response, err := protoregistry.GlobalTypes.FindMessageByName(method.Output().FullName())
 			if err != nil {
 				t.Fatal(err)
 			}
-			r.reply = reply.New().Interface()
+			r.response = response.New().Interface()
 			all = append(all, r)
 		}
 	}
@@ -234,7 +234,7 @@ func (rawCodec) Name() string { return "proto" }
 
 // send sends bytes to a method and returns the first response. A stream that
 // ends without a response returns an empty one.
-func (r rpc) send(ctx context.Context, conn *grpc.ClientConn, request []byte) (reply []byte, err error) {
+func (r rpc) send(ctx context.Context, conn *grpc.ClientConn, request []byte) (response []byte, err error) {
 	timeout := 10 * time.Second
 	if r.recipe {
 		timeout = 20 * time.Millisecond
@@ -242,8 +242,8 @@ func (r rpc) send(ctx context.Context, conn *grpc.ClientConn, request []byte) (r
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if !r.streams {
-		err = conn.Invoke(ctx, r.method, &request, &reply, grpc.ForceCodecV2(rawCodec{}))
-		return reply, err
+		err = conn.Invoke(ctx, r.method, &request, &response, grpc.ForceCodecV2(rawCodec{}))
+		return response, err
 	}
 	desc := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
 	stream, err := conn.NewStream(ctx, desc, r.method, grpc.ForceCodecV2(rawCodec{}))
@@ -259,11 +259,11 @@ func (r rpc) send(ctx context.Context, conn *grpc.ClientConn, request []byte) (r
 		_ = stream.SendMsg(&probe) // RecvMsg returns the error if the stream has ended
 	}
 	_ = stream.CloseSend() // only fails if the stream does
-	err = stream.RecvMsg(&reply)
+	err = stream.RecvMsg(&response)
 	if errors.Is(err, io.EOF) {
 		err = nil
 	}
-	return reply, err
+	return response, err
 }
 
 // fingerprint returns everything that a request could change: the keys with
@@ -284,13 +284,13 @@ func (s *testServer) fingerprint() (string, error) {
 
 // answered checks that well-formed bytes get a valid response, or an error that
 // is not the server's fault.
-func (r rpc) answered(ctx context.Context, s *testServer, conn *grpc.ClientConn, request []byte) error {
+func (r rpc) responded(ctx context.Context, s *testServer, conn *grpc.ClientConn, request []byte) error {
 	if r.malformed(request) {
 		return r.refused(ctx, s, conn, request)
 	}
-	reply, err := r.send(ctx, conn, request)
+	response, err := r.send(ctx, conn, request)
 	if err == nil {
-		return proto.Unmarshal(reply, proto.Clone(r.reply))
+		return proto.Unmarshal(response, proto.Clone(r.response))
 	}
 	code := status.Code(err)
 	switch {
@@ -317,9 +317,9 @@ func (r rpc) refused(ctx context.Context, s *testServer, conn *grpc.ClientConn, 
 		return err
 	}
 	for _, request := range requests {
-		reply, err := r.send(ctx, conn, request)
+		response, err := r.send(ctx, conn, request)
 		if err == nil {
-			return fmt.Errorf("malformed request %x got the response %x", request, reply)
+			return fmt.Errorf("malformed request %x got the response %x", request, response)
 		}
 		if !r.streams && status.Code(err) == codes.Unimplemented { // a stream may end before it reads
 			return fmt.Errorf("malformed request %x reached the handler: %w", request, err)
@@ -361,7 +361,7 @@ func FuzzRequests(f *testing.F) {
 	conn := s.dial(f)
 	f.Fuzz(func(t *testing.T, which uint8, request []byte) {
 		r := all[int(which)%len(all)]
-		if err := r.answered(t.Context(), s, conn, request); err != nil {
+		if err := r.responded(t.Context(), s, conn, request); err != nil {
 			t.Fatalf("%s: %v", r.method, err)
 		}
 	})
@@ -396,7 +396,7 @@ func TestFuzz_MutatedRequestsGetAResponse(t *testing.T) {
 	}
 	for i, r := range all {
 		for _, request := range wellFormed[i] {
-			if err := r.answered(t.Context(), s, conn, request); err != nil {
+			if err := r.responded(t.Context(), s, conn, request); err != nil {
 				t.Fatalf("%s: %v", r.method, err)
 			}
 		}

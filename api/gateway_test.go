@@ -18,10 +18,10 @@ func TestGateway_ServesV3Beta(t *testing.T) {
 	}
 }
 
-func TestGateway_AnswersLikeEtcd(t *testing.T) {
+func TestGateway_RespondsLikeEtcd(t *testing.T) {
 	s := startServer(t, nil)
 	header := `{"header":{"cluster_id":"9223372036854775815", "member_id":"42", "revision":"2", "raft_term":"3"}`
-	cases := []struct{ name, path, request, reply string }{
+	cases := []struct{ name, path, request, response string }{
 		{"put", "/v3/kv/put", `{"key":"Zm9v","value":"YmFy"}`, header + `}`},
 		{"range", "/v3/kv/range", `{"key":"Zm9v","unknown":1}`, header +
 			`, "kvs":[{"key":"Zm9v", "create_revision":"2", "mod_revision":"2", "version":"1", "value":"YmFy"}], "count":"1"}`},
@@ -34,8 +34,8 @@ func TestGateway_AnswersLikeEtcd(t *testing.T) {
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			code, body := s.post(t, c.path, c.request)
-			if code != 200 || compacted(t, body) != compacted(t, c.reply) {
-				t.Fatalf("got %d %s, want %s", code, body, c.reply)
+			if code != 200 || compacted(t, body) != compacted(t, c.response) {
+				t.Fatalf("got %d %s, want %s", code, body, c.response)
 			}
 		})
 	}
@@ -67,12 +67,12 @@ func compacted(t *testing.T, text string) string {
 
 func TestGateway_WatchSendsOneEventPerLine(t *testing.T) {
 	s := startServer(t, nil)
-	reply, err := s.web(t).Post("http://cleat/v3/watch", "application/json", strings.NewReader(`{"create_request":{"key":"Zm9v"}}`))
+	response, err := s.web(t).Post("http://cleat/v3/watch", "application/json", strings.NewReader(`{"create_request":{"key":"Zm9v"}}`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer reply.Body.Close()
-	lines := bufio.NewScanner(reply.Body)
+	defer response.Body.Close()
+	lines := bufio.NewScanner(response.Body)
 	want := func(text string) {
 		t.Helper()
 		if !lines.Scan() || !strings.Contains(strings.ReplaceAll(lines.Text(), " ", ""), text) {

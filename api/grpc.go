@@ -61,8 +61,8 @@ func (d *dispatcher) interceptUnary(ctx context.Context, r any, info *grpc.Unary
 	if _, err := generatedCaller(ctx, info.FullMethod); err != nil {
 		return nil, err
 	}
-	reply, err := handle(ctx, r)
-	return reply, clientError(d.log, info.FullMethod, err)
+	response, err := handle(ctx, r)
+	return response, clientError(d.log, info.FullMethod, err)
 }
 
 func (d *dispatcher) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {

@@ -121,8 +121,8 @@ func TestHealth_NoMethodSucceedsWithoutAQuorum(t *testing.T) {
 		for _, path := range []string{"/health", "/readyz", "/readyz/linearizable_read"} {
 			for host, web := range map[string]*http.Client{"cleat": s.web(t), address: {Transport: &http.Transport{DisableKeepAlives: true}}} {
 				r, _ := http.NewRequest(method, "http://"+host+path, nil)
-				reply, err := web.Do(r)
-				if code, _ := answer(t, reply, err); code != want {
+				response, err := web.Do(r)
+				if code, _ := statusAndBody(t, response, err); code != want {
 					t.Errorf("%s %s at %s: got %d, want %d", method, path, host, code, want)
 				}
 			}

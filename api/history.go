@@ -42,9 +42,9 @@ func (s *historyServer) locate(ctx context.Context, c call, r *admin.LocateReque
 		return nil, err
 	}
 	origins := s.machine.Origins(time.Now())
-	reply := new(admin.LocateResponse)
+	response := new(admin.LocateResponse)
 	var err error
-	reply.Oldest, reply.Newest, err = s.keptRevisions(origins)
+	response.Oldest, response.Newest, err = s.keptRevisions(origins)
 	if err != nil {
 		return nil, err
 	}
@@ -53,20 +53,20 @@ func (s *historyServer) locate(ctx context.Context, c call, r *admin.LocateReque
 		return nil, err
 	}
 	if first != 0 {
-		reply.Timed = &admin.Moment{Revision: first, Time: timestamppb.New(at)}
+		response.Timed = &admin.Moment{Revision: first, Time: timestamppb.New(at)}
 	}
-	revision := cmp.Or(r.Revision, reply.Newest.Revision)
+	revision := cmp.Or(r.Revision, response.Newest.Revision)
 	if r.Time != nil && r.Time.AsTime().Before(time.Now()) {
 		var known bool
 		revision, known, err = s.machine.RevisionAt(r.Time.AsTime())
 		if err != nil || !known {
-			return reply, err
+			return response, err
 		}
 	}
-	if revision >= reply.Oldest.Revision && revision <= reply.Newest.Revision {
-		reply.At, _, err = moment(origins, revision)
+	if revision >= response.Oldest.Revision && revision <= response.Newest.Revision {
+		response.At, _, err = moment(origins, revision)
 	}
-	return reply, err
+	return response, err
 }
 
 // keptRevisions returns the limits of what can be read.
@@ -106,8 +106,8 @@ func (s *historyServer) changes(stream *rpcStream) error {
 	}
 	defer admitted.Close()
 	origins := s.machine.Origins(time.Now())
-	reply := new(admin.ChangesResponse)
-	reply.Oldest, reply.Newest, err = s.keptRevisions(origins)
+	response := new(admin.ChangesResponse)
+	response.Oldest, response.Newest, err = s.keptRevisions(origins)
 	if err != nil {
 		return err
 	}
@@ -122,22 +122,22 @@ func (s *historyServer) changes(stream *rpcStream) error {
 			if err != nil {
 				return err
 			}
-			reply.Changes = append(reply.Changes, c)
+			response.Changes = append(response.Changes, c)
 		}
 		admitted.Sending()
-		if err := stream.send(reply); err != nil {
+		if err := stream.send(response); err != nil {
 			return err
 		}
-		reply = new(admin.ChangesResponse)
+		response = new(admin.ChangesResponse)
 		return admitted.BeforeNext(size)
 	})
 	if err != nil {
 		return s.admission.Refusal(err)
 	}
-	if reply.Oldest == nil {
+	if response.Oldest == nil {
 		return nil
 	}
-	return stream.send(reply) // without changes, for the limits
+	return stream.send(response) // without changes, for the limits
 }
 
 func change(o *state.Origins, e kv.Event, values bool) (*admin.Change, error) {

@@ -76,13 +76,13 @@ func TestHTTP_RefusesOtherOrigins(t *testing.T) {
 				r.Header.Set(header, value)
 			}
 		}
-		answer, err := s.web(t).Do(r)
+		response, err := s.web(t).Do(r)
 		if err != nil {
 			t.Fatal(err)
 		}
-		_ = answer.Body.Close() // its content does not matter
-		if answer.StatusCode != c.code {
-			t.Errorf("%s: got %d, want %d", name, answer.StatusCode, c.code)
+		_ = response.Body.Close() // its content does not matter
+		if response.StatusCode != c.code {
+			t.Errorf("%s: got %d, want %d", name, response.StatusCode, c.code)
 		}
 	}
 }

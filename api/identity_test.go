@@ -126,8 +126,8 @@ func TestIdentity_CertificateNamesTheUser(t *testing.T) {
 
 		web := &http.Client{Transport: &http.Transport{TLSClientConfig: config}}
 		defer web.CloseIdleConnections()
-		reply, err := web.Post("https://"+address+"/v3/kv/put", "application/json", strings.NewReader(`{"key":"Yg=="}`))
-		if code, body := answer(t, reply, err); (code == 200) != (want.others == nil) {
+		response, err := web.Post("https://"+address+"/v3/kv/put", "application/json", strings.NewReader(`{"key":"Yg=="}`))
+		if code, body := statusAndBody(t, response, err); (code == 200) != (want.others == nil) {
 			t.Errorf("%s writes b through the gateway: %d %s", name, code, body)
 		}
 	}
@@ -299,8 +299,8 @@ func TestAuthenticate_NeverProposesPasswords(t *testing.T) {
 	s.enableAuth(t)
 	conn, proposed := s.dial(t), s.proposed()
 	for _, c := range []struct {
-		method         string
-		request, reply any
+		method            string
+		request, response any
 	}{
 		{pb.Auth_UserAdd_FullMethodName, &pb.AuthUserAddRequest{Name: "bob", Password: "secret"}, new(pb.AuthUserAddResponse)},
 		{pb.Auth_UserAdd_FullMethodName, &pb.AuthUserAddRequest{
@@ -309,7 +309,7 @@ func TestAuthenticate_NeverProposesPasswords(t *testing.T) {
 		{pb.Auth_UserChangePassword_FullMethodName, &pb.AuthUserChangePasswordRequest{Name: "host", Password: "secret"}, new(pb.AuthUserChangePasswordResponse)},
 		{pb.Auth_Authenticate_FullMethodName, &pb.AuthenticateRequest{Name: "bob", Password: "secret"}, new(pb.AuthenticateResponse)},
 	} {
-		if err := conn.Invoke(t.Context(), c.method, c.request, c.reply); err != nil {
+		if err := conn.Invoke(t.Context(), c.method, c.request, c.response); err != nil {
 			t.Fatalf("%s: %v", c.method, err)
 		}
 		if command := <-proposed; bytes.Contains(command, []byte("secret")) {

@@ -299,10 +299,10 @@ func TestCompact_OnlyPhysicalWaitsForDeletion(t *testing.T) {
 		t.Errorf("compacted at %d, want 4: the compaction was committed", got)
 	}
 
-	answered := make(chan error, 1)
-	go func() { answered <- compact(t.Context(), &pb.CompactionRequest{Revision: 5, Physical: true}) }()
+	responded := make(chan error, 1)
+	go func() { responded <- compact(t.Context(), &pb.CompactionRequest{Revision: 5, Physical: true}) }()
 	g.open()
-	if err := <-answered; err != nil {
+	if err := <-responded; err != nil {
 		t.Fatal(err)
 	}
 	select {

@@ -59,11 +59,11 @@ func (s *leaseServer) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRe
 		r.ID = rand.Int64()
 	}
 	r.TTL = max(r.TTL, s.minTTL)
-	reply, err := s.write(ctx, c, state.LeaseGrantCommand(id, r))
+	response, err := s.write(ctx, c, state.LeaseGrantCommand(id, r))
 	if err == nil {
 		s.owners.NoteGrant(r.ID, c.client(), c.start)
 	}
-	return reply, err
+	return response, err
 }
 
 func (s *leaseServer) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeRequest) (_ any, err error) {
@@ -130,34 +130,34 @@ func (s *leaseServer) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTi
 	if err != nil {
 		return nil, err
 	}
-	var reply *pb.LeaseTimeToLiveResponse
+	var ttl *pb.LeaseTimeToLiveResponse
 	for err = errRegranted; errors.Is(err, errRegranted); {
 		asked, _ := s.machine.Leases().Lookup(r.ID)
-		reply, err = s.timeToLive(s.deadlines.context(ctx, c.start), r.ID)
+		ttl, err = s.timeToLive(s.deadlines.context(ctx, c.start), r.ID)
 		if err != nil || !r.Keys {
 			break
 		}
 		var response any
 		response, err = s.readList(ctx, c, func(reserve func(int) error) (_ proto.Message, err error) {
-			reply.Keys, err = s.machine.ReadLeaseKeys(id, r.ID, reserve)
+			ttl.Keys, err = s.machine.ReadLeaseKeys(id, r.ID, reserve)
 			if err == nil && !s.machine.Leases().Contains(asked.Ref()) {
 				err = errRegranted
 			}
-			return reply, err
+			return ttl, err
 		})
 		if !errors.Is(err, lease.ErrNotFound) && !errors.Is(err, errRegranted) {
-			keys = reply.Keys
+			keys = ttl.Keys
 			return response, err
 		}
 	}
 	if errors.Is(err, lease.ErrNotFound) {
-		reply, err = &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}, nil
+		ttl, err = &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}, nil
 	}
 	if err != nil {
 		return nil, s.deadlines.leaderWaitError(ctx, err)
 	}
-	reply.Header = s.encode.Header(s.revision())
-	return reply, nil
+	ttl.Header = s.encode.Header(s.revision())
+	return ttl, nil
 }
 
 // timeToLive starts over if the ID was granted anew while it waited for the leader,
@@ -207,11 +207,11 @@ func (s *leaseServer) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeases
 		leaderCtx, cancel := context.WithTimeout(ctx, listLeaderTimeout)
 		defer cancel()
 		s.forwarder.sortByExpiry(leaderCtx, leases)
-		reply := new(pb.LeaseLeasesResponse)
+		response := new(pb.LeaseLeasesResponse)
 		for _, l := range leases {
-			reply.Leases = append(reply.Leases, &pb.LeaseStatus{ID: l.ID})
+			response.Leases = append(response.Leases, &pb.LeaseStatus{ID: l.ID})
 		}
-		return reply, nil
+		return response, nil
 	})
 }
 
@@ -243,7 +243,7 @@ func (s *leaseServer) keepAlive(stream *rpcStream) error {
 		}
 		// The header is read before the renewal, so that its revision is never
 		// one at which the lease had already expired.
-		reply := &pb.LeaseKeepAliveResponse{Header: s.encode.Header(s.revision()), ID: r.ID}
+		response := &pb.LeaseKeepAliveResponse{Header: s.encode.Header(s.revision()), ID: r.ID}
 		now := time.Now()
 		ttl, err := s.forwarder.askKeeper(s.deadlines.context(stream.ctx, now), forwardRenew, r.ID)
 		switch {
@@ -254,8 +254,8 @@ func (s *leaseServer) keepAlive(stream *rpcStream) error {
 		default:
 			s.owners.NoteRenewal(r.ID, stream.client(), now)
 		}
-		reply.TTL = ttl
-		if err := stream.send(reply); err != nil {
+		response.TTL = ttl
+		if err := stream.send(response); err != nil {
 			return stream.countFailure("send", "lease-keepalive", err)
 		}
 	}

@@ -142,13 +142,13 @@ func TestLeaseTimeToLive_ListsTheKeysOfTheSameGrant(t *testing.T) {
 	administrator := &admission.Caller{Peer: s.admission.SocketPeer(state.Identity{Root: true}, 0)}
 	half := make([]byte, 8<<20)
 	first, second := s.admission.CountResponse(administrator, half), s.admission.CountResponse(administrator, half)
-	replies := make(chan *pb.LeaseTimeToLiveResponse, 1)
+	responses := make(chan *pb.LeaseTimeToLiveResponse, 1)
 	go func() {
 		r, err := leases.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 7, Keys: true})
 		if err != nil {
 			t.Error(err)
 		}
-		replies <- r
+		responses <- r
 	}()
 	testprocess.Eventually(t, "the request waits", func() error {
 		if s.admission.Stats().WaitingReads == 0 {
@@ -162,20 +162,20 @@ func TestLeaseTimeToLive_ListsTheKeysOfTheSameGrant(t *testing.T) {
 	grant(900, 1)
 	first.Put(nil)
 	second.Put(nil)
-	if r := <-replies; r.GetGrantedTTL() != 900 || len(r.GetKeys()) != 1 {
+	if r := <-responses; r.GetGrantedTTL() != 900 || len(r.GetKeys()) != 1 {
 		t.Errorf("%d keys with a granted TTL of %d, want both of the second grant", len(r.GetKeys()), r.GetGrantedTTL())
 	}
 }
 
-// All members list the leases in the leader's order. Without its answer, they
+// All members list the leases in the leader's order. Without its response, they
 // take the order in which another leader would let the leases expire.
 func TestLeaseForward_ListsLeasesByExpiry(t *testing.T) {
 	var leader LeaseKeeper
-	answers := true
+	responses := true
 	s := startServer(t, func(c *Config) {
 		leader, c.LeaseKeeper = c.LeaseKeeper, followerKeeper{}
 		c.ForwardToLeader = func(ctx context.Context, question []byte) ([]byte, error) {
-			if !answers {
+			if !responses {
 				return nil, errMalformedForward // as from an older version
 			}
 			return HandleForwardedLease(ctx, leader, question)
@@ -197,21 +197,21 @@ func TestLeaseForward_ListsLeasesByExpiry(t *testing.T) {
 			got = append(got, l.ID)
 		}
 		if !slices.Equal(got, want) {
-			t.Errorf("the leader answers: %t; got %v, want %v", answers, got, want)
+			t.Errorf("the leader answers: %t; got %v, want %v", responses, got, want)
 		}
-		answers = false
+		responses = false
 	}
 }
 
 func TestLeaseForward_EmptyResponseIsAnError(t *testing.T) {
-	for _, answer := range [][]byte{nil, {forwardedOK}, {forwardedOK, 0x80}, {99}} {
+	for _, response := range [][]byte{nil, {forwardedOK}, {forwardedOK, 0x80}, {99}} {
 		s := startServer(t, func(c *Config) {
-			c.ForwardToLeader = func(ctx context.Context, _ []byte) ([]byte, error) { return answer, ctx.Err() }
+			c.ForwardToLeader = func(ctx context.Context, _ []byte) ([]byte, error) { return response, ctx.Err() }
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if _, err := s.services.lease.forwarder.forwardLease(ctx, forwardRenew, 7); !errors.Is(err, errMalformedForward) {
-			t.Errorf("%x: %v", answer, err)
+			t.Errorf("%x: %v", response, err)
 		}
 	}
 }
@@ -219,9 +219,9 @@ func TestLeaseForward_EmptyResponseIsAnError(t *testing.T) {
 func FuzzLeaseForward(f *testing.F) {
 	f.Add([]byte{forwardRenew, 4})
 	f.Fuzz(func(t *testing.T, question []byte) {
-		answer, err := HandleForwardedLease(t.Context(), followerKeeper{}, question)
-		if err == nil && (len(answer) != 1 || answer[0] != forwardedNotLeading) || err != nil && !errors.Is(err, errMalformedForward) {
-			t.Errorf("%x, %v", answer, err)
+		response, err := HandleForwardedLease(t.Context(), followerKeeper{}, question)
+		if err == nil && (len(response) != 1 || response[0] != forwardedNotLeading) || err != nil && !errors.Is(err, errMalformedForward) {
+			t.Errorf("%x, %v", response, err)
 		}
 	})
 }

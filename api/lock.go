@@ -38,9 +38,9 @@ func (s *recipeServer) lock(ctx context.Context, c call, r *recipe.LockRequest) 
 	if !response.Succeeded {
 		own.createRevision = response.Responses[0].GetResponseRange().Kvs[0].CreateRevision
 	}
-	reply := &recipe.LockResponse{Header: response.Header, Key: own.key}
+	locked := &recipe.LockResponse{Header: response.Header, Key: own.key}
 	if own.owns(response.Responses[1].GetResponseRange().Kvs[0]) {
-		return reply, nil
+		return locked, nil
 	}
 	revision, err := s.awaitOwnership(ctx, c, own)
 	switch {
@@ -50,8 +50,8 @@ func (s *recipeServer) lock(ctx context.Context, c call, r *recipe.LockRequest) 
 		s.withdraw(ctx, c, own)
 		return nil, err
 	}
-	reply.Header = s.encode.Header(revision)
-	return reply, nil
+	locked.Header = s.encode.Header(revision)
+	return locked, nil
 }
 
 func (s *recipeServer) unlock(ctx context.Context, c call, r *recipe.UnlockRequest) (any, error) {

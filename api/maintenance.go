@@ -50,7 +50,7 @@ func (s *maintenanceServer) status(ctx context.Context, c call, _ *pb.StatusRequ
 	}
 	raft := s.node.Status()
 	total, inUse := s.machine.Store().Size()
-	reply := &pb.StatusResponse{
+	response := &pb.StatusResponse{
 		Header:           s.encode.Header(s.revision()),
 		Version:          version.Version,
 		StorageVersion:   storageVersion,
@@ -65,17 +65,17 @@ func (s *maintenanceServer) status(ctx context.Context, c call, _ *pb.StatusRequ
 		DowngradeInfo:    &pb.DowngradeInfo{},
 	}
 	if raft.Leader == 0 {
-		reply.Errors = append(reply.Errors, "etcdserver: no leader")
+		response.Errors = append(response.Errors, "etcdserver: no leader")
 	}
 	for _, err := range []error{replayError(raft), s.withheld(false)} {
 		if err != nil {
-			reply.Errors = append(reply.Errors, status.Convert(err).Message())
+			response.Errors = append(response.Errors, status.Convert(err).Message())
 		}
 	}
 	for _, a := range s.alarms.list() {
-		reply.Errors = append(reply.Errors, a.String())
+		response.Errors = append(response.Errors, a.String())
 	}
-	return reply, nil
+	return response, nil
 }
 
 // alarm lists alarms of all members, as etcd does, or raises or disarms one. A
@@ -107,13 +107,13 @@ func (s *maintenanceServer) listAlarms(ctx context.Context, c call, kind pb.Alar
 	if err := s.sync(ctx, c.start); err != nil {
 		return nil, err
 	}
-	reply := &pb.AlarmResponse{Header: s.encode.Header(s.revision())}
+	response := &pb.AlarmResponse{Header: s.encode.Header(s.revision())}
 	for _, a := range s.alarms.list() {
 		if kind == pb.AlarmType_NONE || kind == a.Alarm {
-			reply.Alarms = append(reply.Alarms, a)
+			response.Alarms = append(response.Alarms, a)
 		}
 	}
-	return reply, nil
+	return response, nil
 }
 
 // defragment does nothing: the store frees space by itself. It succeeds,

@@ -29,15 +29,15 @@ func (f *finishedCall) traffic() activity.Traffic {
 }
 
 // reportUnary counts the traffic of a unary call, and reports the call.
-func (d *dispatcher) reportUnary(c call, f *finishedCall, reply any) {
+func (d *dispatcher) reportUnary(c call, f *finishedCall, response any) {
 	if c.authorizer == nil {
 		return
 	}
 	now := c.start.Add(f.took)
 	if f.err == nil {
-		f.sent = int64(wire.Size(reply))
+		f.sent = int64(wire.Size(response))
 		if txn, ok := f.request.(*pb.TxnRequest); ok {
-			d.tracker.CountTxn(txn, wire.Succeeded(reply), now, f.sent)
+			d.tracker.CountTxn(txn, wire.Succeeded(response), now, f.sent)
 		}
 	}
 	d.tracker.Count(c.client(), now, f.traffic())

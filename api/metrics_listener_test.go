@@ -60,9 +60,9 @@ func TestMetricsListener_ServesOnlyHealthAndMetrics(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			reply, err := web.Do(r)
-			if code, body := answer(t, reply, err); code != c.code || !strings.Contains(body, c.body) {
-				t.Errorf("%s %s over %s: got %d %.100q, want %d %q", c.method, c.path, reply.Proto, code, body, c.code, c.body)
+			response, err := web.Do(r)
+			if code, body := statusAndBody(t, response, err); code != c.code || !strings.Contains(body, c.body) {
+				t.Errorf("%s %s over %s: got %d %.100q, want %d %q", c.method, c.path, response.Proto, code, body, c.code, c.body)
 			}
 		}
 		transport.CloseIdleConnections()

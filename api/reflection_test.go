@@ -28,14 +28,14 @@ func (g *grpcurl) send(r *reflectionpb.ServerReflectionRequest) *reflectionpb.Se
 	if err := g.stream.Send(r); err != nil {
 		g.t.Fatal(err)
 	}
-	reply, err := g.stream.Recv()
+	response, err := g.stream.Recv()
 	if err != nil {
 		g.t.Fatal(err)
 	}
-	if e := reply.GetErrorResponse(); e != nil {
+	if e := response.GetErrorResponse(); e != nil {
 		g.t.Fatalf("%v: %s", r, e.ErrorMessage)
 	}
-	return reply
+	return response
 }
 
 func (g *grpcurl) take(r *reflectionpb.ServerReflectionRequest) {

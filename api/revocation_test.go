@@ -89,8 +89,8 @@ func TestRevocation_HoldsAtAMemberThatLags(t *testing.T) {
 		},
 		"new member": func(t *testing.T, s *revokingServer) error { return adminRequests(t.Context(), s.conn)["MemberAdd"]() },
 		"put through the gateway": func(t *testing.T, s *revokingServer) error {
-			reply, err := s.web.Post("https://"+s.address+"/v3/kv/put", "application/json", strings.NewReader(`{"key":"aw=="}`))
-			if _, body := answer(t, reply, err); !strings.Contains(body, "was revoked") {
+			response, err := s.web.Post("https://"+s.address+"/v3/kv/put", "application/json", strings.NewReader(`{"key":"aw=="}`))
+			if _, body := statusAndBody(t, response, err); !strings.Contains(body, "was revoked") {
 				return fmt.Errorf("the response is %s", body)
 			}
 			return errRevoked

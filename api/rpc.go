@@ -118,27 +118,27 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 			}
 		}
 		m.received.Inc()
-		var reply any
+		var response any
 		if err == nil {
 			tracked.Received(bytes)
-			reply, err = d.admitRequest(c, tracked, bytes, func() (any, error) { return handle(ctx, c, P(&u.message)) })
+			response, err = d.admitRequest(c, tracked, bytes, func() (any, error) { return handle(ctx, c, P(&u.message)) })
 			if err == nil {
-				err = d.countResponse(tracked, P(&u.message), reply)
+				err = d.countResponse(tracked, P(&u.message), response)
 			}
 		}
 		took := time.Since(c.start)
 		latency.observe(took, err)
 		err = clientError(d.log, name, err)
-		d.reportUnary(c, &finishedCall{name: name, request: P(&u.message), waits: waits, took: took, received: bytes, err: err}, reply)
+		d.reportUnary(c, &finishedCall{name: name, request: P(&u.message), waits: waits, took: took, received: bytes, err: err}, response)
 		if err == nil { // after the report, because a write was executed
-			err = clientError(d.log, name, c.checkResponse(exposed, reply))
+			err = clientError(d.log, name, c.checkResponse(exposed, response))
 		}
 		m.done(status.Code(err))
 		if err != nil {
 			return err
 		}
 		m.sent.Inc()
-		return ss.SendMsg(admission.ReportProgress(&c.Caller, reply))
+		return ss.SendMsg(admission.ReportProgress(&c.Caller, response))
 	}
 	to.service.Streams = append(to.service.Streams, grpc.StreamDesc{StreamName: name, Handler: serve, ClientStreams: true})
 }

@@ -160,27 +160,27 @@ func (s *testServer) web(t testing.TB) *http.Client {
 
 func (s *testServer) get(t testing.TB, path string) (int, string) {
 	t.Helper()
-	reply, err := s.web(t).Get("http://cleat" + path)
-	return answer(t, reply, err)
+	response, err := s.web(t).Get("http://cleat" + path)
+	return statusAndBody(t, response, err)
 }
 
 func (s *testServer) post(t testing.TB, path, body string) (int, string) {
 	t.Helper()
-	reply, err := s.web(t).Post("http://cleat"+path, "application/json", strings.NewReader(body))
-	return answer(t, reply, err)
+	response, err := s.web(t).Post("http://cleat"+path, "application/json", strings.NewReader(body))
+	return statusAndBody(t, response, err)
 }
 
-func answer(t testing.TB, reply *http.Response, err error) (int, string) {
+func statusAndBody(t testing.TB, response *http.Response, err error) (int, string) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer reply.Body.Close()
-	body, err := io.ReadAll(reply.Body)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return reply.StatusCode, string(body)
+	return response.StatusCode, string(body)
 }
 
 // logged counts the log lines that contain text.

@@ -59,13 +59,13 @@ func callSocket(path string) error {
 	if err != nil {
 		return err
 	}
-	reply, err := web.Do(r)
+	response, err := web.Do(r)
 	if err != nil {
 		return err
 	}
-	defer reply.Body.Close()
-	if reply.StatusCode != http.StatusOK {
-		return fmt.Errorf("HTTP: %s", reply.Status)
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return fmt.Errorf("HTTP: %s", response.Status)
 	}
 	return nil
 }
@@ -168,11 +168,11 @@ func rangeStream(t *testing.T, conn *grpc.ClientConn, r *pb.RangeRequest) ([]*pb
 	}
 	var out []*pb.RangeResponse
 	for {
-		reply, err := stream.Recv()
+		response, err := stream.Recv()
 		if err != nil {
 			return out, err
 		}
-		out = append(out, reply.RangeResponse)
+		out = append(out, response.RangeResponse)
 	}
 }
 

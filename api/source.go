@@ -45,11 +45,11 @@ func (s *sourceServer) lineage(ctx context.Context, c call, _ *admin.LineageRequ
 	if err != nil {
 		return nil, err
 	}
-	reply := &admin.LineageResponse{ClusterId: s.encode.Header(0).ClusterId}
+	response := &admin.LineageResponse{ClusterId: s.encode.Header(0).ClusterId}
 	for _, cluster := range slices.Sorted(maps.Keys(lineage)) {
-		reply.Histories = append(reply.Histories, &admin.KeptHistory{ClusterId: cluster, Revision: lineage[cluster]})
+		response.Histories = append(response.Histories, &admin.KeptHistory{ClusterId: cluster, Revision: lineage[cluster]})
 	}
-	return reply, nil
+	return response, nil
 }
 
 func (s *sourceServer) revocations(ctx context.Context, c call, r *admin.SourceRevocationsRequest) (any, error) {
@@ -64,14 +64,14 @@ func (s *sourceServer) revocations(ctx context.Context, c call, r *admin.SourceR
 	if err != nil {
 		return nil, err
 	}
-	digest, reply := sha256.New(), new(admin.SourceRevocationsResponse)
+	digest, response := sha256.New(), new(admin.SourceRevocationsResponse)
 	for _, item := range items {
 		digest.Write(item.Key)
-		reply.Records = append(reply.Records, item.Value)
+		response.Records = append(response.Records, item.Value)
 	}
-	reply.Digest = digest.Sum(nil)
-	if bytes.Equal(reply.Digest, r.Known) {
-		reply.Records = nil
+	response.Digest = digest.Sum(nil)
+	if bytes.Equal(response.Digest, r.Known) {
+		response.Records = nil
 	}
-	return reply, nil
+	return response, nil
 }

@@ -32,8 +32,8 @@ func TestPartialStatus_IsAllOfTheAdminAPIOnTheNetwork(t *testing.T) {
 	defer conn.Close()
 	s.enableAuth(t)
 	calls := admin.NewAdminClient(conn)
-	if reply, err := calls.Status(t.Context(), new(admin.StatusRequest)); !reply.GetPartial() {
-		t.Errorf("alice: %v, %v", reply, err)
+	if response, err := calls.Status(t.Context(), new(admin.StatusRequest)); !response.GetPartial() {
+		t.Errorf("alice: %v, %v", response, err)
 	}
 	_, err = calls.Status(withToken(t.Context(), "x.1"), new(admin.StatusRequest))
 	wantStatus(t, "an invalid token", err, rpctypes.ErrGRPCInvalidAuthToken)

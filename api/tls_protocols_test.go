@@ -89,15 +89,15 @@ func useHTTP2(t *testing.T, address string, config *tls.Config) {
 	for path, want := range map[string]string{
 		"/health": `"health":"true"`, "/version": `"etcdserver":"3.7.3"`, "/metrics": "grpc_server_started_total", "/v3/kv/range": `"kvs":[`,
 	} {
-		var reply *http.Response
+		var response *http.Response
 		var err error
 		if strings.HasPrefix(path, "/v3/") {
-			reply, err = web.Post("https://"+address+path, "application/json", strings.NewReader(`{"key":"aw==","keys_only":true}`))
+			response, err = web.Post("https://"+address+path, "application/json", strings.NewReader(`{"key":"aw==","keys_only":true}`))
 		} else {
-			reply, err = web.Get("https://" + address + path)
+			response, err = web.Get("https://" + address + path)
 		}
-		if code, body := answer(t, reply, err); code != http.StatusOK || reply.ProtoMajor != 2 || !strings.Contains(body, want) {
-			t.Errorf("%s: %d over %s: %.200s", path, code, reply.Proto, body)
+		if code, body := statusAndBody(t, response, err); code != http.StatusOK || response.ProtoMajor != 2 || !strings.Contains(body, want) {
+			t.Errorf("%s: %d over %s: %.200s", path, code, response.Proto, body)
 		}
 	}
 }
@@ -111,9 +111,9 @@ func TestTLS_HTTP1(t *testing.T) {
 		config := ours.clientConfig(ours.issue(t, "alice", time.Now().Add(time.Hour)))
 		config.NextProtos = offered
 		web := &http.Client{Transport: &http.Transport{TLSClientConfig: config}}
-		reply, err := web.Get("https://" + address + "/version")
-		if code, body := answer(t, reply, err); code != http.StatusOK || reply.ProtoMajor != 1 {
-			t.Errorf("offered %q: %d over %s: %s", offered, code, reply.Proto, body)
+		response, err := web.Get("https://" + address + "/version")
+		if code, body := statusAndBody(t, response, err); code != http.StatusOK || response.ProtoMajor != 1 {
+			t.Errorf("offered %q: %d over %s: %s", offered, code, response.Proto, body)
 		}
 		web.CloseIdleConnections()
 	}

@@ -138,9 +138,9 @@ func TestTLS_RefusalsAreCountedAndLoggedOnce(t *testing.T) {
 		{"protocol", overTLS(old)},
 		{"client_refused", overTLS(distrustful)},
 		{"plaintext", func() error {
-			reply, err := http.Get("http://" + address + "/health")
-			if err == nil && reply.StatusCode == http.StatusBadRequest {
-				err = fmt.Errorf("refused with %s", reply.Status)
+			response, err := http.Get("http://" + address + "/health")
+			if err == nil && response.StatusCode == http.StatusBadRequest {
+				err = fmt.Errorf("refused with %s", response.Status)
 			}
 			return err
 		}},
@@ -209,8 +209,8 @@ func TestTLS_RequiresClientCertificate(t *testing.T) {
 	config.ClientAuth = tls.NoClientCert
 	address := startTLS(t, s, config)
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: ours.clientConfig()}}
-	if reply, err := web.Get("https://" + address + "/version"); err == nil {
-		t.Fatalf("answered with %s", reply.Status)
+	if response, err := web.Get("https://" + address + "/version"); err == nil {
+		t.Fatalf("answered with %s", response.Status)
 	}
 	eventually(t, func() error {
 		if n := s.refusedTLS(t, "no_certificate"); n != 1 {

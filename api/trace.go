@@ -36,9 +36,9 @@ func traced[P any](d *description, name string, handle handler[P]) handler[P] {
 		ctx = propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier{"traceparent": parent, "tracestate": vendors})
 		ctx, span := d.tracer.Start(ctx, service+"/"+name, trace.WithSpanKind(trace.SpanKindServer), trace.WithTimestamp(c.start), attributes)
 		defer span.End()
-		reply, err := handle(ctx, c, r)
+		response, err := handle(ctx, c, r)
 		recordError(span, err)
-		return reply, err
+		return response, err
 	}
 }
 

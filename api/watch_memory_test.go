@@ -67,10 +67,10 @@ func (r *eventSource) write(events int) {
 			r.written++
 		}
 		ctx, cancel := context.WithTimeout(r.t.Context(), testprocess.Timeout)
-		reply, err := r.kv.Txn(ctx, txn)
+		response, err := r.kv.Txn(ctx, txn)
 		cancel()
-		if err != nil || reply.Header.Revision != r.revision(r.written-1) {
-			r.t.Fatalf("after %d events: %v, %v", r.written, reply.GetHeader(), err)
+		if err != nil || response.Header.Revision != r.revision(r.written-1) {
+			r.t.Fatalf("after %d events: %v, %v", r.written, response.GetHeader(), err)
 		}
 	}
 }
@@ -105,8 +105,8 @@ func (r *eventSource) create(stream pb.Watch_WatchClient, create *pb.WatchCreate
 	if err := stream.Send(watchCreate(create)); err != nil {
 		r.t.Fatal(err)
 	}
-	if reply, err := stream.Recv(); err != nil || !reply.Created || reply.Canceled {
-		r.t.Fatalf("got %v, %v", reply, err)
+	if response, err := stream.Recv(); err != nil || !response.Created || response.Canceled {
+		r.t.Fatalf("got %v, %v", response, err)
 	}
 }
 
@@ -122,12 +122,12 @@ func (r *eventSource) watchSingleKeys() (progress <-chan int) {
 		defer close(reached)
 		got, sum := make([]int, r.keys), 0
 		for {
-			reply, err := stream.Recv()
+			response, err := stream.Recv()
 			if err != nil {
 				return // the test has ended, or its context
 			}
-			for _, e := range reply.Events {
-				i := int(reply.WatchId)
+			for _, e := range response.Events {
+				i := int(response.WatchId)
 				if err := r.compare(e, i+got[i]*r.keys); err != nil {
 					r.t.Errorf("watcher %d: %v", i, err)
 					return
@@ -234,11 +234,11 @@ func TestWatch_MemoryIsBoundedWhenClientStopsReading(t *testing.T) {
 func (r *eventSource) readAll(stream pb.Watch_WatchClient, first int) {
 	r.t.Helper()
 	for next := first; next < r.written; {
-		reply, err := stream.Recv()
+		response, err := stream.Recv()
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		for _, e := range reply.Events {
+		for _, e := range response.Events {
 			if err := r.compare(e, next); err != nil {
 				r.t.Fatal(err)
 			}

@@ -59,11 +59,11 @@ func (w *testWatch) receive() *pb.WatchResponse {
 func (w *testWatch) create(r *pb.WatchCreateRequest) *pb.WatchResponse {
 	w.t.Helper()
 	w.send(watchCreate(r))
-	reply := w.receive()
-	if !reply.Created || len(reply.Events) != 0 {
-		w.t.Fatalf("got %v, want created", reply)
+	response := w.receive()
+	if !response.Created || len(response.Events) != 0 {
+		w.t.Fatalf("got %v, want created", response)
 	}
-	return reply
+	return response
 }
 
 func (w *testWatch) stop(id int64) {

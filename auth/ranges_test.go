@@ -12,7 +12,7 @@ import (
 )
 
 // allKeys returns all keys of up to two letters from a small alphabet, so that
-// every answer can be checked key by key.
+// every response can be checked key by key.
 func allKeys() (keys [][]byte) {
 	letters := []byte{0, 'a', 'b', 0xff}
 	for _, first := range letters {

@@ -107,7 +107,7 @@ func TestAuth_RecordsOfOlderEtcds(t *testing.T) {
 
 // Damage in the buckets of users and roles results in an error or in complete
 // records.
-func TestAuth_DamageIsReported(t *testing.T) {
+func TestAuth_CorruptionIsReported(t *testing.T) {
 	s := newTestState(t)
 	random := rand.New(rand.NewPCG(5, 5))
 	for range 300 {
@@ -130,9 +130,9 @@ func TestAuth_DamageIsReported(t *testing.T) {
 			break
 		}
 		from += at + 1
-		damaged := bytes.Clone(whole)
-		damaged[from-1] = 0xff
-		if err := os.WriteFile(path, damaged, 0o600); err != nil {
+		corrupt := bytes.Clone(whole)
+		corrupt[from-1] = 0xff
+		if err := os.WriteFile(path, corrupt, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := checkOnly(t, path, 0); !errors.Is(err, file.ErrDamaged) {

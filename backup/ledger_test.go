@@ -84,7 +84,7 @@ func TestLedger_IsMissingInASnapshotOfEtcd(t *testing.T) {
 	}
 }
 
-func TestLedgerAndOrigins_DamageIsDetectedBeforeRestoring(t *testing.T) {
+func TestLedgerAndOrigins_CorruptionIsDetectedBeforeRestoring(t *testing.T) {
 	for _, item := range [][3]string{
 		{file.Ledger, "no bucket", "\x01\x00v"}, {file.Ledger, "\x00no bucket's name", "\x01\x00v"}, {file.Ledger, "b\x00k", ""},
 		{file.Ledger, "b\x00k", "\x02\x00v"}, {file.Ledger, "b\x00k", "\x01\x01v"},

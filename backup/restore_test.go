@@ -110,7 +110,7 @@ func TestRestore_LeaseKeepsAllItsKeys(t *testing.T) {
 
 // Damage without a checksum results in an error or in a valid state, never in a
 // crash.
-func TestCheck_DamageWithoutAChecksum(t *testing.T) {
+func TestCheck_CorruptionWithoutAChecksum(t *testing.T) {
 	unraced.Skip(t, "computes at length in one goroutine")
 	s := newTestState(t)
 	random := rand.New(rand.NewPCG(4, 4))
@@ -122,23 +122,23 @@ func TestCheck_DamageWithoutAChecksum(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "damaged.db")
 	var taken [][]byte
 	for range 2000 {
-		damaged := append([]byte(nil), whole...)
+		corrupt := append([]byte(nil), whole...)
 		for range 1 + random.IntN(3) {
-			damaged[random.IntN(len(damaged))] ^= byte(1 + random.IntN(255))
+			corrupt[random.IntN(len(corrupt))] ^= byte(1 + random.IntN(255))
 		}
-		if err := os.WriteFile(path, damaged, 0o600); err != nil {
+		if err := os.WriteFile(path, corrupt, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		_, err := checkOnly(t, path, 0)
 		switch {
 		case err == nil && len(taken) < 50:
-			taken = append(taken, damaged)
+			taken = append(taken, corrupt)
 		case err != nil && !isRefusal(err):
 			t.Fatal(err)
 		}
 	}
-	for _, damaged := range taken { // a checked file can be restored
-		if err := os.WriteFile(path, damaged[:len(damaged)-sha256.Size], 0o600); err != nil {
+	for _, corrupt := range taken { // a checked file can be restored
+		if err := os.WriteFile(path, corrupt[:len(corrupt)-sha256.Size], 0o600); err != nil {
 			t.Fatal(err)
 		}
 		restored(t, path, 0)

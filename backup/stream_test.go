@@ -59,7 +59,7 @@ func TestStream_FailsIfItsTemporaryFileChanges(t *testing.T) {
 	for i := range 100 {
 		s.put(fmt.Sprintf("%03d", i), strings.Repeat("v", 100_000), 0)
 	}
-	for name, damage := range map[string]func(f *os.File, size int64) error{
+	for name, corruption := range map[string]func(f *os.File, size int64) error{
 		"truncated": func(f *os.File, size int64) error { return f.Truncate(size - 10) },
 		"wrong length": func(f *os.File, size int64) error {
 			_, err := f.WriteAt(bytes.Repeat([]byte{0xff, 0xff, 0xff, 0x7f}, 50_000), size-200_000)
@@ -74,7 +74,7 @@ func TestStream_FailsIfItsTemporaryFileChanges(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := damage(stream.content.keys.file, stream.content.keys.size); err != nil {
+		if err := corruption(stream.content.keys.file, stream.content.keys.size); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := io.ReadFull(stream, make([]byte, stream.Size())); err == nil || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) {

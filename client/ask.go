@@ -19,7 +19,7 @@ import (
 	"github.com/cleatd/cleat/internal/reason"
 )
 
-const maxAnswerBytes = 1 << 20
+const maxResponseBytes = 1 << 20
 
 // caRequest and caResponse are the messages of the CA listener, which package pki/ca
 // describes.
@@ -86,7 +86,7 @@ func callCA(ctx context.Context, address, path string, config *tls.Config, q *ca
 		return caResponse{}, explained
 	}
 	defer response.Body.Close()
-	text, err := io.ReadAll(io.LimitReader(response.Body, maxAnswerBytes))
+	text, err := io.ReadAll(io.LimitReader(response.Body, maxResponseBytes))
 	if err != nil {
 		return caResponse{}, fmt.Errorf("read the response of %s: %w", address, err)
 	}

@@ -102,7 +102,7 @@ func TestContextName_MustBeAPortableDirectoryName(t *testing.T) {
 	}
 }
 
-func TestBundle_ErrorNamesTheDamagedFile(t *testing.T) {
+func TestBundle_ErrorNamesTheCorruptFile(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	for file, content := range map[string]string{identityFile: "", rootsFile: "nothing", infoFile: `{"format":2}`} {
 		b, _ := bundle(t, "prod", "alice")

@@ -33,9 +33,9 @@ func ExampleLoad() {
 		}
 	})
 
-	reply, err := etcd.Get(ctx, "foo")
+	response, err := etcd.Get(ctx, "foo")
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println(reply.Count)
+	fmt.Println(response.Count)
 }

@@ -28,18 +28,18 @@ func (a *activity) ofOthers(ctx context.Context, r *admin.OwnReportRequest) *adm
 	ctx, cancel := cluster.WithinHalf(ctx, cluster.StatusTimeout)
 	defer cancel()
 	members := a.Node.Members()
-	replies, reasons := make([]*admin.MemberActivity, len(members)), make([]string, len(members))
+	responses, reasons := make([]*admin.MemberActivity, len(members)), make([]string, len(members))
 	var requests sync.WaitGroup
 	for i, other := range members {
 		if other.ID != a.Self {
-			requests.Go(func() { replies[i], reasons[i] = a.fetch(ctx, other, r) })
+			requests.Go(func() { responses[i], reasons[i] = a.fetch(ctx, other, r) })
 		}
 	}
 	requests.Wait()
 	all := new(admin.ReportResponse)
 	for i, other := range members {
-		if replies[i] != nil {
-			all.Members = append(all.Members, replies[i])
+		if responses[i] != nil {
+			all.Members = append(all.Members, responses[i])
 		} else if other.ID != a.Self {
 			all.Missing = append(all.Missing, &admin.MissingMember{Id: other.ID, Name: a.MemberName(other.ID), Reason: reasons[i]})
 		}
@@ -52,10 +52,10 @@ func (a *activity) fetch(ctx context.Context, other raft.Member, r *admin.OwnRep
 	if a.Peers == nil {
 		return nil, "this member has no peer listener"
 	}
-	reply := new(admin.MemberActivity)
-	switch status.Code(a.Peers.Invoke(ctx, other.ID, other.Address, admin.PeerActivity_OwnReport_FullMethodName, r, reply)) {
+	response := new(admin.MemberActivity)
+	switch status.Code(a.Peers.Invoke(ctx, other.ID, other.Address, admin.PeerActivity_OwnReport_FullMethodName, r, response)) {
 	case codes.OK:
-		return reply, ""
+		return response, ""
 	case codes.Unimplemented:
 		return nil, "its version of cleat is too old to report them"
 	case codes.FailedPrecondition:

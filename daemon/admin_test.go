@@ -21,15 +21,15 @@ import (
 // of all members, by name.
 func (m *testMember) memberStatus(metrics ...string) (*admin.StatusResponse, map[string]*admin.MemberStatus) {
 	m.t.Helper()
-	reply, err := m.adminClient().Status(testContext(m.t), &admin.StatusRequest{Members: true, Metrics: metrics})
+	response, err := m.adminClient().Status(testContext(m.t), &admin.StatusRequest{Members: true, Metrics: metrics})
 	if err != nil {
 		m.t.Fatal(err)
 	}
 	found := map[string]*admin.MemberStatus{}
-	for _, member := range reply.Members {
+	for _, member := range response.Members {
 		found[member.Name] = member
 	}
-	return reply, found
+	return response, found
 }
 
 func TestStatus_OfAllMembersFromEach(t *testing.T) {

@@ -60,7 +60,7 @@ func (a *agentRole) openAgent() (err error) {
 	case transient.Is(err), errors.Is(err, fs.ErrPermission): // the identity may be intact
 		return datadir.SettingError("data-dir", err)
 	}
-	// Without the folder itself, the next start would serve an empty store.
+	// Without the directory itself, the next start would serve an empty store.
 	return settings.Refusef("%v; delete the contents of %s, start cleatd and log in again", err, a.Dir.AgentPath())
 }
 

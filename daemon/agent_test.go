@@ -201,16 +201,16 @@ func rangeOverHTTP(t *testing.T, address, host, origin string) (code int, text s
 	if origin != "" {
 		r.Header.Set("Origin", origin)
 	}
-	reply, err := http.DefaultClient.Do(r)
+	response, err := http.DefaultClient.Do(r)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer reply.Body.Close()
-	body, err := io.ReadAll(reply.Body)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return reply.StatusCode, string(body)
+	return response.StatusCode, string(body)
 }
 
 // A crash within a login or the removal of access leaves a part of an identity.

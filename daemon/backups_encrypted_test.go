@@ -55,7 +55,7 @@ func TestBackups_AreEncryptedAfterAReload(t *testing.T) {
 			checkEncryptedSnapshot(t, store, b, id)
 		}
 	}
-	s.Damage()
+	s.Corrupt()
 	if _, err := r.member().backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64)); !strings.Contains(fmt.Sprint(err), "other data than was sent") {
 		t.Errorf("a bucket that corrupts the ciphertext: %v", err)
 	}
@@ -90,18 +90,18 @@ func TestBackups_PruneBothKindsByOneRule(t *testing.T) {
 	plain.BackupTo, plain.BackupKeep = t.TempDir(), "1 hourly"
 	encrypted := plain
 	encrypted.BackupRecipients = []string{id.Recipient().String()}
-	folder := archive.Folder{Path: plain.BackupTo}
+	dir := archive.Folder{Path: plain.BackupTo}
 
 	cut := m.putAndBackUp(&encrypted)
-	must(t, os.Truncate(filepath.Join(folder.Path, cut.Name()), 4096))
+	must(t, os.Truncate(filepath.Join(dir.Path, cut.Name()), 4096))
 	diverged := m.putAndBackUp(&encrypted)
-	must(t, folder.MarkDiverged(t.Context(), diverged))
-	abandoned := filepath.Join(folder.Path, cut.Name()+".1.part")
+	must(t, dir.MarkDiverged(t.Context(), diverged))
+	abandoned := filepath.Join(dir.Path, cut.Name()+".1.part")
 	must(t, os.WriteFile(abandoned, nil, 0o600))
 	must(t, os.Chtimes(abandoned, cut.Time, cut.Time.Add(-2*archive.AbandonedAfter)))
 	for _, c := range []*settings.Config{&plain, &encrypted, &encrypted, &plain} {
 		want := []string{cut.Name(), diverged.Name(), diverged.Name() + archive.DivergedSuffix, m.putAndBackUp(c).Name()}
-		entries, err := os.ReadDir(folder.Path)
+		entries, err := os.ReadDir(dir.Path)
 		must(t, err)
 		if len(entries) != len(want) || slices.ContainsFunc(entries, func(e os.DirEntry) bool { return !slices.Contains(want, e.Name()) }) {
 			t.Errorf("the folder has %v, want %v", entries, want)

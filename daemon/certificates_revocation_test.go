@@ -56,15 +56,15 @@ func (m *testMember) connectWatching(files *tls.Config) *watchingClient {
 		m.t.Fatal(err)
 	}
 	ask.Header.Set("Content-Type", "application/json")
-	reply, err := web.Do(ask)
+	response, err := web.Do(ask)
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	m.t.Cleanup(func() { _ = reply.Body.Close() })
-	if _, err := reply.Body.Read(make([]byte, 1)); err != nil {
+	m.t.Cleanup(func() { _ = response.Body.Close() })
+	if _, err := response.Body.Read(make([]byte, 1)); err != nil {
 		m.t.Fatal(err)
 	}
-	g.web = reply.Body
+	g.web = response.Body
 	return g
 }
 
@@ -211,12 +211,12 @@ func (m *testMember) checkCRL(serial string) {
 	roots.AppendCertsFromPEM(m.member().pki.Bundle())
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "localhost"}, DisableKeepAlives: true}}
 	for _, path := range []string{"/crl", "/1.0/crl?pem"} {
-		reply, err := web.Get("https://" + m.d.process.Listeners.Status().Ca + path)
+		response, err := web.Get("https://" + m.d.process.Listeners.Status().Ca + path)
 		if err != nil {
 			m.t.Fatal(err)
 		}
-		list, err := io.ReadAll(reply.Body)
-		_ = reply.Body.Close() // all was read
+		list, err := io.ReadAll(response.Body)
+		_ = response.Body.Close() // all was read
 		if err != nil {
 			m.t.Fatal(err)
 		}
@@ -355,18 +355,18 @@ func (m *testMember) connectCA(files *tls.Config) caConn {
 	return caConn{c, bufio.NewReader(c)}
 }
 
-// request returns the status and the body of the answer.
+// request returns the status and the body of the response.
 func (g caConn) request(method, path, body string) (string, error) {
 	if _, err := fmt.Fprintf(g, "%s %s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", method, path, len(body), body); err != nil {
 		return "", err
 	}
-	answer, err := http.ReadResponse(g.read, nil)
+	response, err := http.ReadResponse(g.read, nil)
 	if err != nil {
 		return "", err
 	}
-	defer func() { _ = answer.Body.Close() }()
-	text, err := io.ReadAll(answer.Body)
-	return fmt.Sprint(answer.Status, " ", string(text)), err
+	defer func() { _ = response.Body.Close() }()
+	text, err := io.ReadAll(response.Body)
+	return fmt.Sprint(response.Status, " ", string(text)), err
 }
 
 // isClosed reports whether the CA has closed the connection.
@@ -386,8 +386,8 @@ func TestRevocation_ClosesCAConnections(t *testing.T) {
 		theirs, others = append(theirs, m.connectCA(alice)), append(others, m.connectCA(bob))
 	}
 	for _, g := range append(theirs, others...) {
-		if answer, err := g.request("GET", "/health", ""); err != nil || !strings.HasPrefix(answer, "200") {
-			t.Fatalf("%s, %v", answer, err)
+		if response, err := g.request("GET", "/health", ""); err != nil || !strings.HasPrefix(response, "200") {
+			t.Fatalf("%s, %v", response, err)
 		}
 	}
 	members[2].revoke(serialOf(alice))
@@ -400,10 +400,10 @@ func TestRevocation_ClosesCAConnections(t *testing.T) {
 		}
 	}
 
-	// A client that revokes its own certificate gets the answer first.
-	answer, err := others[0].request("POST", "/revoke", fmt.Sprintf(`{"serial":%q,"passive":true}`, serialOf(bob)))
-	if err != nil || !strings.HasPrefix(answer, "200") {
-		t.Errorf("%s, %v", answer, err)
+	// A client that revokes its own certificate gets the response first.
+	response, err := others[0].request("POST", "/revoke", fmt.Sprintf(`{"serial":%q,"passive":true}`, serialOf(bob)))
+	if err != nil || !strings.HasPrefix(response, "200") {
+		t.Errorf("%s, %v", response, err)
 	}
 	for i, g := range others {
 		if err := g.isClosed(); err != nil {

@@ -37,14 +37,14 @@ func (m *testMember) health(address string) error {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(m.member().pki.Bundle())
 	c := http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "localhost"}, DisableKeepAlives: true}}
-	answer, err := c.Get("https://" + address + "/health")
+	response, err := c.Get("https://" + address + "/health")
 	if err != nil {
 		return err
 	}
-	defer func() { _ = answer.Body.Close() }()
-	body, err := io.ReadAll(answer.Body)
-	if err == nil && (answer.StatusCode != http.StatusOK || !strings.Contains(string(body), `"ok"`)) {
-		err = fmt.Errorf("%s %s", answer.Status, body)
+	defer func() { _ = response.Body.Close() }()
+	body, err := io.ReadAll(response.Body)
+	if err == nil && (response.StatusCode != http.StatusOK || !strings.Contains(string(body), `"ok"`)) {
+		err = fmt.Errorf("%s %s", response.Status, body)
 	}
 	return err
 }

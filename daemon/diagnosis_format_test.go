@@ -51,7 +51,7 @@ func openFails(t *testing.T, o Options) error {
 }
 
 // Each case makes a file as a later version could write it.
-func TestNewerData_IsNotCalledDamaged(t *testing.T) {
+func TestNewerData_IsNotCalledCorrupt(t *testing.T) {
 	made := filledMember(t, "wal")
 	for name, change := range map[string]func(t *testing.T, dir string) error{
 		"member.json": func(_ *testing.T, dir string) error {

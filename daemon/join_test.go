@@ -149,7 +149,7 @@ func TestJoin_RefusalChangesNothing(t *testing.T) {
 
 // forwardLosingFirstAnswer returns a proxy that closes the first connection in
 // the middle of the first long answer after the handshake.
-func forwardLosingFirstAnswer(t *testing.T, to string) net.Listener {
+func forwardLosingFirstResponse(t *testing.T, to string) net.Listener {
 	t.Helper()
 	return forwardWith(t, to, func(number int, from, back net.Conn) bool {
 		if number > 0 {
@@ -171,9 +171,9 @@ func forwardLosingFirstAnswer(t *testing.T, to string) net.Listener {
 		go func() {
 			defer from.Close()
 			defer back.Close()
-			answer := make([]byte, 64<<10)
+			response := make([]byte, 64<<10)
 			for left := 3 << 10; ; { // the first bytes are HTTP/2 settings
-				n, err := back.Read(answer)
+				n, err := back.Read(response)
 				select {
 				case <-handshaken:
 					left -= n
@@ -182,7 +182,7 @@ func forwardLosingFirstAnswer(t *testing.T, to string) net.Listener {
 				if err != nil || left < 0 {
 					return
 				}
-				if _, err := from.Write(answer[:n]); err != nil {
+				if _, err := from.Write(response[:n]); err != nil {
 					return
 				}
 			}
@@ -191,10 +191,10 @@ func forwardLosingFirstAnswer(t *testing.T, to string) net.Listener {
 	})
 }
 
-func TestJoin_LostAnswerAddsOneMember(t *testing.T) {
+func TestJoin_LostResponseAddsOneMember(t *testing.T) {
 	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
 	invitation := one.invite(&admin.InviteRequest{Uses: 2})
-	invitation.Address = forwardLosingFirstAnswer(t, invitation.Address).Addr().String()
+	invitation.Address = forwardLosingFirstResponse(t, invitation.Address).Addr().String()
 	id := two.join(invitation)
 	two.awaitVoter()
 	list, err := one.adminClient().ListTokens(testContext(t), &admin.ListTokensRequest{})

@@ -56,10 +56,10 @@ func (c *leaseClients) grant(ctx context.Context) error {
 			if _, err = c.client.Put(within, c.key(i), "", clientv3.WithLease(granted.ID)); err != nil || !c.isKeptAlive(i) {
 				return err
 			}
-			answers, err := c.client.KeepAlive(ctx, granted.ID)
+			responses, err := c.client.KeepAlive(ctx, granted.ID)
 			if err == nil {
 				go func() {
-					for range answers { // ends with ctx or the client
+					for range responses { // ends with ctx or the client
 					}
 				}()
 			}

@@ -61,12 +61,12 @@ func TestMetricsListener_OpenedMovedAndClosedByReload(t *testing.T) {
 	}
 	health := func(address string) error {
 		web := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-		reply, err := web.Get("http://" + address + "/health")
+		response, err := web.Get("http://" + address + "/health")
 		if err != nil {
 			return err
 		}
-		_ = reply.Body.Close() // its content does not matter
-		return want(reply.StatusCode, http.StatusOK)
+		_ = response.Body.Close() // its content does not matter
+		return want(response.StatusCode, http.StatusOK)
 	}
 	const warning = "listen-metrics is not on loopback"
 	for _, c := range []struct {

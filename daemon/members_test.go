@@ -41,12 +41,12 @@ import (
 // list returns the member list of one member, by name.
 func (m *testMember) list() map[string]*clientMember {
 	m.t.Helper()
-	reply, err := m.client.MemberList(testContext(m.t))
+	response, err := m.client.MemberList(testContext(m.t))
 	if err != nil {
 		m.t.Fatal(err)
 	}
 	found := map[string]*clientMember{}
-	for _, listed := range reply.Members {
+	for _, listed := range response.Members {
 		found[listed.Name] = &clientMember{listed.ID, listed.IsLearner, listed.PeerURLs, listed.ClientURLs}
 	}
 	return found
@@ -416,13 +416,13 @@ func TestMemberList_ClientFindsOtherMembers(t *testing.T) {
 			if err := known.shutdown(); err != nil {
 				t.Fatal(err)
 			}
-			answered := map[uint64]bool{}
-			for ctx := testContext(t); len(answered) < 2; {
+			responded := map[uint64]bool{}
+			for ctx := testContext(t); len(responded) < 2; {
 				r, err := c.Put(ctx, "k", "v")
 				if err != nil {
 					t.Fatalf("after the first endpoint was removed: %v", err)
 				}
-				answered[r.Header.MemberId] = true
+				responded[r.Header.MemberId] = true
 			}
 		})
 	}

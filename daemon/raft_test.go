@@ -218,7 +218,7 @@ func TestNoLeader_RequestsEndInTime(t *testing.T) {
 	if _, err := c.Put(insists, "k", "w"); !errors.Is(err, rpctypes.ErrNoLeader) {
 		t.Errorf("put that requires a leader: %v", err)
 	}
-	left.answersWithoutALeader(lease.ID)
+	left.respondsWithoutALeader(lease.ID)
 	if r, err := c.Get(testContext(t), "k", clientv3.WithSerializable()); err != nil || len(r.Kvs) != 1 {
 		t.Errorf("serializable: %v, %v", r, err)
 	}
@@ -232,7 +232,7 @@ func TestNoLeader_RequestsEndInTime(t *testing.T) {
 
 // answersWithoutALeader sends each request that needs a leader without a
 // deadline. The member must end it with etcd's error.
-func (m *testMember) answersWithoutALeader(lease clientv3.LeaseID) {
+func (m *testMember) respondsWithoutALeader(lease clientv3.LeaseID) {
 	m.t.Helper()
 	conn, id := m.grpcConn(), m.d.process.Dir.MemberID()
 	kv, leases, members := pb.NewKVClient(conn), pb.NewLeaseClient(conn), pb.NewClusterClient(conn)
@@ -264,17 +264,17 @@ func (m *testMember) answersWithoutALeader(lease clientv3.LeaseID) {
 			return err
 		},
 	}
-	type answer struct {
+	type response struct {
 		call string
 		err  error
 	}
-	answers := make(chan answer, len(calls))
+	responses := make(chan response, len(calls))
 	for name, call := range calls {
-		go func() { answers <- answer{name, call(m.t.Context())} }() // ends with the test at the latest
+		go func() { responses <- response{name, call(m.t.Context())} }() // ends with the test at the latest
 	}
 	for late := time.After(testTimeout); len(calls) > 0; {
 		select {
-		case a := <-answers:
+		case a := <-responses:
 			delete(calls, a.call)
 			if text := status.Convert(a.err).Message(); text != "etcdserver: request timed out" && text != "etcdserver: no leader" {
 				m.t.Errorf("%s: %v", a.call, a.err)

@@ -157,14 +157,14 @@ func TestRepair_ReplacesAMemberWhateverIsCorrupt(t *testing.T) {
 	c.start(2)
 	c.awaitRepaired(2, old)
 
-	for _, damage := range []func(){
+	for _, corruption := range []func(){
 		func() { flip(t, c.file(2, "state/MANIFEST-*"), byteAt(30)) },
 		func() { flip(t, c.file(2, "raft/wal/*.wal"), byteAt(0)) },
 		func() { flip(t, c.file(2, "raft/stable.db"), afterEach("Current")) },
 		func() { must(t, os.RemoveAll(c.file(2, "raft"))) },
 	} {
 		old = c.stop(2)
-		damage()
+		corruption()
 		c.start(2)
 		c.awaitRepaired(2, old)
 	}

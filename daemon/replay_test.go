@@ -230,10 +230,10 @@ func TestReplay_CleanlyStoppedMemberServesWithoutAQuorum(t *testing.T) {
 }
 
 func TestBackups_NeverFollowANewerOneWithoutAQuorum(t *testing.T) {
-	folder := t.TempDir()
-	members := startThreeWith(t, func(o *Options) { o.Config.BackupTo, o.Config.BackupKeep = folder, "1 hourly" })
+	dir := t.TempDir()
+	members := startThreeWith(t, func(o *Options) { o.Config.BackupTo, o.Config.BackupKeep = dir, "1 hourly" })
 	m := members[0]
-	newer := filepath.Join(folder, archive.Backup{Cluster: m.d.process.Dir.ClusterID(), Time: time.Now().Add(-time.Minute), Revision: 1000}.Name())
+	newer := filepath.Join(dir, archive.Backup{Cluster: m.d.process.Dir.ClusterID(), Time: time.Now().Add(-time.Minute), Revision: 1000}.Name())
 	if err := errors.Join(os.WriteFile(newer, nil, 0o600), m.backUpNow()); err != nil {
 		t.Fatalf("with a quorum: %v", err)
 	}
@@ -248,7 +248,7 @@ func TestBackups_NeverFollowANewerOneWithoutAQuorum(t *testing.T) {
 
 // Users, roles and leases do not raise the revision.
 func TestBackups_WithoutAQuorumNeitherPruneNorRepeatARevision(t *testing.T) {
-	folder := t.TempDir()
+	dir := t.TempDir()
 	members := startThree(t)
 	if err := members[0].put("k", 10); err != nil {
 		t.Fatal(err)
@@ -257,10 +257,10 @@ func TestBackups_WithoutAQuorumNeitherPruneNorRepeatARevision(t *testing.T) {
 		_ = m.shutdown() // the last members cannot transfer leadership
 	}
 	o := members[0].restartOptions()
-	o.Config.BackupTo, o.Config.BackupKeep = folder, "1 hourly"
+	o.Config.BackupTo, o.Config.BackupKeep = dir, "1 hourly"
 	m := startMember(t, o)
 	older := archive.Backup{Cluster: m.d.process.Dir.ClusterID(), Time: time.Now().Add(-time.Minute), Revision: 1}
-	if err := errors.Join(os.WriteFile(filepath.Join(folder, older.Name()), nil, 0o600), m.backUpNow()); err != nil {
+	if err := errors.Join(os.WriteFile(filepath.Join(dir, older.Name()), nil, 0o600), m.backUpNow()); err != nil {
 		t.Fatalf("at a higher revision: %v", err)
 	}
 	if err := m.backUpNow(); status.Code(err) != codes.FailedPrecondition {

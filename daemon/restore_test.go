@@ -129,12 +129,12 @@ func TestRestore_RefusalWritesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	damaged := filepath.Join(t.TempDir(), "damaged.db")
-	if err := os.WriteFile(damaged, raw[:len(raw)-1000], 0o600); err != nil {
+	corrupt := filepath.Join(t.TempDir(), "damaged.db")
+	if err := os.WriteFile(corrupt, raw[:len(raw)-1000], 0o600); err != nil {
 		t.Fatal(err)
 	}
 	o := testOptions(t, shortDir(t))
-	for _, file := range []string{damaged, "/etc/passwd", filepath.Join(t.TempDir(), "none")} {
+	for _, file := range []string{corrupt, "/etc/passwd", filepath.Join(t.TempDir(), "none")} {
 		if _, err := Restore(o, RestoreOptions{File: file}); !errors.Is(err, ErrConfig) {
 			t.Errorf("%s: %v", file, err)
 		}

@@ -67,13 +67,13 @@ func TestUser_LogsInAtEveryMember(t *testing.T) {
 		}
 	}
 	root := members[1].logIn("root", members...)
-	answered := map[uint64]bool{}
-	for ctx := testContext(t); len(answered) < len(members); {
+	responded := map[uint64]bool{}
+	for ctx := testContext(t); len(responded) < len(members); {
 		r, err := root.Get(ctx, "b")
 		if err != nil {
 			t.Fatal(err)
 		}
-		answered[r.Header.MemberId] = true
+		responded[r.Header.MemberId] = true
 	}
 	for _, m := range members { // as after a restart, or a checkpoint
 		m.member().machine.Tokens().Clear()

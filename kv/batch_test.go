@@ -125,7 +125,7 @@ func TestSideTable_UnreadableValueIsAnError(t *testing.T) {
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
-			damageOnly(t, fs, ".blob", 100)
+			corruptionOnly(t, fs, ".blob", 100)
 			s = start()
 			defer s.Close()
 			if v, err := get(s); !errors.Is(err, ErrFailed) {

@@ -18,7 +18,7 @@ import (
 
 // Pebble rewrites a blob file when much of it is garbage, and panics if it
 // cannot read a block.
-func TestBlobRewrite_NamesADamagedFile(t *testing.T) {
+func TestBlobRewrite_NamesACorruptFile(t *testing.T) {
 	fs := vfs.NewMem()
 	reported := make(chan error, 1)
 	// With a larger block cache the records would not be read from the files.
@@ -53,7 +53,7 @@ func TestBlobRewrite_NamesADamagedFile(t *testing.T) {
 	if err := s.Flush(); err != nil {
 		t.Fatal(err)
 	}
-	damageBlobFiles(t, fs)
+	corruptBlobFiles(t, fs)
 	b = s.NewBatch()
 	defer b.Close()
 	txn := b.Begin()
@@ -83,7 +83,7 @@ func TestBlobRewrite_NamesADamagedFile(t *testing.T) {
 
 // damageBlobFiles changes some bytes of each blob file, so that one of them lies in a
 // record that is not deleted.
-func damageBlobFiles(t *testing.T, fs vfs.FS) {
+func corruptBlobFiles(t *testing.T, fs vfs.FS) {
 	t.Helper()
 	names, err := fs.List("db")
 	if err != nil {
@@ -109,7 +109,7 @@ func isBlob(name string) bool { return path.Ext(name) == ".blob" }
 // takes longer than a member may take to stop.
 func TestBlobRead_FindsAMismatchBeforePebbleDoes(t *testing.T) {
 	fs := storedFiles(t)
-	damageOnly(t, fs, ".blob", 100)
+	corruptionOnly(t, fs, ".blob", 100)
 	s, err := Open(Options{Dir: "db", FS: fs})
 	if err != nil {
 		t.Fatal(err)

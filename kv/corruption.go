@@ -3,7 +3,7 @@
 package kv
 
 import (
-	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/corruption"
 	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
@@ -14,16 +14,16 @@ const (
 	// CorruptFile is written when a table or blob file turns out to be corrupt.
 	// Blocks are verified only when they are read, so without it the next Open would
 	// succeed.
-	CorruptFile = damage.CorruptFile
+	CorruptFile = corruption.CorruptFile
 	// SalvageFile is what an operator renames CorruptFile to. The store then opens,
 	// and starts no background work on its files. A read or a batch that needs a
 	// corrupt block fails with ErrUnreadable, without stopping the store.
-	SalvageFile = damage.SalvageFile
+	SalvageFile = corruption.SalvageFile
 )
 
 // ErrCorruptFile is the ErrDamaged of a table or blob file. The other files may be
 // readable: see SalvageFile.
-var ErrCorruptFile = damage.ErrCorruptFile
+var ErrCorruptFile = corruption.ErrCorruptFile
 
 // ErrUnreadable is the error of a read that leaves the store usable, unlike ErrFailed. That is
 // a background read, or one of a corrupt block in a store that is being salvaged.

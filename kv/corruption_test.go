@@ -99,7 +99,7 @@ func TestCorruption_InABackgroundReadLeavesTheStoreUsable(t *testing.T) {
 			}
 			t.Run(name+" of "+kind, func(t *testing.T) {
 				fs := storedFiles(t)
-				file := damageOnly(t, fs, kind, 100)
+				file := corruptionOnly(t, fs, kind, 100)
 				s := open(t, fs)
 				if reader.read(s) == nil {
 					t.Fatal("the corruption was not found")
@@ -155,7 +155,7 @@ func TestCorruption_AbandonsAHistoryCompaction(t *testing.T) {
 func TestCorruption_StopsTheStoreBeforePebbleBlocksWrites(t *testing.T) {
 	unraced.Skip(t, "hundreds of sequential flushes")
 	fs := storedFiles(t)
-	file := damageOnly(t, fs, ".sst", 100)
+	file := corruptionOnly(t, fs, ".sst", 100)
 	fatal := make(chan error, 1)
 	s, err := Open(Options{Dir: "db", FS: fs, Fatal: func(err error) { fatal <- err }})
 	if err != nil {
@@ -205,7 +205,7 @@ func TestBackgroundRead_SurvivesAnIOError(t *testing.T) {
 // checkRecorded cuts the power when Fatal is called.
 func checkRecorded(t *testing.T, kind string) {
 	fs := storedFiles(t)
-	file := damageOnly(t, fs, kind, 100)
+	file := corruptionOnly(t, fs, kind, 100)
 	crashed := make(chan vfs.FS, 1)
 	s, err := Open(Options{Dir: "db", FS: fs, Fatal: func(err error) {
 		if !errors.Is(err, ErrCorruptFile) || !errors.Is(err, ErrDamaged) {
@@ -254,7 +254,7 @@ func TestSalvage_ReadsAroundACorruptBlock(t *testing.T) {
 	unraced.Skip(t, "a long sequential sweep")
 	for _, kind := range []string{".sst", ".blob"} {
 		fs := storedFiles(t)
-		damageOnly(t, fs, kind, 100)
+		corruptionOnly(t, fs, kind, 100)
 		s, err := Open(Options{Dir: "db", FS: fs})
 		if err != nil || readEverything(s) == nil {
 			t.Fatalf("open: %v, or the corruption was not found", err)
@@ -310,7 +310,7 @@ func TestSalvage_DoesNotSpinOnACorruptFooter(t *testing.T) {
 
 func TestSalvage_DeletesNoHistory(t *testing.T) {
 	fs := storedFiles(t)
-	damageOnly(t, fs, ".sst", 100)
+	corruptionOnly(t, fs, ".sst", 100)
 	if err := errors.Join(writeFile(fs, "db/"+CorruptFile, ""), fs.Rename("db/"+CorruptFile, "db/"+SalvageFile)); err != nil {
 		t.Fatal(err)
 	}
@@ -350,7 +350,7 @@ func TestCorruption_IsForgottenWithItsFile(t *testing.T) {
 func TestOpen_RefusesAStoreThatLacksAFile(t *testing.T) {
 	for _, kind := range []string{".sst", ".blob"} {
 		fs := storedFiles(t)
-		file := damageOnly(t, fs, kind, 100)
+		file := corruptionOnly(t, fs, kind, 100)
 		if err := fs.Remove("db/" + file); err != nil {
 			t.Fatal(err)
 		}
@@ -363,7 +363,7 @@ func TestOpen_RefusesAStoreThatLacksAFile(t *testing.T) {
 
 func TestCorruption_IncludesABlobFileThatDisappears(t *testing.T) {
 	fs := storedFiles(t)
-	file := damageOnly(t, fs, ".blob", 100)
+	file := corruptionOnly(t, fs, ".blob", 100)
 	s, err := Open(Options{Dir: "db", FS: fs})
 	if err != nil {
 		t.Fatal(err)

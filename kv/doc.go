@@ -33,7 +33,7 @@
 //
 //	engine       Pebble, its background work and its failures
 //	pebblefs     the file system wrappers under Pebble
-//	damage       the checks for corrupt files, and the note that records one
+//	corruption   the checks for corrupt files, and the note that records one
 //	recordcache  the newest record of keys in use
 //	eventcache   the events of recent revisions
 //	countcache   the number of keys in large ranges

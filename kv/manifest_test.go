@@ -17,7 +17,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/corruption"
 )
 
 // fullDisk makes writes to files whose name contains name fail while full is
@@ -177,9 +177,9 @@ func findFile(t *testing.T, fs vfs.FS, prefix string) string {
 	return ""
 }
 
-// Pebble would stop reading at the damaged record, and delete the tables that it and
+// Pebble would stop reading at the corrupt record, and delete the tables that it and
 // later ones have added. The log may no longer have their entries.
-func TestManifest_DamagedIsRefusedAndNothingIsDeleted(t *testing.T) {
+func TestManifest_CorruptIsRefusedAndNothingIsDeleted(t *testing.T) {
 	disk := usedStore(t)
 	desc, err := pebble.Peek("db", disk)
 	if err != nil {
@@ -219,7 +219,7 @@ func TestManifest_MissingIsRefused(t *testing.T) {
 	}
 }
 
-func TestOpen_NamesADamagedOptionsFile(t *testing.T) {
+func TestOpen_NamesACorruptOptionsFile(t *testing.T) {
 	fs := usedStore(t)
 	name := findFile(t, fs, "OPTIONS")
 	raw, err := readFile(fs, name)
@@ -233,7 +233,7 @@ func TestOpen_NamesADamagedOptionsFile(t *testing.T) {
 }
 
 // Advice to discard the store would lose what a newer version has written.
-func TestOpen_StoreOfANewerPebbleIsNotDamaged(t *testing.T) {
+func TestOpen_StoreOfANewerPebbleIsNotCorrupt(t *testing.T) {
 	fs := usedStore(t)
 	marker := findFile(t, fs, "marker.format-version.")
 	newer := fmt.Sprintf("%s%03d", marker[:strings.LastIndex(marker, ".")+1], pebble.FormatNewest+1)
@@ -306,7 +306,7 @@ func TestManifest_NewMarkerIsDurableBeforeTheOldIsRemoved(t *testing.T) {
 	disk := usedStore(t)
 	var crashed *vfs.MemFS
 	s := open(t, errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if op.Kind != errorfs.OpRemove || !strings.Contains(op.Path, damage.ManifestMarker) {
+		if op.Kind != errorfs.OpRemove || !strings.Contains(op.Path, corruption.ManifestMarker) {
 			return nil
 		}
 		crashed = disk.CrashClone(vfs.CrashCloneCfg{})

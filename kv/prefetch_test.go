@@ -137,7 +137,7 @@ func TestPrefetch_LeavesACorruptBlockToTheBatch(t *testing.T) {
 	}
 	for _, kind := range []string{".sst", ".blob"} {
 		fs := storedFiles(t)
-		damageOnly(t, fs, kind, 100)
+		corruptionOnly(t, fs, kind, 100)
 		checkPrefetchOfCorruptKeys(t, fs, keys)
 	}
 }

@@ -62,7 +62,7 @@ func restore(s *Store, from io.Reader) error {
 	return errors.Join(p.Install(), p.Close())
 }
 
-func TestRestore_DamagedCheckpointChangesNothing(t *testing.T) {
+func TestRestore_CorruptCheckpointChangesNothing(t *testing.T) {
 	whole := checkpoint(t, 50)
 	s := oldStore(t, vfs.NewMem())
 	defer s.Close()

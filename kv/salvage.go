@@ -14,7 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/corruption"
 	"github.com/cleatd/cleat/kv/internal/pebblefs"
 )
 
@@ -27,7 +27,7 @@ import (
 // nothing may be written to it. Other errors come without a store.
 func Salvage(source string, o Options) iter.Seq2[*Store, error] {
 	return func(yield func(*Store, error) bool) {
-		if err := damage.CheckFiles(vfs.Default, source); errors.Is(err, ErrFormat) || errors.Is(err, os.ErrPermission) {
+		if err := corruption.CheckFiles(vfs.Default, source); errors.Is(err, ErrFormat) || errors.Is(err, os.ErrPermission) {
 			yield(nil, err)
 			return
 		}

@@ -15,8 +15,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/cleatd/cleat/kv/internal/corruption"
 	"github.com/cleatd/cleat/kv/internal/countcache"
-	"github.com/cleatd/cleat/kv/internal/damage"
 	"github.com/cleatd/cleat/kv/internal/engine"
 	"github.com/cleatd/cleat/kv/internal/eventcache"
 	"github.com/cleatd/cleat/kv/internal/recordcache"
@@ -33,9 +33,9 @@ var (
 	ErrFailed = engine.ErrFailed
 	// ErrDamaged: a file of the store is missing or corrupt. Opening the store
 	// again fails the same way.
-	ErrDamaged = damage.ErrDamaged
+	ErrDamaged = corruption.ErrCorrupt
 	// ErrFormat: the directory was written by a newer version.
-	ErrFormat = damage.ErrFormat
+	ErrFormat = corruption.ErrFormat
 )
 
 // Options configure a [Store].

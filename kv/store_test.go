@@ -149,7 +149,7 @@ func TestStore_StopsOnceWhenTheDiskFails(t *testing.T) {
 	}
 }
 
-func TestStore_NamesADamagedFile(t *testing.T) {
+func TestStore_NamesACorruptFile(t *testing.T) {
 	for name, c := range map[string]struct {
 		kind string
 		at   int64
@@ -165,7 +165,7 @@ func TestStore_NamesADamagedFile(t *testing.T) {
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
-			damaged := damageOnly(t, fs, c.kind, c.at)
+			corrupt := corruptionOnly(t, fs, c.kind, c.at)
 			var cause error
 			again, err := Open(Options{Dir: "db", FS: fs, Fatal: func(err error) { cause = errors.Join(cause, err) }})
 			if err == nil {
@@ -174,8 +174,8 @@ func TestStore_NamesADamagedFile(t *testing.T) {
 			if err == nil {
 				t.Fatal("a damaged store returned no error")
 			}
-			if text := fmt.Sprint(err, cause); !strings.Contains(text, damaged) {
-				t.Errorf("%s is not named: %s", damaged, text)
+			if text := fmt.Sprint(err, cause); !strings.Contains(text, corrupt) {
+				t.Errorf("%s is not named: %s", corrupt, text)
 			}
 		})
 	}
@@ -183,7 +183,7 @@ func TestStore_NamesADamagedFile(t *testing.T) {
 
 // damageOnly changes a byte of the only file with the extension and returns its
 // name.
-func damageOnly(t *testing.T, fs vfs.FS, kind string, at int64) (damaged string) {
+func corruptionOnly(t *testing.T, fs vfs.FS, kind string, at int64) (corrupt string) {
 	t.Helper()
 	names, err := fs.List("db")
 	if err != nil {
@@ -191,17 +191,17 @@ func damageOnly(t *testing.T, fs vfs.FS, kind string, at int64) (damaged string)
 	}
 	for _, name := range names {
 		if strings.HasSuffix(name, kind) {
-			if damaged != "" {
-				t.Fatalf("%s and %s", damaged, name)
+			if corrupt != "" {
+				t.Fatalf("%s and %s", corrupt, name)
 			}
-			damaged = name
+			corrupt = name
 		}
 	}
-	if damaged == "" {
+	if corrupt == "" {
 		t.Fatalf("no %s in %q", kind, names)
 	}
-	flip(t, fs, "db/"+damaged, at)
-	return damaged
+	flip(t, fs, "db/"+corrupt, at)
+	return corrupt
 }
 
 // flip inverts one byte of a file; a negative offset counts from the end.

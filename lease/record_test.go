@@ -25,7 +25,7 @@ func TestRecord_FormatIsStable(t *testing.T) {
 	}
 }
 
-func TestRecord_DamagedIsNamed(t *testing.T) {
+func TestRecord_CorruptIsNamed(t *testing.T) {
 	key := "l\x00\x00\x00\x00\x00\x00\x01\x02"
 	for name, test := range map[string]struct {
 		key, value string

@@ -26,7 +26,7 @@ type conn struct {
 	protocol                string
 	outgoing                bool        // dialed by this member
 	onOurCertificateRefused func()      // called when the other end refuses our certificate
-	awaitingReply           atomic.Bool // something was written since the last read
+	awaitingResponse        atomic.Bool // something was written since the last read
 
 	sent, received prometheus.Counter // of bytes; nil for a joining machine
 
@@ -87,7 +87,7 @@ func (c *conn) firstReplacement() time.Time {
 }
 
 func (c *conn) Write(b []byte) (int, error) {
-	c.awaitingReply.Store(true)
+	c.awaitingResponse.Store(true)
 	n, err := c.Conn.Write(b)
 	if c.sent != nil {
 		c.sent.Add(float64(n))
@@ -100,7 +100,7 @@ func (c *conn) Write(b []byte) (int, error) {
 func (c *conn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 {
-		c.awaitingReply.Store(false)
+		c.awaitingResponse.Store(false)
 		if c.received != nil {
 			c.received.Add(float64(n))
 		}
@@ -237,16 +237,16 @@ func (t *Transport) replaceConns() {
 
 // replaceConn retires a connection without interrupting it. A gRPC connection
 // gets no new calls and closes after the running ones. Raft has had time to
-// open another stream, so this one is closed once no reply is outstanding.
+// open another stream, so this one is closed once no response is outstanding.
 func (t *Transport) replaceConn(c *conn) {
 	switch {
 	case c.protocol == callProtocol:
 		t.retireClient(c)
-	case c.awaitingReply.Load():
+	case c.awaitingResponse.Load():
 		t.conns.reschedule(c, time.Now().Add(max(time.Until(c.expires)/4, time.Millisecond)))
 		return
 	default:
-		_ = c.Close() // no reply is outstanding
+		_ = c.Close() // no response is outstanding
 	}
 	t.log.Debug("connection replaced", "member", hexid.Padded(c.member), "protocol", c.protocol)
 }

@@ -57,11 +57,11 @@ func handleCall(to any, ctx context.Context, decode func(any) error, _ grpc.Unar
 	if err := decode(request); err != nil {
 		return nil, err
 	}
-	reply, err := to.(Services).HandleCall(ctx, from, request.Value)
+	response, err := to.(Services).HandleCall(ctx, from, request.Value)
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	return wrapperspb.Bytes(reply), nil
+	return wrapperspb.Bytes(response), nil
 }
 
 // newJoinServer serves machines that are not members yet, so its limits are

@@ -127,12 +127,12 @@ func (i *identity) Revoked(c *x509.Certificate) bool {
 func (i *identity) CertificateRejected() { i.doubts.Add(1) }
 
 // start returns a started transport and its address.
-func start(t *testing.T, i *identity, reply answer) (*Transport, string) {
+func start(t *testing.T, i *identity, response response) (*Transport, string) {
 	t.Helper()
-	return startWith(t, i, Services{HandleCall: reply})
+	return startWith(t, i, Services{HandleCall: response})
 }
 
-type answer = func(ctx context.Context, from uint64, request []byte) ([]byte, error)
+type response = func(ctx context.Context, from uint64, request []byte) ([]byte, error)
 
 func startWith(t *testing.T, c Credentials, s Services) (*Transport, string) {
 	t.Helper()
@@ -244,14 +244,14 @@ func TestCall_IsUnreachedOnlyIfItWasNotSent(t *testing.T) {
 	if _, err := one.Call(timeout(t), 2, at, []byte("refuse")); err == nil || errors.Is(err, raft.ErrUnreachable) {
 		t.Errorf("refused: %v", err)
 	}
-	answered := make(chan error, 1)
+	responded := make(chan error, 1)
 	go func() {
 		_, err := one.Call(timeout(t), 2, at, []byte("wait"))
-		answered <- err
+		responded <- err
 	}()
 	<-arrived
 	two.CloseRevoked(only(1))
-	if err := <-answered; err == nil || errors.Is(err, raft.ErrUnreachable) {
+	if err := <-responded; err == nil || errors.Is(err, raft.ErrUnreachable) {
 		t.Errorf("closed connection: %v, want an error other than ErrUnreachable", err)
 	}
 	close(gone)
@@ -337,29 +337,29 @@ func TestTransport_StopsDialingARemovedMember(t *testing.T) {
 func TestTransportClose_SendsFinishedResponses(t *testing.T) {
 	a := newAuthority(t)
 	const calls = 20
-	asked, answer := make(chan struct{}, calls), make(chan struct{})
+	asked, response := make(chan struct{}, calls), make(chan struct{})
 	to, address := start(t, &identity{authority: a, t: t, member: 2, life: time.Hour}, func(ctx context.Context, from uint64, request []byte) ([]byte, error) {
 		asked <- struct{}{}
-		<-answer
+		<-response
 		return echo(ctx, from, request)
 	})
 	from, _ := start(t, &identity{authority: a, t: t, member: 1, life: time.Hour}, echo)
-	ctx, answered := timeout(t), make(chan error, calls)
+	ctx, responded := timeout(t), make(chan error, calls)
 	for range calls {
 		go func() {
 			_, err := from.Call(ctx, 2, address, []byte("x"))
-			answered <- err
+			responded <- err
 		}()
 	}
 	for range calls {
 		<-asked
 	}
-	close(answer)
+	close(response)
 	if err := to.Close(); err != nil {
 		t.Error(err)
 	}
 	for range calls {
-		if err := <-answered; err != nil {
+		if err := <-responded; err != nil {
 			t.Errorf("a response was lost: %v", err)
 		}
 	}

@@ -100,13 +100,13 @@ func TestCAImport_ReplacesTheIntermediateWithoutRefusals(t *testing.T) {
 		template := caOf("ACME cleat", 365*24*time.Hour)
 		template.MaxPathLenZero = true
 		ours := root.sign(template, between.cert, csr.PublicKey, between.key)
-		answer := EncodePEM(ours, between.cert, root.cert)
+		response := EncodePEM(ours, between.cert, root.cert)
 
 		alice := issueFor(t, first, "alice", 2*time.Hour)
-		if err := f.members[2].Import(ctx, answer, nil, StepIssuing); err != nil {
+		if err := f.members[2].Import(ctx, response, nil, StepIssuing); err != nil {
 			t.Fatal(err)
 		}
-		if err := first.Import(ctx, answer, nil, StepIssuing); !errors.Is(err, ErrRotationInProgress) { // a repeated request, whose first answer was lost
+		if err := first.Import(ctx, response, nil, StepIssuing); !errors.Is(err, ErrRotationInProgress) { // a repeated request, whose first response was lost
 			t.Errorf("imported again: %v, want ErrRotationInProgress", err)
 		}
 		pass(time.Second)

@@ -28,7 +28,7 @@ func issues(t *testing.T, a *Authority) error {
 func keyFile(c Config) string { return filepath.Join(c.Dir, clusterkey.File) }
 
 func TestCALock_MemberServesButIssuesNothing(t *testing.T) {
-	for name, damage := range map[string]func(path string) error{
+	for name, corruption := range map[string]func(path string) error{
 		"the cluster key is gone": os.Remove,
 		"the cluster key is another's": func(path string) error {
 			return os.WriteFile(path, clusterkey.Ring{testClusterKey(t, 9)}.Encode(nil), 0o600)
@@ -43,7 +43,7 @@ func TestCALock_MemberServesButIssuesNothing(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := damage(keyFile(c)); err != nil {
+			if err := corruption(keyFile(c)); err != nil {
 				t.Fatal(err)
 			}
 			before, _ := os.ReadFile(keyFile(c))

@@ -42,7 +42,7 @@ func (f *keyCluster) forget(id uint64) {
 	f.listed = slices.DeleteFunc(slices.Clone(f.listed), func(m uint64) bool { return m == id })
 }
 
-func (f *keyCluster) answers(id uint64, a *Authority) {
+func (f *keyCluster) responses(id uint64, a *Authority) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.here[id] = a
@@ -81,7 +81,7 @@ func (f *keyCluster) start(id uint64) *Authority {
 	f.t.Helper()
 	m := f.members[id]
 	m.Authority = open(f.t, m.config)
-	f.answers(id, m.Authority)
+	f.responses(id, m.Authority)
 	ctx, stop := context.WithCancel(f.t.Context())
 	m.stop, m.done = stop, make(chan struct{})
 	go func() {
@@ -94,7 +94,7 @@ func (f *keyCluster) start(id uint64) *Authority {
 
 func (f *keyCluster) end(id uint64) {
 	if m := f.members[id]; m.stop != nil {
-		f.answers(id, nil)
+		f.responses(id, nil)
 		m.stop()
 		<-m.done
 		m.stop = nil

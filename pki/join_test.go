@@ -293,7 +293,7 @@ func resume(t *testing.T, a *Authority, broken *JoinAttempt) {
 	}
 }
 
-func TestJoin_RefusesInconsistentAnswers(t *testing.T) {
+func TestJoin_RefusesInconsistentResponses(t *testing.T) {
 	a, stranger := open(t, testConfig(t)), open(t, testConfig(t))
 	token := createToken(t, a, TokenRequest{Uses: 2})
 	j, other := join(t, token), join(t, token)

@@ -179,7 +179,7 @@ func TestRevocation_IsKnownThoughTheStateIsBehind(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(c.Dir, "revoked.json"), []byte("{"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		open(t, c) // a damaged file does not prevent a start
+		open(t, c) // a corrupt file does not prevent a start
 	})
 }
 

@@ -22,14 +22,14 @@ type discovery struct {
 	searchAddresses atomic.Pointer[func(context.Context) []string] // set by SearchAt
 }
 
-// announceReply is the reply to a member that announces its address.
-type announceReply uint64
+// announceReply is the response to a member that announces its address.
+type announceResponse uint64
 
 const (
-	addressNoted   announceReply = iota + 1 // by a member that does not lead
-	addressSet                              // by the leader, in the configuration
-	notMember                               // from older versions, which stopped the caller; it is ignored
-	maybeNotMember                          // the configuration here lacks the caller, and may be old
+	addressNoted   announceResponse = iota + 1 // by a member that does not lead
+	addressSet                                 // by the leader, in the configuration
+	notMember                                  // from older versions, which stopped the caller; it is ignored
+	maybeNotMember                             // the configuration here lacks the caller, and may be old
 )
 
 // announceTimeout limits one announcement, in election timeouts.
@@ -39,7 +39,7 @@ const announceTimeout = 4
 // configuration has another one, or while there is no leader: a member that
 // moved must be reachable before it can vote or be elected.
 //
-// No reply proves a removal: a leader whose configuration lacks the caller may run
+// No response proves a removal: a leader whose configuration lacks the caller may run
 // on an old copy of its directory.
 func (d *discovery) announceUntilKnown() {
 	tick := time.NewTicker(d.config.ElectionTimeout)

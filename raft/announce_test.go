@@ -76,9 +76,9 @@ func TestAnnounce_ReportsNoRemoval(t *testing.T) {
 	c.start(leader.config.Member)
 	leader = c.leader()
 	m := c.start(away, func(o *Config) { o.Removed = func() { t.Error("it believes a removal that it has not applied") } })
-	reply, err := m.callNumber(timeout(t), leader.config.Member, callAnnounce, []byte(m.discovery.address()))
-	if err != nil || announceReply(reply) != maybeNotMember {
-		t.Errorf("the reply is %d, %v", reply, err)
+	response, err := m.callNumber(timeout(t), leader.config.Member, callAnnounce, []byte(m.discovery.address()))
+	if err != nil || announceResponse(response) != maybeNotMember {
+		t.Errorf("the reply is %d, %v", response, err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*testElectionTimeout)
 	defer cancel()

@@ -69,14 +69,14 @@ func TestApply_AcknowledgesNothingAfterAFailure(t *testing.T) {
 	m := open(t, t.TempDir())
 	m.sync(t)
 	entered, release := m.state.block()
-	answered := make(chan error, 1)
+	responded := make(chan error, 1)
 	go func() {
 		_, err := m.Propose(timeout(t), []byte("x"))
-		answered <- err
+		responded <- err
 	}()
 	receive(t, entered)
 	m.fail(errDisk)
-	if err := receive(t, answered); !errors.Is(err, ErrUnknown) {
+	if err := receive(t, responded); !errors.Is(err, ErrUnknown) {
 		t.Errorf("propose: %v, want ErrUnknown", err)
 	}
 	release()

@@ -18,9 +18,9 @@ import (
 // and texts have their length before them.
 //
 //	request: version 1 | kind | body
-//	reply:   version 1 | code | body, or the error's text if the code is not 0
+//	response:   version 1 | code | body, or the error's text if the code is not 0
 //
-//	kind          request's body             reply's body
+//	kind          request's body             response's body
 //	propose       a group (propose.go)       count × (code | index | result or error's text,
 //	                                         or position in the entry: forward_results.go)
 //	read index    caller's term              read index
@@ -102,24 +102,24 @@ func decodeError(code byte, text string) error {
 	return fmt.Errorf("%w: %s", sentinel, text)
 }
 
-func encodeReply(body []byte, err error) []byte {
+func encodeResponse(body []byte, err error) []byte {
 	if err != nil {
 		body = []byte(err.Error())
 	}
 	return append([]byte{messageVersion, encodeError(err)}, body...)
 }
 
-func decodeReply(reply []byte) ([]byte, error) {
-	if len(reply) < 2 {
+func decodeResponse(response []byte) ([]byte, error) {
+	if len(response) < 2 {
 		return nil, codec.ErrMessage
 	}
-	if reply[0] != messageVersion {
-		return nil, fmt.Errorf("raft: message has format %d, this version reads %d", reply[0], messageVersion)
+	if response[0] != messageVersion {
+		return nil, fmt.Errorf("raft: message has format %d, this version reads %d", response[0], messageVersion)
 	}
-	if reply[1] != 0 {
-		return nil, decodeError(reply[1], string(reply[2:]))
+	if response[1] != 0 {
+		return nil, decodeError(response[1], string(response[2:]))
 	}
-	return reply[2:], nil
+	return response[2:], nil
 }
 
 // call sends a request to another member. The error is ErrUnreachable if the
@@ -135,22 +135,22 @@ func (c *core) call(ctx context.Context, member uint64, kind byte, body []byte) 
 
 // callAt is a call at a given address. Member 0 accepts any.
 func (c *core) callAt(ctx context.Context, member uint64, address string, kind byte, body []byte) ([]byte, error) {
-	reply, err := c.config.Network.Call(ctx, member, address, append([]byte{messageVersion, kind}, body...))
+	response, err := c.config.Network.Call(ctx, member, address, append([]byte{messageVersion, kind}, body...))
 	switch {
 	case errors.Is(err, ErrUnreachable):
 		return nil, fmt.Errorf("raft: call member %s: %w", serverID(member), err)
 	case err != nil:
 		return nil, fmt.Errorf("%w: call member %s: %w", ErrUnknown, serverID(member), err)
 	}
-	return decodeReply(reply)
+	return decodeResponse(response)
 }
 
 func (c *core) callNumber(ctx context.Context, member uint64, kind byte, body []byte) (uint64, error) {
-	reply, err := c.call(ctx, member, kind, body)
+	response, err := c.call(ctx, member, kind, body)
 	if err != nil {
 		return 0, err
 	}
-	number, rest, ok := codec.CutUvarint(reply)
+	number, rest, ok := codec.CutUvarint(response)
 	if !ok || len(rest) != 0 {
 		return 0, codec.ErrMessage
 	}
@@ -190,7 +190,7 @@ func (c *core) respondingVoters(ctx context.Context) (responding []hraft.ServerI
 }
 
 // HandleCall carries out a request that another member, from, has sent with
-// [Network].Call. The network has authenticated it. The reply contains the
+// [Network].Call. The network has authenticated it. The response contains the
 // request's own error; HandleCall fails only if the message is corrupt or of an
 // unknown format.
 func (n *Node) HandleCall(ctx context.Context, from uint64, request []byte) ([]byte, error) {
@@ -202,10 +202,10 @@ func (n *Node) HandleCall(ctx context.Context, from uint64, request []byte) ([]b
 	}
 	ctx, cancel := n.untilStopped(ctx)
 	defer cancel()
-	return encodeReply(n.dispatch(ctx, from, request[1], request[2:])), nil
+	return encodeResponse(n.dispatch(ctx, from, request[1], request[2:])), nil
 }
 
-// dispatch returns the body and the error of the reply.
+// dispatch returns the body and the error of the response.
 func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte) ([]byte, error) {
 	if n.callCtx.Err() != nil {
 		return nil, n.stoppedError()

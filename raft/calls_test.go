@@ -29,8 +29,8 @@ func TestRequest_ReachesAMemberOrTheLeader(t *testing.T) {
 	c.agree(t)
 	for _, at := range c.others(0) {
 		for to, want := range map[uint64]uint64{0: 1, 1: 1, 2: 2, 3: 3} {
-			answer, err := at.Request(timeout(t), to, []byte("hi"))
-			if got := string(answer); err != nil || got != fmt.Sprintf("hi from %d at %d", at.config.Member, want) {
+			response, err := at.Request(timeout(t), to, []byte("hi"))
+			if got := string(response); err != nil || got != fmt.Sprintf("hi from %d at %d", at.config.Member, want) {
 				t.Errorf("%d asks %d: %q, %v", at.config.Member, to, got, err)
 			}
 		}
@@ -50,7 +50,7 @@ func TestHandleCall_TellsACallerThatItIsNoMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := decodeReply(response); !errors.Is(err, ErrWrongMember) || !errors.Is(err, ErrNotMember) {
+	if _, err := decodeResponse(response); !errors.Is(err, ErrWrongMember) || !errors.Is(err, ErrNotMember) {
 		t.Errorf("got %v, want ErrWrongMember with ErrNotMember", err)
 	}
 }
@@ -69,14 +69,14 @@ func TestMessages_KeepTheirForm(t *testing.T) {
 			encodeError(ErrUnknown), encodeError(ErrNoLeader), encodeError(ErrStopped), encodeError(ErrTooLarge),
 			encodeError(ErrWrongMember), encodeError(ErrLearnerNotReady), encodeError(ErrQuorumLoss), encodeError(io.EOF),
 		}), "\x01\x02\x03\x04\x05\x06\a\xff"},
-		"reply":          {string(encodeReply(codec.EncodeNumber(300), nil)), "\x01\x00\xac\x02"},
-		"failed reply":   {string(encodeReply(nil, io.EOF)), "\x01\xffEOF"},
+		"reply":          {string(encodeResponse(codec.EncodeNumber(300), nil)), "\x01\x00\xac\x02"},
+		"failed reply":   {string(encodeResponse(nil, io.EOF)), "\x01\xffEOF"},
 		"not a member":   {notMemberMark, "not a member of this cluster"},
 		"group":          {string(group), "\x01\x02\x01x\x02yz"},
 		"marked group":   {string(acceptIndexes(group)), "\x01\x82\x00\x01x\x02yz"},
-		"outcome":        {string(appendOutcome([]byte{2}, outcome{index: 300, result: []byte("r")}, true, maxProposeReply)), "\x02\x00\xac\x02\x01r"},
-		"failed outcome": {string(appendOutcome([]byte{1}, outcome{index: 7, err: io.EOF}, true, maxProposeReply)), "\x01\xff\a\x03EOF"},
-		"large outcome":  {string(appendOutcome([]byte{1}, outcome{index: 7, position: 2, large: true}, true, maxProposeReply)), "\x01\xfe\a\x02"},
+		"outcome":        {string(appendOutcome([]byte{2}, outcome{index: 300, result: []byte("r")}, true, maxProposeResponse)), "\x02\x00\xac\x02\x01r"},
+		"failed outcome": {string(appendOutcome([]byte{1}, outcome{index: 7, err: io.EOF}, true, maxProposeResponse)), "\x01\xff\a\x03EOF"},
+		"large outcome":  {string(appendOutcome([]byte{1}, outcome{index: 7, position: 2, large: true}, true, maxProposeResponse)), "\x01\xfe\a\x02"},
 	} {
 		if c.is != c.was {
 			t.Errorf("%s: %q, was %q", name, c.is, c.was)

@@ -286,7 +286,7 @@ func TestInstallation_IgnoresAnOldIntent(t *testing.T) {
 	}
 }
 
-func TestInstallation_NamesADamagedIntent(t *testing.T) {
+func TestInstallation_NamesACorruptIntent(t *testing.T) {
 	m := open(t, t.TempDir())
 	m.write(t, "x")
 	m.stop(t)

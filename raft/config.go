@@ -52,8 +52,8 @@ type Config struct {
 	// zero, and less on a small disk.
 	SegmentBytes int
 
-	// ReplyBytes limits the results in a reply to another member; 60 MiB if zero.
-	// The network refuses replies above 64 MiB.
+	// ReplyBytes limits the results in a response to another member; 60 MiB if zero.
+	// The network refuses responses above 64 MiB.
 	ReplyBytes int
 
 	// Bootstrap makes a new cluster of this member alone if Dir is empty.
@@ -143,7 +143,7 @@ func (c *Config) complete() error {
 	c.ElectionTimeout = cmp.Or(c.ElectionTimeout, defaultElectionTimeout)
 	c.SnapshotBytes = cmp.Or(c.SnapshotBytes, defaultSnapshotBytes)
 	c.TrailingBytes = cmp.Or(c.TrailingBytes, defaultTrailingBytes)
-	c.ReplyBytes = cmp.Or(c.ReplyBytes, maxProposeReply)
+	c.ReplyBytes = cmp.Or(c.ReplyBytes, maxProposeResponse)
 	if c.Fatal == nil {
 		c.Fatal = func(error) {}
 	}

@@ -153,8 +153,8 @@ func (d *digestChecks) askDigests(ctx context.Context, atLeast uint64, newest in
 			continue
 		}
 		d.calls.Go(func() {
-			reply, err := d.call(ctx, memberOf(s.ID), callDigest, appendDigest(codec.EncodeNumber(atLeast), newest))
-			r := codec.Decoder{Rest: reply}
+			response, err := d.call(ctx, memberOf(s.ID), callDigest, appendDigest(codec.EncodeNumber(atLeast), newest))
+			r := codec.Decoder{Rest: response}
 			if theirs := decodeDigest(&r); err == nil && !r.Bad && theirs.index <= newest.index {
 				results <- theirs
 				return

@@ -163,10 +163,10 @@ func TestDirectory_RefusesAnotherMembersLog(t *testing.T) {
 	}
 }
 
-func TestDirectory_NamesTheDamagedFile(t *testing.T) {
+func TestDirectory_NamesTheCorruptFile(t *testing.T) {
 	for name, c := range map[string]struct {
 		kind, file string
-		damage     func([]byte) []byte
+		corruption func([]byte) []byte
 	}{
 		"an entry in a wal":          {logstore.WAL, "wal/*.wal", flipBit("line number 7")},
 		"an entry in a bolt log":     {logstore.BoltDB, "log.db", flipBit("line number 7")},
@@ -184,7 +184,7 @@ func TestDirectory_NamesTheDamagedFile(t *testing.T) {
 			if err != nil || len(files) != 1 {
 				t.Fatalf("files %v, %v", files, err)
 			}
-			if err := os.WriteFile(files[0], c.damage(read(t, files[0])), 0o600); err != nil {
+			if err := os.WriteFile(files[0], c.corruption(read(t, files[0])), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			wantRefused(t, dir, c.kind, files[0])
@@ -194,7 +194,7 @@ func TestDirectory_NamesTheDamagedFile(t *testing.T) {
 
 // A new member learns a term before it gets its first entry, and looks like one
 // that has lost its log.
-func TestDirectory_WithoutALogIsNewOrDamaged(t *testing.T) {
+func TestDirectory_WithoutALogIsNewOrCorrupt(t *testing.T) {
 	c := newCluster(t)
 	restart := func(key string, value uint64) error {
 		s, err := logstore.OpenBolt(filepath.Join(c.dir, address(2), "raft", stableFile))
@@ -271,7 +271,7 @@ func TestOpen_WhileAnotherProcessHoldsAFile(t *testing.T) {
 }
 
 // Advice to discard the directory would lose what a newer version has written.
-func TestDirectory_OfANewerVersionIsNotDamaged(t *testing.T) {
+func TestDirectory_OfANewerVersionIsNotCorrupt(t *testing.T) {
 	dir := usedDirectory(t, logstore.WAL)
 	names, err := filepath.Glob(filepath.Join(dir, "raft", snapshotsDir, "*"+snapshotSuffix))
 	if err != nil || len(names) != 1 {

@@ -80,8 +80,8 @@ func (l *scriptedLeader) offerCheckpointOf(leader *member) (*hraft.InstallSnapsh
 		SnapshotVersion: meta.Version, Size: meta.Size,
 		Configuration: hraft.EncodeConfiguration(meta.Configuration), ConfigurationIndex: meta.ConfigurationIndex,
 	}
-	reply := new(hraft.InstallSnapshotResponse)
-	return reply, leader.transport.InstallSnapshot(serverID(2), hraft.ServerAddress(address(2)), request, reply, checkpoint)
+	response := new(hraft.InstallSnapshotResponse)
+	return response, leader.transport.InstallSnapshot(serverID(2), hraft.ServerAddress(address(2)), request, response, checkpoint)
 }
 
 func (l *scriptedLeader) wantDivergenceShown(leader *member) {
@@ -145,8 +145,8 @@ func TestDivergence_DeposesALeaderWithoutACheckpoint(t *testing.T) {
 	leader := l.start(1)
 	leader.sync(t)
 	leader.digests.disputed.Store(20)
-	if reply, err := l.offerCheckpointOf(leader); err != nil || reply.Success || reply.Term != l.term {
-		t.Errorf("hraft gets %+v, %v; want a refusal in term %d, which makes it step down", reply, err, l.term)
+	if response, err := l.offerCheckpointOf(leader); err != nil || response.Success || response.Term != l.term {
+		t.Errorf("hraft gets %+v, %v; want a refusal in term %d, which makes it step down", response, err, l.term)
 	}
 }
 
@@ -215,9 +215,9 @@ func TestDivergence_KeepsCommittedEntriesThatAreNotYetApplied(t *testing.T) {
 			l.mustSend(0, 12, 12)
 			<-entered
 			l.overwrite(6)
-			reply := make(chan bool, 1)
-			go func() { reply <- accepted(l) }()
-			if ok := receive(t, reply); ok || !errors.Is(m.failed(), ErrDiverged) {
+			response := make(chan bool, 1)
+			go func() { response <- accepted(l) }()
+			if ok := receive(t, response); ok || !errors.Is(m.failed(), ErrDiverged) {
 				t.Errorf("accepted: %t; the member's failure: %v", ok, m.failed())
 			}
 			release()

@@ -31,7 +31,7 @@ var (
 	ErrNotMember = errors.New("not a member of this cluster")
 	// ErrDamaged: a file of the directory is missing or corrupt. Opening it
 	// again gives the same error.
-	ErrDamaged = storage.ErrDamaged
+	ErrDamaged = storage.ErrCorrupt
 	// ErrDiverged: this member has applied entries that the other members have
 	// not. It must be replaced.
 	ErrDiverged = storage.ErrDiverged

@@ -25,7 +25,7 @@ const (
 
 // forwarder holds the proposals that wait for a call to another member, the
 // leader. A batch that was sent is never sent again: its outcome is the
-// leader's reply, or unknown. Proposals that were not sent, or that the leader
+// leader's response, or unknown. Proposals that were not sent, or that the leader
 // refused, go back to their callers' goroutines, which look for the leader
 // again.
 type forwarder struct {
@@ -40,7 +40,7 @@ type forwarder struct {
 }
 
 // leaderRoute is the calls to one leader. After a change of the leader its
-// calls may still get replies for a while, and do not count against those to
+// calls may still get responses for a while, and do not count against those to
 // the next one.
 type leaderRoute struct {
 	leader uint64
@@ -204,12 +204,12 @@ func (f *forwarder) forwardBatch(route *leaderRoute, batch []*proposal) {
 	sent := f.noteSent(body)
 	defer f.forget(sent)
 	calling, cancel := context.WithTimeout(route.ctx, batchTimeout)
-	reply, err := f.call(calling, route.leader, callPropose, acceptIndexes(body))
+	response, err := f.call(calling, route.leader, callPropose, acceptIndexes(body))
 	cancel()
 	f.callDone(route)
 	var outs []outcome
 	if err == nil {
-		outs, err = decodeOutcomes(reply, len(batch))
+		outs, err = decodeOutcomes(response, len(batch))
 		if err != nil {
 			err = fmt.Errorf("%w: %w", ErrUnknown, err)
 		}
@@ -267,11 +267,11 @@ func (n *Node) handleProposals(ctx context.Context, from uint64, body []byte) ([
 	if g != nil {
 		n.submit(g, enqueueTimeout(ctx))
 	}
-	reply, indexes := binary.AppendUvarint(nil, uint64(len(ps))), acceptsIndexes(body)
+	response, indexes := binary.AppendUvarint(nil, uint64(len(ps))), acceptsIndexes(body)
 	for _, p := range ps {
-		reply = appendOutcome(reply, n.awaitOutcome(ctx, p), indexes, n.config.ReplyBytes)
+		response = appendOutcome(response, n.awaitOutcome(ctx, p), indexes, n.config.ReplyBytes)
 	}
-	return reply, nil
+	return response, nil
 }
 
 func (n *Node) awaitOutcome(ctx context.Context, p *proposal) outcome {
@@ -283,26 +283,26 @@ func (n *Node) awaitOutcome(ctx context.Context, p *proposal) outcome {
 	}
 }
 
-// appendOutcome appends an outcome to the reply. With indexes, large results are
-// left out. The reply has at most limit bytes.
-func appendOutcome(reply []byte, out outcome, indexes bool, limit int) []byte {
+// appendOutcome appends an outcome to the response. With indexes, large results are
+// left out. The response has at most limit bytes.
+func appendOutcome(response []byte, out outcome, indexes bool, limit int) []byte {
 	if out.err == nil && out.large && indexes {
-		return codec.AppendUvarints(append(reply, codeIndexOnly), out.index, uint64(out.position))
+		return codec.AppendUvarints(append(response, codeIndexOnly), out.index, uint64(out.position))
 	}
-	if size := len(reply) + len(out.result); size > limit {
+	if size := len(response) + len(out.result); size > limit {
 		out.err = fmt.Errorf("%w: it was carried out, but its result of %d bytes is too large for a reply to this member's version",
 			ErrUnknown, len(out.result))
 	}
-	reply = append(reply, encodeError(out.err))
-	reply = binary.AppendUvarint(reply, out.index)
+	response = append(response, encodeError(out.err))
+	response = binary.AppendUvarint(response, out.index)
 	if out.err != nil {
-		return codec.AppendText(reply, out.err.Error())
+		return codec.AppendText(response, out.err.Error())
 	}
-	return codec.AppendText(reply, out.result)
+	return codec.AppendText(response, out.result)
 }
 
-func decodeOutcomes(reply []byte, want int) ([]outcome, error) {
-	r := codec.Decoder{Rest: reply}
+func decodeOutcomes(response []byte, want int) ([]outcome, error) {
+	r := codec.Decoder{Rest: response}
 	if r.Uvarint() != uint64(want) {
 		return nil, codec.ErrMessage
 	}

@@ -10,12 +10,12 @@ import (
 
 // How a follower gets large results.
 //
-// The result of a forwarded command may be larger than any reply: a deleted range
+// The result of a forwarded command may be larger than any response: a deleted range
 // with all its values. But the follower applies the command as well, and then has
 // the same result itself. So when the results of an entry are large, the leader's
-// reply contains only the entry's index and the command's position in it.
+// response contains only the entry's index and the command's position in it.
 //
-// The follower may apply the entry before the reply arrives. Therefore it keeps
+// The follower may apply the entry before the response arrives. Therefore it keeps
 // the large results of all commands that look like one of those that it has
 // forwarded, until those are completed.
 //
@@ -28,11 +28,11 @@ import (
 // commands with one byte more than needed (acceptIndexes).
 
 const (
-	// largeResults: a reply leaves out the results of an entry if they are
+	// largeResults: a response leaves out the results of an entry if they are
 	// larger together.
 	largeResults = 1 << 20
 	// maxProposeReply is the default of Config.ReplyBytes.
-	maxProposeReply = 60 << 20
+	maxProposeResponse = 60 << 20
 )
 
 // acceptIndexes marks a group whose sender needs no large results.

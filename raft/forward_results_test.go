@@ -12,10 +12,10 @@ import (
 )
 
 // A follower's callers, and those whose commands share a call with a large one,
-// get their results although no reply could carry them.
+// get their results although no response could carry them.
 func TestForwardResults_OfAnySize(t *testing.T) {
 	c := newCluster(t)
-	c.with, c.replyLimit = steady, largeResults
+	c.with, c.responseLimit = steady, largeResults
 	c.startVoters()
 	var callers sync.WaitGroup
 	for id, m := range c.members {
@@ -84,21 +84,21 @@ func TestForwardResults_ForAnOlderFollower(t *testing.T) {
 	leader := c.leader()
 	from := c.others(leader.config.Member)[0].config.Member
 	group := encodeGroup([]*proposal{{command: []byte(largeCommand)}, {command: []byte("small")}})
-	reply, err := leader.handleProposals(timeout(t), from, group)
+	response, err := leader.handleProposals(timeout(t), from, group)
 	if err != nil {
 		t.Fatal(err)
 	}
-	outs, err := decodeOutcomes(reply, 2)
+	outs, err := decodeOutcomes(response, 2)
 	if err != nil || len(outs[0].result) < largeResults || string(outs[1].result) != "2:small" {
 		t.Errorf("%d and %d bytes, %v", len(outs[0].result), len(outs[1].result), err)
 	}
 }
 
-// One that is too large for the reply does not take the others with it.
+// One that is too large for the response does not take the others with it.
 func TestForwardResults_TooLargeForAnOlderFollower(t *testing.T) {
-	reply := appendOutcome([]byte{2}, outcome{index: 7, result: make([]byte, maxProposeReply), large: true}, false, maxProposeReply)
-	reply = appendOutcome(reply, outcome{index: 7, result: []byte("small"), large: true}, false, maxProposeReply)
-	outs, err := decodeOutcomes(reply, 2)
+	response := appendOutcome([]byte{2}, outcome{index: 7, result: make([]byte, maxProposeResponse), large: true}, false, maxProposeResponse)
+	response = appendOutcome(response, outcome{index: 7, result: []byte("small"), large: true}, false, maxProposeResponse)
+	outs, err := decodeOutcomes(response, 2)
 	if err != nil || !errors.Is(outs[0].err, ErrUnknown) || string(outs[1].result) != "small" {
 		t.Errorf("%+v, %v", outs, err)
 	}

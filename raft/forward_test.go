@@ -103,7 +103,7 @@ func TestForward_WaitsForALeader(t *testing.T) {
 
 // A command that was sent before the connection broke is neither repeated nor
 // refused.
-func TestForward_LostReplyIsUnknown(t *testing.T) {
+func TestForward_LostResponseIsUnknown(t *testing.T) {
 	c := steadyVoters(t)
 	m := c.members[2]
 	m.sync(t)

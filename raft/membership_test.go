@@ -123,14 +123,14 @@ func TestRemove_IsReportedWhenItIsApplied(t *testing.T) {
 	m := l.members[2]
 	with, without := hraftConfiguration(1), hraftConfiguration(1)
 	with.Servers = append(with.Servers, hraft.Server{ID: m.id, Address: hraft.ServerAddress(address(2)), Suffrage: hraft.Nonvoter})
-	reply, err := m.transport.HandleAppendEntries(&hraft.AppendEntriesRequest{
+	response, err := m.transport.HandleAppendEntries(&hraft.AppendEntriesRequest{
 		RPCHeader: l.header(), Term: l.term, LeaderCommitIndex: 1,
 		Entries: []*hraft.Log{
 			{Index: 1, Term: l.term, Type: hraft.LogConfiguration, Data: hraft.EncodeConfiguration(with)},
 			{Index: 2, Term: l.term, Type: hraft.LogConfiguration, Data: hraft.EncodeConfiguration(without)},
 		},
 	}, make(chan hraft.RPCResponse, 1))
-	if err != nil || !reply.Success {
+	if err != nil || !response.Success {
 		t.Fatalf("the configurations were refused: %v", err)
 	}
 	if err := m.awaitApplied(timeout(t), 1); err != nil {

@@ -24,7 +24,7 @@ type Network interface {
 	Accept() (net.Conn, error)
 
 	// Call passes a request to that member's [Node.HandleCall] and returns the
-	// reply. It fails with [ErrUnreachable] if the request certainly did not
+	// response. It fails with [ErrUnreachable] if the request certainly did not
 	// arrive; after any other error it may have been carried out. Member 0
 	// accepts any.
 	Call(ctx context.Context, member uint64, address string, request []byte) ([]byte, error)
@@ -35,7 +35,7 @@ type Network interface {
 	SendCheckpoint(ctx context.Context, member uint64, address string, state io.WriterTo) error
 
 	// Close closes all connections, and waits for the handlers of incoming calls.
-	// Replies that this member has sent still arrive.
+	// Responses that this member has sent still arrive.
 	Close() error
 }
 

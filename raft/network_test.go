@@ -16,13 +16,13 @@ import (
 // members can be cut: messages in it are lost then, and their senders wait
 // until their timeout or until the link is restored.
 type testNetwork struct {
-	mu          sync.Mutex
-	endpoints   map[string]*endpoint
-	cut         map[[2]uint64]bool
-	changed     chan struct{} // closed and replaced when a link changes
-	conns       map[*testConn]bool
-	failWriteIn int // the number of the checkpoint write that fails; 0: none
-	replyLimit  int // larger replies are lost; 0: no limit
+	mu            sync.Mutex
+	endpoints     map[string]*endpoint
+	cut           map[[2]uint64]bool
+	changed       chan struct{} // closed and replaced when a link changes
+	conns         map[*testConn]bool
+	failWriteIn   int // the number of the checkpoint write that fails; 0: none
+	responseLimit int // larger responses are lost; 0: no limit
 
 	slots <-chan time.Time // if set, each slotBytes of a write take one; set before the first start
 }
@@ -137,7 +137,7 @@ func (h *endpoint) Accept() (net.Conn, error) {
 	}
 }
 
-// Call loses the request or the reply if the link is cut at that moment.
+// Call loses the request or the response if the link is cut at that moment.
 func (h *endpoint) Call(ctx context.Context, member uint64, address string, request []byte) ([]byte, error) {
 	to, err := h.network.find(h.member, member, address)
 	if err != nil {
@@ -156,37 +156,37 @@ func (h *endpoint) Call(ctx context.Context, member uint64, address string, requ
 	go func() {
 		select {
 		case <-to.closed:
-			end() // its reply still arrives
+			end() // its response still arrives
 		case <-h.closed:
 			cancel()
 		case <-ctx.Done():
 		}
 	}()
 	type outcome struct {
-		answer []byte
-		err    error
+		response []byte
+		err      error
 	}
-	answered := make(chan outcome, 1)
+	responded := make(chan outcome, 1)
 	go func() { // so that the caller does not wait for a member that hangs
-		answer, err := node.HandleCall(asked, h.member, request)
-		answered <- outcome{answer, err}
+		response, err := node.HandleCall(asked, h.member, request)
+		responded <- outcome{response, err}
 	}()
 	var out outcome
 	select {
-	case out = <-answered:
+	case out = <-responded:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 	if out.err != nil {
 		return nil, out.err
 	}
-	if limit := h.network.replyLimit; limit > 0 && len(out.answer) > limit {
-		return nil, fmt.Errorf("reply of %d bytes", len(out.answer))
+	if limit := h.network.responseLimit; limit > 0 && len(out.response) > limit {
+		return nil, fmt.Errorf("reply of %d bytes", len(out.response))
 	}
 	for {
 		cut, changed := h.network.isCut(to.member, h.member)
 		if !cut {
-			return out.answer, ctx.Err()
+			return out.response, ctx.Err()
 		}
 		select {
 		case <-changed:

@@ -94,7 +94,7 @@ func newNode(config Config, machine Machine) *Node {
 	}
 	n.proposalPool = &sync.Pool{New: func() any { return &proposal{done: make(chan outcome, 1)} }}
 	n.core = newCore(config, machine, newMetrics(n.gauges()))
-	n.queue.large = config.ReplyBytes * largeResults / maxProposeReply
+	n.queue.large = config.ReplyBytes * largeResults / maxProposeResponse
 	n.forwarder = newForwarder(n.core)
 	n.applier = &applier{
 		core: n.core, forwarder: n.forwarder, unawaited: n.forwarder.unawaited,
@@ -138,7 +138,7 @@ func (n *Node) openRaft() error {
 		n.applier.last = storage.Position{Index: m.Index, Term: m.Term}
 	}
 	if err := n.applier.locate(n.store.Log, applied); err != nil {
-		return storage.Damaged(fmt.Errorf("raft: %w", err))
+		return storage.AsCorrupt(fmt.Errorf("raft: %w", err))
 	}
 	h := n.config.hraftConfig()
 	// storage.Open has refused a machine that is older than the newest

@@ -176,7 +176,7 @@ func TestGroup_RoundTrip(t *testing.T) {
 	}
 }
 
-func TestGroup_RefusesDamage(t *testing.T) {
+func TestGroup_RefusesCorruption(t *testing.T) {
 	whole := groupOf("one", "two")
 	for name, data := range map[string][]byte{
 		"nothing":                    {},

@@ -124,8 +124,8 @@ func (r *reader) readIndex(ctx context.Context, l *leadership) (readPoint, error
 //
 // It asks the other voters for their terms: if a majority is still in the
 // leader's term after the index was noted, nobody else had been elected before.
-// hraft's own VerifyLeader counts replies to heartbeats that were sent earlier:
-// a leader whose process was paused could read such a reply and take it for a
+// hraft's own VerifyLeader counts responses to heartbeats that were sent earlier:
+// a leader whose process was paused could read such a response and take it for a
 // confirmation.
 func (r *reader) confirmReadIndex() (readPoint, error) {
 	l, _ := r.leadership.current()
@@ -272,11 +272,11 @@ func (r *reader) remoteReadIndex() (readPoint, error) {
 	defer cancel()
 	// All readers that share this call have arrived, so the term is read after
 	// their calls.
-	reply, err := r.call(ctx, leader, kind, codec.EncodeNumber(r.raft.CurrentTerm()))
+	response, err := r.call(ctx, leader, kind, codec.EncodeNumber(r.raft.CurrentTerm()))
 	if err != nil {
 		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}
-	d := codec.Decoder{Rest: reply}
+	d := codec.Decoder{Rest: response}
 	at := readPoint{index: d.Uvarint()}
 	if kind == callReadPoint {
 		at.leaders = indexedDigest{at.index, uint32(d.Uvarint())}

@@ -121,7 +121,7 @@ func TestReadIndex_FailsAtADeposedLeader(t *testing.T) {
 	// The old leader keeps one follower that receives its messages, and loses
 	// the majority.
 	c.isolate(old.config.Member, []uint64{cutOff.config.Member}, true)
-	c.setCut(follower.config.Member, old.config.Member, true) // replies are lost
+	c.setCut(follower.config.Member, old.config.Member, true) // responses are lost
 	ctx, cancel := context.WithTimeout(t.Context(), 2*testElectionTimeout)
 	defer cancel()
 	for _, m := range []*member{old, follower} {
@@ -191,7 +191,7 @@ func TestReadIndex_TrustsAVoterInTheSameTerm(t *testing.T) {
 	}
 }
 
-// The leader asks another voter when the first does not answer.
+// The leader asks another voter when the first does not respond.
 func TestConfirmTerm_AsksOthersWhenAVoterIsDown(t *testing.T) {
 	c := steadyVoters(t)
 	leader := c.leader()
@@ -245,10 +245,10 @@ func TestConfirmTerm_RefusesAnOlderTerm(t *testing.T) {
 func TestReadBatches_ShareOneRequest(t *testing.T) {
 	r := newReadBatches()
 	stop := make(chan struct{})
-	asked, answer := make(chan struct{}), make(chan error)
+	asked, response := make(chan struct{}), make(chan error)
 	var work sync.WaitGroup
 	work.Go(func() {
-		r.serve(stop, func() (readPoint, error) { asked <- struct{}{}; return readPoint{index: 10}, <-answer })
+		r.serve(stop, func() (readPoint, error) { asked <- struct{}{}; return readPoint{index: 10}, <-response })
 	})
 	defer func() { close(stop); work.Wait() }()
 
@@ -263,10 +263,10 @@ func TestReadBatches_ShareOneRequest(t *testing.T) {
 			t.Fatal("readers that could share a request did not")
 		}
 	}
-	answer <- nil
+	response <- nil
 	receive(t, first.done)
 	receive(t, asked)
-	answer <- ErrNoLeader
+	response <- ErrNoLeader
 	receive(t, second.done)
 	if first.err != nil || first.point.index != 10 {
 		t.Errorf("first batch: index %d, err %v", first.point.index, first.err)

@@ -47,7 +47,7 @@ type replay struct {
 func (r *replay) beginReplay() error {
 	unapplied, note, err := r.lastUnapplied()
 	if err != nil {
-		return storage.Damaged(err)
+		return storage.AsCorrupt(err)
 	}
 	path := stoppedPath(&r.config)
 	stopped, err := r.config.Disk.ReadFile(path)

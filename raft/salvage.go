@@ -24,7 +24,7 @@ func (salvagingError) Unwrap() error { return ErrStopped }
 func (n *Node) openForSalvage() error {
 	end, servers, err := n.store.Inspect()
 	if err != nil {
-		return storage.Damaged(err)
+		return storage.AsCorrupt(err)
 	}
 	applied := n.machine.AppliedIndex()
 	if len(servers) > 1 && applied < end.Index { // as in Recover, the member must not return to its cluster

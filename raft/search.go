@@ -117,7 +117,7 @@ func (d *discovery) searchAddress(ctx context.Context, address string, body []by
 	return found.others
 }
 
-// location is the reply to callLocate.
+// location is the response to callLocate.
 type location struct {
 	member  uint64
 	address string // the one that it advertises
@@ -126,11 +126,11 @@ type location struct {
 
 // locate asks the member at an address who it is. Member 0 accepts any.
 func (d *discovery) locate(ctx context.Context, member uint64, address string, body []byte) (location, error) {
-	reply, err := d.callAt(ctx, member, address, callLocate, body)
+	response, err := d.callAt(ctx, member, address, callLocate, body)
 	if err != nil {
 		return location{}, err
 	}
-	return decodeLocation(reply)
+	return decodeLocation(response)
 }
 
 func (d *discovery) handleLocate(ctx context.Context, body []byte) []byte {

@@ -14,7 +14,7 @@ import (
 	"github.com/cleatd/cleat/raft/logstore"
 )
 
-func TestShutdown_AnswersAllProposals(t *testing.T) {
+func TestShutdown_RespondsToAllProposals(t *testing.T) {
 	m := open(t, t.TempDir())
 	m.sync(t)
 	outcomes := &callerLog{refused: map[string]bool{}}
@@ -63,17 +63,17 @@ func TestShutdown_StopsWaitingWithItsContext(t *testing.T) {
 	m := open(t, t.TempDir())
 	m.sync(t)
 	entered, release := m.state.block()
-	answered := make(chan error, 1)
+	responded := make(chan error, 1)
 	go func() {
 		_, err := m.Propose(timeout(t), []byte("x"))
-		answered <- err
+		responded <- err
 	}()
 	receive(t, entered)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	stopped := make(chan error, 1)
 	go func() { stopped <- m.Shutdown(ctx) }()
-	if err := receive(t, answered); !errors.Is(err, ErrUnknown) {
+	if err := receive(t, responded); !errors.Is(err, ErrUnknown) {
 		t.Errorf("propose: %v, want ErrUnknown", err)
 	}
 	release()
@@ -89,12 +89,12 @@ func TestShutdown_IgnoresFuturesThatNeverComplete(t *testing.T) {
 		m := open(t, t.TempDir())
 		m.sync(t)
 		entered, release := m.state.block()
-		answered := make(chan error, 2) // one is being applied, and one waits
-		for i := range cap(answered) {
+		responded := make(chan error, 2) // one is being applied, and one waits
+		for i := range cap(responded) {
 			last := m.raft.LastIndex()
 			go func() {
 				_, err := m.Propose(timeout(t), fmt.Appendf(nil, "%d", i))
-				answered <- err
+				responded <- err
 			}()
 			eventually(t, func() error {
 				if m.raft.CommitIndex() == last {
@@ -108,8 +108,8 @@ func TestShutdown_IgnoresFuturesThatNeverComplete(t *testing.T) {
 		cancel()
 		stopped := make(chan error, 1)
 		go func() { stopped <- m.Shutdown(ctx) }()
-		for range cap(answered) {
-			if err := receive(t, answered); !errors.Is(err, ErrUnknown) {
+		for range cap(responded) {
+			if err := receive(t, responded); !errors.Is(err, ErrUnknown) {
 				t.Errorf("propose: %v, want ErrUnknown", err)
 			}
 		}

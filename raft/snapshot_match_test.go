@@ -69,8 +69,8 @@ func (l *scriptedLeader) send(previous, last, commit uint64) bool {
 		index := previous + 1 + uint64(i)
 		request.Entries = append(request.Entries, &hraft.Log{Index: index, Term: l.termAt(index), Data: groupOf(command)})
 	}
-	reply, err := l.members[2].transport.HandleAppendEntries(request, make(chan hraft.RPCResponse, 1))
-	return err == nil && reply.Success
+	response, err := l.members[2].transport.HandleAppendEntries(request, make(chan hraft.RPCResponse, 1))
+	return err == nil && response.Success
 }
 
 func (l *scriptedLeader) mustSend(previous, last, commit uint64) {
@@ -96,11 +96,11 @@ func (l *scriptedLeader) sendCheckpoint(index uint64) error {
 }
 
 func (l *scriptedLeader) sendToken(index uint64) error {
-	reply, err := l.members[2].transport.HandleInstallSnapshot(&hraft.InstallSnapshotRequest{
+	response, err := l.members[2].transport.HandleInstallSnapshot(&hraft.InstallSnapshotRequest{
 		RPCHeader: l.header(), SnapshotVersion: 1, Term: l.term, LastLogIndex: index, LastLogTerm: l.termAt(index),
 		Configuration: hraft.EncodeConfiguration(hraftConfiguration(1)), ConfigurationIndex: 1, Size: transport.TokenSize,
 	}, bytes.NewReader(make([]byte, transport.TokenSize)))
-	if err == nil && !reply.Success {
+	if err == nil && !response.Success {
 		return fmt.Errorf("the checkpoint at entry %d was refused", index)
 	}
 	return err
@@ -140,7 +140,7 @@ func withEachLogStore(t *testing.T, test func(t *testing.T, l *scriptedLeader)) 
 	}
 }
 
-// After a lost reply the leader repeats a message, or goes further back.
+// After a lost response the leader repeats a message, or goes further back.
 func TestSnapshotMatch_AcceptsRepeatedMessages(t *testing.T) {
 	withEachLogStore(t, func(_ *testing.T, l *scriptedLeader) {
 		l.mustInstall(10)
@@ -264,9 +264,9 @@ func TestSnapshotMatch_WinsNoVoteDuringAnInstallation(t *testing.T) {
 			l.start(3)
 			m := l.members[2]
 			winsVote := func() bool {
-				var reply hraft.RequestVoteResponse
+				var response hraft.RequestVoteResponse
 				request := &hraft.RequestVoteRequest{RPCHeader: m.transport.Header(), Term: 4, LastLogIndex: 10, LastLogTerm: 3}
-				return m.transport.RequestVote(serverID(3), hraft.ServerAddress(address(3)), request, &reply) == nil && reply.Granted
+				return m.transport.RequestVote(serverID(3), hraft.ServerAddress(address(3)), request, &response) == nil && response.Granted
 			}
 			l.mustSend(0, stale, 3)
 			l.overwrite(5)

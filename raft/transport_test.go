@@ -176,8 +176,8 @@ func TestVoteRequest_RejectedWhileTheLeaderIsHeard(t *testing.T) {
 	}
 }
 
-// A member that sends a damaged message loses its stream only.
-func TestStreams_CloseAfterADamagedMessage(t *testing.T) {
+// A member that sends a corrupt message loses its stream only.
+func TestStreams_CloseAfterACorruptMessage(t *testing.T) {
 	const entriesMark = 0xe1 // the first byte of a stream of entries
 	c := threeVoters(t)
 	leader := c.leader()

@@ -86,7 +86,7 @@ func (a *applier) alarm(body []byte, on bool) (Reply, error) {
 	at := slices.IndexFunc(alarms, func(b Alarm) bool { return b.Type == requested.Type && b.Member == requested.Member })
 	permanent := at >= 0 && requested.Transient && !alarms[at].Transient
 	if permanent || !on && at < 0 {
-		return a.alarmReply(nil)
+		return a.alarmResponse(nil)
 	}
 	if on && requested.Transient {
 		removed, err := a.batch.Get(tableRemoved, memberKey(requested.Member))
@@ -94,7 +94,7 @@ func (a *applier) alarm(body []byte, on bool) (Reply, error) {
 			return Reply{}, err
 		}
 		if removed != nil { // nobody would clear it
-			return a.alarmReply(nil)
+			return a.alarmResponse(nil)
 		}
 	}
 	if on {
@@ -108,11 +108,11 @@ func (a *applier) alarm(body []byte, on bool) (Reply, error) {
 		return Reply{}, err
 	}
 	a.alarms = newAlarmState(alarms)
-	return a.alarmReply(&requested)
+	return a.alarmResponse(&requested)
 }
 
 // alarmReply returns an AlarmResponse without its header.
-func (a *applier) alarmReply(alarm *Alarm) (Reply, error) {
+func (a *applier) alarmResponse(alarm *Alarm) (Reply, error) {
 	reply := Reply{Revision: a.revision()}
 	if alarm == nil {
 		return reply, nil

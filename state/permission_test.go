@@ -70,10 +70,10 @@ func TestPermission_ReadersWaitForARulesChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	settle := m.beginRulesChange()
-	answer := make(chan error, 1)
+	response := make(chan error, 1)
 	go func() {
 		_, err := m.Range(alice, &pb.RangeRequest{Key: []byte("a")}, nil)
-		answer <- err
+		response <- err
 	}()
 	b := m.Store().NewBatch()
 	secret := b.Begin()
@@ -84,12 +84,12 @@ func TestPermission_ReadersWaitForARulesChange(t *testing.T) {
 	}
 	b.Close()
 	select {
-	case err := <-answer:
+	case err := <-response:
 		t.Errorf("returned %v before the new rules", err)
 	default:
 	}
 	settle(&activeRules{Rules: next, revocations: m.rules.Load().revocations})
-	if err := <-answer; !errors.Is(err, auth.ErrOldRevision) {
+	if err := <-response; !errors.Is(err, auth.ErrOldRevision) {
 		t.Errorf("returned %v", err)
 	}
 }

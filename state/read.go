@@ -203,7 +203,7 @@ func (m *Machine) readAtOneRevision(read func(revisionView) error) error {
 
 // replyCopies is how often a record of a transaction's response is in memory: as
 // it was read, and in the reply, with room for the parts around it.
-const replyCopies = 3
+const responseCopies = 3
 
 // opsPerStep is the number of ranges after which a transaction reserves opBytes
 // for each, which covers those that find nothing.
@@ -220,7 +220,7 @@ func (m *Machine) readTxn(v revisionView, r *pb.TxnRequest, reserve func(bytes i
 	if err := checkTxn(v, m.leases, r, b); err != nil {
 		return Reply{}, err
 	}
-	reserveCopies := func(bytes int) error { return reserve(replyCopies * bytes) }
+	reserveCopies := func(bytes int) error { return reserve(responseCopies * bytes) }
 	out, ops := newResponse(), 0
 	err = out.addTxn(r, b, func(op *pb.RequestOp) (int64, error) {
 		ops++

@@ -218,7 +218,7 @@ type client struct {
 	tally    *tally
 }
 
-type tally struct{ batches, refusals, behind, answers int }
+type tally struct{ batches, refusals, behind, responses int }
 
 // serve takes at most n deliveries.
 func (a *client) serve(m *model, n int) (idle bool) {
@@ -235,7 +235,7 @@ func (a *client) serve(m *model, n int) (idle bool) {
 				return true
 			}
 		case d.Cursor == nil:
-			a.answered(m, d.Revision)
+			a.responded(m, d.Revision)
 		case v == nil:
 			m.t.Fatalf("a delivery for a cursor that was closed: %v", d)
 		case d.Err != nil:
@@ -250,7 +250,7 @@ func (a *client) serve(m *model, n int) (idle bool) {
 	return false
 }
 
-func (a *client) answered(m *model, rev int64) {
+func (a *client) responded(m *model, rev int64) {
 	m.t.Helper()
 	if a.asked == 0 || rev < a.asked {
 		m.t.Fatalf("progress %d; requested at %d", rev, a.asked)
@@ -259,7 +259,7 @@ func (a *client) answered(m *model, rev int64) {
 		m.reached(v, rev)
 	}
 	a.asked = 0
-	a.tally.answers++
+	a.tally.responses++
 }
 
 // act does something random with the cursors.
@@ -322,7 +322,7 @@ func TestWatchEvents_MatchTheModel(t *testing.T) {
 	for seed := range uint64(100) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { history(t, seed, &sum) })
 	}
-	if sum.batches == 0 || sum.refusals == 0 || sum.behind == 0 || sum.answers == 0 {
+	if sum.batches == 0 || sum.refusals == 0 || sum.behind == 0 || sum.responses == 0 {
 		t.Errorf("an operation was never run: %+v", sum)
 	}
 	t.Logf("%+v", sum)

@@ -14,7 +14,7 @@ package watch
 
 // RequestProgress makes Take return a progress notification with a revision
 // that is at least the current one. There is none as long as a cursor is behind
-// or waits for a future start. One notification may answer several requests.
+// or waits for a future start. One notification may serve several requests.
 func (g *Group) RequestProgress() {
 	h := g.hub
 	present := h.source.Revision()

@@ -59,11 +59,11 @@ func awaitEvents(ctx context.Context, changed <-chan struct{}) error {
 
 func sendEvents(out grpc.ServerStreamingServer[admin.AuditResponse], events []audit.Event) error {
 	for batch := range slices.Chunk(events, maxEventsPerMessage) {
-		reply := new(admin.AuditResponse)
+		response := new(admin.AuditResponse)
 		for _, e := range batch {
-			reply.Events = append(reply.Events, auditEvent(e))
+			response.Events = append(response.Events, auditEvent(e))
 		}
-		if err := out.Send(reply); err != nil {
+		if err := out.Send(response); err != nil {
 			return err
 		}
 	}

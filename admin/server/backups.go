@@ -26,7 +26,7 @@ import (
 
 // BackupSettings are the settings of the backups that this member makes.
 type BackupSettings struct {
-	To    string // a folder or a bucket; empty: it makes none
+	To    string // a directory or a bucket; empty: it makes none
 	Every time.Duration
 	Keep  string
 }
@@ -70,7 +70,7 @@ func (b *Backups) list(ctx context.Context) ([]archive.Backup, error) {
 	return all, nil
 }
 
-// List returns the backups in this member's folder or bucket.
+// List returns the backups in this member's directory or bucket.
 func (b *Backups) List(ctx context.Context, _ *admin.ListBackupsRequest) (*admin.ListBackupsResponse, error) {
 	s, err := b.settings()
 	if err != nil {
@@ -80,11 +80,11 @@ func (b *Backups) List(ctx context.Context, _ *admin.ListBackupsRequest) (*admin
 	if err != nil {
 		return nil, err
 	}
-	reply := &admin.ListBackupsResponse{Folder: s.To, Every: durationpb.New(s.Every), Keep: s.Keep}
+	response := &admin.ListBackupsResponse{Folder: s.To, Every: durationpb.New(s.Every), Keep: s.Keep}
 	for _, each := range all {
-		reply.Backups = append(reply.Backups, savedBackup(each))
+		response.Backups = append(response.Backups, savedBackup(each))
 	}
-	return reply, nil
+	return response, nil
 }
 
 func savedBackup(b archive.Backup) *admin.SavedBackup {

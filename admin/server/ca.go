@@ -92,11 +92,11 @@ func (s *Server) caStatus(ctx context.Context, call string, err error) (*admin.C
 	if err != nil {
 		return nil, statusError(s.log, call, err)
 	}
-	reply := &admin.CAStatusResponse{Roots: caCertificates(now.Roots), Intermediates: caCertificates(now.Intermediates)}
+	response := &admin.CAStatusResponse{Roots: caCertificates(now.Roots), Intermediates: caCertificates(now.Intermediates)}
 	if now.Rotation != nil {
-		reply.Rotation = rotationOf(now.Rotation)
+		response.Rotation = rotationOf(now.Rotation)
 	}
-	return reply, nil
+	return response, nil
 }
 
 func rotationOf(r *pki.Rotation) *admin.CARotation {

@@ -117,7 +117,7 @@ func (n newcomer) Discover(ctx context.Context, r *admin.DiscoverRequest) (*admi
 // maxNewcomerConns bounds the connections of callers that have proved nothing.
 const maxNewcomerConns = 64
 
-// ServeNewcomer answers machines that look for a cluster, while this one is in none.
+// ServeNewcomer responds to machines that look for a cluster, while this one is in none.
 // Founder is the member that founds it; if it is empty, this machine agrees to no new
 // cluster. Stop closes the listeners.
 func ServeNewcomer(t pki.ClusterToken, founder string, listeners ...net.Listener) (stop func(), err error) {
@@ -167,7 +167,7 @@ func DiscoverWith(ctx context.Context, address string, t pki.ClusterToken, r *ad
 		return nil, err
 	}
 	var header metadata.MD
-	reply, err := callOver(conn, func(c admin.EntryClient) (*admin.DiscoverResponse, error) {
+	response, err := callOver(conn, func(c admin.EntryClient) (*admin.DiscoverResponse, error) {
 		return c.Discover(ctx, r, grpc.Header(&header))
 	})
 	if err != nil && header.Get(clusterHeader) != nil {
@@ -176,10 +176,10 @@ func DiscoverWith(ctx context.Context, address string, t pki.ClusterToken, r *ad
 	if err != nil {
 		return nil, err
 	}
-	if err := t.Verify(pki.ServerSide, conn.ConnectionState(), reply.Proof); err != nil || reply.Token == "" {
+	if err := t.Verify(pki.ServerSide, conn.ConnectionState(), response.Proof); err != nil || response.Token == "" {
 		return nil, err
 	}
-	token, err := pki.ParseToken(reply.Token)
+	token, err := pki.ParseToken(response.Token)
 	return &token, err
 }
 

@@ -132,7 +132,7 @@ func RequestAdmission(ctx context.Context, conn net.Conn, r pki.JoinRequest, for
 }
 
 // callOver makes one call over a connection whose TLS handshake is done.
-func callOver[T any](conn net.Conn, call func(admin.EntryClient) (T, error)) (reply T, err error) {
+func callOver[T any](conn net.Conn, call func(admin.EntryClient) (T, error)) (response T, err error) {
 	conns := make(chan net.Conn, 1)
 	conns <- conn
 	client, err := grpc.NewClient("passthrough:///"+conn.RemoteAddr().String(),
@@ -146,7 +146,7 @@ func callOver[T any](conn net.Conn, call func(admin.EntryClient) (T, error)) (re
 			}
 		}))
 	if err != nil {
-		return reply, err
+		return response, err
 	}
 	defer client.Close()
 	return call(admin.NewEntryClient(client))

@@ -114,18 +114,18 @@ func TestJoinServer_ReportsEveryRefusal(t *testing.T) {
 	var objection error
 	*s.address = startJoinServer(t, s.authority, &objection)
 	invite := func(r *admin.InviteRequest) string {
-		reply, err := s.client.Invite(t.Context(), r)
+		response, err := s.client.Invite(t.Context(), r)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return reply.Token
+		return response.Token
 	}
 	good, used, revoked := invite(&admin.InviteRequest{}), invite(&admin.InviteRequest{}), invite(&admin.InviteRequest{})
 	if _, err := requestJoin(t, *s.address, newJoinAttempt(t, used), nil); err != nil {
 		t.Fatal(err)
 	}
-	if reply, err := s.client.RevokeToken(t.Context(), &admin.RevokeTokenRequest{Token: revoked}); err != nil || reply.Token.Revoked == nil {
-		t.Fatal(reply, err)
+	if response, err := s.client.RevokeToken(t.Context(), &admin.RevokeTokenRequest{Token: revoked}); err != nil || response.Token.Revoked == nil {
+		t.Fatal(response, err)
 	}
 	objection = status.Error(codes.AlreadyExists, "the name is taken")
 	for name, test := range map[string]struct {

@@ -147,9 +147,9 @@ func (s *Server) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinRes
 	if s.config.Join == nil {
 		return nil, status.Error(codes.Unimplemented, "this member cannot join a cluster")
 	}
-	reply, err := s.config.Join(ctx, r)
+	response, err := s.config.Join(ctx, r)
 	if _, isStatus := status.FromError(err); isStatus {
-		return reply, err
+		return response, err
 	}
 	return nil, statusError(s.log, "Join", err)
 }

@@ -170,19 +170,19 @@ func request(t *testing.T, name string) (*ecdsa.PrivateKey, []byte) {
 func TestIssueCertificate_ForTheCallersKey(t *testing.T) {
 	s := start(t)
 	key, csr := request(t, "alice")
-	reply, err := s.client.IssueCertificate(t.Context(), &admin.IssueCertificateRequest{Csr: csr, Profile: "client", TtlSeconds: 3600})
+	response, err := s.client.IssueCertificate(t.Context(), &admin.IssueCertificateRequest{Csr: csr, Profile: "client", TtlSeconds: 3600})
 	if err != nil {
 		t.Fatal(err)
 	}
 	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(reply.BundlePem) || !bytes.Equal(reply.BundlePem, s.authority.Bundle()) {
+	if !roots.AppendCertsFromPEM(response.BundlePem) || !bytes.Equal(response.BundlePem, s.authority.Bundle()) {
 		t.Error("the bundle is not the CA's")
 	}
 	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	pair, err := tls.X509KeyPair(reply.ChainPem, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER}))
+	pair, err := tls.X509KeyPair(response.ChainPem, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -199,9 +199,9 @@ func TestIssueCertificate_ForTheCallersKey(t *testing.T) {
 	}); err != nil {
 		t.Error(err)
 	}
-	if pair.Leaf.Subject.CommonName != "alice" || pair.Leaf.SerialNumber.String() != reply.Serial ||
-		!pair.Leaf.NotAfter.Equal(reply.NotAfter.AsTime()) {
-		t.Errorf("the reply describes another certificate: %v", reply)
+	if pair.Leaf.Subject.CommonName != "alice" || pair.Leaf.SerialNumber.String() != response.Serial ||
+		!pair.Leaf.NotAfter.Equal(response.NotAfter.AsTime()) {
+		t.Errorf("the reply describes another certificate: %v", response)
 	}
 	if left := time.Until(pair.Leaf.NotAfter); left > time.Hour+time.Second || left < 59*time.Minute {
 		t.Errorf("lifetime %v, want an hour", left)

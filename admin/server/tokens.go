@@ -65,11 +65,11 @@ func (s *Server) ListTokens(ctx context.Context, _ *admin.ListTokensRequest) (*a
 	if err != nil {
 		return nil, statusError(s.log, "ListTokens", err)
 	}
-	reply := new(admin.ListTokensResponse)
+	response := new(admin.ListTokensResponse)
 	for _, info := range found {
-		reply.Tokens = append(reply.Tokens, token(info))
+		response.Tokens = append(response.Tokens, token(info))
 	}
-	return reply, nil
+	return response, nil
 }
 
 // RevokeToken revokes a token.

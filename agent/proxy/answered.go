@@ -20,12 +20,12 @@ import (
 type Answered struct {
 	mu      sync.Mutex // guards the fields below
 	cluster uint64     // of the last response
-	newest  answeredState
+	newest  respondedState
 }
 
 // answeredState includes all changes up to a revision, and all that the cluster had
 // committed at a time.
-type answeredState struct {
+type respondedState struct {
 	revision int64
 	time     time.Time
 }
@@ -50,12 +50,12 @@ func (a *Answered) noteFrom(cluster uint64, revision int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.cluster != cluster && a.cluster != 0 {
-		a.newest = answeredState{time: time.Now()}
+		a.newest = respondedState{time: time.Now()}
 	}
 	a.cluster, a.newest.revision = cluster, max(a.newest.revision, revision)
 }
 
-func (a *Answered) state() answeredState {
+func (a *Answered) state() respondedState {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.newest
@@ -67,7 +67,7 @@ func (a *Answered) restart() {
 	now := time.Now()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.newest = answeredState{time: now}
+	a.newest = respondedState{time: now}
 }
 
 // noteResponse is called before a program gets a response of the member.

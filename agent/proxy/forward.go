@@ -98,13 +98,13 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 		return err
 	}
 	if method == pb.KV_Range_FullMethodName {
-		if reply := p.reads.answer(down.Context(), m); reply != nil {
-			if size := int64(reply.data.Len()); size <= smallResponseBytes || down.memory.Take(budget.Responses, budget.RankOf(size), size) {
-				defer reply.free()
+		if response := p.reads.respond(down.Context(), m); response != nil {
+			if size := int64(response.data.Len()); size <= smallResponseBytes || down.memory.Take(budget.Responses, budget.RankOf(size), size) {
+				defer response.free()
 				m.free()
-				return down.SendMsg(reply)
+				return down.SendMsg(response)
 			}
-			reply.free() // a forwarded read waits for memory
+			response.free() // a forwarded read waits for memory
 		}
 	}
 	ctx, t := outgoing(down.Context()), p.newTranslator(method, down)
@@ -123,7 +123,7 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 			return err
 		}
 		if !repeatable() {
-			p.answered.NoteUnknown()
+			p.responded.NoteUnknown()
 			return err
 		}
 		// A read is repeated when the size of its response is reserved.
@@ -144,8 +144,8 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 func (p *Proxy) invoke(ctx context.Context, t *translator, m *message, d *download, down *call) error {
 	var header, trailer metadata.MD
 	options := append(slices.Clip(callOptions), grpc.Header(&header), grpc.Trailer(&trailer))
-	reply := new(message)
-	switch err := p.conn.Invoke(ctx, t.method, m, reply, options...); {
+	response := new(message)
+	switch err := p.conn.Invoke(ctx, t.method, m, response, options...); {
 	case err == nil:
 	case errors.Is(context.Cause(ctx), errResponseDropped):
 		return errResponseDropped
@@ -153,18 +153,18 @@ func (p *Proxy) invoke(ctx context.Context, t *translator, m *message, d *downlo
 		down.SetTrailer(trailer)
 		return err
 	}
-	p.answered.noteResponse(t.method, reply)
-	reply, err := t.response(reply)
+	p.responded.noteResponse(t.method, response)
+	response, err := t.response(response)
 	if err != nil {
 		return err
 	}
-	defer reply.free()
-	if !d.keep(reply) {
+	defer response.free()
+	if !d.keep(response) {
 		return errResponseDropped
 	}
 	down.SetTrailer(trailer)
 	_ = down.SetHeader(header) // if the call has ended, sending fails too
-	return down.SendMsg(reply)
+	return down.SendMsg(response)
 }
 
 // readMethods are the unary methods that change nothing and may have large responses.
@@ -277,7 +277,7 @@ func (p *Proxy) forwardResponses(ctx context.Context, t *translator, up grpc.Cli
 		} else if err != nil {
 			return err
 		}
-		p.answered.noteResponse(t.method, m)
+		p.responded.noteResponse(t.method, m)
 		m, err := t.response(m)
 		if err != nil {
 			return err

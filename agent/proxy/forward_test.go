@@ -113,9 +113,9 @@ func TestForward_PassesMetadataDeadlineAndStatus(t *testing.T) {
 	ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, "secret", rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
 
 	var header, trailer metadata.MD
-	reply, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 8<<20)}, grpc.Header(&header), grpc.Trailer(&trailer))
-	if err != nil || reply.Header.Revision != 8<<20 {
-		t.Fatalf("got %v, %v", reply, err)
+	response, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 8<<20)}, grpc.Header(&header), grpc.Trailer(&trailer))
+	if err != nil || response.Header.Revision != 8<<20 {
+		t.Fatalf("got %v, %v", response, err)
 	}
 	if !slices.Equal(got.Get("token"), []string{"secret"}) || !slices.Equal(got.Get("hasleader"), []string{"true"}) {
 		t.Errorf("the member got the metadata %v", got)
@@ -214,11 +214,11 @@ func TestForward_EndsStreamWithItsClient(t *testing.T) {
 // Close answers running requests, and ends streams with an error after which
 // clients try again.
 func TestProxy_CloseDrains(t *testing.T) {
-	started, answer := make(chan struct{}), make(chan struct{})
+	started, response := make(chan struct{}), make(chan struct{})
 	member := startFake(t, &fakeMember{
 		put: func(context.Context, *pb.PutRequest) (*pb.PutResponse, error) {
 			close(started)
-			<-answer
+			<-response
 			return &pb.PutResponse{}, nil
 		},
 		keepAlive: func(stream pb.Lease_LeaseKeepAliveServer) error {
@@ -249,7 +249,7 @@ func TestProxy_CloseDrains(t *testing.T) {
 	if _, err := stream.Recv(); status.Convert(err).Message() != rpctypes.ErrGRPCStopped.(interface{ GRPCStatus() *status.Status }).GRPCStatus().Message() {
 		t.Errorf("the stream ended with %v", err)
 	}
-	close(answer)
+	close(response)
 	if err := <-put; err != nil {
 		t.Errorf("the running request got %v", err)
 	}

@@ -61,7 +61,7 @@ type renewals struct {
 	slots chan struct{} // holds a value for each renewal that is being sent
 
 	mu      sync.Mutex         // guards the fields below
-	running map[int64]*renewal // sent and not answered yet, by lease
+	running map[int64]*renewal // in flight, by lease
 	waiting map[int64]*renewal // not sent yet, by lease
 	idle    []*renewalStream
 	watched bool // watch runs
@@ -71,11 +71,11 @@ type renewals struct {
 // sent. A later request needs the next one, because the lease may have been renewed
 // before that request.
 type renewal struct {
-	lease int64
-	begin time.Time     // of sending; set with the lock held
-	done  chan struct{} // closed when the fields below are set
-	reply []byte        // a LeaseKeepAliveResponse
-	err   error
+	lease    int64
+	begin    time.Time     // of sending; set with the lock held
+	done     chan struct{} // closed when the fields below are set
+	response []byte        // a LeaseKeepAliveResponse
+	err      error
 }
 
 type renewalStream struct {
@@ -105,7 +105,7 @@ func (p *Proxy) serveKeepAlive(down *call) error {
 			if !open {
 				return <-ended
 			}
-			if err := next.answer(ctx, t, down); err != nil {
+			if err := next.respond(ctx, t, down); err != nil {
 				return err
 			}
 		case <-ctx.Done():
@@ -149,7 +149,7 @@ func (r *renewals) read(ctx context.Context, t *translator, down *call, asked ch
 	}
 }
 
-func (n *renewal) answer(ctx context.Context, t *translator, down *call) error {
+func (n *renewal) respond(ctx context.Context, t *translator, down *call) error {
 	select {
 	case <-n.done:
 	case <-ctx.Done():
@@ -158,7 +158,7 @@ func (n *renewal) answer(ctx context.Context, t *translator, down *call) error {
 	if n.err != nil {
 		return n.err
 	}
-	m, err := t.response(messageOf(n.reply))
+	m, err := t.response(messageOf(n.response))
 	if err != nil {
 		return err
 	}
@@ -209,7 +209,7 @@ func (r *renewals) run(n *renewal, gather bool) {
 	defer cancel()
 	retry := newRetry()
 	for {
-		n.reply, n.err = r.renew(ctx, n.lease)
+		n.response, n.err = r.renew(ctx, n.lease)
 		if n.err == nil || retry.failed(n.err) != nil || ctx.Err() != nil {
 			break
 		}
@@ -235,9 +235,9 @@ func (r *renewals) renew(ctx context.Context, lease int64) ([]byte, error) {
 	}
 	// The stream outlives this request, unless that takes too long.
 	defer context.AfterFunc(ctx, s.cancel)()
-	reply := new(message)
+	response := new(message)
 	_ = s.SendMsg(&pb.LeaseKeepAliveRequest{ID: lease}) // receiving returns the reason
-	if err := s.RecvMsg(reply); err != nil {
+	if err := s.RecvMsg(response); err != nil {
 		s.cancel()
 		r.dropIdle() // they have the same connection
 		switch {
@@ -248,12 +248,12 @@ func (r *renewals) renew(ctx context.Context, lease int64) ([]byte, error) {
 		}
 		return nil, err
 	}
-	defer reply.free()
-	r.proxy.answered.noteResponse(pb.Lease_LeaseKeepAlive_FullMethodName, reply)
+	defer response.free()
+	r.proxy.responded.noteResponse(pb.Lease_LeaseKeepAlive_FullMethodName, response)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.idle = append(r.idle, s)
-	return reply.data.Materialize(), nil
+	return response.data.Materialize(), nil
 }
 
 // takeStream returns the stream that was used last, or a new one.

@@ -17,7 +17,7 @@ import (
 )
 
 // answerRenewals answers requests with what renew returns.
-func answerRenewals(renew func(ctx context.Context, lease int64) (ttl int64, err error)) func(pb.Lease_LeaseKeepAliveServer) error {
+func respondToRenewals(renew func(ctx context.Context, lease int64) (ttl int64, err error)) func(pb.Lease_LeaseKeepAliveServer) error {
 	return func(stream pb.Lease_LeaseKeepAliveServer) error {
 		for {
 			r, err := stream.Recv()
@@ -67,12 +67,12 @@ func (k testKeepAlive) want(lease, ttl int64) {
 
 // A request that comes while a renewal is under way gets the next one: the lease may
 // have been renewed before the request.
-func TestKeepAlive_OneRenewalAnswersAllThatWait(t *testing.T) {
+func TestKeepAlive_OneRenewalServesAllThatWait(t *testing.T) {
 	var renewed atomic.Int64
-	sent, answer := make(chan struct{}, 10), make(chan struct{})
-	p := New(startFake(t, &fakeMember{keepAlive: answerRenewals(func(context.Context, int64) (int64, error) {
+	sent, response := make(chan struct{}, 10), make(chan struct{})
+	p := New(startFake(t, &fakeMember{keepAlive: respondToRenewals(func(context.Context, int64) (int64, error) {
 		sent <- struct{}{}
-		<-answer
+		<-response
 		return 10 + renewed.Add(1), nil
 	})}), Options{})
 	defer p.Close(t.Context())
@@ -94,17 +94,17 @@ func TestKeepAlive_OneRenewalAnswersAllThatWait(t *testing.T) {
 			t.Fatal("requests that wait do not share a renewal")
 		}
 	}
-	close(answer)
+	close(response)
 	<-next.done
-	if n := renewed.Load(); n != 2 || bytes.Equal(first.reply, next.reply) {
-		t.Errorf("the member renewed %d times, with the answers %x and %x", n, first.reply, next.reply)
+	if n := renewed.Load(); n != 2 || bytes.Equal(first.response, next.response) {
+		t.Errorf("the member renewed %d times, with the answers %x and %x", n, first.response, next.response)
 	}
 }
 
 // Answers come in the order of the requests, and the end of one lease's stream at
 // the member ends only the program that asked for it.
 func TestKeepAlive_ErrorBelongsToOneLease(t *testing.T) {
-	conn := startProxy(t, startFake(t, &fakeMember{keepAlive: answerRenewals(func(_ context.Context, id int64) (int64, error) {
+	conn := startProxy(t, startFake(t, &fakeMember{keepAlive: respondToRenewals(func(_ context.Context, id int64) (int64, error) {
 		if id == 13 {
 			return 0, rpctypes.ErrGRPCPermissionDenied
 		}
@@ -132,7 +132,7 @@ func TestKeepAlive_ErrorBelongsToOneLease(t *testing.T) {
 	programs.Wait()
 }
 
-// While no member can be reached, a program waits for its answer; it need not try
+// While no member can be reached, a program waits for its response; it need not try
 // again itself.
 func TestKeepAlive_ContinuesAtTheNextMember(t *testing.T) {
 	m := startMember(t)
@@ -155,8 +155,8 @@ type switchedConn struct {
 	atomic.Pointer[grpc.ClientConn]
 }
 
-func (c *switchedConn) Invoke(ctx context.Context, method string, args, reply any, o ...grpc.CallOption) error {
-	return c.Load().Invoke(ctx, method, args, reply, o...)
+func (c *switchedConn) Invoke(ctx context.Context, method string, args, response any, o ...grpc.CallOption) error {
+	return c.Load().Invoke(ctx, method, args, response, o...)
 }
 
 func (c *switchedConn) NewStream(ctx context.Context, d *grpc.StreamDesc, method string, o ...grpc.CallOption) (grpc.ClientStream, error) {
@@ -167,12 +167,12 @@ func (c *switchedConn) NewStream(ctx context.Context, d *grpc.StreamDesc, method
 func TestKeepAlive_ReportsAMemberThatHangs(t *testing.T) {
 	t.Parallel()
 	hanging := startFake(t, &fakeMember{
-		keepAlive: answerRenewals(func(ctx context.Context, _ int64) (int64, error) {
+		keepAlive: respondToRenewals(func(ctx context.Context, _ int64) (int64, error) {
 			<-ctx.Done()
 			return 0, ctx.Err()
 		}),
 	})
-	healthy := startFake(t, &fakeMember{keepAlive: answerRenewals(func(context.Context, int64) (int64, error) { return 10, nil })})
+	healthy := startFake(t, &fakeMember{keepAlive: respondToRenewals(func(context.Context, int64) (int64, error) { return 10, nil })})
 	conn := new(switchedConn)
 	conn.Store(hanging)
 	k := startKeepAlive(t, startProxy(t, conn, Options{OnStall: func() {

@@ -106,9 +106,9 @@ type countingConn struct {
 	calls atomic.Int64
 }
 
-func (c *countingConn) Invoke(ctx context.Context, method string, request, reply any, o ...grpc.CallOption) error {
+func (c *countingConn) Invoke(ctx context.Context, method string, request, response any, o ...grpc.CallOption) error {
 	defer c.calls.Add(1)
-	return c.ClientConnInterface.Invoke(ctx, method, request, reply, o...)
+	return c.ClientConnInterface.Invoke(ctx, method, request, response, o...)
 }
 
 func TestBudget_ReadsWaitForMemory(t *testing.T) {

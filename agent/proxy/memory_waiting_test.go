@@ -25,13 +25,13 @@ type gatedConn struct {
 	arrived, gate chan struct{}
 }
 
-func (c gatedConn) Invoke(ctx context.Context, method string, request, reply any, o ...grpc.CallOption) error {
+func (c gatedConn) Invoke(ctx context.Context, method string, request, response any, o ...grpc.CallOption) error {
 	select {
 	case c.arrived <- struct{}{}:
 		<-c.gate
 	case <-c.gate:
 	}
-	return c.ClientConnInterface.Invoke(ctx, method, request, reply, o...)
+	return c.ClientConnInterface.Invoke(ctx, method, request, response, o...)
 }
 
 // No two responses fit together.

@@ -28,7 +28,7 @@ type Options struct {
 	// because it hangs or has lost the quorum. conn should then lead to another
 	// member, before the leases expire. May be nil.
 	OnStall func()
-	// OnCachedRead is called for each read that is answered without the member. May
+	// OnCachedRead is called for each read that is served without the member. May
 	// be nil.
 	OnCachedRead func()
 	// Answered is shared by the proxies of a machine, so that a program may read from
@@ -53,7 +53,7 @@ type Proxy struct {
 	opening   *accept.Handshakes
 	renewals  *renewals
 	reads     *readCache
-	answered  *Answered
+	responded *Answered
 	leases    *tenantLeases
 
 	budget      *Budget
@@ -72,7 +72,7 @@ type Proxy struct {
 // New returns the etcd API for one user of the cluster. conn leads to a member
 // and authenticates as this user; the caller closes it after [Proxy.Close].
 func New(conn grpc.ClientConnInterface, o Options) *Proxy {
-	p := &Proxy{conn: conn, namespace: namespace(o.Namespace), onStall: o.OnStall, onCached: o.OnCachedRead, log: o.Logger, answered: o.Answered, hubs: map[bool]*hub{}}
+	p := &Proxy{conn: conn, namespace: namespace(o.Namespace), onStall: o.OnStall, onCached: o.OnCachedRead, log: o.Logger, responded: o.Answered, hubs: map[bool]*hub{}}
 	p.userName = o.User
 	p.renewals, p.reads, p.leases = newRenewals(p), newReadCache(p), newTenantLeases(p)
 	if o.Budget == nil {
@@ -90,8 +90,8 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 	if p.onCached == nil {
 		p.onCached = func() {}
 	}
-	if p.answered == nil {
-		p.answered = new(Answered)
+	if p.responded == nil {
+		p.responded = new(Answered)
 	}
 	p.lifetime, p.endStreams = context.WithCancel(context.Background())
 	p.group.Go(p.closeStalled)

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Serializable reads that programs repeat are answered from copies of their ranges:
+// Serializable reads that programs repeat are served from copies of their ranges:
 //
 //	program ── read ──► readCache ── asked for repeatedly ──► readSession
 //	                        │                                     │ one read, then a watch
@@ -56,21 +56,21 @@ func newReadCache(p *Proxy) *readCache {
 	return &readCache{proxy: p, seed: maphash.MakeSeed(), reads: map[uint64]int{}}
 }
 
-// answer returns the response to a Range request, or nil if the member has to respond.
-func (c *readCache) answer(ctx context.Context, request *message) *message {
+// respond returns the response to a Range request, or nil if the member has to respond.
+func (c *readCache) respond(ctx context.Context, request *message) *message {
 	// A program with a token has its own permissions, and only the member knows whether
 	// there is a leader.
 	if hasToken(ctx) || len(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)) > 0 {
 		return nil
 	}
 	r := new(pb.RangeRequest)
-	if proto.Unmarshal(request.data.Materialize(), r) != nil || !answerable(r) {
+	if proto.Unmarshal(request.data.Materialize(), r) != nil || !servable(r) {
 		return nil
 	}
 	s := c.current()
 	if s != nil {
-		if reply, known := s.answer(ctx, r); known {
-			return reply
+		if response, known := s.respond(ctx, r); known {
+			return response
 		}
 	}
 	if key := (rangeKey{string(r.Key), string(r.RangeEnd)}); c.isRepeated(key) {

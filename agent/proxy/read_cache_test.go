@@ -37,25 +37,25 @@ func startReading(t testing.TB, m *member, o Options) *readingProxy {
 
 func (p *readingProxy) get(r *pb.RangeRequest) *pb.RangeResponse {
 	p.Helper()
-	reply, err := p.Range(p.Context(), r)
+	response, err := p.Range(p.Context(), r)
 	if err != nil {
 		p.Fatal(err)
 	}
-	return reply
+	return response
 }
 
 // awaitCached reads a range until the proxy answers. The member may restart meanwhile.
-func (p *readingProxy) awaitCached(r *pb.RangeRequest) (reply *pb.RangeResponse) {
+func (p *readingProxy) awaitCached(r *pb.RangeRequest) (response *pb.RangeResponse) {
 	p.Helper()
 	testprocess.Eventually(p, "the proxy answers", func() (err error) {
 		before := p.cached.Load()
-		reply, err = p.Range(p.Context(), r)
+		response, err = p.Range(p.Context(), r)
 		if err == nil && p.cached.Load() == before {
 			return errors.New("the member has answered")
 		}
 		return err
 	})
-	return reply
+	return response
 }
 
 // readPrefix reads all keys from a to b.
@@ -144,14 +144,14 @@ func TestReadCache_LeavesOtherReadsToTheMember(t *testing.T) {
 func TestReadCache_ForgetsRangesWhenTheRightsChange(t *testing.T) {
 	m := startMember(t)
 	users := m.addAlice(t)
-	answered := new(Answered)
-	p := startReading(t, m, Options{Answered: answered})
+	responded := new(Answered)
+	p := startReading(t, m, Options{Answered: responded})
 	read := &pb.RangeRequest{Key: []byte("a"), Serializable: true}
 	p.awaitCached(read)
 	if _, err := users.RoleRevokePermission(t.Context(), &pb.AuthRoleRevokePermissionRequest{Role: "alice", Key: []byte("a")}); err != nil {
 		t.Fatal(err)
 	}
-	answered.NoteUnknown() // a program may have changed them, so the next read asks
+	responded.NoteUnknown() // a program may have changed them, so the next read asks
 	for range 2 * repeatedReads {
 		if r, err := p.Range(t.Context(), read); status.Code(err) != codes.PermissionDenied {
 			t.Fatalf("got %v, %v after the right was revoked", r, err)

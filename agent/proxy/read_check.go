@@ -11,20 +11,20 @@ import (
 	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
-// answer returns the response to a request from the copy of its range, or nil if the
+// respond returns the response to a request from the copy of its range, or nil if the
 // member has to respond. known reports whether there is a copy, open or not.
-func (s *readSession) answer(ctx context.Context, r *pb.RangeRequest) (reply *message, known bool) {
+func (s *readSession) respond(ctx context.Context, r *pb.RangeRequest) (response *message, known bool) {
 	all, header, known := s.lend(ctx, rangeKey{string(r.Key), string(r.RangeEnd)})
 	if header == nil {
 		return nil, known
 	}
-	s.proxy.answered.note(header.Revision)
-	reply, err := all.answer(r, header)
+	s.proxy.responded.note(header.Revision)
+	response, err := all.respond(r, header)
 	if err != nil {
 		return nil, true
 	}
 	s.proxy.onCached()
-	return reply, true
+	return response, true
 }
 
 // lend returns the records of a range and the header for their revision. The header is
@@ -59,7 +59,7 @@ func (s *readSession) age(now time.Time) time.Duration {
 // asks the member for what is missing, and waits a moment. Reads that wait together
 // cause one request. The caller holds mu, which prove releases while it waits.
 func (s *readSession) prove(ctx context.Context, c *rangeCopy) bool {
-	newest, began := s.proxy.answered.state(), time.Now()
+	newest, began := s.proxy.responded.state(), time.Now()
 	for now := began; !s.ended && c.open; now = time.Now() {
 		age := s.age(now)
 		isChecked := age <= maxStaleness && s.checked.After(newest.time)
@@ -144,7 +144,7 @@ func (s *readSession) runChecks(ctx context.Context) error {
 // check asks the member for the cluster's revision and the auth revision. The
 // member makes sure that it has all changes that are committed.
 func (s *readSession) check(ctx context.Context) error {
-	newest, began := s.proxy.answered.state(), time.Now()
+	newest, began := s.proxy.responded.state(), time.Now()
 	now, err := s.proxy.authStatus(ctx)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -157,7 +157,7 @@ func (s *readSession) check(ctx context.Context) error {
 	rights, isFirst := rights{now.Enabled, now.AuthRevision}, s.header == nil
 	isRestored := now.Header.GetRevision() < newest.revision
 	if isRestored {
-		s.proxy.answered.restart()
+		s.proxy.responded.restart()
 	}
 	switch {
 	case isFirst:

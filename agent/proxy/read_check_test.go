@@ -49,7 +49,7 @@ func encoded(t testing.TB, m proto.Message) *message {
 	return &message{mem.BufferSlice{mem.SliceBuffer(b)}}
 }
 
-func (m *clockedMember) Invoke(ctx context.Context, method string, _, reply any, _ ...grpc.CallOption) error {
+func (m *clockedMember) Invoke(ctx context.Context, method string, _, response any, _ ...grpc.CallOption) error {
 	m.requests.Add(1)
 	if m.hangs {
 		<-ctx.Done()
@@ -59,7 +59,7 @@ func (m *clockedMember) Invoke(ctx context.Context, method string, _, reply any,
 	if method == pb.KV_Range_FullMethodName {
 		r = &pb.RangeResponse{Header: m.header(), Count: 1, Kvs: []*mvccpb.KeyValue{{Key: []byte("k"), ModRevision: m.revision}}}
 	}
-	return codec{}.Unmarshal(encoded(m, r).data, reply)
+	return codec{}.Unmarshal(encoded(m, r).data, response)
 }
 
 func (m *clockedMember) NewStream(ctx context.Context, _ *grpc.StreamDesc, _ string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
@@ -99,13 +99,13 @@ func reading(t *testing.T, test func(m *clockedMember, p *Proxy, read func() *pb
 		request := encoded(t, &pb.RangeRequest{Key: []byte("k"), Serializable: true})
 		read := func() *pb.RangeResponse {
 			defer synctest.Wait()
-			reply := p.reads.answer(t.Context(), request)
-			if reply == nil {
+			response := p.reads.respond(t.Context(), request)
+			if response == nil {
 				return nil
 			}
-			defer reply.free()
+			defer response.free()
 			r := new(pb.RangeResponse)
-			if err := proto.Unmarshal(reply.data.Materialize(), r); err != nil {
+			if err := proto.Unmarshal(response.data.Materialize(), r); err != nil {
 				t.Error(err)
 			}
 			return r
@@ -125,12 +125,12 @@ func reading(t *testing.T, test func(m *clockedMember, p *Proxy, read func() *pb
 	})
 }
 
-func TestReadSession_AnswersNothingOlderThanItsLimit(t *testing.T) {
+func TestReadSession_ServesNothingOlderThanItsLimit(t *testing.T) {
 	reading(t, func(m *clockedMember, _ *Proxy, read func() *pb.RangeResponse) {
 		m.hangs = true
 		for began := time.Now(); time.Since(began) < 2*maxStaleness; time.Sleep(maxStaleness / 10) {
-			if answered, age := read() != nil, time.Since(began); answered != (age <= maxStaleness) {
-				t.Fatalf("answered after %v: %v", age, answered)
+			if responded, age := read() != nil, time.Since(began); responded != (age <= maxStaleness) {
+				t.Fatalf("answered after %v: %v", age, responded)
 			}
 		}
 		m.hangs = false
@@ -142,15 +142,15 @@ func TestReadSession_AnswersNothingOlderThanItsLimit(t *testing.T) {
 	})
 }
 
-func TestReadSession_AnswersNothingOlderThanProgramsHaveSeen(t *testing.T) {
+func TestReadSession_ServesNothingOlderThanClientsHaveSeen(t *testing.T) {
 	reading(t, func(m *clockedMember, p *Proxy, read func() *pb.RangeResponse) {
 		m.revision++ // by another key
-		p.answered.note(m.revision)
+		p.responded.note(m.revision)
 		if r := read(); r.GetHeader().GetRevision() != m.revision {
 			t.Errorf("got %v at revision %d", r, m.revision)
 		}
 		m.hangs = true
-		p.answered.note(m.revision + 1)
+		p.responded.note(m.revision + 1)
 		began := time.Now()
 		for range 2 {
 			if r := read(); r != nil || time.Since(began) > maxProof {
@@ -161,11 +161,11 @@ func TestReadSession_AnswersNothingOlderThanProgramsHaveSeen(t *testing.T) {
 }
 
 // The session's member may outlive its cluster, whose successor has lower revisions.
-func TestReadSession_AnswersNothingFromBeforeAResponseOfAnotherCluster(t *testing.T) {
+func TestReadSession_ServesNothingFromBeforeAResponseOfAnotherCluster(t *testing.T) {
 	reading(t, func(m *clockedMember, p *Proxy, read func() *pb.RangeResponse) {
-		p.answered.noteResponse(pb.KV_Put_FullMethodName, encoded(t, &pb.PutResponse{Header: m.header()}))
+		p.responded.noteResponse(pb.KV_Put_FullMethodName, encoded(t, &pb.PutResponse{Header: m.header()}))
 		m.hangs = true
-		p.answered.noteResponse(pb.KV_Put_FullMethodName, encoded(t, &pb.PutResponse{Header: &pb.ResponseHeader{ClusterId: 8, Revision: 2}}))
+		p.responded.noteResponse(pb.KV_Put_FullMethodName, encoded(t, &pb.PutResponse{Header: &pb.ResponseHeader{ClusterId: 8, Revision: 2}}))
 		if r := read(); r != nil {
 			t.Errorf("got %v, want a request to the member", r)
 		}

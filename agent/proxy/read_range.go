@@ -123,11 +123,11 @@ func (all records) apply(event []byte) (_ records, grown int, err error) {
 	return all, grown + changed.size(), nil
 }
 
-// answerable reports whether the records of a range suffice to respond to a request. The
+// servable reports whether the records of a range suffice to respond to a request. The
 // member serves reads of past revisions, and two special cases. With a sort target but no
 // order, it sorts after it has applied the limit. With keys only, sorted by value, it
 // includes their leases.
-func answerable(r *pb.RangeRequest) bool {
+func servable(r *pb.RangeRequest) bool {
 	_, knownOrder := pb.RangeRequest_SortOrder_name[int32(r.SortOrder)]
 	_, knownTarget := pb.RangeRequest_SortTarget_name[int32(r.SortTarget)]
 	byKey := r.SortTarget == pb.RangeRequest_KEY
@@ -137,8 +137,8 @@ func answerable(r *pb.RangeRequest) bool {
 		len(r.ProtoReflect().GetUnknown()) == 0
 }
 
-// answer returns the response to a request for which answerable is true.
-func (all records) answer(r *pb.RangeRequest, header *pb.ResponseHeader) (*message, error) {
+// respond returns the response to a request for which servable is true.
+func (all records) respond(r *pb.RangeRequest, header *pb.ResponseHeader) (*message, error) {
 	count, more := len(all), false
 	if r.CountOnly {
 		all = nil

@@ -53,9 +53,9 @@ func randomWrite(r *rand.Rand, lease int64) *pb.TxnRequest {
 	return t
 }
 
-// Every answer is the member's at the revision of its header, and no answer is older
+// Every answer is the member's at the revision of its header, and no response is older
 // than one before it.
-func TestRangeCopy_AnswersAsTheMember(t *testing.T) {
+func TestRangeCopy_RespondsAsTheMember(t *testing.T) {
 	unraced.Skip(t, "a long sequential sweep")
 	for _, namespace := range []string{"", "tenants/a"} {
 		t.Run("namespace "+namespace, func(t *testing.T) {

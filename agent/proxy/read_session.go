@@ -45,7 +45,7 @@ var (
 
 // readSession keeps copies of ranges current by a watch stream:
 //
-//	add ── one read of the range at revision R ── watch from R+1 ── open: reads are answered
+//	add ── one read of the range at revision R ── watch from R+1 ── open: reads are served
 //
 // A copy has all changes up to its revision. An event raises the revision of its copy, and
 // the response to a progress request raises that of all copies. A check is a linearizable
@@ -84,7 +84,7 @@ type rights struct {
 	revision uint64
 }
 
-// rangeCopy is the copy of a range. If it is closed, the member answers all reads.
+// rangeCopy is the copy of a range. If it is closed, the member serves all reads.
 type rangeCopy struct {
 	key      rangeKey
 	place    *list.Element
@@ -303,17 +303,17 @@ func (s *readSession) read(ctx context.Context, key rangeKey) (records, *pb.Resp
 	if err := s.proxy.namespace.addTo(request); err != nil {
 		return nil, nil, err
 	}
-	reply, options := new(message), append(slices.Clip(callOptions), grpc.MaxCallRecvMsgSize(maxRangeBytes))
-	err := s.proxy.conn.Invoke(ctx, pb.KV_Range_FullMethodName, request, reply, options...)
+	encoded, options := new(message), append(slices.Clip(callOptions), grpc.MaxCallRecvMsgSize(maxRangeBytes))
+	err := s.proxy.conn.Invoke(ctx, pb.KV_Range_FullMethodName, request, encoded, options...)
 	if err != nil {
 		return nil, nil, err
 	}
-	reply, err = s.proxy.namespace.response(pb.KV_Range_FullMethodName, reply)
+	encoded, err = s.proxy.namespace.response(pb.KV_Range_FullMethodName, encoded)
 	if err != nil {
 		return nil, nil, err
 	}
-	defer reply.free()
-	response := reply.data.Materialize()
+	defer encoded.free()
+	response := encoded.data.Materialize()
 	all, err := parseRecords(response)
 	return all, headerOf(response), err
 }
@@ -371,7 +371,7 @@ func (s *readSession) store(c *rangeCopy, all records, grown int) {
 	}
 }
 
-// close frees a copy's records. The member answers the reads of its range from now on.
+// close frees a copy's records. The member serves the reads of its range from now on.
 func (s *readSession) close(c *rangeCopy) {
 	if c.closed {
 		return

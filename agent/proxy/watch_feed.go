@@ -90,7 +90,7 @@ type cursor struct {
 type inbox struct {
 	signal   chan struct{} // holds a value if something may be there
 	ready    []*cursor
-	progress *watchResponse // answers a progress request
+	progress *watchResponse // responds to a progress request
 	err      error          // closes the stream
 }
 

@@ -240,12 +240,12 @@ func (r *historyReader) join(ctx context.Context) (done bool, err error) {
 		return false, nil
 	}
 	r.stream.hub.detach(r.cursor)
-	cursor, reply := r.stream.hub.attach(r.key, r.stream.inbox, r.target, 0)
+	cursor, attached := r.stream.hub.attach(r.key, r.stream.inbox, r.target, 0)
 	r.cursor = cursor
 	select {
-	case answer := <-reply:
-		if answer.response.canceled { // the rights have changed
-			return true, r.end(ctx, answer.response)
+	case result := <-attached:
+		if result.response.canceled { // the rights have changed
+			return true, r.end(ctx, result.response)
 		}
 		return false, nil
 	case <-ctx.Done():

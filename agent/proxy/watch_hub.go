@@ -49,10 +49,10 @@ type hub struct {
 }
 
 type creation struct {
-	feed    *feed
-	request *pb.WatchRequest
-	cursor  *cursor           // nil if the feed continues on a new stream
-	reply   chan confirmation // gets the response, unless cursor is nil
+	feed     *feed
+	request  *pb.WatchRequest
+	cursor   *cursor           // nil if the feed continues on a new stream
+	response chan confirmation // gets the response, unless cursor is nil
 	// timeline is the one to which the watcher's start revision refers; nil if it has none.
 	// If it ends before the confirmation, the cursor is lost and the watcher is canceled.
 	timeline *timeline
@@ -108,7 +108,7 @@ func (h *hub) attach(key feedKey, i *inbox, owner *watcher, start int64) (*curso
 	}
 	c := &cursor{inbox: i, owner: owner}
 	f.attach(c)
-	asked := &creation{feed: f, request: key.create(min(start, 0), true), cursor: c, reply: make(chan confirmation, 1)}
+	asked := &creation{feed: f, request: key.create(min(start, 0), true), cursor: c, response: make(chan confirmation, 1)}
 	if start > 0 {
 		asked.timeline = h.timeline
 	}
@@ -116,7 +116,7 @@ func (h *hub) attach(key feedKey, i *inbox, owner *watcher, start int64) (*curso
 	h.memory.Force(budget.Sessions, key.size())
 	h.send(asked.request)
 	signal(h.used)
-	return c, asked.reply
+	return c, asked.response
 }
 
 // detach removes a cursor, and the feed with its last one.
@@ -197,7 +197,7 @@ func (h *hub) resume(c *cursor, from int64) bool {
 type delivery struct {
 	cursor   *cursor
 	batch    *batch         // nil: the cursor is lost
-	progress *watchResponse // answers a progress request
+	progress *watchResponse // responds to a progress request
 	err      error          // closes the stream
 }
 

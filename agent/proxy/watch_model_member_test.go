@@ -51,10 +51,10 @@ func (m *modelMember) header(revision int64) *pb.ResponseHeader {
 }
 
 // Invoke is a linearizable read, for which the member catches up.
-func (m *modelMember) Invoke(_ context.Context, _ string, _, reply any, _ ...grpc.CallOption) error {
+func (m *modelMember) Invoke(_ context.Context, _ string, _, response any, _ ...grpc.CallOption) error {
 	m.change(func() {
 		m.applied = m.history.revision()
-		reply.(*pb.AuthStatusResponse).Header = m.header(m.applied)
+		response.(*pb.AuthStatusResponse).Header = m.header(m.applied)
 	})
 	return nil
 }

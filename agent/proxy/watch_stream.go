@@ -76,7 +76,7 @@ func (w *watcher) isPast(revision int64) bool { return w.next > revision+1 }
 type newWatcher struct {
 	*watcher
 	wantedID, start int64
-	reply           <-chan confirmation
+	response        <-chan confirmation
 }
 
 // serveWatch shares the member's watches between programs. A program with a token
@@ -129,16 +129,16 @@ func (w *watchStream) read(requests chan<- watchRequest, broken chan<- error) {
 // run is the sender.
 func (w *watchStream) run(requests <-chan watchRequest, broken <-chan error) error {
 	for {
-		next, reply := requests, (<-chan confirmation)(nil)
+		next, response := requests, (<-chan confirmation)(nil)
 		if w.creating != nil {
-			next, reply = nil, w.creating.reply
+			next, response = nil, w.creating.response
 		}
 		var err error
 		select {
 		case r := <-next:
 			err = w.handle(r.WatchRequest)
 			w.down.release(r.charge)
-		case r := <-reply:
+		case r := <-response:
 			err = w.created(r)
 		case <-w.inbox.signal:
 			err = w.deliver()
@@ -201,9 +201,9 @@ func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 	if !w.down.memory.Take(budget.Sessions, budget.Large, target.key.size()) {
 		return w.down.send(w.hub.refusal(ErrMemory).encode(allWatchers, nil, false))
 	}
-	cursor, reply := w.hub.attach(target.key, w.inbox, target, r.StartRevision)
+	cursor, response := w.hub.attach(target.key, w.inbox, target, r.StartRevision)
 	target.cursor = cursor
-	w.creating = &newWatcher{target, r.WatchId, r.StartRevision, reply}
+	w.creating = &newWatcher{target, r.WatchId, r.StartRevision, response}
 	return nil
 }
 
@@ -219,19 +219,19 @@ func (w *watchStream) created(c confirmation) error {
 		w.down.memory.Give(budget.Sessions, target.key.size())
 		return w.down.send(c.response.encode(allWatchers, nil, false))
 	}
-	answer := &watchResponse{header: c.current.header, created: true}
+	response := &watchResponse{header: c.current.header, created: true}
 	if !w.assignID(target, request.wantedID) {
 		w.hub.detach(target.cursor)
 		w.down.memory.Give(budget.Sessions, target.key.size())
-		answer.canceled, answer.cancelReason = true, errDuplicateID
-		return w.down.send(answer.encode(allWatchers, nil, false))
+		response.canceled, response.cancelReason = true, errDuplicateID
+		return w.down.send(response.encode(allWatchers, nil, false))
 	}
 	target.timeline, target.next = c.timeline, request.start
 	if target.next == 0 {
 		target.next = c.current.revision + 1
 	}
 	w.watchers[target.id], w.active[target] = target, true
-	if err := w.down.send(answer.encode(target.id, nil, false)); err != nil {
+	if err := w.down.send(response.encode(target.id, nil, false)); err != nil {
 		return err
 	}
 	if !w.hub.resume(target.cursor, target.next) {
@@ -264,8 +264,8 @@ func (w *watchStream) cancel(id int64) error {
 		w.stop(target)
 	}
 	w.askProgress()
-	answer := &watchResponse{header: w.hub.header(), canceled: true}
-	return w.down.send(answer.encode(id, nil, false))
+	response := &watchResponse{header: w.hub.header(), canceled: true}
+	return w.down.send(response.encode(id, nil, false))
 }
 
 func (w *watchStream) deliver() error {
@@ -276,7 +276,7 @@ func (w *watchStream) deliver() error {
 	case d.err != nil:
 		return d.err
 	case d.progress != nil:
-		return w.answerProgress(d.progress)
+		return w.sendProgress(d.progress)
 	}
 	return w.deliverTo(d)
 }
@@ -338,7 +338,7 @@ func (w *watchStream) askProgress() {
 	if len(w.active) == 0 {
 		w.wantsProgress, w.askedProgress = false, false
 	}
-	// With one request at a time, no response is older than the request that it answers.
+	// With one request at a time, no response is older than the request that it belongs to.
 	if w.wantsProgress && !w.askedProgress && w.retryProgress == nil {
 		w.wantsProgress, w.askedProgress = false, true
 		w.hub.askProgress(w.inbox)
@@ -347,7 +347,7 @@ func (w *watchStream) askProgress() {
 
 // answerProgress passes the hub's response on if it holds for all watchers. Otherwise
 // it asks again after a delay, because a lagging member or a future start may take long.
-func (w *watchStream) answerProgress(r *watchResponse) error {
+func (w *watchStream) sendProgress(r *watchResponse) error {
 	if !w.askedProgress {
 		return nil
 	}

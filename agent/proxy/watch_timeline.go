@@ -73,7 +73,7 @@ func (m *memberWatch) receive(ctx context.Context) (*watchResponse, error) {
 		return nil, errHistory
 	}
 	m.verified = true
-	m.proxy.answered.noteFrom(r.cluster, r.revision)
+	m.proxy.responded.noteFrom(r.cluster, r.revision)
 	return r, nil
 }
 

@@ -165,10 +165,10 @@ func (h *hub) receiveCreated(r *watchResponse) {
 	c := h.creating[0]
 	h.creating[0] = nil
 	h.creating = h.creating[1:]
-	if c.reply != nil {
+	if c.response != nil {
 		h.memory.Give(budget.Sessions, c.feed.key.size())
 		t := cmp.Or(c.timeline, h.timeline)
-		c.reply <- confirmation{response: r, timeline: t, current: t.newest}
+		c.response <- confirmation{response: r, timeline: t, current: t.newest}
 	}
 	f := c.feed
 	switch {

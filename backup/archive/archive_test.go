@@ -20,7 +20,7 @@ func never() error { return nil }
 
 var noon = time.Date(2026, 12, 20, 12, 0, 0, 0, time.UTC)
 
-func TestFolder_SavesWhatTheSnapshotReaderAccepts(t *testing.T) {
+func TestDir_SavesWhatTheSnapshotReaderAccepts(t *testing.T) {
 	f := Folder{filepath.Join(t.TempDir(), "backups"), 0xab}
 	if all, err := f.List(t.Context()); err != nil || len(all) > 0 {
 		t.Errorf("without the folder: %v, %v", all, err)
@@ -46,7 +46,7 @@ func TestFolder_SavesWhatTheSnapshotReaderAccepts(t *testing.T) {
 }
 
 // The member that finishes last may have the older snapshot.
-func TestFolder_NeverReplacesABackup(t *testing.T) {
+func TestDir_NeverReplacesABackup(t *testing.T) {
 	f := Folder{t.TempDir(), 1}
 	var fast Backup
 	overtake := sync.OnceFunc(func() { fast = save(t, f, 0, 2) })
@@ -63,7 +63,7 @@ func TestFolder_NeverReplacesABackup(t *testing.T) {
 }
 
 // A backup that fails leaves no file behind, and old remains of a crash go.
-func TestFolder_KeepsNoPartOfABackup(t *testing.T) {
+func TestDir_KeepsNoPartOfABackup(t *testing.T) {
 	f := Folder{t.TempDir(), 1}
 	remains := filepath.Join(f.Path, "cleat-1-a.db.123.part")
 	if err := errors.Join(os.WriteFile(remains, nil, 0o600), os.Chtimes(remains, time.Time{}, time.Now().Add(-48*time.Hour))); err != nil {

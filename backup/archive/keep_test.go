@@ -205,7 +205,7 @@ func TestPruneAfter_KeepsANameReusedAfterItsListing(t *testing.T) {
 	}
 }
 
-func TestPruneAfter_FrozenClockDoesNotFillTheFolder(t *testing.T) {
+func TestPruneAfter_FrozenClockDoesNotFillTheDir(t *testing.T) {
 	f := Folder{t.TempDir(), 1}
 	for range 10 {
 		before := list(t, f)

@@ -246,15 +246,15 @@ func TestOpen_RefusesATruncatedFile(t *testing.T) {
 }
 
 // The checksum detects any wrong byte.
-func TestOpen_RefusesADamagedFile(t *testing.T) {
+func TestOpen_RefusesACorruptFile(t *testing.T) {
 	whole := withHash(encode(t, smallTree(rand.New(rand.NewPCG(1, 4)))))
 	path := filepath.Join(t.TempDir(), "damaged")
 	random := rand.New(rand.NewPCG(1, 5))
 	for range 300 {
 		at := random.IntN(len(whole))
-		damaged := bytes.Clone(whole)
-		damaged[at] ^= 1 << random.IntN(8)
-		if err := os.WriteFile(path, damaged, 0o600); err != nil {
+		corrupt := bytes.Clone(whole)
+		corrupt[at] ^= 1 << random.IntN(8)
+		if err := os.WriteFile(path, corrupt, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if s, err := Open(path, false); !errors.Is(err, ErrDamaged) {

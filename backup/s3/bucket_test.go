@@ -44,7 +44,7 @@ func randomSnapshot() []byte {
 	return data
 }
 
-func TestBucket_SavesWhatAFolderWould(t *testing.T) {
+func TestBucket_SavesWhatADirWould(t *testing.T) {
 	s := s3server.Start(t)
 	b, data := open(t, s, keys, 0xab), randomSnapshot()
 	if all, err := b.List(t.Context()); err != nil || len(all) > 0 {
@@ -65,11 +65,11 @@ func TestBucket_SavesWhatAFolderWould(t *testing.T) {
 		t.Errorf("another cluster has %+v, %v", all, err)
 	}
 
-	folder := archive.Folder{Path: t.TempDir(), Cluster: 0xab}
-	if _, err := folder.Save(t.Context(), saved, bytes.NewReader(data), never); err != nil {
+	dir := archive.Folder{Path: t.TempDir(), Cluster: 0xab}
+	if _, err := dir.Save(t.Context(), saved, bytes.NewReader(data), never); err != nil {
 		t.Fatal(err)
 	}
-	if !bytes.Equal(content(t, b, saved), content(t, folder, saved)) {
+	if !bytes.Equal(content(t, b, saved), content(t, dir, saved)) {
 		t.Error("the file differs from that in a folder")
 	}
 	if err := b.Remove(t.Context(), saved); err != nil {
@@ -241,7 +241,7 @@ func TestBucket_KeepsNoPartOfABackup(t *testing.T) {
 		"stopped while it reads": {pause: func(block int) error { return map[bool]error{block > 100: stopped}[true] }, want: "stopped"},
 		"a full bucket": {begin: func(m *s3server.Memory, _ *proxy) { m.SetQuota(9 << 20) },
 			want: "The quota is exceeded. (XMinioAdminBucketQuotaExceeded): free space there, or keep fewer backups with backup-keep"},
-		"a server that changes data": {begin: func(m *s3server.Memory, _ *proxy) { m.Damage() }, want: "returns other data than was sent"},
+		"a server that changes data": {begin: func(m *s3server.Memory, _ *proxy) { m.Corrupt() }, want: "returns other data than was sent"},
 		"connections that break":     {begin: func(_ *s3server.Memory, p *proxy) { p.breaks.Store(attempts) }, want: "s3://backups/some/where: "},
 	} {
 		t.Run(name, func(t *testing.T) {

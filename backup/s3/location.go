@@ -47,9 +47,9 @@ func ParseURL(text string) (l Location, err error) {
 // String returns the URL.
 func (l Location) String() string { return strings.TrimSuffix(scheme+l.Bucket+"/"+l.Prefix, "/") }
 
-// SplitFile returns the folder of a URL that names a file, which ends in .db or .db.age,
-// and the file. The name is empty if the URL names a folder.
-func (l Location) SplitFile() (folder Location, name string) {
+// SplitFile returns the directory of a URL that names a file, which ends in .db or .db.age,
+// and the file. The name is empty if the URL names a directory.
+func (l Location) SplitFile() (directory Location, name string) {
 	if !strings.HasSuffix(strings.TrimSuffix(l.Prefix, ".age"), ".db") {
 		return l, ""
 	}

@@ -30,8 +30,8 @@ func TestLocation_FromItsURL(t *testing.T) {
 	}
 	for text, want := range map[string]string{"s3://bbb/a/x.db": "s3://bbb/a x.db", "s3://bbb/x.db": "s3://bbb x.db", "s3://bbb/x.db.age": "s3://bbb x.db.age", "s3://bbb/a/x": "s3://bbb/a/x "} {
 		l, err := ParseURL(text)
-		folder, name := l.SplitFile()
-		if got := folder.String() + " " + name; err != nil || got != want {
+		dir, name := l.SplitFile()
+		if got := dir.String() + " " + name; err != nil || got != want {
 			t.Errorf("%s is split into %q, %v, want %q", text, got, err, want)
 		}
 	}

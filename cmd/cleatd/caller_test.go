@@ -48,16 +48,16 @@ func putOverHTTP(ctx context.Context, path string) string {
 	if err != nil {
 		return err.Error()
 	}
-	reply, err := web.Do(r)
+	response, err := web.Do(r)
 	if err != nil {
 		return err.Error()
 	}
-	defer reply.Body.Close()
-	body, err := io.ReadAll(reply.Body)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
 	if err != nil {
 		return err.Error()
 	}
-	return fmt.Sprint(reply.StatusCode, " ", string(body))
+	return fmt.Sprint(response.StatusCode, " ", string(body))
 }
 
 // calledBy calls the socket as another user and returns the output. It runs

@@ -13,7 +13,7 @@ import (
 )
 
 // answers opens a connection that stays open, and reports whether cleatd serves it.
-func answers(t *testing.T, network, address string) bool {
+func responds(t *testing.T, network, address string) bool {
 	t.Helper()
 	c, err := net.Dial(network, address)
 	if err != nil {
@@ -36,13 +36,13 @@ func TestConnections_LeaveFileDescriptorsForTheStore(t *testing.T) {
 	if _, err := client.Put(limited(t), "foo", "bar"); err != nil {
 		t.Fatal(err)
 	}
-	for leaked := 0; answers(t, "unix", p.socket); leaked++ {
+	for leaked := 0; responds(t, "unix", p.socket); leaked++ {
 		if leaked > limit*5/8 {
 			t.Fatalf("clients hold %d of %d file descriptors", leaked, limit)
 		}
 	}
 	p.await("connections are refused for lack of file descriptors")
-	if !answers(t, "tcp", p.await(`metrics=(\S+)`)[1]) {
+	if !responds(t, "tcp", p.await(`metrics=(\S+)`)[1]) {
 		t.Error("a probe is refused")
 	}
 	snapshot, err := client.SnapshotWithVersion(limited(t)) // it needs new files

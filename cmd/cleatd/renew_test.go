@@ -98,7 +98,7 @@ func TestMemberCertificate_RenewsUnderOpenConnections(t *testing.T) {
 	begun := grpcConn.ConnectionState().PeerCertificates[0]
 	conn := over(t, grpcConn)
 	watch := watchFoo(t, conn)
-	answers := bufio.NewReader(web)
+	responses := bufio.NewReader(web)
 
 	seen := make(map[string]bool)
 	deadline := time.Now().Add(testTimeout)
@@ -113,7 +113,7 @@ func TestMemberCertificate_RenewsUnderOpenConnections(t *testing.T) {
 		if r, err := watch.Recv(); err != nil || len(r.Events) != 1 {
 			t.Fatalf("the watch got %v, %v", r, err)
 		}
-		if err := getVersion(web, answers); err != nil {
+		if err := getVersion(web, responses); err != nil {
 			t.Fatalf("HTTP: %v", err)
 		}
 	}
@@ -124,22 +124,22 @@ func TestMemberCertificate_RenewsUnderOpenConnections(t *testing.T) {
 }
 
 // getVersion sends a request over a connection that stays open.
-func getVersion(conn net.Conn, answers *bufio.Reader) error {
+func getVersion(conn net.Conn, responses *bufio.Reader) error {
 	if err := conn.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 		return err
 	}
 	if _, err := io.WriteString(conn, "GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n"); err != nil {
 		return err
 	}
-	reply, err := http.ReadResponse(answers, nil)
+	response, err := http.ReadResponse(responses, nil)
 	if err != nil {
 		return err
 	}
-	defer reply.Body.Close()
-	if reply.StatusCode != http.StatusOK || reply.Close {
-		return fmt.Errorf("%s, to be closed: %v", reply.Status, reply.Close)
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK || response.Close {
+		return fmt.Errorf("%s, to be closed: %v", response.Status, response.Close)
 	}
-	_, err = io.Copy(io.Discard, reply.Body)
+	_, err = io.Copy(io.Discard, response.Body)
 	return err
 }
 

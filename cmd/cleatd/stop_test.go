@@ -45,14 +45,14 @@ func (p *process) gatewayWatch(b bundle) *bufio.Scanner {
 	p.t.Helper()
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: b.config()}, Timeout: testTimeout}
 	p.t.Cleanup(web.CloseIdleConnections)
-	reply, err := web.Post("https://"+p.address()+"/v3/watch", "application/json", strings.NewReader(`{"create_request":{"key":"Zm9v"}}`))
+	response, err := web.Post("https://"+p.address()+"/v3/watch", "application/json", strings.NewReader(`{"create_request":{"key":"Zm9v"}}`))
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	p.t.Cleanup(func() { _ = reply.Body.Close() })
-	lines := bufio.NewScanner(reply.Body)
+	p.t.Cleanup(func() { _ = response.Body.Close() })
+	lines := bufio.NewScanner(response.Body)
 	if !lines.Scan() || !strings.Contains(lines.Text(), `"created":true`) {
-		p.t.Fatalf("%s: %q %v", reply.Status, lines.Text(), lines.Err())
+		p.t.Fatalf("%s: %q %v", response.Status, lines.Text(), lines.Err())
 	}
 	return lines
 }

@@ -163,9 +163,9 @@ func TestClientListener_RefusesStrangersInTheHandshake(t *testing.T) {
 	if _, err := io.WriteString(plain, "GET /health HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
 		t.Fatal(err)
 	}
-	answer, _ := io.ReadAll(plain) // the reset that may follow does not matter
-	if strings.Contains(string(answer), " 200 ") {
-		t.Errorf("plaintext is served: %q", answer)
+	response, _ := io.ReadAll(plain) // the reset that may follow does not matter
+	if strings.Contains(string(response), " 200 ") {
+		t.Errorf("plaintext is served: %q", response)
 	}
 	p.await(`connection refused.*reason=plaintext`)
 }

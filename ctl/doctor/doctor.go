@@ -19,8 +19,8 @@ import (
 // Subject is the member to examine, as far as the caller knows it.
 type Subject struct {
 	Socket     string                // the path of its Unix socket
-	Status     *admin.StatusResponse // nil if it does not answer
-	Down       error                 // why it does not answer
+	Status     *admin.StatusResponse // nil if it does not respond
+	Down       error                 // why it does not respond
 	Members    []*pb.Member          // the cluster's member list; nil if unknown
 	Cleatd     string                // the path of the program cleatd, which checks settings; "" if it was not found
 	ConfigFile string                // the settings to check; "": those of the running member, or else DefaultConfigFile

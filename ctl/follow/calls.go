@@ -68,7 +68,7 @@ func (c limitedConn) client(like *clientv3.Client) *clientv3.Client {
 	}
 }
 
-func (c limitedConn) Invoke(ctx context.Context, method string, request, reply any, options ...grpc.CallOption) error {
+func (c limitedConn) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
 	limit := c.timeout
 	if isSlow(request) {
 		limit *= slowFactor
@@ -80,10 +80,10 @@ func (c limitedConn) Invoke(ctx context.Context, method string, request, reply a
 	began := time.Now()
 	for attempt := 1; ; attempt++ {
 		limited, cancel := context.WithTimeout(ctx, limit)
-		err := c.ClientConnInterface.Invoke(limited, method, request, reply, options...)
+		err := c.ClientConnInterface.Invoke(limited, method, request, response, options...)
 		cancel()
 		if err == nil && c.check != nil {
-			return c.check(reply)
+			return c.check(response)
 		}
 		if c.members == 0 || !isMemberFailure(err) || ctx.Err() != nil || attempt >= c.members && time.Since(began) >= c.timeout {
 			return err

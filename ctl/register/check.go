@@ -50,7 +50,7 @@ func ParseCheck(text string, r Record) (Check, error) {
 	if kind == "tcp" {
 		return func(ctx context.Context) error { return connects(ctx, at.Host) }, nil
 	}
-	return func(ctx context.Context) error { return answers(ctx, at.String()) }, nil
+	return func(ctx context.Context) error { return responds(ctx, at.String()) }, nil
 }
 
 var scheme = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9+.-]*$`)
@@ -90,8 +90,8 @@ func connects(ctx context.Context, address string) error {
 	return conn.Close()
 }
 
-// answers accepts redirects without following them: they may lead to another machine.
-func answers(ctx context.Context, address string) error {
+// responds accepts redirects without following them: they may lead to another machine.
+func responds(ctx context.Context, address string) error {
 	client := http.Client{
 		Transport:     &http.Transport{DisableKeepAlives: true}, // a new connection shows that the service accepts them
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -101,16 +101,16 @@ func answers(ctx context.Context, address string) error {
 		return err
 	}
 	request.Header.Set("User-Agent", "cleatctl-register")
-	answer, err := client.Do(request)
+	response, err := client.Do(request)
 	if failed := (*url.Error)(nil); errors.As(err, &failed) {
 		failed.URL = withoutSecrets(address)
 	}
 	if err != nil {
 		return err
 	}
-	_ = answer.Body.Close() // the status says enough
-	if answer.StatusCode < 200 || answer.StatusCode > 399 {
-		return fmt.Errorf("%s responds with %s", withoutSecrets(address), usertext.Line(answer.Status))
+	_ = response.Body.Close() // the status says enough
+	if response.StatusCode < 200 || response.StatusCode > 399 {
+		return fmt.Errorf("%s responds with %s", withoutSecrets(address), usertext.Line(response.Status))
 	}
 	return nil
 }

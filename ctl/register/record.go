@@ -105,7 +105,7 @@ func (r Record) Key() string {
 	return path.Join("/", r.Prefix, path.Join(labels...), r.instance())
 }
 
-// instance returns the address as a DNS label: SRV answers refer to it.
+// instance returns the address as a DNS label: SRV responses refer to it.
 func (r Record) instance() string {
 	text := r.Host
 	if ip, err := netip.ParseAddr(r.Host); err == nil && ip.Is6() {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package register keeps the DNS record of a service in the store while the service is
-// healthy. The etcd plugin of CoreDNS answers with it.
+// healthy. The etcd plugin of CoreDNS responds with it.
 //
 //	check passes ──► record under a lease ──► CoreDNS
 //	check fails, process exits ─► record removed at once
@@ -160,8 +160,8 @@ func (r *Registration) add(ctx context.Context) (*held, error) {
 	// belongs to the newest lease. If the user may not read the key, nobody watches it.
 	deleted := r.Store.Watch(keeping, r.Record.Key(), clientv3.WithRev(put.Header.GetRevision()+1), clientv3.WithFilterPut())
 	h.ended.Go(func() {
-		for reply := range deleted {
-			if len(reply.Events) > 0 {
+		for response := range deleted {
+			if len(response.Events) > 0 {
 				lost()
 			}
 		}
@@ -213,11 +213,11 @@ func (r *Registration) warn(ctx context.Context) {
 		top = path.Dir(top)
 	}
 	const enough = 10000
-	reply, err := r.Store.Get(ctx, top+"/", clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithLimit(enough))
+	response, err := r.Store.Get(ctx, top+"/", clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithLimit(enough))
 	if err != nil {
 		return // registering needs no permission to read
 	}
-	for _, record := range reply.Kvs {
+	for _, record := range response.Kvs {
 		outer, inner := own, path.Dir(string(record.GetKey()))
 		if len(inner) < len(outer) {
 			outer, inner = inner, outer

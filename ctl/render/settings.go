@@ -21,7 +21,7 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-// ReadFolder returns the files that the *.toml files of a folder describe. Files with a
+// ReadFolder returns the files that the *.toml files of a directory describe. Files with a
 // mistake are missing, and the error has a line for each.
 func ReadFolder(dir string) ([]File, error) {
 	if info, err := os.Stat(dir); err != nil || !info.IsDir() {

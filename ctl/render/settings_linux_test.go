@@ -15,7 +15,7 @@ import (
 
 // A reload would take a folder without files and without an error for an empty one, and
 // stop rendering.
-func TestFolder_ReportsMissingPermissions(t *testing.T) {
+func TestDir_ReportsMissingPermissions(t *testing.T) {
 	dir := t.TempDir()
 	save(t, filepath.Join(dir, "a.toml"), "")
 	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil {

@@ -87,7 +87,7 @@ func TestSettings_AcceptOctalModes(t *testing.T) {
 }
 
 // One mistake does not keep the other files from being rendered.
-func TestFolder_ReturnsTheFilesWithoutMistakes(t *testing.T) {
+func TestDir_ReturnsTheFilesWithoutMistakes(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "a[b]")
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)

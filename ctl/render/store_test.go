@@ -91,11 +91,11 @@ func (m *memory) Get(ctx context.Context, key string, options ...clientv3.OpOpti
 	if revision == 0 {
 		revision = int64(len(m.history) - 1)
 	}
-	reply := &clientv3.GetResponse{Header: &pb.ResponseHeader{Revision: revision}}
+	response := &clientv3.GetResponse{Header: &pb.ResponseHeader{Revision: revision}}
 	at := m.history[revision]
 	for _, k := range slices.Sorted(maps.Keys(at)) {
 		if inRange(op)(k) {
-			reply.Kvs = append(reply.Kvs, &mvccpb.KeyValue{Key: []byte(k), Value: []byte(at[k])})
+			response.Kvs = append(response.Kvs, &mvccpb.KeyValue{Key: []byte(k), Value: []byte(at[k])})
 		}
 	}
 	if m.between != nil {
@@ -103,7 +103,7 @@ func (m *memory) Get(ctx context.Context, key string, options ...clientv3.OpOpti
 		m.between()
 		m.mu.Lock()
 	}
-	return reply, nil
+	return response, nil
 }
 
 func (m *memory) Watch(ctx context.Context, key string, options ...clientv3.OpOption) clientv3.WatchChan {

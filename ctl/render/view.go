@@ -68,7 +68,7 @@ func (v *view) read(ctx context.Context, r keyRange) ([]Pair, error) {
 	v.ranges = append(v.ranges, r)
 	ctx, cancel := context.WithTimeoutCause(ctx, v.timeout, fmt.Errorf("no response within %v (%w): check the cluster with cleatctl status", v.timeout, context.DeadlineExceeded))
 	defer cancel()
-	reply, err := v.store.Get(ctx, r.key, r.options(clientv3.WithRev(v.revision))...)
+	response, err := v.store.Get(ctx, r.key, r.options(clientv3.WithRev(v.revision))...)
 	if r.optional && errors.Is(err, rpctypes.ErrPermissionDenied) {
 		v.ranges, v.pairs[r] = v.ranges[:len(v.ranges)-1], nil
 		return nil, nil
@@ -80,10 +80,10 @@ func (v *view) read(ctx context.Context, r keyRange) ([]Pair, error) {
 		return nil, storeError{fmt.Errorf("read %s: %w", quoteKey(r.key), err)}
 	}
 	if v.revision == 0 {
-		v.revision = reply.Header.GetRevision()
+		v.revision = response.Header.GetRevision()
 	}
-	pairs := make([]Pair, len(reply.Kvs))
-	for i, record := range reply.Kvs {
+	pairs := make([]Pair, len(response.Kvs))
+	for i, record := range response.Kvs {
 		pairs[i] = Pair{string(record.GetKey()), string(record.GetValue())}
 	}
 	v.pairs[r] = pairs

@@ -42,11 +42,11 @@ func (w *watcher) follow(ctx context.Context, ranges []keyRange, revision int64)
 }
 
 func (w *watcher) watch(ctx context.Context, r keyRange, from int64) {
-	for reply := range w.store.Watch(ctx, r.key, r.options(clientv3.WithRev(from))...) {
-		if reply.Err() != nil {
+	for response := range w.store.Watch(ctx, r.key, r.options(clientv3.WithRev(from))...) {
+		if response.Err() != nil {
 			break
 		}
-		for _, event := range reply.Events {
+		for _, event := range response.Events {
 			w.note(event.GetKv().GetModRevision())
 		}
 	}

@@ -58,7 +58,7 @@ type MemberStats struct {
 	Name      string  `json:"name"`
 	ID        string  `json:"id"`
 	Role      string  `json:"role"`
-	Unreached string  `json:"unreached,omitempty"` // why the member did not answer
+	Unreached string  `json:"unreached,omitempty"` // why the member did not respond
 	Reads     float64 `json:"reads_per_second"`
 	ReadP50   float64 `json:"read_p50_seconds"`
 	ReadP99   float64 `json:"read_p99_seconds"`
@@ -120,7 +120,7 @@ func (s Sample) Since(before Sample) Report {
 			now := s.metrics[m.GetId()]
 			was, known := before.metrics[m.GetId()]
 			if !known {
-				was = now // it did not answer before, so there are no rates yet
+				was = now // it did not respond before, so there are no rates yet
 			}
 			stats.fill(now, was)
 			stats.Revision, stats.Behind = own.GetDatabase().GetRevision(), cluster.Lag(s.status, own)

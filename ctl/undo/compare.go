@@ -218,12 +218,12 @@ func (u *Undo) checkLeases(ctx context.Context, changes []Change) error {
 		}
 		if _, known := gone[id]; !known {
 			ctx, cancel := context.WithTimeout(ctx, u.Timeout)
-			reply, err := u.Client.TimeToLive(ctx, clientv3.LeaseID(id))
+			response, err := u.Client.TimeToLive(ctx, clientv3.LeaseID(id))
 			cancel()
 			if err != nil {
 				return fmt.Errorf("look up lease %016x: %w", id, err)
 			}
-			gone[id] = reply.TTL < 0
+			gone[id] = response.TTL < 0
 		}
 		changes[i].LeaseGone = gone[id]
 	}

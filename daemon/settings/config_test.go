@@ -23,7 +23,7 @@ func TestClientAddress_FollowsAdvertise(t *testing.T) {
 	}
 }
 
-func TestCheckAdvertise_RefusesWhereNobodyAnswers(t *testing.T) {
+func TestCheckAdvertise_RefusesWhereNobodyResponds(t *testing.T) {
 	for _, host := range []string{
 		"0.0.0.0", "::", "[::]", "::ffff:0.0.0.0", "10.0.0.256", "10.0.0", "10.0.0.1.2", "10.0.0.01", "224.0.0.1", "ff02::1", "255.255.255.255",
 		"10.0.0.1:2380", "https://db1", "a b",

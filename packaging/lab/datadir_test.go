@@ -9,10 +9,10 @@ import (
 	"testing"
 )
 
-// TestDamagedData_StopsRestarts removes parts of the data directory. The member
+// TestCorruptData_StopsRestarts removes parts of the data directory. The member
 // must not start, systemd must not retry, and the last log line must have the
 // reason. It runs on one release because only the exit code matters.
-func TestDamagedData_StopsRestarts(t *testing.T) {
+func TestCorruptData_StopsRestarts(t *testing.T) {
 	m := newMachine(t, trixie, "alone")
 	m.installDeb(newestPackages)
 	m.run("cleatctl", "put", "foo", "bar")

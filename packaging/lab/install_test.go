@@ -107,9 +107,9 @@ func TestRemove_OnlyAConfirmedPurgeDeletesData(t *testing.T) {
 }
 
 // purgeAndAnswer purges the package on a terminal.
-func (m *machine) purgeAndAnswer(answer string) {
+func (m *machine) purgeAndAnswer(response string) {
 	m.t.Helper()
-	wantContains(m.t, m.sh("echo "+answer+" | DEBIAN_FRONTEND=teletype script -qec 'dpkg -P cleat' /dev/null"), "Delete all data of cleat")
+	wantContains(m.t, m.sh("echo "+response+" | DEBIAN_FRONTEND=teletype script -qec 'dpkg -P cleat' /dev/null"), "Delete all data of cleat")
 }
 
 // TestJournal_IsSearchableByUnitAndField shows that log messages are readable

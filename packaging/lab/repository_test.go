@@ -109,17 +109,17 @@ type packageManager struct {
 	install, upgrade, goBack string // parts of the documented commands
 	version                  []string
 	index, pkg               string // files that a forger would change
-	damaged                  string // its error for a changed package
+	corrupt                  string // its error for a changed package
 }
 
 var (
 	apt = packageManager{
 		install: "cleat.sources", upgrade: "apt update", goBack: "apt install cleat=", version: []string{"dpkg-query", "-f", "${Version}", "-W", "cleat"},
-		index: "/InRelease", pkg: ".deb", damaged: "Hash Sum mismatch",
+		index: "/InRelease", pkg: ".deb", corrupt: "Hash Sum mismatch",
 	}
 	dnf = packageManager{
 		install: "cleat.repo", upgrade: "dnf upgrade", goBack: "dnf downgrade", version: []string{"rpm", "-q", "cleat"},
-		index: "/repomd.xml", pkg: ".rpm", damaged: "checksum doesn't match",
+		index: "/repomd.xml", pkg: ".rpm", corrupt: "checksum doesn't match",
 	}
 )
 
@@ -154,7 +154,7 @@ func TestRepository_InstallsUpgradesAndRefusesForgeries(t *testing.T) {
 			m.run("cleatctl", "put", "foo", "bar")
 
 			site.serve(next, c.tool.pkg)
-			m.mustRefuse("operate/upgrade.md", c.tool.upgrade, c.tool.damaged)
+			m.mustRefuse("operate/upgrade.md", c.tool.upgrade, c.tool.corrupt)
 			site.serve(next, "")
 			m.follow("operate/upgrade.md", c.tool.upgrade)
 			if is := m.run(c.tool.version...); is == was {

@@ -117,7 +117,7 @@ func TestRestart_RefusesNoClient(t *testing.T) {
 			"gRPC over TLS":      func(ctx context.Context, c *prober) error { return probeGRPC(ctx, c.tcp, credentials.NewTLS(bundle)) },
 		}
 		var probers sync.WaitGroup
-		var answers, slow atomic.Int64
+		var responses, slow atomic.Int64
 		ctx, stop := context.WithCancel(t.Context())
 		for name, call := range kinds {
 			for range 2 {
@@ -126,7 +126,7 @@ func TestRestart_RefusesNoClient(t *testing.T) {
 						c := &prober{machine: m}
 						switch err := call(withTimeout(t), c); {
 						case err == nil:
-							answers.Add(1)
+							responses.Add(1)
 						case c.late():
 							slow.Add(1)
 						default:
@@ -138,10 +138,10 @@ func TestRestart_RefusesNoClient(t *testing.T) {
 			}
 		}
 		for range 3 {
-			before := answers.Load()
+			before := responses.Load()
 			m.run("systemctl", "restart", "cleatd.service")
 			eventually(t, "clients are answered", func() error {
-				if n := answers.Load() - before; n < 100 && !t.Failed() {
+				if n := responses.Load() - before; n < 100 && !t.Failed() {
 					return fmt.Errorf("%d answers", n)
 				}
 				return nil
@@ -149,7 +149,7 @@ func TestRestart_RefusesNoClient(t *testing.T) {
 		}
 		stop()
 		probers.Wait()
-		t.Logf("%d answers; %d requests were sent too late to count", answers.Load(), slow.Load())
+		t.Logf("%d answers; %d requests were sent too late to count", responses.Load(), slow.Load())
 		if output := m.run("cleatctl", "get", "foo"); output != "foo\nbar" {
 			t.Errorf("got %q", output)
 		}
@@ -246,9 +246,9 @@ func probeHealth(ctx context.Context, conn net.Conn) error {
 	if _, err := io.WriteString(conn, "GET /livez HTTP/1.1\r\nHost: cleat\r\nConnection: close\r\n\r\n"); err != nil {
 		return err
 	}
-	answer, err := io.ReadAll(conn)
-	if len(answer) < 13 || string(answer[:13]) != "HTTP/1.1 200 " {
-		return errors.Join(err, fmt.Errorf("answered %q", answer))
+	response, err := io.ReadAll(conn)
+	if len(response) < 13 || string(response[:13]) != "HTTP/1.1 200 " {
+		return errors.Join(err, fmt.Errorf("answered %q", response))
 	}
 	return nil
 }

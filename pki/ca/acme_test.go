@@ -42,14 +42,14 @@ func local(t testing.TB) Policy {
 
 // responder answers the http-01 challenges of this process.
 type responder struct {
-	mu      sync.Mutex
-	answers map[string]string // under mu: path -> answer
-	asked   atomic.Int32
+	mu        sync.Mutex
+	responses map[string]string // under mu: path -> answer
+	asked     atomic.Int32
 }
 
 var (
 	respond        sync.Once
-	responds       = &responder{answers: map[string]string{}}
+	responds       = &responder{responses: map[string]string{}}
 	respondAddress string // with the port
 )
 
@@ -74,13 +74,13 @@ func (r *responder) ServeHTTP(w http.ResponseWriter, q *http.Request) {
 	r.asked.Add(1)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	_, _ = w.Write([]byte(r.answers[q.URL.Path])) // the validator is gone
+	_, _ = w.Write([]byte(r.responses[q.URL.Path])) // the validator is gone
 }
 
-func (r *responder) set(path, answer string) {
+func (r *responder) set(path, response string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.answers[path] = answer
+	r.responses[path] = response
 }
 
 // user returns an ACME client whose connections use the members in turn.
@@ -97,8 +97,8 @@ func user(t testing.TB, servers []served, key *ecdsa.PrivateKey) *acme.Client {
 	}
 	return &acme.Client{
 		Key: key, DirectoryURL: "https://localhost/acme/acme/directory", HTTPClient: &http.Client{Transport: transport},
-		RetryBackoff: func(n int, _ *http.Request, answer *http.Response) time.Duration {
-			if n > 3 || answer != nil && answer.StatusCode != http.StatusBadRequest {
+		RetryBackoff: func(n int, _ *http.Request, response *http.Response) time.Duration {
+			if n > 3 || response != nil && response.StatusCode != http.StatusBadRequest {
 				return -1
 			}
 			return time.Millisecond
@@ -161,11 +161,11 @@ func prove(ctx context.Context, t testing.TB, c *acme.Client, url string) error 
 	if at < 0 || len(az.Challenges) != 1 {
 		return fmt.Errorf("offered %v", az.Challenges)
 	}
-	answer, err := c.HTTP01ChallengeResponse(az.Challenges[at].Token)
+	response, err := c.HTTP01ChallengeResponse(az.Challenges[at].Token)
 	if err != nil {
 		return err
 	}
-	challenges(t).set(c.HTTP01ChallengePath(az.Challenges[at].Token), answer)
+	challenges(t).set(c.HTTP01ChallengePath(az.Challenges[at].Token), response)
 	if _, err := c.Accept(ctx, az.Challenges[at]); err != nil {
 		return err
 	}

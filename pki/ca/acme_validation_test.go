@@ -113,9 +113,9 @@ func TestACMEValidation_ConnectsOnlyToAllowedAddresses(t *testing.T) {
 	} {
 		network := ownNetwork(servers...)
 		f := &validator{policy: func() *Policy { return &c.policy }, slots: make(chan struct{}, 1), network: network}
-		answer, err := f.withContext(t.Context()).Get(c.url)
+		response, err := f.withContext(t.Context()).Get(c.url)
 		if err == nil {
-			_ = answer.Body.Close()
+			_ = response.Body.Close()
 		}
 		if err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%s: %v", name, err)
@@ -153,8 +153,8 @@ func TestACMEValidation_FailureIsFinalAndNamesTheCause(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, cause := range []struct{ answer, want string }{{"hello", "not a key authorization"}, {other, "of another account or order"}} {
-		challenges(t).set(c.HTTP01ChallengePath(ch.Token), cause.answer)
+	for _, cause := range []struct{ response, want string }{{"hello", "not a key authorization"}, {other, "of another account or order"}} {
+		challenges(t).set(c.HTTP01ChallengePath(ch.Token), cause.response)
 		got, err := c.Accept(t.Context(), ch)
 		if err != nil || got.Status != acme.StatusInvalid || !strings.Contains(fmt.Sprint(got.Error), cause.want) {
 			t.Errorf("the challenge: %+v, %v, want %q", got, err, cause.want)

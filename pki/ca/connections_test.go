@@ -41,12 +41,12 @@ func (g heldConn) ask() error {
 	if _, err := io.WriteString(g, "GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n"); err != nil {
 		return err
 	}
-	answer, err := http.ReadResponse(g.read, nil)
+	response, err := http.ReadResponse(g.read, nil)
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(io.Discard, answer.Body)
-	return errors.Join(err, answer.Body.Close())
+	_, err = io.Copy(io.Discard, response.Body)
+	return errors.Join(err, response.Body.Close())
 }
 
 // awaitIdle waits until this number of connections with a certificate is idle.
@@ -132,7 +132,7 @@ func TestConnections_OverTheLimitOfAClientAreClosed(t *testing.T) {
 }
 
 // The slots keep strangers from using all processors: a handshake holds one while
-// its answer is computed.
+// its response is computed.
 func TestConnections_HandshakesWaitForASlot(t *testing.T) {
 	s := one(t)
 	config, held := s.tlsConfig(), -1

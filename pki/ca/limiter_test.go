@@ -80,7 +80,7 @@ func TestLimiter_ForgetsClientsAndTreatsAnIPv6NetworkAsOne(t *testing.T) {
 	}
 }
 
-func TestLimiter_AnswersTooManyRequestsWithRetryAfter(t *testing.T) {
+func TestLimiter_RefusesTooManyRequestsWithRetryAfter(t *testing.T) {
 	s := one(t)
 	for n := 0; ; n++ {
 		r := httptest.NewRequest(http.MethodGet, "/health", nil)

@@ -127,7 +127,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	var err error
 	select {
 	case <-ctx.Done():
-		_ = server.Close() // clients repeat unanswered requests
+		_ = server.Close() // clients repeat requests that got no response
 		err = <-done
 	case err = <-done:
 		shutdown, cancel := context.WithTimeout(ctx, writeTimeout)

@@ -204,16 +204,16 @@ func (s served) ask(t testing.TB, as *tls.Certificate, path string, body any) (i
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer, err := s.client(t, as).Do(r)
+	response, err := s.client(t, as).Do(r)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = answer.Body.Close() }()
-	text, err := io.ReadAll(answer.Body)
+	defer func() { _ = response.Body.Close() }()
+	text, err := io.ReadAll(response.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return answer.StatusCode, string(text)
+	return response.StatusCode, string(text)
 }
 
 // must requests a certificate and returns it with its key.
@@ -336,7 +336,7 @@ func (s served) auditEvents(t testing.TB, kind audit.Kind) []audit.Event {
 func TestAuditLog_HasRefusedRequests(t *testing.T) {
 	t.Parallel()
 	order := func(t *testing.T, s served, ids []acme.AuthzID) {
-		_, _ = registered(t, []served{s}).AuthorizeOrder(t.Context(), ids) // other tests check the answer
+		_, _ = registered(t, []served{s}).AuthorizeOrder(t.Context(), ids) // other tests check the response
 	}
 	for name, c := range map[string]struct {
 		try  func(*testing.T, served)
@@ -353,8 +353,8 @@ func TestAuditLog_HasRefusedRequests(t *testing.T) {
 		}, "a one-time token (ott) are needed"},
 		"nothing to renew": {func(t *testing.T, s served) { s.ask(t, nil, "/renew", struct{}{}) }, "no client certificate"},
 		"another CA's certificate": {func(t *testing.T, s served) {
-			if answer, err := s.client(t, one(t).holder(t, pki.Client, "alice")).Get("https://" + s.address + "/health"); err == nil {
-				_ = answer.Body.Close()
+			if response, err := s.client(t, one(t).holder(t, pki.Client, "alice")).Get("https://" + s.address + "/health"); err == nil {
+				_ = response.Body.Close()
 				t.Error("the certificate was accepted")
 			}
 		}, "authority"},
@@ -369,7 +369,7 @@ func TestAuditLog_HasRefusedRequests(t *testing.T) {
 		}, "the signature does not match"},
 		"ACME, a name that is not allowed": {func(t *testing.T, s served) { order(t, s, acme.DomainIDs("web.example.org")) }, `does not allow "web.example.org"`},
 		"ACME, a name without a server": {func(t *testing.T, s served) {
-			challenges(t) // no answers are set
+			challenges(t) // no responses are set
 			c := registered(t, []served{s})
 			o, err := c.AuthorizeOrder(t.Context(), acme.IPIDs("127.0.0.2"))
 			if err != nil {

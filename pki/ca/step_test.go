@@ -181,8 +181,8 @@ func TestStepAPI_RefusesToRenewUnrecordedOrRevokedCertificates(t *testing.T) {
 	wantRefusal(t, "revoked", code, text, http.StatusUnauthorized, "revoked")
 
 	stranger := one(t).holder(t, pki.Client, "alice")
-	if answer, err := s.client(t, stranger).Get("https://" + s.address + "/health"); err == nil {
-		_ = answer.Body.Close()
+	if response, err := s.client(t, stranger).Get("https://" + s.address + "/health"); err == nil {
+		_ = response.Body.Close()
 		t.Error("another CA's certificate was accepted")
 	}
 }

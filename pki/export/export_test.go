@@ -75,9 +75,9 @@ func TestExport_RefusesAChangedFile(t *testing.T) {
 	file := exported(t)
 	for at := range file {
 		for _, change := range []byte{1, 0x20} {
-			damaged := bytes.Clone(file)
-			damaged[at] ^= change
-			if got, err := Decrypt(damaged, passphrase); err == nil && string(got) != text {
+			corrupt := bytes.Clone(file)
+			corrupt[at] ^= change
+			if got, err := Decrypt(corrupt, passphrase); err == nil && string(got) != text {
 				t.Fatalf("byte %d changed: read %q", at, got)
 			}
 		}

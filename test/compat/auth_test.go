@@ -255,8 +255,8 @@ func (s *server) keepAliveOnce(id int64) {
 	if err := stream.Send(r); err != nil && !errors.Is(err, io.EOF) { // the stream may have failed already; Recv returns the error
 		s.Fatal(err)
 	}
-	reply, err := stream.Recv()
-	s.record(describe(r), outcome(r, reply, err))
+	response, err := stream.Recv()
+	s.record(describe(r), outcome(r, response, err))
 }
 
 func TestAuthWatches(t *testing.T) { compareWithFlags(t, grpcVariants, fastHashing, authWatches) }
@@ -277,7 +277,7 @@ func authWatches(s *server) {
 	}
 }
 
-// createWatch records the answer to a create request on a stream of its own.
+// createWatch records the response to a create request on a stream of its own.
 func (s *server) createWatch(r *pb.WatchCreateRequest) {
 	s.Helper()
 	ctx, cancel := context.WithTimeout(s.Context(), timeout)
@@ -290,8 +290,8 @@ func (s *server) createWatch(r *pb.WatchCreateRequest) {
 	if err := stream.Send(request); err != nil && !errors.Is(err, io.EOF) { // as in keepAliveOnce
 		s.Fatal(err)
 	}
-	reply, err := stream.Recv()
-	s.record(describe(request), outcome(request, reply, err))
+	response, err := stream.Recv()
+	s.record(describe(request), outcome(request, response, err))
 }
 
 // adminRequests need the role root, or at least a user.

@@ -100,14 +100,14 @@ func TestClientNamespace(t *testing.T) {
 // staleKV repeats an old response for a while, as a member that lags behind would.
 type staleKV struct {
 	etcdclient.KV
-	answer etcdclient.OpResponse
-	left   int
+	response etcdclient.OpResponse
+	left     int
 }
 
 func (s *staleKV) Do(ctx context.Context, op etcdclient.Op) (etcdclient.OpResponse, error) {
 	s.left--
 	if s.left >= 0 {
-		return s.answer, nil
+		return s.response, nil
 	}
 	return s.KV.Do(ctx, op)
 }
@@ -127,7 +127,7 @@ func TestClientOrdering(t *testing.T) {
 			r, err := kv.Get(ctx, "a", etcdclient.WithSerializable())
 			s.recordResult("serializable", (*pb.RangeResponse)(r), err)
 			if i == 0 {
-				behind.answer = r.OpResponse()
+				behind.response = r.OpResponse()
 			}
 		}
 		behind.left = 2
@@ -217,7 +217,7 @@ func TestClientKubernetes(t *testing.T) {
 		defer c.Close()
 		ctx, cancel := context.WithTimeout(s.Context(), timeout)
 		defer cancel()
-		record := func(step string, reply any, err error) { s.record(step, fmt.Sprintf("%+v %v", reply, err)) }
+		record := func(step string, response any, err error) { s.record(step, fmt.Sprintf("%+v %v", response, err)) }
 		write := func(key, value string, expected int64, options kubernetes.PutOptions) {
 			r, err := c.Kubernetes.OptimisticPut(ctx, key, []byte(value), expected, options)
 			record(fmt.Sprint("put ", key, expected, options), r, err)

@@ -37,13 +37,13 @@ func (s *server) client() *etcdclient.Client {
 }
 
 // recordResult records what etcd's client returned.
-func (s *server) recordResult(step string, reply proto.Message, err error) {
+func (s *server) recordResult(step string, response proto.Message, err error) {
 	var known rpctypes.EtcdError
 	switch {
 	case err != nil:
 		s.record(step, fmt.Sprintf("known %t: %v", errors.As(err, &known), err))
-	case reply != nil:
-		s.record(step, outcome(nil, reply, nil))
+	case response != nil:
+		s.record(step, outcome(nil, response, nil))
 	default:
 		s.record(step, "done")
 	}

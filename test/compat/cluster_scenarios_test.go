@@ -283,11 +283,11 @@ func (m *allMembers) killMember() {
 	}
 	m.members = [clusterSize]*server{m.members[1], m.members[2], m.members[1]}
 	for i, at := range m.members[:2] {
-		reply, err := call(ctx, at.conn, proto.Message(get("a", "")))
+		response, err := call(ctx, at.conn, proto.Message(get("a", "")))
 		if err != nil {
 			m.Fatal(err)
 		}
-		m.record(fmt.Sprint("count at member ", i), fmt.Sprint(reply.(*pb.RangeResponse).Count))
+		m.record(fmt.Sprint("count at member ", i), fmt.Sprint(response.(*pb.RangeResponse).Count))
 	}
 }
 

@@ -188,11 +188,11 @@ func (c *cluster) reset(t testing.TB) []entry {
 	}
 	do := func(r proto.Message) proto.Message {
 		t.Helper()
-		reply, err := call(s.withToken(ctx), s.conn, r)
+		response, err := call(s.withToken(ctx), s.conn, r)
 		if err != nil {
 			t.Fatalf("%s: reset: %s: %v", c.name, describe(r), err)
 		}
-		return reply
+		return response
 	}
 	do(&pb.AuthDisableRequest{})
 	s.token = ""
@@ -227,8 +227,8 @@ func (c *cluster) reset(t testing.TB) []entry {
 			continue // a learner of etcd refuses the request
 		}
 		r := &pb.HashKVRequest{Revision: c.baseRevision}
-		reply, err := call(ctx, m.control.conn, r)
-		hashes = append(hashes, entry{step: "hash of a member", outcome: outcome(r, reply, err)})
+		response, err := call(ctx, m.control.conn, r)
+		hashes = append(hashes, entry{step: "hash of a member", outcome: outcome(r, response, err)})
 	}
 	return hashes
 }

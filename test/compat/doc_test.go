@@ -9,7 +9,7 @@
 // reason in the table exceptions.
 //
 // A test has a scenario: a function that sends requests to one server and records
-// the answers. It runs once for etcd and once for each listener of cleatd, each time
+// the responses. It runs once for etcd and once for each listener of cleatd, each time
 // on a new server, so that the revisions are the same. Of the scenarios with the same
 // kind of request, one runs at every listener and the others only at the socket,
 // unless -every-listener is set, as make long does. In the cluster tests,

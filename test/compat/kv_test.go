@@ -381,11 +381,11 @@ func TestRange_KeysOnlyHasTheLease(t *testing.T) {
 	compareWithEtcd(t, tenantVariants, func(s *server) {
 		s.send(&pb.LeaseGrantRequest{ID: 7, TTL: 600}, &pb.PutRequest{Key: []byte("a"), Value: []byte("1"), Lease: 7})
 		s.expectDifference("lease in keys only", func() {
-			reply, err := call(s.withToken(s.Context()), s.conn, &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b"), KeysOnly: true})
+			response, err := call(s.withToken(s.Context()), s.conn, &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b"), KeysOnly: true})
 			if err != nil {
 				s.Fatal(err)
 			}
-			s.record("lease", fmt.Sprint(reply.(*pb.RangeResponse).Kvs[0].Lease))
+			s.record("lease", fmt.Sprint(response.(*pb.RangeResponse).Kvs[0].Lease))
 		})
 	})
 }

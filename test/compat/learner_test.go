@@ -139,10 +139,10 @@ func (s *server) sendAs(step string, r proto.Message) proto.Message {
 	s.cluster.awaitReconfiguration(s)
 	ctx, cancel := context.WithTimeout(s.Context(), timeout)
 	defer cancel()
-	reply, err := call(s.withToken(ctx), s.conn, r)
+	response, err := call(s.withToken(ctx), s.conn, r)
 	s.record(step, errorText(err))
 	if err != nil {
 		return nil
 	}
-	return reply
+	return response
 }

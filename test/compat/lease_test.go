@@ -29,8 +29,8 @@ func (s *server) keepAlive(ids ...int64) {
 		if err := stream.Send(r); err != nil && !errors.Is(err, io.EOF) { // the stream may have ended; Recv returns the error
 			s.Fatal(err)
 		}
-		reply, err := stream.Recv()
-		s.record(describe(r), outcome(r, reply, err))
+		response, err := stream.Recv()
+		s.record(describe(r), outcome(r, response, err))
 	}
 	_ = stream.CloseSend() // the next line returns the error
 	_, err = stream.Recv()
@@ -122,9 +122,9 @@ func leaseOrder(s *server) {
 // recordLeaseOrder records the leases in the order of the response. Other steps do not
 // compare it, because an etcd that does not lead returns them in any order.
 func (s *server) recordLeaseOrder() {
-	reply, err := pb.NewLeaseClient(s.conn).LeaseLeases(s.Context(), &pb.LeaseLeasesRequest{})
+	response, err := pb.NewLeaseClient(s.conn).LeaseLeases(s.Context(), &pb.LeaseLeasesRequest{})
 	var ids []int64
-	for _, l := range reply.GetLeases() {
+	for _, l := range response.GetLeases() {
 		ids = append(ids, l.ID)
 	}
 	s.record("leases by expiry", fmt.Sprint(ids, err))

@@ -32,8 +32,8 @@ func downgrades(s *server) {
 	ask := func(action pb.DowngradeRequest_DowngradeAction, version string) {
 		s.Helper()
 		r := &pb.DowngradeRequest{Action: action, Version: version}
-		reply, err := pb.NewMaintenanceClient(s.conn).Downgrade(ctx, r)
-		s.record(describe(r), outcome(r, reply, err))
+		response, err := pb.NewMaintenanceClient(s.conn).Downgrade(ctx, r)
+		s.record(describe(r), outcome(r, response, err))
 	}
 	for _, action := range []pb.DowngradeRequest_DowngradeAction{pb.DowngradeRequest_VALIDATE, pb.DowngradeRequest_ENABLE} {
 		for _, version := range []string{"", "x", "3", "3.", "3.7", "3.7.0", "3.7.3", "3.5", "3.8.0", "4.0", "2.3.8", "v3.6", "3.6.0.0", "3.7-rc", "3.7.1-rc.1", "3.7.1+build", "-1.2", " 3.7"} {
@@ -55,14 +55,14 @@ func healthService(s *server) {
 	defer cancel()
 	health := healthpb.NewHealthClient(s.conn)
 	for _, service := range []string{"", "etcdserverpb.KV", "none"} {
-		reply, err := health.Check(ctx, &healthpb.HealthCheckRequest{Service: service})
-		s.record("check "+service, outcome(nil, reply, err))
+		response, err := health.Check(ctx, &healthpb.HealthCheckRequest{Service: service})
+		s.record("check "+service, outcome(nil, response, err))
 		watching, err := health.Watch(ctx, &healthpb.HealthCheckRequest{Service: service})
 		if err != nil {
 			s.Fatal(err)
 		}
-		reply, err = watching.Recv()
-		s.record("watch "+service, outcome(nil, reply, err))
+		response, err = watching.Recv()
+		s.record("watch "+service, outcome(nil, response, err))
 	}
 	all, err := health.List(ctx, &healthpb.HealthListRequest{})
 	s.record("list", outcome(nil, all, err))
@@ -92,8 +92,8 @@ func requestMetadata(s *server) {
 	} {
 		with := metadata.AppendToOutgoingContext(ctx, pair...)
 		for _, r := range []proto.Message{put("a", "1"), get("a", ""), &pb.LeaseLeasesRequest{}} {
-			reply, err := call(with, s.conn, r)
-			s.record(fmt.Sprint(pair, describe(r)), outcome(r, reply, err))
+			response, err := call(with, s.conn, r)
+			s.record(fmt.Sprint(pair, describe(r)), outcome(r, response, err))
 		}
 		watching, err := pb.NewWatchClient(s.conn).Watch(with)
 		if err == nil {
@@ -102,8 +102,8 @@ func requestMetadata(s *server) {
 		if err != nil {
 			s.Fatal(err)
 		}
-		reply, err := watching.Recv()
-		s.record(fmt.Sprint(pair, "watch"), outcome(nil, reply, err))
+		response, err := watching.Recv()
+		s.record(fmt.Sprint(pair, "watch"), outcome(nil, response, err))
 	}
 }
 
@@ -238,8 +238,8 @@ func TestAuthToken_InEitherHeader(t *testing.T) {
 			{"authorization", "Basic " + token}, {"token", token, "authorization", "none"}, {"token", "none", "authorization", token}, {"token", "none", "token", token},
 		} {
 			for _, r := range []proto.Message{put("a", "1"), get("a", ""), put("b", "1")} {
-				reply, err := call(metadata.AppendToOutgoingContext(ctx, pair...), s.conn, r)
-				s.record(fmt.Sprint(strings.ReplaceAll(fmt.Sprint(pair), token, "TOKEN"), describe(r)), outcome(r, reply, err))
+				response, err := call(metadata.AppendToOutgoingContext(ctx, pair...), s.conn, r)
+				s.record(fmt.Sprint(strings.ReplaceAll(fmt.Sprint(pair), token, "TOKEN"), describe(r)), outcome(r, response, err))
 			}
 		}
 	})
@@ -252,16 +252,16 @@ func (s *server) sendAlarm(action pb.AlarmRequest_AlarmAction, kind pb.AlarmType
 	ctx, cancel := context.WithTimeout(s.Context(), timeout)
 	defer cancel()
 	r := &pb.AlarmRequest{Action: action, Alarm: kind, MemberID: member}
-	reply, err := pb.NewMaintenanceClient(s.conn).Alarm(ctx, r)
+	response, err := pb.NewMaintenanceClient(s.conn).Alarm(ctx, r)
 	if err == nil {
-		reply.Header.Revision = min(reply.Header.Revision, 1)
-		for _, a := range reply.Alarms {
+		response.Header.Revision = min(response.Header.Revision, 1)
+		for _, a := range response.Alarms {
 			if a.MemberID > 100 {
 				a.MemberID = 100 // the server's own ID
 			}
 		}
 	}
-	s.record(describe(r), outcome(r, reply, err))
+	s.record(describe(r), outcome(r, response, err))
 }
 
 var memberIDs = regexp.MustCompile(`memberID:\s*[1-9]\d{3,}`)
@@ -341,10 +341,10 @@ func TestQuota(t *testing.T) {
 		full, n := false, 0
 		for ; !full && n < 64; n++ {
 			_, _ = random.Read(value) // it never fails
-			reply, err := call(s.Context(), s.conn, &pb.PutRequest{Key: fmt.Appendf(nil, "k%02d", n), Value: value})
+			response, err := call(s.Context(), s.conn, &pb.PutRequest{Key: fmt.Appendf(nil, "k%02d", n), Value: value})
 			full = err != nil && errorText(err) == "ResourceExhausted: etcdserver: mvcc: database space exceeded"
 			if err != nil && !full {
-				s.Fatalf("%s: put %d: %v, %v", s.name, n, reply, err)
+				s.Fatalf("%s: put %d: %v, %v", s.name, n, response, err)
 			}
 		}
 		s.record("quota exceeded", fmt.Sprint(full))

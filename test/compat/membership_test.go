@@ -190,11 +190,11 @@ func (cs *clusters) responseHeaders(s *server) {
 		for _, r := range []proto.Message{get("a", ""), &pb.StatusRequest{}, &pb.MemberListRequest{Linearizable: true}, &pb.LeaseLeasesRequest{}, &pb.AuthStatusRequest{}, &pb.AlarmRequest{}} {
 			// The first request is linearizable, so the member has caught up for the
 			// others.
-			reply, err := call(s.Context(), c.members[i].control.conn, r)
+			response, err := call(s.Context(), c.members[i].control.conn, r)
 			if err != nil {
 				s.Fatal(err)
 			}
-			h := reply.(interface{ GetHeader() *pb.ResponseHeader }).GetHeader()
+			h := response.(interface{ GetHeader() *pb.ResponseHeader }).GetHeader()
 			if first == nil {
 				first = h
 			}

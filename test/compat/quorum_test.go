@@ -32,7 +32,7 @@ type minority struct {
 // pendingRequest is a step whose outcome is not yet known.
 type pendingRequest struct {
 	step, exception string
-	answer          chan string
+	response        chan string
 }
 
 // TestNoQuorum pauses two of three members, sends requests to the third, which is the
@@ -141,19 +141,19 @@ func (m *minority) startWithin(limit time.Duration, step, exception string, act 
 	ctx, cancel := context.WithTimeout(m.Context(), limit)
 	go func() {
 		defer cancel()
-		reply, err := act(ctx)
-		text := outcome(nil, reply, err)
+		response, err := act(ctx)
+		text := outcome(nil, response, err)
 		if ctx.Err() != nil || limit < timeout && status.Code(err) == codes.DeadlineExceeded {
 			text = "no answer within the caller's deadline"
 		}
-		q.answer <- text
+		q.response <- text
 	}()
 }
 
 // recordAll records the outcomes in the order of the requests.
 func (m *minority) recordAll() {
 	for _, q := range m.pending {
-		m.record(q.step, <-q.answer)
+		m.record(q.step, <-q.response)
 		m.transcript[len(m.transcript)-1].exception = q.exception
 	}
 	m.pending = nil
@@ -207,16 +207,16 @@ func (m *minority) startAll() {
 
 // startHTTP sends an HTTP request in the background.
 func (m *minority) startHTTP(method, path, body string) {
-	q := pendingRequest{step: method + " " + path, answer: make(chan string, 1)}
+	q := pendingRequest{step: method + " " + path, response: make(chan string, 1)}
 	m.pending = append(m.pending, q)
 	go func() {
 		response, err := m.tryHTTPRequest(method, path, body)
 		if err != nil {
-			q.answer <- err.Error()
+			q.response <- err.Error()
 			return
 		}
 		defer response.Body.Close()
 		text, err := io.ReadAll(response.Body)
-		q.answer <- fmt.Sprintf("%s %s %v", responseHead(response), normalizeJSON(string(text)), err)
+		q.response <- fmt.Sprintf("%s %s %v", responseHead(response), normalizeJSON(string(text)), err)
 	}()
 }

@@ -132,16 +132,16 @@ type comparison struct {
 }
 
 // answer is a response or an error.
-type answer struct {
-	reply proto.Message
-	err   error
+type result struct {
+	response proto.Message
+	err      error
 }
 
-func (a answer) String() string {
+func (a result) String() string {
 	if a.err != nil {
 		return errorText(a.err)
 	}
-	return format(a.reply)
+	return format(a.response)
 }
 
 func newComparison(t testing.TB, want, got *server) *comparison {
@@ -170,37 +170,37 @@ func (c *comparison) send(t testing.TB, r proto.Message) proto.Message {
 	return c.compare(t, r, want, got)
 }
 
-// start sends a request to both servers. The returned function waits for the answers.
-func (c *comparison) start(ctx context.Context, r proto.Message) (finish func() (want, got answer)) {
+// start sends a request to both servers. The returned function waits for the responses.
+func (c *comparison) start(ctx context.Context, r proto.Message) (finish func() (want, got result)) {
 	c.requests++
 	c.lastRequest = r
 	if c.authEnabled {
 		c.withAuth++
 	}
-	var ended [2]chan answer
+	var ended [2]chan result
 	for i, s := range c.servers {
-		ended[i] = make(chan answer, 1)
+		ended[i] = make(chan result, 1)
 		with := c.withToken(ctx, i)
 		go func() {
-			reply, err := callAny(with, s, r)
-			ended[i] <- answer{reply, err}
+			response, err := callAny(with, s, r)
+			ended[i] <- result{response, err}
 		}()
 	}
-	return func() (answer, answer) { return <-ended[0], <-ended[1] }
+	return func() (result, result) { return <-ended[0], <-ended[1] }
 }
 
 // compare compares two answers and keeps what later requests need.
-func (c *comparison) compare(t testing.TB, r proto.Message, want, got answer) proto.Message {
+func (c *comparison) compare(t testing.TB, r proto.Message, want, got result) proto.Message {
 	t.Helper()
 	c.remember(r, want, got)
-	for _, a := range []answer{want, got} {
+	for _, a := range []result{want, got} {
 		if a.err == nil {
-			mask(r, a.reply)
+			mask(r, a.response)
 		}
 	}
 	switch {
 	case want.err != nil && got.err != nil && errorText(want.err) == errorText(got.err):
-	case want.err == nil && got.err == nil && proto.Equal(want.reply, got.reply):
+	case want.err == nil && got.err == nil && proto.Equal(want.response, got.response):
 	default:
 		t.Errorf("%s by %q\ncleatd: %v\n  etcd: %v", describe(r), c.user, got, want)
 	}
@@ -209,15 +209,15 @@ func (c *comparison) compare(t testing.TB, r proto.Message, want, got answer) pr
 		return nil
 	}
 	c.compareEvents(t)
-	return want.reply
+	return want.response
 }
 
 // remember keeps tokens, revisions and other state before the response is masked.
-func (c *comparison) remember(r proto.Message, want, got answer) {
+func (c *comparison) remember(r proto.Message, want, got result) {
 	if want.err != nil || got.err != nil {
 		return
 	}
-	if h, ok := want.reply.(interface{ GetHeader() *pb.ResponseHeader }); ok {
+	if h, ok := want.response.(interface{ GetHeader() *pb.ResponseHeader }); ok {
 		c.revision = max(c.revision, h.GetHeader().GetRevision())
 	}
 	switch r := r.(type) {
@@ -233,9 +233,9 @@ func (c *comparison) remember(r proto.Message, want, got answer) {
 			delete(c.tokens, "root")
 		}
 	case *pb.AuthenticateRequest:
-		c.tokens[r.Name] = [2]string{want.reply.(*pb.AuthenticateResponse).Token, got.reply.(*pb.AuthenticateResponse).Token}
+		c.tokens[r.Name] = [2]string{want.response.(*pb.AuthenticateResponse).Token, got.response.(*pb.AuthenticateResponse).Token}
 	case *recipe.CampaignRequest:
-		c.leaders = append(c.leaders, want.reply.(*recipe.CampaignResponse).Leader)
+		c.leaders = append(c.leaders, want.response.(*recipe.CampaignResponse).Leader)
 		c.leaders = c.leaders[max(0, len(c.leaders)-leases):]
 	}
 }
@@ -304,8 +304,8 @@ func callAny(ctx context.Context, s *server, r proto.Message) (proto.Message, er
 	case *pb.WatchCreateRequest:
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		_, reply, err := createWatch(ctx, s, r)
-		return reply, err
+		_, response, err := createWatch(ctx, s, r)
+		return response, err
 	case *recipe.LockRequest, *recipe.UnlockRequest, *recipe.CampaignRequest, *recipe.ProclaimRequest, *recipe.LeaderRequest, *recipe.ResignRequest:
 		return callRecipe(ctx, recipe.NewLockClient(s.conn), recipe.NewElectionClient(s.conn), r)
 	}
@@ -335,8 +335,8 @@ func createWatch(ctx context.Context, s *server, r *pb.WatchCreateRequest) (pb.W
 	if err := stream.Send(request); err != nil && !errors.Is(err, io.EOF) {
 		return nil, nil, err
 	}
-	reply, err := stream.Recv()
-	return stream, reply, err
+	response, err := stream.Recv()
+	return stream, response, err
 }
 
 func rangeStream(ctx context.Context, s *server, r *pb.RangeRequest) (proto.Message, error) {

@@ -24,12 +24,12 @@ func (s *server) sendRecipe(r proto.Message) proto.Message {
 	s.Helper()
 	ctx, cancel := context.WithTimeout(s.Context(), timeout)
 	defer cancel()
-	reply, err := callRecipe(ctx, recipe.NewLockClient(s.conn), recipe.NewElectionClient(s.conn), r)
-	s.record(describe(r), outcome(r, reply, err))
+	response, err := callRecipe(ctx, recipe.NewLockClient(s.conn), recipe.NewElectionClient(s.conn), r)
+	s.record(describe(r), outcome(r, response, err))
 	if err != nil {
 		return nil
 	}
-	return reply
+	return response
 }
 
 func callRecipe(ctx context.Context, locks recipe.LockClient, elections recipe.ElectionClient, r proto.Message) (proto.Message, error) {
@@ -54,17 +54,17 @@ func callRecipe(ctx context.Context, locks recipe.LockClient, elections recipe.E
 // function records its outcome.
 func (s *server) startRecipe(ctx context.Context, r proto.Message) (finish func()) {
 	type end struct {
-		reply proto.Message
-		err   error
+		response proto.Message
+		err      error
 	}
 	ended := make(chan end, 1)
 	go func() {
-		reply, err := callRecipe(ctx, recipe.NewLockClient(s.conn), recipe.NewElectionClient(s.conn), r)
-		ended <- end{reply, err}
+		response, err := callRecipe(ctx, recipe.NewLockClient(s.conn), recipe.NewElectionClient(s.conn), r)
+		ended <- end{response, err}
 	}()
 	return func() {
 		e := <-ended
-		s.record(describe(r), outcome(r, e.reply, e.err))
+		s.record(describe(r), outcome(r, e.response, e.err))
 	}
 }
 
@@ -237,11 +237,11 @@ func observations(s *server) {
 	}
 	record := func(stream recipe.Election_ObserveClient) {
 		s.Helper()
-		reply, err := stream.Recv()
+		response, err := stream.Recv()
 		if err != nil && !errors.Is(err, io.EOF) {
 			s.Fatal(err)
 		}
-		s.record("observed", outcome(nil, reply, err))
+		s.record("observed", outcome(nil, response, err))
 	}
 	won := s.sendRecipe(&recipe.CampaignRequest{Name: name, Lease: 7, Value: []byte("one")}).(*recipe.CampaignResponse).Leader
 	record(early)

@@ -100,15 +100,15 @@ func (s *server) sendOne(r proto.Message) proto.Message {
 	s.Helper()
 	ctx, cancel := context.WithTimeout(s.Context(), timeout)
 	defer cancel()
-	reply, err := call(s.withToken(ctx), s.connFor(r), s.shiftRevisions(r))
+	response, err := call(s.withToken(ctx), s.connFor(r), s.shiftRevisions(r))
 	for s.usesAppliedAuthRevision() && errors.Is(rpctypes.Error(err), rpctypes.ErrAuthOldRevision) {
-		reply, err = call(s.withToken(ctx), s.connFor(r), s.shiftRevisions(r))
+		response, err = call(s.withToken(ctx), s.connFor(r), s.shiftRevisions(r))
 	}
-	s.record(describe(r), outcome(r, reply, err))
+	s.record(describe(r), outcome(r, response, err))
 	if err != nil {
 		return nil
 	}
-	return reply
+	return response
 }
 
 // usesAppliedAuthRevision reports whether a request gets the revision of the permissions
@@ -170,8 +170,8 @@ func call(ctx context.Context, conn *grpc.ClientConn, r proto.Message) (proto.Me
 	if err != nil {
 		return nil, err
 	}
-	reply := kind.New().Interface()
-	return reply, conn.Invoke(ctx, fmt.Sprintf("/%s/%s", method.Parent().FullName(), method.Name()), r, reply)
+	response := kind.New().Interface()
+	return response, conn.Invoke(ctx, fmt.Sprintf("/%s/%s", method.Parent().FullName(), method.Name()), r, response)
 }
 
 // unaryMethods are etcd's unary methods by the type of their request.
@@ -197,13 +197,13 @@ func describe(r proto.Message) string {
 }
 
 // outcome describes a response or an error, without what differs between servers.
-func outcome(request, reply proto.Message, err error) string {
+func outcome(request, response proto.Message, err error) string {
 	if err != nil {
 		return errorText(err)
 	}
-	reply = proto.Clone(reply)
-	mask(request, reply)
-	return format(reply)
+	response = proto.Clone(response)
+	mask(request, response)
+	return format(response)
 }
 
 func errorText(err error) string {
@@ -230,14 +230,14 @@ func hashLongValues(m protoreflect.Message) {
 
 // mask replaces values that differ between servers. They become 1 and not 0, so that
 // a missing value is still a difference.
-func mask(request, reply proto.Message) {
-	visitMessages(reply.ProtoReflect(), func(m protoreflect.Message) {
+func mask(request, response proto.Message) {
+	visitMessages(response.ProtoReflect(), func(m protoreflect.Message) {
 		if h, ok := m.Interface().(*pb.ResponseHeader); ok {
 			h.ClusterId, h.MemberId, h.RaftTerm = min(h.ClusterId, 1), min(h.MemberId, 1), min(h.RaftTerm, 1)
 		}
 	})
-	maskLeasesOfKeysOnly(request, reply)
-	switch reply := reply.(type) {
+	maskLeasesOfKeysOnly(request, response)
+	switch reply := response.(type) {
 	case *pb.LeaseGrantResponse:
 		if r, ok := request.(*pb.LeaseGrantRequest); ok && r.ID == 0 && reply.ID > 0 {
 			reply.ID = 1
@@ -258,7 +258,7 @@ func mask(request, reply proto.Message) {
 }
 
 // maskLeasesOfKeysOnly leaves the exception "lease in keys only" to its own test.
-func maskLeasesOfKeysOnly(request, reply proto.Message) {
+func maskLeasesOfKeysOnly(request, response proto.Message) {
 	keysOnly := false
 	if request != nil {
 		visitMessages(request.ProtoReflect(), func(m protoreflect.Message) {
@@ -266,7 +266,7 @@ func maskLeasesOfKeysOnly(request, reply proto.Message) {
 			keysOnly = keysOnly || r.GetKeysOnly()
 		})
 	}
-	visitMessages(reply.ProtoReflect(), func(m protoreflect.Message) {
+	visitMessages(response.ProtoReflect(), func(m protoreflect.Message) {
 		if r, ok := m.Interface().(*mvccpb.KeyValue); ok && keysOnly && len(r.Value) == 0 {
 			r.Lease = 0
 		}

@@ -190,10 +190,10 @@ func TestTxn_PutsAndDeletesOneKeyWhereEtcdDoes(t *testing.T) {
 func TestTxn_WatchersGetTheLastChangeOfAKey(t *testing.T) {
 	compareWithEtcd(t, sampled(tenantVariants), func(s *server) {
 		writeHistory(s)
-		reply := s.sendOne(txnThen(op(txnThen(opPut("a", "1"))), op(txnThen(opDelete("a", ""))))).(*pb.TxnResponse)
+		response := s.sendOne(txnThen(op(txnThen(opPut("a", "1"))), op(txnThen(opDelete("a", ""))))).(*pb.TxnResponse)
 		s.expectDifference("key changed twice", func() {
 			w := s.openWatch()
-			w.awaitRevision(w.watch("a", "", reply.Header.Revision), reply.Header.Revision)
+			w.awaitRevision(w.watch("a", "", response.Header.Revision), response.Header.Revision)
 			w.finish()
 		})
 	})

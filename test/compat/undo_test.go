@@ -113,9 +113,9 @@ func (h *undoHistory) someRange() undo.Range {
 
 func (h *undoHistory) read(r undo.Range, revision int64) []*mvccpb.KeyValue {
 	h.Helper()
-	reply, err := h.client.Get(h.Context(), r.Key, etcdclient.WithRange(r.End), etcdclient.WithRev(revision))
+	response, err := h.client.Get(h.Context(), r.Key, etcdclient.WithRange(r.End), etcdclient.WithRev(revision))
 	h.must(err)
-	return reply.Kvs
+	return response.Kvs
 }
 
 func (h *undoHistory) undo() {
@@ -160,9 +160,9 @@ func (h *undoHistory) exists(lease int64) bool {
 	if lease == 0 {
 		return true
 	}
-	reply, err := h.client.TimeToLive(h.Context(), etcdclient.LeaseID(lease))
+	response, err := h.client.TimeToLive(h.Context(), etcdclient.LeaseID(lease))
 	h.must(err)
-	return reply.TTL >= 0
+	return response.TTL >= 0
 }
 
 // The members may allow fewer operations and smaller requests than usual. What

@@ -292,7 +292,7 @@ func (w *watchStream) cancel(id int64) {
 	w.awaitCanceled(id)
 }
 
-// cancelUnknown cancels without waiting: a server does not answer if there is no such
+// cancelUnknown cancels without waiting: a server does not respond if there is no such
 // watcher.
 func (w *watchStream) cancelUnknown(id int64) {
 	w.Helper()

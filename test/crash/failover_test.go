@@ -70,7 +70,7 @@ func TestRollingRestart_FailsNoRequest(t *testing.T) {
 			back := time.Now()
 			c.awaitHealthy()
 			pauses = append(pauses, w.awaitWrites(t, began, 100).Round(time.Millisecond))
-			w.awaitAnswersFrom(t, c.ids[i], back)
+			w.awaitResponsesFrom(t, c.ids[i], back)
 		}
 	}
 	stop()

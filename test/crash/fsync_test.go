@@ -25,10 +25,10 @@ import (
 	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 )
 
-// TestFsync_PrecedesEveryAnswer counts the fsyncs of the log with strace: one
-// before each answer to a single client, and one for each log entry when many
+// TestFsync_PrecedesEveryResponse counts the fsyncs of the log with strace: one
+// before each response to a single client, and one for each log entry when many
 // clients write.
-func TestFsync_PrecedesEveryAnswer(t *testing.T) {
+func TestFsync_PrecedesEveryResponse(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root may trace cleatd, which forbids it to other processes: run the tests as root, too")
 	}

@@ -25,7 +25,7 @@ func TestKill_LosesNoWrite(t *testing.T) {
 		flags   []string
 		kills   int
 		writers func(*rand.Rand) []*writer
-		longest time.Duration // between the first answer to each writer and the kill
+		longest time.Duration // between the first response to each writer and the kill
 	}{
 		"whole history":               {kills: *kills - *kills/2, writers: smallWriters, longest: 300 * time.Millisecond},
 		"compaction and large values": {kills: *kills / 2, writers: largeWriters, longest: time.Second},
@@ -110,7 +110,7 @@ func (s *scenario) runAndKill(t *testing.T, longest time.Duration) bool {
 	<-time.After(time.Duration(s.rng.Int64N(int64(longest))))
 	killed.Store(true)
 	s.member.Kill()
-	cancel() // pending requests get no answer any more
+	cancel() // pending requests get no response any more
 	ended.Wait()
 	if err := errors.Join(errs...); err != nil {
 		t.Errorf("after %d kills: %v", len(s.startTimes)-1, err)

@@ -154,7 +154,7 @@ type history struct {
 	mu         sync.Mutex
 	operations map[int64]*operation // by revision: acknowledged, or found after a kill
 	valueIDs   uint64               // number of ids given out
-	newest     int64                // largest revision in an answer
+	newest     int64                // largest revision in a response
 	compacted  int64                // revision of the last compaction; 0: none
 	checked    int64                // newest revision of the last check
 

@@ -33,8 +33,8 @@ var (
 // repairFlags make the scrub continuous, at its normal rate.
 var repairFlags = []string{"--hash-interval=1s", "--repairs-per-day=1000"}
 
-// damages are the files that the test corrupts. It deletes a directory.
-var damages = []struct{ name, pattern string }{
+// faults are the files that the test corrupts. It deletes a directory.
+var faults = []struct{ name, pattern string }{
 	{"table", "state/*.sst"},
 	{"blob file", "state/*.blob"},
 	{"manifest", "state/MANIFEST-*"},
@@ -83,7 +83,7 @@ func TestRepair_NeedsNoOperator(t *testing.T) {
 	stop()
 	w.checkAcked(c)
 	total := 0
-	for _, d := range damages {
+	for _, d := range faults {
 		total += repairs[d.name]
 		t.Logf("%s: %d corruptions, %d repairs", d.name, tried[d.name], repairs[d.name])
 	}
@@ -109,7 +109,7 @@ func TestRepair_Times(t *testing.T) {
 	c.members[v.index].Shutdown(t) // which flushes
 	what := ""
 	for what == "" {
-		what = flipBit(t, rng, v.path(damages[rng.IntN(2)].pattern))
+		what = flipBit(t, rng, v.path(faults[rng.IntN(2)].pattern))
 	}
 	// The first pass begins after hash-interval. A comparison would read the data too, but only
 	// the leader begins one.
@@ -217,7 +217,7 @@ func (v *victim) corruptAtRandom(rng *rand.Rand) (kind, what string) {
 		v.members[v.index].Kill()
 	}
 	for what == "" {
-		d := damages[own.IntN(len(damages))]
+		d := faults[own.IntN(len(faults))]
 		kind = d.name
 		if d.pattern != "raft" {
 			what = flipBit(v.t, own, v.path(d.pattern))

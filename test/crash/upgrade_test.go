@@ -46,7 +46,7 @@ func TestRollingUpgrade_FailsNoRequest(t *testing.T) {
 		back := time.Now()
 		c.awaitHealthy()
 		w.awaitWrites(t, began, 100)
-		w.awaitAnswersFrom(t, c.ids[i], back)
+		w.awaitResponsesFrom(t, c.ids[i], back)
 	}
 	restart(2, previous)
 	restart(0, next)
@@ -93,7 +93,7 @@ func (c *cluster) awaitFormat() {
 }
 
 // checkTooOld starts the present version, which is older than the data of a
-// member. It must say so, and not that the data are damaged.
+// member. It must say so, and not that the data are corrupt.
 func (c *cluster) checkTooOld(i int) {
 	c.t.Helper()
 	old := *c.members[i]

@@ -22,16 +22,16 @@ import (
 type workload struct {
 	clients []*clientv3.Client
 
-	mu          sync.Mutex
-	acked       map[string]string             // by key
-	ackTimes    []time.Time                   // when each put was acknowledged, ascending
-	lastAnswers map[uint64][writers]time.Time // by member and writer
-	slowest     [writers]time.Duration        // request of each writer
-	failures    []error
+	mu            sync.Mutex
+	acked         map[string]string             // by key
+	ackTimes      []time.Time                   // when each put was acknowledged, ascending
+	lastResponses map[uint64][writers]time.Time // by member and writer
+	slowest       [writers]time.Duration        // request of each writer
+	failures      []error
 }
 
 func newWorkload() *workload {
-	return &workload{acked: map[string]string{}, lastAnswers: map[uint64][writers]time.Time{}}
+	return &workload{acked: map[string]string{}, lastResponses: map[uint64][writers]time.Time{}}
 }
 
 // writers is the number of clients that write concurrently.
@@ -83,9 +83,9 @@ func (w *workload) put(ctx context.Context, client *clientv3.Client, id int, key
 	case err == nil:
 		w.acked[key] = text
 		w.ackTimes = append(w.ackTimes, time.Now())
-		answers := w.lastAnswers[r.Header.MemberId]
-		answers[id] = time.Now()
-		w.lastAnswers[r.Header.MemberId] = answers
+		responses := w.lastResponses[r.Header.MemberId]
+		responses[id] = time.Now()
+		w.lastResponses[r.Header.MemberId] = responses
 	case ctx.Err() == nil:
 		w.failures = append(w.failures, fmt.Errorf("%s: %w", key, err))
 	}
@@ -118,14 +118,14 @@ func (w *workload) awaitWrites(t *testing.T, start time.Time, n int) time.Durati
 
 // awaitAnswersFrom waits until a member has answered every writer since start.
 // gRPC reconnects to a restarted member only after a second.
-func (w *workload) awaitAnswersFrom(t *testing.T, member uint64, start time.Time) {
+func (w *workload) awaitResponsesFrom(t *testing.T, member uint64, start time.Time) {
 	t.Helper()
 	deadline := time.After(timeout)
 	for {
 		w.mu.Lock()
-		answers := w.lastAnswers[member]
+		responses := w.lastResponses[member]
 		w.mu.Unlock()
-		if !slices.ContainsFunc(answers[:], start.After) {
+		if !slices.ContainsFunc(responses[:], start.After) {
 			return
 		}
 		select {

@@ -47,7 +47,7 @@ func newWriter(id int, rng *rand.Rand, largest int, compacts bool) *writer {
 func (w *writer) run(ctx context.Context, c *clientv3.Client, h *history, killed *atomic.Bool, started func()) error {
 	for {
 		err := w.sendNext(ctx, c, h)
-		var wrong *invalidAnswer
+		var wrong *invalidResponse
 		if killed.Load() && !errors.As(err, &wrong) && err != nil {
 			return nil
 		}
@@ -59,9 +59,9 @@ func (w *writer) run(ctx context.Context, c *clientv3.Client, h *history, killed
 }
 
 // invalidAnswer is an acknowledgement that contradicts what the writer knows.
-type invalidAnswer struct{ error }
+type invalidResponse struct{ error }
 
-// sendNext sends one operation. Without an answer its outcome is unknown.
+// sendNext sends one operation. Without a response its outcome is unknown.
 func (w *writer) sendNext(ctx context.Context, c *clientv3.Client, h *history) error {
 	d := w.next(h)
 	floor := h.newestRevision()
@@ -71,7 +71,7 @@ func (w *writer) sendNext(ctx context.Context, c *clientv3.Client, h *history) e
 		return fmt.Errorf("%s: %w", d, err)
 	}
 	if err := h.acknowledge(d, rev, floor); err != nil {
-		return &invalidAnswer{err}
+		return &invalidResponse{err}
 	}
 	w.apply(d, rev)
 	return nil
@@ -185,7 +185,7 @@ func (op *operation) sendTxn(ctx context.Context, c *clientv3.Client, own model)
 		return 0, err
 	}
 	if !r.Succeeded {
-		return 0, &invalidAnswer{errors.New("the key's revision is not the acknowledged one")}
+		return 0, &invalidResponse{errors.New("the key's revision is not the acknowledged one")}
 	}
 	return r.Header.Revision, nil
 }
@@ -195,7 +195,7 @@ func deleted(r *clientv3.DeleteResponse, err error, want int) (int64, error) {
 		return 0, err
 	}
 	if r.Deleted != int64(want) {
-		return 0, &invalidAnswer{fmt.Errorf("%d keys were deleted, want %d", r.Deleted, want)}
+		return 0, &invalidResponse{fmt.Errorf("%d keys were deleted, want %d", r.Deleted, want)}
 	}
 	return r.Header.Revision, nil
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // TestFaults_HistoryIsLinearizable injects faults one after another while
-// clients work, and checks the answers of the clients.
+// clients work, and checks the responses of the clients.
 func TestFaults_HistoryIsLinearizable(t *testing.T) {
 	needRoot(t)
 	c := startCluster(t, *clusterSize, program(t, ".build", "faults", "cleatd"))

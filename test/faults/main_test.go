@@ -3,14 +3,14 @@
 //go:build integration
 
 // Package faults injects faults into a cluster while clients use it, and checks
-// afterwards that every answer to a client was right.
+// afterwards that every response to a client was right.
 //
 // The members are real processes, each with its own network namespace, disk and
 // wall clock. Nemeses kill and pause them, cut the network between them and drop
 // packets, shift their clocks, fill their disks and replace machines. Clients use
 // the members' sockets, which no network fault affects.
 //
-// Package history has the clients and the check of their answers. Three programs
+// Package history has the clients and the check of their responses. Three programs
 // that each break a rule show that the check detects it.
 //
 // Run it as root, with a schedule of its own or one that failed:

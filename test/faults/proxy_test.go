@@ -23,7 +23,7 @@ import (
 	"github.com/cleatd/cleat/test/history"
 )
 
-// Clients of a proxy get the answers that they would get from the members: no
+// Clients of a proxy get the responses that they would get from the members: no
 // watcher misses an event or gets one twice, no lease ends early, and what the proxy
 // reads from its copies is right, whatever member it loses.
 func TestFaults_ProxyKeepsThePromisesOfTheMembers(t *testing.T) {
@@ -60,7 +60,7 @@ func TestFaults_ProxyKeepsThePromisesOfTheMembers(t *testing.T) {
 }
 
 // startProxy starts a proxy that prefers a member, and returns its socket. The proxy
-// counts the reads that it answers itself.
+// counts the reads that it belongs to itself.
 func (c *cluster) startProxy(first int, cachedReads *atomic.Int64) string {
 	c.t.Helper()
 	d := &dialer{cluster: c, next: first}

@@ -38,7 +38,7 @@ const (
 )
 
 // Check reads the data's history from every member, compares them, and checks
-// the clients' answers against it. The cluster must be healthy and the clients
+// the clients' responses against it. The cluster must be healthy and the clients
 // must have stopped. An error means that a member could not be read.
 //
 // The history forgets what was checked. So a long run is checked in stretches:
@@ -106,7 +106,7 @@ func readMembers(ctx context.Context, log *changeLog, members []*clientv3.Client
 	return differences, nil
 }
 
-// check checks the answers against the log, and forgets them.
+// check checks the responses against the log, and forgets them.
 func (h *History) check(log *changeLog, differences []string) *Result {
 	h.mu.Lock()
 	defer h.mu.Unlock()

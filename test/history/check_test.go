@@ -22,7 +22,7 @@ func TestHistoryCheck_FindsViolations(t *testing.T) {
 		text   string
 	}{
 		"a correct history":                        {tamper: func(*checkFixture) {}},
-		"a lost write at the end":                  {func(f *checkFixture) { f.addUnapplied(f.put("r/9")).answer.revision = f.log.last() + 1 }, RuleLost, "the history ends"},
+		"a lost write at the end":                  {func(f *checkFixture) { f.addUnapplied(f.put("r/9")).response.revision = f.log.last() + 1 }, RuleLost, "the history ends"},
 		"another write in its place":               {func(f *checkFixture) { f.apply(f.put("r/9")).request = f.put("r/9") }, RuleLost, "differs from the acknowledged"},
 		"a write that no client sent":              {func(f *checkFixture) { f.apply(f.put("r/9")); f.forgetLast() }, RuleLost, "no client sent this"},
 		"a write that was refused":                 {func(f *checkFixture) { f.apply(f.put("r/9")).outcome = refused }, RuleLost, "was refused"},
@@ -37,13 +37,13 @@ func TestHistoryCheck_FindsViolations(t *testing.T) {
 			d := f.apply(f.put("r/9"))
 			d.request.Then = append(d.request.Then, f.put("r/8").Then...)
 		}, RuleLost, "differs from the acknowledged"},
-		"a stale read": {func(f *checkFixture) { f.apply(f.get("r/0")).answer = f.oldRead.answer }, RuleStale, "was known before"},
+		"a stale read": {func(f *checkFixture) { f.apply(f.get("r/0")).response = f.oldRead.response }, RuleStale, "was known before"},
 		"a serializable read of the past": {tamper: func(f *checkFixture) {
 			d := f.apply(f.get("r/0"))
-			d.answer, d.request.Serializable = f.oldRead.answer, true
+			d.response, d.request.Serializable = f.oldRead.response, true
 		}},
-		"a read of a value that was not there":           {func(f *checkFixture) { f.apply(f.get("r/0")).answer.results = []result{{count: 7}} }, RuleContent, "wrong answer"},
-		"a comparison that was false":                    {func(f *checkFixture) { f.apply(f.compare()).answer.succeeded = true }, RuleContent, "wrong answer"},
+		"a read of a value that was not there":           {func(f *checkFixture) { f.apply(f.get("r/0")).response.results = []result{{count: 7}} }, RuleContent, "wrong answer"},
+		"a comparison that was false":                    {func(f *checkFixture) { f.apply(f.compare()).response.succeeded = true }, RuleContent, "wrong answer"},
 		"a watcher that misses an event":                 {func(f *checkFixture) { f.watch.events = slices.Delete(f.watch.events, 1, 2) }, RuleWatch, "event 1 of"},
 		"a watcher that gets an event twice":             {func(f *checkFixture) { f.watch.events = slices.Insert(f.watch.events, 1, f.watch.events[0]) }, RuleWatch, "event 1 of"},
 		"a watcher that gets events out of order":        {func(f *checkFixture) { slices.Reverse(f.watch.events[:2]) }, RuleWatch, "event 0 of"},
@@ -79,7 +79,7 @@ func TestHistoryCheck_FindsViolations(t *testing.T) {
 			f.apply(r)
 			f.forgetLast()
 		}, RuleLost, "no client sent this"},
-		"a read of what was there before a check": {func(f *checkFixture) { f.check(); f.apply(f.get("r/0")).answer = f.oldRead.answer }, RuleStale, "was known before"},
+		"a read of what was there before a check": {func(f *checkFixture) { f.check(); f.apply(f.get("r/0")).response = f.oldRead.response }, RuleStale, "was known before"},
 		"a lease that is used after a check although it expired": {func(f *checkFixture) {
 			f.expireLease(0)
 			f.check()

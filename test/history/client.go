@@ -44,7 +44,7 @@ func NewClient(h *History, conn *clientv3.Client) *Client {
 // Close closes the connection.
 func (c *Client) Close() { _ = c.conn.Close() } // nothing is in progress
 
-// run sends requests until ctx ends. The last one is still answered.
+// run sends requests until ctx ends. The last one still gets its response.
 func (c *Client) run(ctx context.Context) {
 	tick := time.NewTicker(c.interval)
 	defer tick.Stop()
@@ -65,7 +65,7 @@ func (c *Client) Do(r Request) error {
 
 // do sends a request. It does not end with the run, because a cancelled request
 // would have an unknown outcome.
-func (c *Client) do(r Request) (answer, error) {
+func (c *Client) do(r Request) (response, error) {
 	a, err := c.history.do(context.Background(), c.conn, c.id, r)
 	if err == nil {
 		c.noteRevisions(r, a)
@@ -74,7 +74,7 @@ func (c *Client) do(r Request) (answer, error) {
 }
 
 // noteRevisions notes the revisions of the keys that a request has put.
-func (c *Client) noteRevisions(r Request, a answer) {
+func (c *Client) noteRevisions(r Request, a response) {
 	if !a.changed || !a.succeeded {
 		return
 	}

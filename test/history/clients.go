@@ -66,7 +66,7 @@ func Start(h *History, o Options) *Clients {
 	return all
 }
 
-// StopWriters stops all clients but the watchers, and waits for the answers to
+// StopWriters stops all clients but the watchers, and waits for the responses to
 // their last requests.
 func (c *Clients) StopWriters() {
 	c.stopWriters()

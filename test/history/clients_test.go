@@ -18,7 +18,7 @@ import (
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
-// TestClients_FindNoViolationInEtcd has the clients use etcd, whose answers are
+// TestClients_FindNoViolationInEtcd has the clients use etcd, whose responses are
 // right. Two stretches follow each other, with a compaction between them.
 func TestClients_FindNoViolationInEtcd(t *testing.T) {
 	dial := startEtcd(t)

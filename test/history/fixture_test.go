@@ -75,7 +75,7 @@ func (f *checkFixture) putWithLease() Request {
 // addUnapplied adds an acknowledged operation that changes nothing.
 func (f *checkFixture) addUnapplied(r Request) *operation {
 	f.now += time.Millisecond
-	op := &operation{request: r, call: f.now, back: f.now, outcome: acknowledged, answer: answer{succeeded: true, changed: true}}
+	op := &operation{request: r, call: f.now, back: f.now, outcome: acknowledged, response: response{succeeded: true, changed: true}}
 	f.history.operations = append(f.history.operations, op)
 	return op
 }
@@ -92,13 +92,13 @@ func (f *checkFixture) apply(r Request) *operation {
 			a.results[i].kvs[j] = copyKV(kv)
 		}
 	}
-	op.answer = a
+	op.response = a
 	f.addChanges(changes)
 	f.history.revisions.add(observation{op.back, a.revision})
 	return op
 }
 
-// copyKV returns a copy, as a client has its own of each answer.
+// copyKV returns a copy, as a client has its own of each response.
 func copyKV(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	if kv == nil {
 		return nil
@@ -166,14 +166,14 @@ func (f *checkFixture) generate(n int) {
 		r := c.next()
 		if c.rng.IntN(100) == 0 {
 			op := f.addUnapplied(r)
-			op.outcome, op.answer = []outcome{unknown, refused}[c.rng.IntN(2)], answer{}
+			op.outcome, op.response = []outcome{unknown, refused}[c.rng.IntN(2)], response{}
 			continue
 		}
 		op := f.apply(r)
 		op.client, op.call = c.id, op.call-time.Duration(c.rng.IntN(4_000_000))
-		c.noteRevisions(r, op.answer)
+		c.noteRevisions(r, op.response)
 		if c.rng.IntN(100) == 0 {
-			op.outcome, op.answer = unknown, answer{}
+			op.outcome, op.response = unknown, response{}
 		}
 		if f.made%100 == 0 {
 			lease, key := int64(f.made), fmt.Sprint(Leased, "g/", f.made, "/")

@@ -1,21 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package history has clients that use a cluster and record every answer, and a
-// check that judges afterwards whether all answers were right.
+// Package history has clients that use a cluster and record every response, and a
+// check that judges afterwards whether all responses were right.
 //
 //	Start ──> clients ──requests──> members
 //	             │                     │
-//	         answers, events       all revisions
+//	         responses, events     all revisions
 //	             v                     v
 //	          History ───────────> Check ──> violations
 //
 // The check reads the whole history of the data from every member. All members
-// must have the same, and the clients' answers must match it:
+// must have the same, and the clients' responses must match it:
 //
-//   - every acknowledged write is at the revision of its answer, as a whole;
+//   - every acknowledged write is at the revision of its response, as a whole;
 //     every revision belongs to one write that was acknowledged or whose outcome
 //     is unknown; refused writes are not there;
-//   - a request that starts after an answer sees at least that answer's revision;
+//   - a request that starts after a response sees at least that response's revision;
 //   - every read, comparison and count matches the data at its revision;
 //   - every watcher received exactly the events of its range, in order;
 //   - no lease expired before its TTL, and every abandoned one did expire;
@@ -43,15 +43,15 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// History is all requests of the clients with their answers. Its methods may be
+// History is all requests of the clients with their responses. Its methods may be
 // called concurrently.
 type History struct {
 	began   time.Time
-	cluster uint64 // answers of other clusters are refused
+	cluster uint64 // responses of other clusters are refused
 
 	mu         sync.Mutex
 	clients    int          // number of clients, which is the id of the last
-	operations []*operation // in the order of their answers
+	operations []*operation // in the order of their responses
 	revisions  revisionTimes
 	leases     map[int64]*leaseRecord
 	holds      []lockHold
@@ -81,8 +81,8 @@ type operation struct {
 	request    Request
 	call, back time.Duration
 	outcome    outcome
-	answer     answer // if acknowledged
-	err        error  // if not
+	response   response // if acknowledged
+	err        error    // if not
 
 	// Set by the check.
 	applied  []Step // the steps that were applied
@@ -117,16 +117,16 @@ func New(cluster uint64) *History {
 func (h *History) Now() time.Duration { return time.Since(h.began) }
 
 // do sends a request and records its outcome.
-func (h *History) do(ctx context.Context, c *clientv3.Client, client int, r Request) (answer, error) {
+func (h *History) do(ctx context.Context, c *clientv3.Client, client int, r Request) (response, error) {
 	short, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	op := &operation{client: client, call: h.Now()}
-	op.answer, op.err = r.do(short, c)
+	op.response, op.err = r.do(short, c)
 	op.back = h.Now()
 	op.request = r.shortened()
 	switch {
-	case op.err == nil && op.answer.cluster != h.cluster:
-		op.outcome, op.err = refused, fmt.Errorf("answer from cluster %x", op.answer.cluster)
+	case op.err == nil && op.response.cluster != h.cluster:
+		op.outcome, op.err = refused, fmt.Errorf("answer from cluster %x", op.response.cluster)
 	case op.err == nil:
 		op.outcome = acknowledged
 	case isRefusal(op.err):
@@ -135,7 +135,7 @@ func (h *History) do(ctx context.Context, c *clientv3.Client, client int, r Requ
 		op.outcome = unknown
 	}
 	h.add(op)
-	return op.answer, op.err
+	return op.response, op.err
 }
 
 // isRefusal reports whether an error guarantees that the request was not
@@ -157,8 +157,8 @@ func (h *History) add(op *operation) {
 	if op.outcome != acknowledged {
 		return
 	}
-	h.revisions.add(observation{op.back, op.answer.revision})
-	if op.answer.changed {
+	h.revisions.add(observation{op.back, op.response.revision})
+	if op.response.changed {
 		h.totals.writes++
 		close(h.progress)
 		h.progress = make(chan struct{})
@@ -209,7 +209,7 @@ func (h *History) LongestWritePause(since time.Duration) (longest time.Duration)
 	defer h.mu.Unlock()
 	next := h.Now()
 	for _, op := range slices.Backward(h.operations) {
-		if op.outcome != acknowledged || !op.answer.changed {
+		if op.outcome != acknowledged || !op.response.changed {
 			continue
 		}
 		longest = max(longest, next-max(op.back, since))
@@ -227,7 +227,7 @@ func (h *History) WroteSince(moment time.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, op := range slices.Backward(h.operations) {
-		if op.call >= moment && op.outcome == acknowledged && op.answer.changed {
+		if op.call >= moment && op.outcome == acknowledged && op.response.changed {
 			return true
 		}
 		if op.back < moment {

@@ -13,7 +13,7 @@ func TestHistory_TellsTheLongestWritePause(t *testing.T) {
 		h := New(1)
 		for _, pause := range []time.Duration{7, 1, 3, 2} {
 			time.Sleep(pause * time.Second)
-			h.add(&operation{back: h.Now(), outcome: acknowledged, answer: answer{changed: true}})
+			h.add(&operation{back: h.Now(), outcome: acknowledged, response: response{changed: true}})
 		}
 		time.Sleep(time.Second)
 		for since, want := range map[time.Duration]time.Duration{0: 7, 2: 5, 7: 3, 9: 2, 13: 1} {

@@ -14,11 +14,11 @@ import (
 type leaseRecord struct {
 	id          int64
 	earliestEnd time.Duration // the lease must not expire before this time
-	reason      string        // the answer that earliestEnd follows from
+	reason      string        // the response that earliestEnd follows from
 	revoked     time.Duration // when a client first asked to revoke it; zero: never
 }
 
-// Grant grants a lease. Its TTL counts from the request, not from the answer.
+// Grant grants a lease. Its TTL counts from the request, not from the response.
 func (c *Client) Grant(ttl int64) (int64, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()

@@ -91,10 +91,10 @@ func (m *model) matches(i Condition) bool {
 	}
 }
 
-// apply applies a request at a revision, and returns the expected answer and
+// apply applies a request at a revision, and returns the expected response and
 // the changes, which undo reverts.
-func (m *model) apply(r Request, revision int64) (answer, []change) {
-	a := answer{revision: revision, succeeded: !slices.ContainsFunc(r.If, func(i Condition) bool { return !m.matches(i) })}
+func (m *model) apply(r Request, revision int64) (response, []change) {
+	a := response{revision: revision, succeeded: !slices.ContainsFunc(r.If, func(i Condition) bool { return !m.matches(i) })}
 	steps := r.branch(a.succeeded)
 	a.results = make([]result, 0, len(steps))
 	var changes []change

@@ -98,7 +98,7 @@ func keySteps(op *operation, key string) (all []keyStep) {
 		case s.Verb == Delete:
 			all = append(all, keyStep{write: true, value: absent})
 		case !s.Prefix && op.outcome == acknowledged:
-			all = append(all, keyStep{value: op.answer.results[i].value()})
+			all = append(all, keyStep{value: op.response.results[i].value()})
 		}
 	}
 	return all

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// checker replays the log on the model and compares the clients' answers with
+// checker replays the log on the model and compares the clients' responses with
 // it. The history must be locked.
 type checker struct {
 	history *History
@@ -17,7 +17,7 @@ type checker struct {
 	model   *model // the data at the revision that is checked
 	before  *model // the data before the first revision
 
-	answered       []*operation // acknowledged, by revision, with writes first
+	responded      []*operation // acknowledged, by revision, with writes first
 	writer         map[string]*operation
 	deleters       map[string][]*operation // deletions of unknown outcome, by key
 	prefixDeleters []*operation
@@ -36,11 +36,11 @@ func newChecker(h *History, log *changeLog) *checker {
 	for _, op := range h.operations {
 		c.index(op)
 	}
-	slices.SortFunc(c.answered, func(a, b *operation) int {
-		if n := cmp.Compare(a.answer.revision, b.answer.revision); n != 0 || a.answer.changed == b.answer.changed {
+	slices.SortFunc(c.responded, func(a, b *operation) int {
+		if n := cmp.Compare(a.response.revision, b.response.revision); n != 0 || a.response.changed == b.response.changed {
 			return n
 		}
-		if a.answer.changed {
+		if a.response.changed {
 			return -1
 		}
 		return 1
@@ -56,7 +56,7 @@ func (c *checker) index(op *operation) {
 	first := op.request.Then
 	switch {
 	case op.outcome == acknowledged:
-		c.answered = append(c.answered, op)
+		c.responded = append(c.responded, op)
 	case op.outcome != unknown || !op.request.single || first[0].Verb != Delete:
 	case first[0].Prefix:
 		c.prefixDeleters = append(c.prefixDeleters, op)
@@ -82,10 +82,10 @@ func (c *checker) fail(rule, format string, args ...any) {
 
 // run checks all rules.
 func (c *checker) run() *Result {
-	rest := c.answered
+	rest := c.responded
 	take := func(until int64) []*operation {
 		n := 0
-		for n < len(rest) && rest[n].answer.revision <= until {
+		for n < len(rest) && rest[n].response.revision <= until {
 			n++
 		}
 		taken := rest[:n]
@@ -97,7 +97,7 @@ func (c *checker) run() *Result {
 		c.checkRevision(rev, take(rev))
 	}
 	for _, op := range rest {
-		c.fail(RuleLost, "answered at revision %d, but the history ends at %d: %s", op.answer.revision, c.log.last(), op)
+		c.fail(RuleLost, "answered at revision %d, but the history ends at %d: %s", op.response.revision, c.log.last(), op)
 	}
 	for kv := range c.model.withPrefix(Leased) {
 		c.fail(RuleLease, "the lease has not expired: %s", describe(kv))
@@ -108,26 +108,26 @@ func (c *checker) run() *Result {
 	return &c.result
 }
 
-// checkOld checks answers at the revision where the last check has ended. A
+// checkOld checks responses at the revision where the last check has ended. A
 // serializable read may even be older, but then its data is forgotten.
 func (c *checker) checkOld(operations []*operation) {
 	for _, op := range operations {
 		switch {
-		case op.answer.changed:
-			c.fail(RuleLost, "acknowledged at revision %d, which belongs to another write: %s", op.answer.revision, op)
-		case op.answer.revision == c.log.first:
+		case op.response.changed:
+			c.fail(RuleLost, "acknowledged at revision %d, which belongs to another write: %s", op.response.revision, op)
+		case op.response.revision == c.log.first:
 			c.checkRead(op)
 		default:
-			c.checkFresh(op, op.answer.revision)
+			c.checkFresh(op, op.response.revision)
 		}
 	}
 }
 
-// checkRevision compares a revision with the operations that were answered at
+// checkRevision compares a revision with the operations whose responses were at
 // it, and advances the model.
 func (c *checker) checkRevision(rev int64, operations []*operation) {
 	writes := 0
-	for writes < len(operations) && operations[writes].answer.changed {
+	for writes < len(operations) && operations[writes].response.changed {
 		c.checkLockedWrite(operations[writes])
 		writes++
 	}
@@ -150,9 +150,9 @@ func (c *checker) checkRevision(rev int64, operations []*operation) {
 	}
 }
 
-// expect returns the answer and the changes that a request must have at a
+// expect returns the response and the changes that a request must have at a
 // revision.
-func (c *checker) expect(r Request, rev int64) (answer, []change) {
+func (c *checker) expect(r Request, rev int64) (response, []change) {
 	want, changes := c.model.apply(r, rev)
 	c.model.undo(changes)
 	return want, changes
@@ -160,24 +160,24 @@ func (c *checker) expect(r Request, rev int64) (answer, []change) {
 
 // checkWrite compares an acknowledged write with the changes of its revision.
 func (c *checker) checkWrite(op *operation) {
-	rev := op.answer.revision
+	rev := op.response.revision
 	want, changes := c.expect(op.request, rev)
 	if !slices.EqualFunc(changes, c.log.at(rev), change.equal) {
 		c.fail(RuleLost, "revision %d differs from the acknowledged write:\n    %s\n    nearby:%s", rev, op, c.log.near(rev))
 		return
 	}
-	c.compareAnswer(op, want)
+	c.compareResponse(op, want)
 	c.checkFresh(op, rev-1)
 }
 
-// checkRead compares an answer without changes with the data at its revision.
+// checkRead compares a response without changes with the data at its revision.
 func (c *checker) checkRead(op *operation) {
-	want, changes := c.expect(op.request, op.answer.revision)
-	c.compareAnswer(op, want)
+	want, changes := c.expect(op.request, op.response.revision)
+	c.compareResponse(op, want)
 	if len(changes) > 0 {
 		c.fail(RuleLost, "this request changed nothing, but must have:\n    %s", op)
 	}
-	c.checkFresh(op, op.answer.revision)
+	c.checkFresh(op, op.response.revision)
 }
 
 // checkFresh fails if an operation that saw a revision was sent after a client
@@ -188,15 +188,15 @@ func (c *checker) checkFresh(op *operation, saw int64) {
 	}
 }
 
-// compareAnswer compares an answer with the expected one, and records which
+// compareAnswer compares a response with the expected one, and records which
 // steps were applied.
-func (c *checker) compareAnswer(op *operation, want answer) {
-	if op.answer.succeeded == want.succeeded {
-		op.applied, op.revision = op.request.branch(want.succeeded), op.answer.revision
+func (c *checker) compareResponse(op *operation, want response) {
+	if op.response.succeeded == want.succeeded {
+		op.applied, op.revision = op.request.branch(want.succeeded), op.response.revision
 	}
-	if op.answer.succeeded != want.succeeded || !slices.EqualFunc(op.answer.results, want.results, result.equal) {
+	if op.response.succeeded != want.succeeded || !slices.EqualFunc(op.response.results, want.results, result.equal) {
 		c.fail(RuleContent, "wrong answer:\n    %s\n    want succeeded %v, %v\n    nearby:%s",
-			op, want.succeeded, want.results, c.log.near(op.answer.revision))
+			op, want.succeeded, want.results, c.log.near(op.response.revision))
 	}
 }
 
@@ -214,7 +214,7 @@ func (c *checker) advance(rev int64) {
 	}
 }
 
-// resolveUnknown finds the origin of a revision that no client has an answer
+// resolveUnknown finds the origin of a revision that no client has a response
 // for: a write of unknown outcome, a lock, or the end of a lease.
 func (c *checker) resolveUnknown(rev int64) {
 	happened := c.log.at(rev)

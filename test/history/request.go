@@ -47,8 +47,8 @@ type Step struct {
 	Prev   bool // return the previous value of a put or delete
 }
 
-// answer is a response in comparable form.
-type answer struct {
+// response is what a member has returned, in comparable form.
+type response struct {
 	cluster   uint64
 	revision  int64
 	succeeded bool
@@ -56,7 +56,7 @@ type answer struct {
 	results   []result
 }
 
-// result is the answer to a step. Its values are shortened.
+// result is the response to a step. Its values are shortened.
 type result struct {
 	count int64              // of the keys that were found, deleted or replaced
 	more  bool               // a limit left some out
@@ -67,7 +67,7 @@ type result struct {
 func Single(s Step) Request { return Request{Then: []Step{s}, single: true} }
 
 // do sends the request.
-func (r Request) do(ctx context.Context, c *clientv3.Client) (answer, error) {
+func (r Request) do(ctx context.Context, c *clientv3.Client) (response, error) {
 	if r.single {
 		return r.Then[0].do(ctx, c, r.Serializable)
 	}
@@ -77,9 +77,9 @@ func (r Request) do(ctx context.Context, c *clientv3.Client) (answer, error) {
 	}
 	got, err := c.Txn(ctx).If(ifs...).Then(ops(r.Then)...).Else(ops(r.Else)...).Commit()
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
-	a := newAnswer(got.Header)
+	a := newResponse(got.Header)
 	a.succeeded = got.Succeeded
 	for _, one := range got.Responses {
 		switch {
@@ -95,36 +95,36 @@ func (r Request) do(ctx context.Context, c *clientv3.Client) (answer, error) {
 	return a, nil
 }
 
-func (s Step) do(ctx context.Context, c *clientv3.Client, serializable bool) (answer, error) {
+func (s Step) do(ctx context.Context, c *clientv3.Client, serializable bool) (response, error) {
 	op := s.op()
 	if serializable {
 		op = clientv3.OpGet(s.Key, append(s.options(), clientv3.WithSerializable())...)
 	}
 	got, err := c.Do(ctx, op)
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 	switch s.Verb {
 	case Put:
-		a := newAnswer(got.Put().Header)
+		a := newResponse(got.Put().Header)
 		a.add(putResult(got.Put().PrevKv), true)
 		return a, nil
 	case Get:
-		a := newAnswer(got.Get().Header)
+		a := newResponse(got.Get().Header)
 		a.add(getResult((*pb.RangeResponse)(got.Get())), false)
 		return a, nil
 	default:
-		a := newAnswer(got.Del().Header)
+		a := newResponse(got.Del().Header)
 		a.add(deleteResult((*pb.DeleteRangeResponse)(got.Del())), got.Del().Deleted > 0)
 		return a, nil
 	}
 }
 
-func newAnswer(h *pb.ResponseHeader) answer {
-	return answer{cluster: h.ClusterId, revision: h.Revision, succeeded: true}
+func newResponse(h *pb.ResponseHeader) response {
+	return response{cluster: h.ClusterId, revision: h.Revision, succeeded: true}
 }
 
-func (a *answer) add(r result, changed bool) {
+func (a *response) add(r result, changed bool) {
 	a.results = append(a.results, r)
 	a.changed = a.changed || changed
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// TestRevisionTimes_MatchAllObservations compares the answers with a search of
+// TestRevisionTimes_MatchAllObservations compares the responses with a search of
 // all observations, which come almost in order.
 func TestRevisionTimes_MatchAllObservations(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))

@@ -117,12 +117,12 @@ func (c *checker) checkLeaseEnd(lease, rev int64) {
 // checkLockedWrite fails if a write under a lock came from a client that did
 // not hold it.
 func (c *checker) checkLockedWrite(op *operation) {
-	if len(op.request.If) == 0 || !strings.HasPrefix(op.request.If[0].Key, locks) || !op.answer.succeeded {
+	if len(op.request.If) == 0 || !strings.HasPrefix(op.request.If[0].Key, locks) || !op.response.succeeded {
 		return
 	}
 	key := op.request.If[0].Key
 	prefix := key[:strings.LastIndex(key, "/")+1]
 	if first := c.model.firstCreated(prefix); first != key {
-		c.fail(RuleLock, "at revision %d %s held the lock, but this was applied:\n    %s", op.answer.revision, first, op)
+		c.fail(RuleLock, "at revision %d %s held the lock, but this was applied:\n    %s", op.response.revision, first, op)
 	}
 }

@@ -30,7 +30,7 @@ func (op *operation) String() string {
 	if op.outcome != acknowledged {
 		return fmt.Sprintf("%s: %v", text, op.err)
 	}
-	return fmt.Sprintf("%s at %d, succeeded %v, %v", text, op.answer.revision, op.answer.succeeded, op.answer.results)
+	return fmt.Sprintf("%s at %d, succeeded %v, %v", text, op.response.revision, op.response.succeeded, op.response.results)
 }
 
 func (r Request) String() string {

@@ -122,7 +122,7 @@ func (w *Watcher) received(revision int64) bool {
 }
 
 // Received returns the number of events that the watcher has received. It is
-// open when the member has answered that it watches.
+// open when the member has confirmed that it watches.
 func (w *Watcher) Received() (events int, open bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

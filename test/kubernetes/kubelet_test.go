@@ -251,7 +251,7 @@ func (k *kubelet) startContainer(ctx context.Context, pod *corev1.Pod, c corev1.
 	user := pod.Spec.SecurityContext
 	args := []string{"run", "--detach", "--pull", "never", "--name", containerName(pod, c), "--hostname", cmp.Or(pod.Spec.Hostname, pod.Name), "--network", podNetwork,
 		"--ulimit", "nofile=20000:20000", "--ulimit", "nproc=1000:1000", "--cap-drop", "all", "--read-only", "--read-only-tmpfs=false",
-		"--dns-option", "timeout:1", "--dns-option", "attempts:1", // podman's DNS does not answer for a stopped pod
+		"--dns-option", "timeout:1", "--dns-option", "attempts:1", // podman's DNS does not respond for a stopped pod
 		"--user", fmt.Sprintf("%d:%d", *user.RunAsUser, *user.RunAsGroup),
 		"--env", "KUBERNETES_SERVICE_HOST=" + serviceIP, "--env", "KUBERNETES_SERVICE_PORT=" + port}
 	if c.Name == pod.Spec.Containers[0].Name && pod.Spec.Subdomain != "" {

@@ -37,7 +37,7 @@ import (
 // loaded.
 const timeout = 3 * time.Minute
 
-// refusalTime is enough for an answer of a member that would give one.
+// refusalTime is enough for a response of a member that would give one.
 const refusalTime = 2 * time.Second
 
 var rounds = flag.Int("rounds", 3, "how often to kill each member, and how often to restart all of them in turn")

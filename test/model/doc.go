@@ -14,7 +14,7 @@
 //
 //	state.pml     parameters, state and invariants
 //	cluster.pml   the steps: elections, proposals, fsyncs (log_unsynced.go), snapshots,
-//	              crashes, replies, and hraft's choice of nextIndex
+//	              crashes, responses, and hraft's choice of nextIndex
 //	leader.pml    hraft's replicateTo, one read at a time; trimRequest and checkTerm
 //	              (transport.go); commit notices (commit_broadcast.go); applier.checkpoint
 //	follower.pml  hraft's appendEntries and installSnapshot, with lastLogIndex apart from
@@ -22,7 +22,7 @@
 //	storage.pml   GuardedLog.StoreLogs, log compaction, applier.ApplyBatch; at start,
 //	              Store.Resume and checkConsistency
 //
-// A leader may send any part of its log to any member, and any reply may be lost. Most
+// A leader may send any part of its log to any member, and any response may be lost. Most
 // messages are built and handled in one step. A slow one occupies a slot while other
 // steps happen, so its goroutine can outlive its term. A crash loses unsynced entries and
 // any part of the machine's state after the snapshot. It can also come between two writes
@@ -67,11 +67,11 @@
 //	Deliveries  messages that arrive, apart from those that check progress
 //	Crashes     crashes, of all members together
 //	Snapshots   snapshots, of all members together
-//	Slots       slow messages, late replies and old records that exist at once
+//	Slots       slow messages, late responses and old records that exist at once
 //	Learner     1: there is a learner
 //	Unsynced    1: a leader sends commands before it has synced them
 //	Stalls      1: a replication goroutine may stall between any two reads
-//	Delays      1: a slow message or a reply may arrive late, the message repeatedly
+//	Delays      1: a slow message or a response may arrive late, the message repeatedly
 //	Records     1: commit notices are built from a follower's record of any age
 //
 // The small searches have 3 entries, 2 to 4 terms, 3 or 4 deliveries, at most one crash

@@ -6,7 +6,7 @@
 // patch of a Focus, which shows that those runs can fail, and the patches in blind, which
 // would no longer be a fair sample.
 //
-// Each folder is a set of mutants; those in fixes reverse the fix of a real bug.
+// Each directory is a set of mutants; those in fixes reverse the fix of a real bug.
 // Those in blind were written without knowledge of the simulator, so they
 // estimate how many unknown bugs it finds. They move to planted once the simulator
 // has been improved with their help. Those in programs are not for the simulator:

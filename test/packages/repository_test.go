@@ -106,19 +106,19 @@ func TestRepository_KeepsEarlierReleases(t *testing.T) {
 	if err != nil || len(archive) != 1 {
 		t.Fatal(archive, err)
 	}
-	for _, damage := range []struct{ path, version, want string }{
+	for _, corruption := range []struct{ path, version, want string }{
 		{"", "1.2.3", "raise VERSION"}, // signed at another time
 		{archive[0], "1.2.4", "has changed since it was signed"},
 		{sums, "1.2.4", "is not signed with this key"},
 	} {
-		if damage.path != "" {
-			if err := os.WriteFile(damage.path, []byte("other"), 0o600); err != nil {
+		if corruption.path != "" {
+			if err := os.WriteFile(corruption.path, []byte("other"), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
-		output, err := makeRepository(t, next, "CLEAT_VERSION="+damage.version, "EARLIER="+first, "SOURCE_DATE_EPOCH=2000000000")
-		if err == nil || !strings.Contains(output, damage.want) {
-			t.Errorf("changed %q: %v: %s, want %q", damage.path, err, output, damage.want)
+		output, err := makeRepository(t, next, "CLEAT_VERSION="+corruption.version, "EARLIER="+first, "SOURCE_DATE_EPOCH=2000000000")
+		if err == nil || !strings.Contains(output, corruption.want) {
+			t.Errorf("changed %q: %v: %s, want %q", corruption.path, err, output, corruption.want)
 		}
 	}
 	if _, err := os.Stat(filepath.Join(next, "1.2.4")); err != nil {

@@ -35,7 +35,7 @@ var nameServer = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, n
 	return new(net.Dialer).DialContext(ctx, network, "127.0.0.1:5353")
 }}
 
-// awaitInstances waits until CoreDNS answers with these addresses, both as such and as
+// awaitInstances waits until CoreDNS responds with these addresses, both as such and as
 // SRV records with their ports.
 func awaitInstances(t *testing.T, name string, want ...string) {
 	t.Helper()
@@ -58,8 +58,8 @@ func awaitInstances(t *testing.T, name string, want ...string) {
 	})
 }
 
-// CoreDNS answers with the instances of a service that are healthy.
-func TestCoreDNS_AnswersWithHealthyServices(t *testing.T) {
+// CoreDNS responds with the instances of a service that are healthy.
+func TestCoreDNS_RespondsWithHealthyServices(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("only root has a network of its own, in which the ports are free")
 	}

@@ -82,14 +82,14 @@ func TestHAProxy_FollowsTheKeys(t *testing.T) {
 		testprocess.Eventually(t, "HAProxy's backend is "+want, func() error {
 			// A new connection, because an old process serves the old ones.
 			client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: new(net.Dialer).DialContext}}
-			answer, err := client.Get("http://127.0.0.1:8080/")
+			response, err := client.Get("http://127.0.0.1:8080/")
 			if err != nil {
 				return err
 			}
-			defer answer.Body.Close()
-			body, err := io.ReadAll(answer.Body)
-			if string(body) != want || answer.Header.Get("X-Text") != text {
-				err = fmt.Errorf("it answers %s, %q with the header %q, %v", answer.Status, body, answer.Header.Get("X-Text"), err)
+			defer response.Body.Close()
+			body, err := io.ReadAll(response.Body)
+			if string(body) != want || response.Header.Get("X-Text") != text {
+				err = fmt.Errorf("it answers %s, %q with the header %q, %v", response.Status, body, response.Header.Get("X-Text"), err)
 			}
 			return err
 		})

@@ -80,14 +80,14 @@ func (p *postgres) roles() (map[string]string, error) {
 		return nil, err
 	}
 	defer r.Body.Close()
-	var answer struct {
+	var response struct {
 		Members []struct{ Name, Role, State string }
 	}
-	if err := json.NewDecoder(r.Body).Decode(&answer); err != nil {
+	if err := json.NewDecoder(r.Body).Decode(&response); err != nil {
 		return nil, fmt.Errorf("%s: %w", r.Status, err)
 	}
 	roles := map[string]string{}
-	for _, m := range answer.Members {
+	for _, m := range response.Members {
 		if m.State == "running" || m.State == "streaming" {
 			roles[m.Name] = m.Role
 		}

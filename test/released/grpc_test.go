@@ -55,11 +55,11 @@ func (m member) services(t *testing.T) (names []string) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	answer, err := stream.Recv()
+	response, err := stream.Recv()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, service := range answer.GetListServicesResponse().GetService() {
+	for _, service := range response.GetListServicesResponse().GetService() {
 		names = append(names, service.GetName())
 	}
 	return names

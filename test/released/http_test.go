@@ -32,14 +32,14 @@ func (m member) testHTTP(t *testing.T) {
 		// Nothing is posted: a route for that refuses to be read, which tells that
 		// it exists.
 		method, path, _ := strings.Cut(request, " ")
-		code, body := answerOf(t, client, base+path)
+		code, body := responseOf(t, client, base+path)
 		refused := code == http.StatusMethodNotAllowed || code == http.StatusNotImplemented
 		if code == http.StatusNotFound || refused != (method == http.MethodPost) {
 			t.Errorf("%s is missing: %d %s", route, code, body)
 		}
 	}
 	for _, url := range []string{"http://cleat/v3/kv/nonsense", "http://cleat/nonsense"} {
-		if code, _ := answerOf(t, socket, url); code != http.StatusNotFound {
+		if code, _ := responseOf(t, socket, url); code != http.StatusNotFound {
 			t.Errorf("%s, which does not exist: %d", url, code)
 		}
 	}

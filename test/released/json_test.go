@@ -16,7 +16,7 @@ import (
 
 // answers are command lines in an order in which each succeeds. DIR is a new
 // directory, LEASE the lease that was granted.
-var answers = []struct{ line, stdin string }{
+var responses = []struct{ line, stdin string }{
 	{line: "--json version"},
 	{line: "--json put k v"},
 	{line: "-w json put k w --prev-kv"},
@@ -87,7 +87,7 @@ var (
 func (m member) testJSON(t *testing.T) {
 	present, lease := list{}, ""
 	dir := t.TempDir()
-	for _, each := range answers {
+	for _, each := range responses {
 		line := strings.NewReplacer("DIR", dir, "LEASE", lease).Replace(each.line)
 		if line == "--json status" {
 			testprocess.Eventually(t, "the schedule has seen a backup", func() error {
@@ -117,11 +117,11 @@ func (m member) testJSON(t *testing.T) {
 			continue
 		}
 		for text := range strings.Lines(out) {
-			var answer any
-			if err := json.Unmarshal([]byte(text), &answer); err != nil {
+			var response any
+			if err := json.Unmarshal([]byte(text), &response); err != nil {
 				t.Errorf("cleatctl %s: %v in %q", line, err, text)
 			}
-			addFields(present, each.line+": ", answer)
+			addFields(present, each.line+": ", response)
 		}
 	}
 	if _, err := os.Stat(filepath.Join(dir, "backup.db")); err != nil {

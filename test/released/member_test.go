@@ -105,7 +105,7 @@ func (m member) web(t *testing.T) *http.Client {
 	return &http.Client{Transport: transport, Timeout: waitLimit}
 }
 
-func answerOf(t *testing.T, c *http.Client, url string) (code int, body string) {
+func responseOf(t *testing.T, c *http.Client, url string) (code int, body string) {
 	t.Helper()
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
 	if err != nil {

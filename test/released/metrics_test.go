@@ -40,9 +40,9 @@ func (m member) testMetrics(t *testing.T) {
 	}
 	deadline := time.Now().Add(waitLimit / 3)
 	for {
-		_, text := answerOf(t, socket, "http://cleat/metrics")
+		_, text := responseOf(t, socket, "http://cleat/metrics")
 		present := metricsIn(text)
-		_, text = answerOf(t, agent.web(t), "http://cleat/metrics")
+		_, text = responseOf(t, agent.web(t), "http://cleat/metrics")
 		maps.Copy(present, metricsIn(text))
 		if len(released.missingFrom(present)) == 0 || time.Now().After(deadline) {
 			check(t, "metrics", present)

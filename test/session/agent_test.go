@@ -303,7 +303,7 @@ func TestAgent_ServesRenderAndRegisterOverRestarts(t *testing.T) {
 }
 
 // Reads that programs repeat need no member, and show what was written over HTTP, too.
-func TestAgent_AnswersRepeatedReads(t *testing.T) {
+func TestAgent_ServesRepeatedReads(t *testing.T) {
 	t.Parallel()
 	_, agent := startAgent(t)
 	client := agent.Client(t)
@@ -314,21 +314,21 @@ func TestAgent_AnswersRepeatedReads(t *testing.T) {
 	const counted = `cleat_agent_cached_reads_total{user="alice"} `
 	for n := 0; ; n++ {
 		value := base64.StdEncoding.EncodeToString(fmt.Append(nil, n))
-		answer, err := web.Post("http://localhost/v3/kv/put", "application/json", strings.NewReader(`{"key":"aw==","value":"`+value+`"}`))
+		response, err := web.Post("http://localhost/v3/kv/put", "application/json", strings.NewReader(`{"key":"aw==","value":"`+value+`"}`))
 		if err != nil {
 			t.Fatal(err)
 		}
-		_ = answer.Body.Close()
+		_ = response.Body.Close()
 		r, err := client.Get(t.Context(), "k", clientv3.WithSerializable())
 		if err != nil || len(r.Kvs) != 1 || string(r.Kvs[0].Value) != fmt.Sprint(n) {
-			t.Fatalf("got %v, %v after %d was written with status %s", r, err, n, answer.Status)
+			t.Fatalf("got %v, %v after %d was written with status %s", r, err, n, response.Status)
 		}
-		answer, err = web.Get("http://localhost/metrics")
+		response, err = web.Get("http://localhost/metrics")
 		if err != nil {
 			t.Fatal(err)
 		}
-		text, err := io.ReadAll(answer.Body)
-		_ = answer.Body.Close()
+		text, err := io.ReadAll(response.Body)
+		_ = response.Body.Close()
 		_, reads, found := strings.Cut(string(text), counted)
 		if err != nil || !found {
 			t.Fatalf("no %sin %q, %v", counted, text, err)

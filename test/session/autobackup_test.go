@@ -14,11 +14,11 @@ import (
 )
 
 // The story of a member with backup-to: it saves once it has data, again when asked, notices a
-// damaged file, and a new member starts from the good one.
+// corrupt file, and a new member starts from the good one.
 func TestBackup_MadeByTheMemberItself(t *testing.T) {
 	t.Parallel()
-	folder := filepath.Join(testprocess.TempDir(t), "backups")
-	m := startCleatd(t, "--backup-to="+folder)
+	dir := filepath.Join(testprocess.TempDir(t), "backups")
+	m := startCleatd(t, "--backup-to="+dir)
 	ctl := func(args ...string) (string, error) {
 		out, err := m.Command(t, append([]string{"backup"}, args...)...).CombinedOutput()
 		return string(out), err
@@ -39,7 +39,7 @@ func TestBackup_MadeByTheMemberItself(t *testing.T) {
 	}
 
 	data := filepath.Join(testprocess.TempDir(t), "data")
-	if out := mustRun(t, cleatd, "restore", folder, "--data-dir="+data); !strings.Contains(out, "The newest backup was "+filepath.Join(folder, newest)) {
+	if out := mustRun(t, cleatd, "restore", dir, "--data-dir="+data); !strings.Contains(out, "The newest backup was "+filepath.Join(dir, newest)) {
 		t.Errorf("restore printed %s", out)
 	}
 	restored := startCleatd(t, "--data-dir="+data)
@@ -47,7 +47,7 @@ func TestBackup_MadeByTheMemberItself(t *testing.T) {
 		t.Errorf("the restored member has %q", got)
 	}
 
-	file, err := os.OpenFile(filepath.Join(folder, newest), os.O_WRONLY, 0)
+	file, err := os.OpenFile(filepath.Join(dir, newest), os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,7 +63,7 @@ func TestBackup_MadeByTheMemberItself(t *testing.T) {
 	}
 }
 
-func TestBackup_WithoutAFolder(t *testing.T) {
+func TestBackup_WithoutADir(t *testing.T) {
 	t.Parallel()
 	m := startCleatd(t)
 	for _, command := range []string{"list", "now", "verify"} {

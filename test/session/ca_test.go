@@ -42,10 +42,10 @@ func TestRevocation_RefusesTheClient(t *testing.T) {
 		t.Errorf("cert revoke of an unknown name: %s", stderr)
 	}
 	testprocess.Eventually(t, "the audit log has all events", func() error {
-		answer := m.must(t, "audit")
+		response := m.must(t, "audit")
 		for _, want := range []string{"issue: certificate issued name=alice", "revoke: certificate revoked name=alice", "refuse: connection refused door=client reason=revoked remote=127.0.0.1:"} {
-			if !strings.Contains(answer, want) {
-				return fmt.Errorf("no %q in\n%s", want, answer)
+			if !strings.Contains(response, want) {
+				return fmt.Errorf("no %q in\n%s", want, response)
 			}
 		}
 		return nil

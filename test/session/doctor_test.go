@@ -21,14 +21,14 @@ import (
 func (m member) doctor(t *testing.T) (faults []string, checks map[string]bool) {
 	t.Helper()
 	stdout, stderr, _ := m.ctl(t, "doctor --json")
-	var answer struct {
+	var response struct {
 		Findings []struct{ Check, Grade, What, Mend string }
 	}
-	if err := json.Unmarshal([]byte(stdout), &answer); err != nil {
+	if err := json.Unmarshal([]byte(stdout), &response); err != nil {
 		t.Fatalf("%v: %q, %q", err, stdout, stderr)
 	}
 	checks = map[string]bool{}
-	for _, f := range answer.Findings {
+	for _, f := range response.Findings {
 		if f.Grade == "fault" {
 			faults = append(faults, f.Check+": "+f.What+": "+f.Mend)
 		}

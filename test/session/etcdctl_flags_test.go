@@ -255,9 +255,9 @@ func TestEtcdctl_SameFailures(t *testing.T) {
 		for _, s := range all {
 			s.line = strings.ReplaceAll(s.line, "DEAD", dead)
 			got, out := ours.exitCode(t, s)
-			want, answer := theirs.exitCode(t, s)
+			want, response := theirs.exitCode(t, s)
 			if !alike(got, want) {
-				t.Errorf("%s: %s\n%s\ncleatctl: exit code %d: %s\n etcdctl: exit code %d: %s", kind, s.line, s.stdin, got, out, want, answer)
+				t.Errorf("%s: %s\n%s\ncleatctl: exit code %d: %s\n etcdctl: exit code %d: %s", kind, s.line, s.stdin, got, out, want, response)
 			}
 		}
 	}
@@ -344,15 +344,15 @@ func TestEtcdctl_SameJWTFlag(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	reply, err := client.Authenticate(t.Context(), "alice", "word")
+	response, err := client.Authenticate(t.Context(), "alice", "word")
 	if err != nil {
 		t.Fatal(err)
 	}
 	tryFlags(t, at.endpoint, map[string]bool{
-		"--auth-jwt-token=" + reply.Token:                     true,
-		"--auth-jwt-token " + reply.Token + " --user=no:word": true, // the token takes precedence
+		"--auth-jwt-token=" + response.Token:                     true,
+		"--auth-jwt-token " + response.Token + " --user=no:word": true, // the token takes precedence
 		"--user=no:word": false,
-		"--auth-jwt-token=" + reply.Token[:len(reply.Token)-4] + "AAAA": false,
+		"--auth-jwt-token=" + response.Token[:len(response.Token)-4] + "AAAA": false,
 	})
 }
 

@@ -249,9 +249,9 @@ func TestEtcdctl_SameMaintenanceOfOneServer(t *testing.T) {
 		ours.run(t, invocation{line: "alarm disarm"})
 		for _, line := range []string{"downgrade validate 3.7", "downgrade validate x", "downgrade enable 3.4", "alarm list"} {
 			got, out := ours.exitCode(t, invocation{line: line})
-			want, answer := theirs.exitCode(t, invocation{line: line})
+			want, response := theirs.exitCode(t, invocation{line: line})
 			if got != want {
-				t.Errorf("%s at %s\ncleatctl: exit code %d: %s\n etcdctl: exit code %d: %s", line, endpoint, got, out, want, answer)
+				t.Errorf("%s at %s\ncleatctl: exit code %d: %s\n etcdctl: exit code %d: %s", line, endpoint, got, out, want, response)
 			}
 		}
 	}

@@ -37,11 +37,11 @@ func faultyClient(t testing.TB, fault callFault, endpoints ...string) *clientv3.
 	config := clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop(), MaxUnaryRetries: 1, MaxCallSendMsgSize: 16 << 20}
 	if fault != nil {
 		config.DialOptions = []grpc.DialOption{grpc.WithChainUnaryInterceptor(
-			func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+			func(ctx context.Context, method string, request, response any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
 				if _, limited := ctx.Deadline(); !limited {
 					t.Errorf("%s has no deadline", method)
 				}
-				return fault(path.Base(method), request, func() error { return invoke(ctx, method, request, reply, conn, options...) })
+				return fault(path.Base(method), request, func() error { return invoke(ctx, method, request, response, conn, options...) })
 			})}
 	}
 	client, err := clientv3.New(config)
@@ -66,11 +66,11 @@ func (m member) followOnce(t testing.TB, from string) {
 
 func mustDo(t testing.TB, client *clientv3.Client, ops ...clientv3.Op) int64 {
 	t.Helper()
-	reply, err := client.Txn(t.Context()).Then(ops...).Commit()
+	response, err := client.Txn(t.Context()).Then(ops...).Commit()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return reply.Header.Revision
+	return response.Header.Revision
 }
 
 // The second site accepts messages of little more than 512 KiB.
@@ -197,8 +197,8 @@ func TestFollow_CopiesALeaseThatExpiresBehindTheFence(t *testing.T) {
 	granting, here := faultyClient(t, nil, from), faultyClient(t, nil, second.Endpoint())
 	id := mustGrant(t, granting)
 	mustDo(t, granting, clientv3.OpPut("k", "v", clientv3.WithLease(id)))
-	source := editingClient(t, from, func(reply any) {
-		if r, ok := reply.(*pb.LeaseTimeToLiveResponse); ok {
+	source := editingClient(t, from, func(response any) {
+		if r, ok := response.(*pb.LeaseTimeToLiveResponse); ok {
 			r.TTL = -3 // as etcd reports it
 		}
 	})

@@ -19,13 +19,13 @@ import (
 )
 
 // editingClient connects to an endpoint, and lets edit change each unary response.
-func editingClient(t testing.TB, endpoint string, edit func(reply any)) *clientv3.Client {
+func editingClient(t testing.TB, endpoint string, edit func(response any)) *clientv3.Client {
 	t.Helper()
 	client, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(
-		func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
-			err := invoke(ctx, method, request, reply, conn, options...)
+		func(ctx context.Context, method string, request, response any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+			err := invoke(ctx, method, request, response, conn, options...)
 			if err == nil {
-				edit(reply)
+				edit(response)
 			}
 			return err
 		})}})
@@ -54,8 +54,8 @@ func TestFollow_KeepsLeasesThatAListLacks(t *testing.T) {
 	withKey, without := mustGrant(t, source), mustGrant(t, source)
 	mustDo(t, source, clientv3.OpPut("k", "v", clientv3.WithLease(withKey)))
 	second.followOnce(t, from)
-	stale := editingClient(t, from, func(reply any) {
-		if r, ok := reply.(*pb.LeaseLeasesResponse); ok {
+	stale := editingClient(t, from, func(response any) {
+		if r, ok := response.(*pb.LeaseLeasesResponse); ok {
 			r.Leases = nil
 		}
 	})
@@ -78,15 +78,15 @@ func TestFollow_AttachesAKeyWhoseLeaseIsRevokedAlready(t *testing.T) {
 	source := faultyClient(t, nil, from)
 	id := mustGrant(t, source)
 	revision := mustDo(t, source, clientv3.OpPut("k", "v", clientv3.WithLease(id)))
-	revoked := editingClient(t, from, func(reply any) {
-		if r, ok := reply.(*pb.LeaseTimeToLiveResponse); ok {
+	revoked := editingClient(t, from, func(response any) {
+		if r, ok := response.(*pb.LeaseTimeToLiveResponse); ok {
 			r.TTL, r.GrantedTTL = -1, 0
 		}
 	})
 	ctx, lose := context.WithCancel(t.Context())
 	defer lose()
-	here := editingClient(t, to, func(reply any) {
-		if r, ok := reply.(*admin.FollowState); ok && r.Revision == revision {
+	here := editingClient(t, to, func(response any) {
+		if r, ok := response.(*admin.FollowState); ok && r.Revision == revision {
 			lose()
 		}
 	})

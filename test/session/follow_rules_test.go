@@ -270,9 +270,9 @@ func TestFollow_LoadsOnlyFromAMemberThatHasCaughtUp(t *testing.T) {
 	emptyID := clusterID(t, empty)
 	config := clientv3.Config{Endpoints: []string{empty.Endpoint(), first.Endpoint()}, Logger: zap.NewNop()}
 	config.DialOptions = []grpc.DialOption{grpc.WithChainUnaryInterceptor(
-		func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
-			err := invoke(ctx, method, request, reply, conn, options...)
-			if r, ok := reply.(interface{ GetHeader() *pb.ResponseHeader }); ok && r.GetHeader().GetClusterId() == emptyID {
+		func(ctx context.Context, method string, request, response any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+			err := invoke(ctx, method, request, response, conn, options...)
+			if r, ok := response.(interface{ GetHeader() *pb.ResponseHeader }); ok && r.GetHeader().GetClusterId() == emptyID {
 				return status.Error(codes.Unavailable, "catching up")
 			}
 			return err

@@ -42,7 +42,7 @@ var withoutJSON = map[string]string{
 var endless = map[string]bool{"watch": true, "lock": true, "elect": true, "ui": true}
 
 // jsonCommands has a successful call of every command, in an order that works. A
-// pattern takes a value from the answer, which {name} inserts into later lines; {two}
+// pattern takes a value from the response, which {name} inserts into later lines; {two}
 // is the ID of the other member.
 var jsonCommands = []struct{ line, stdin, name, pattern string }{
 	{line: "version"},
@@ -159,10 +159,10 @@ func TestJSON_EveryCommand(t *testing.T) {
 	}
 	two.must(t, "put old data")
 	line := strings.Fields(one.must(t, "invite"))
-	answer := two.json(t, strings.Join(line[1:], " ")+" --discard", "")
-	values["two"] = hexID(t, answer["memberId"])
-	if answer["caughtUp"] != true {
-		t.Errorf("join: %v", answer)
+	response := two.json(t, strings.Join(line[1:], " ")+" --discard", "")
+	values["two"] = hexID(t, response["memberId"])
+	if response["caughtUp"] != true {
+		t.Errorf("join: %v", response)
 	}
 
 	kept := regexp.MustCompile(`until cleatctl (kept delete \S+)`).FindStringSubmatch(two.must(t, "status"))
@@ -180,11 +180,11 @@ func TestJSON_EveryCommand(t *testing.T) {
 			one.firstJSON(t, line)
 			continue
 		}
-		answer := one.json(t, line, step.stdin)
+		response := one.json(t, line, step.stdin)
 		if step.name == "" {
 			continue
 		}
-		raw, err := json.Marshal(answer)
+		raw, err := json.Marshal(response)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -211,7 +211,7 @@ func TestJSON_EveryCommand(t *testing.T) {
 }
 
 // json runs a command with --json and returns the last object that it prints.
-func (m member) json(t *testing.T, line, stdin string) (answer map[string]any) {
+func (m member) json(t *testing.T, line, stdin string) (response map[string]any) {
 	t.Helper()
 	run := exec.Command(program(t, cleatctl), append([]string{"--json", "--command-timeout=1m", "--socket", m.Socket()}, strings.Fields(line)...)...)
 	run.Stdin = strings.NewReader(stdin)
@@ -225,9 +225,9 @@ func (m member) json(t *testing.T, line, stdin string) (answer map[string]any) {
 		t.Errorf("cleatctl %s --json printed nothing", line)
 	}
 	for each := range bytes.Lines(out) {
-		answer = parseJSON(t, line, each)
+		response = parseJSON(t, line, each)
 	}
-	return answer
+	return response
 }
 
 // parseJSON parses a line with an object or a list. Of a list it returns the
@@ -244,11 +244,11 @@ func parseJSON(t *testing.T, line string, text []byte) map[string]any {
 	if list, ok := read.([]any); ok && len(list) > 0 {
 		read = list[0]
 	}
-	answer, ok := read.(map[string]any)
+	response, ok := read.(map[string]any)
 	if !ok {
 		t.Errorf("cleatctl %s --json printed %q, want an object", line, text)
 	}
-	return answer
+	return response
 }
 
 func (m member) firstJSON(t *testing.T, line string) {
@@ -293,8 +293,8 @@ func (m member) recoverMember(t *testing.T, other member) {
 		}
 		return nil
 	})
-	if answer := m.json(t, "recover --force-new-cluster", ""); answer["removed"] == nil {
-		t.Errorf("recover: %v", answer)
+	if response := m.json(t, "recover --force-new-cluster", ""); response["removed"] == nil {
+		t.Errorf("recover: %v", response)
 	}
 }
 

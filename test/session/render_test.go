@@ -37,7 +37,7 @@ func awaitContent(t *testing.T, path, want string) {
 
 // The story of a folder of templates: keys change, a member is killed and returns, files
 // are added, and one has a mistake.
-func TestRender_KeepsAFolderUpToDate(t *testing.T) {
+func TestRender_KeepsADirUpToDate(t *testing.T) {
 	t.Parallel()
 	dir := testprocess.TempDir(t)
 	flags := []string{"--data-dir=" + dir + "/data", "--socket=" + dir + "/s"}

@@ -61,9 +61,9 @@ func (u undoer) save() string {
 func (u undoer) compact() {
 	u.t.Helper()
 	client := u.connect()
-	reply, err := client.Put(u.t.Context(), "compacted", "")
+	response, err := client.Put(u.t.Context(), "compacted", "")
 	if err == nil {
-		_, err = client.Compact(u.t.Context(), reply.Header.Revision)
+		_, err = client.Compact(u.t.Context(), response.Header.Revision)
 	}
 	if err != nil {
 		u.t.Fatal(err)

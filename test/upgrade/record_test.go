@@ -14,7 +14,7 @@ import (
 )
 
 // record is a command and what it answered when the data were written.
-type record struct{ line, answer string }
+type record struct{ line, response string }
 
 func readRecords(t *testing.T, path string) (records []record) {
 	t.Helper()
@@ -23,8 +23,8 @@ func readRecords(t *testing.T, path string) (records []record) {
 		t.Fatal(err)
 	}
 	for each := range strings.SplitSeq("\n"+string(text), "\n$ ") {
-		if line, answer, is := strings.Cut(each, "\n"); is && line != "" {
-			records = append(records, record{line, answer})
+		if line, response, is := strings.Cut(each, "\n"); is && line != "" {
+			records = append(records, record{line, response})
 		}
 	}
 	if len(records) < 20 {
@@ -44,11 +44,11 @@ const (
 	auditKept        = 90 * 24 * time.Hour
 )
 
-// entries takes an answer apart, so that records which were added since do not
+// entries takes a response apart, so that records which were added since do not
 // count. It leaves out what is no longer kept at a moment.
-func entries(t *testing.T, answer string, now time.Time) (all []string) {
+func entries(t *testing.T, response string, now time.Time) (all []string) {
 	t.Helper()
-	for line := range strings.Lines(answer) {
+	for line := range strings.Lines(response) {
 		var read any
 		decoder := json.NewDecoder(strings.NewReader(line))
 		decoder.UseNumber()
@@ -117,13 +117,13 @@ func (h *host) compare(t *testing.T, records []record, except ...string) {
 		if slices.ContainsFunc(except, func(begin string) bool { return strings.HasPrefix(r.line, begin) }) {
 			continue
 		}
-		answer, err := h.ctl(strings.Fields(r.line)...)
+		response, err := h.ctl(strings.Fields(r.line)...)
 		if err != nil {
 			t.Errorf("cleatctl %s: %v", r.line, err)
 			continue
 		}
-		present := entries(t, answer, time.Time{})
-		for _, want := range entries(t, r.answer, now) {
+		present := entries(t, response, time.Time{})
+		for _, want := range entries(t, r.response, now) {
 			if !slices.Contains(present, want) {
 				t.Errorf("cleatctl %s: want\n%s\nin\n%s", r.line, want, strings.Join(present, "\n"))
 			}

@@ -159,11 +159,11 @@ func createWatcher(stream grpc.ClientStream, target clientv3.Op) error {
 	if err := stream.SendMsg(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: request}}); err != nil {
 		return err
 	}
-	var answer responseSummary
-	if err := stream.RecvMsg(&answer); err != nil {
+	var response responseSummary
+	if err := stream.RecvMsg(&response); err != nil {
 		return err
 	}
-	if !answer.created || answer.canceled {
+	if !response.created || response.canceled {
 		return errors.New("the server did not create it")
 	}
 	return nil

@@ -38,11 +38,11 @@ func (s *Scan) Usage(r *admin.UsageRequest) (proto.Message, error) {
 	}
 	u.leave(nil)
 	u.largest.trim()
-	reply := &admin.UsageResponse{Revision: s.revision, ScannedKeys: u.scanned, Total: u.path[0].message(), Omitted: u.largest.omitted}
+	response := &admin.UsageResponse{Revision: s.revision, ScannedKeys: u.scanned, Total: u.path[0].message(), Omitted: u.largest.omitted}
 	for _, e := range u.largest.entries {
-		reply.Entries = append(reply.Entries, e.message())
+		response.Entries = append(response.Entries, e.message())
 	}
-	return reply, nil
+	return response, nil
 }
 
 // usage keeps only the sums on the path to the current key. Keys arrive in order, so a

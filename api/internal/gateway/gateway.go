@@ -275,10 +275,10 @@ type routeKey struct{}
 // router is the connection of the generated clients. It sends each call by its route.
 type router struct{}
 
-func (router) Invoke(ctx context.Context, method string, request, reply any, opts ...grpc.CallOption) error {
+func (router) Invoke(ctx context.Context, method string, request, response any, opts ...grpc.CallOption) error {
 	r := ctx.Value(routeKey{}).(*route)
-	err := r.conn.Invoke(admission.WithForwardedPeer(ctx, r.peerKey), method, request, reply, opts...)
-	if message, ok := reply.(proto.Message); ok && err == nil {
+	err := r.conn.Invoke(admission.WithForwardedPeer(ctx, r.peerKey), method, request, response, opts...)
+	if message, ok := response.(proto.Message); ok && err == nil {
 		r.memory.CountJSON(proto.Size(message))
 	}
 	return err

@@ -26,17 +26,17 @@ func testCodec() Codec {
 }
 
 // decoded encodes a response with the codec and decodes it as a client would.
-func decoded[M proto.Message](t *testing.T, reply any, into M) M {
+func decoded[M proto.Message](t *testing.T, response any, into M) M {
 	t.Helper()
-	if err := proto.Unmarshal(wireForm(t, reply), into); err != nil {
+	if err := proto.Unmarshal(wireForm(t, response), into); err != nil {
 		t.Fatalf("decode %T: %v", into, err)
 	}
 	return into
 }
 
-func wireForm(t *testing.T, reply any) []byte {
+func wireForm(t *testing.T, response any) []byte {
 	t.Helper()
-	b, err := testCodec().Marshal(reply)
+	b, err := testCodec().Marshal(response)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,11 +74,11 @@ func testEncoder() Encoder {
 
 func TestResponseHeader_LargestNumbersFit(t *testing.T) {
 	h := testEncoder()
-	reply := h.Reply(state.Reply{Revision: math.MaxInt64})
-	if len(reply) > maxHeaderBytes {
-		t.Fatalf("header takes %d bytes, more than %d", len(reply), maxHeaderBytes)
+	response := h.Reply(state.Reply{Revision: math.MaxInt64})
+	if len(response) > maxHeaderBytes {
+		t.Fatalf("header takes %d bytes, more than %d", len(response), maxHeaderBytes)
 	}
-	equal(t, decoded(t, reply, new(pb.PutResponse)), &pb.PutResponse{Header: h.Header(math.MaxInt64)})
+	equal(t, decoded(t, response, new(pb.PutResponse)), &pb.PutResponse{Header: h.Header(math.MaxInt64)})
 }
 
 func TestResponseHeader_OmitsZeros(t *testing.T) {

@@ -61,8 +61,8 @@ type pagedLeases struct {
 	count int64
 }
 
-func (p pagedLeases) Invoke(_ context.Context, _ string, request, reply any, _ ...grpc.CallOption) error {
-	r, page := request.(*admin.LeasesRequest), reply.(*admin.LeasesResponse)
+func (p pagedLeases) Invoke(_ context.Context, _ string, request, response any, _ ...grpc.CallOption) error {
+	r, page := request.(*admin.LeasesRequest), response.(*admin.LeasesResponse)
 	for id := r.After + 1; id <= min(p.count, r.After+r.Limit); id++ {
 		page.Leases = append(page.Leases, &admin.LeaseDetail{Id: id})
 	}

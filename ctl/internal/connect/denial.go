@@ -36,9 +36,9 @@ type denial struct {
 // recordDenials returns the options with which a connection of d records denied requests.
 func (a *attempt) recordDenials(d Dialer) []grpc.DialOption {
 	record := func(request any) { a.denied.Store(&denial{d, request}) }
-	unary := func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn,
+	unary := func(ctx context.Context, method string, request, response any, conn *grpc.ClientConn,
 		invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
-		err := invoke(ctx, method, request, reply, conn, options...)
+		err := invoke(ctx, method, request, response, conn, options...)
 		if failure.MayBeDenied(err) {
 			record(request)
 		}
@@ -71,9 +71,9 @@ func (s *denialStream) SendMsg(request any) error {
 	return s.ClientStream.SendMsg(request)
 }
 
-func (s *denialStream) RecvMsg(reply any) error {
-	err := s.ClientStream.RecvMsg(reply)
-	watch, _ := reply.(*pb.WatchResponse)
+func (s *denialStream) RecvMsg(response any) error {
+	err := s.ClientStream.RecvMsg(response)
+	watch, _ := response.(*pb.WatchResponse)
 	watchDenied := watch.GetCreated() && failure.IsWatchDenial(watch.GetCancelReason())
 	if last := s.last.Load(); last != nil && (watchDenied || failure.MayBeDenied(err)) {
 		s.record(*last)
@@ -157,12 +157,12 @@ func (d Dialer) certificateUser() string {
 }
 
 func readPermissions(ctx context.Context, auth pb.AuthClient, user string) ([]*authpb.Permission, error) {
-	reply, err := auth.UserGet(ctx, &pb.AuthUserGetRequest{Name: user})
+	response, err := auth.UserGet(ctx, &pb.AuthUserGetRequest{Name: user})
 	if err != nil {
 		return nil, err
 	}
 	var all []*authpb.Permission
-	for _, name := range reply.GetRoles() {
+	for _, name := range response.GetRoles() {
 		role, err := auth.RoleGet(ctx, &pb.AuthRoleGetRequest{Role: name})
 		if err != nil {
 			return nil, err

@@ -69,24 +69,24 @@ func clusterMembers(ctx context.Context, c *cli.Context, d Dialer) ([]Endpoint, 
 	defer connected.Close()
 	// A serializable request also works without a quorum, when the list is
 	// needed most.
-	reply, err := connected.MemberList(ctx, clientv3.WithSerializable())
+	response, err := connected.MemberList(ctx, clientv3.WithSerializable())
 	if err != nil {
 		return nil, fmt.Errorf("list the cluster's members: %w", err)
 	}
 	var known *admin.StatusResponse
-	if d.Socket != "" && d.Files == (client.Config{}) && len(reply.Members) > 1 {
+	if d.Socket != "" && d.Files == (client.Config{}) && len(response.Members) > 1 {
 		known, _ = admin.NewAdminClient(connected.ActiveConnection()).Status(ctx, &admin.StatusRequest{Members: true}) // without it they are dialed
 	}
 	var out []Endpoint
 	listed := map[string]int{}
-	for _, member := range reply.Members {
+	for _, member := range response.Members {
 		for _, url := range member.ClientURLs {
 			listed[url]++
 			if listed[url] == 2 && len(known.GetMembers()) == 0 { // known members are not dialed
 				terminal.Note(c, "warning: several members advertise %s, so any of them may respond there; cleatctl status on a member checks each", url)
 			}
 			each := Endpoint{URL: url, Dialer: d}
-			if d.Socket == "" || member.ID != reply.Header.MemberId {
+			if d.Socket == "" || member.ID != response.Header.MemberId {
 				each.Dialer = Dialer{Endpoints: []string{url}, Files: d.Files, Verify: d.Verify, Identity: d.Identity}
 				if m := cluster.Member(known, member.ID); m != nil {
 					each.Indirect = &IndirectMember{m, d}

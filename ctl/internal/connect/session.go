@@ -150,12 +150,12 @@ func Select(c *cli.Context, choose Chooser) (Dialer, error) {
 func ReceiveAll[Q, R any](ctx context.Context, open func(context.Context, Q, ...grpc.CallOption) (grpc.ServerStreamingClient[R], error), request Q, handle func(*R) error) error {
 	stream, err := open(ctx, request)
 	for err == nil {
-		var reply *R
-		reply, err = stream.Recv()
+		var response *R
+		response, err = stream.Recv()
 		if errors.Is(err, io.EOF) {
 			return nil
 		} else if err == nil {
-			err = handle(reply)
+			err = handle(response)
 		}
 	}
 	return err

@@ -39,7 +39,7 @@ func TestErrors_APrintedLineEachWithAHint(t *testing.T) {
 	}
 }
 
-func TestErrors_CommonAnswersHaveAHint(t *testing.T) {
+func TestErrors_CommonResponsesHaveAHint(t *testing.T) {
 	for _, err := range []error{
 		context.DeadlineExceeded, status.Error(codes.DeadlineExceeded, "x"), status.Error(codes.Unavailable, "x"),
 		status.Error(codes.Unimplemented, "x"),

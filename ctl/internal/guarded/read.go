@@ -75,18 +75,18 @@ func (p *Pager) Skip(records []*mvccpb.KeyValue) {
 func (p *Pager) read(ctx context.Context) ([]*mvccpb.KeyValue, error) {
 	ctx, cancel := withTimeout(ctx, p.Timeout)
 	defer cancel()
-	reply, err := p.Client.Get(ctx, p.Key, append(p.Options(), clientv3.WithLimit(p.Limit))...)
+	response, err := p.Client.Get(ctx, p.Key, append(p.Options(), clientv3.WithLimit(p.Limit))...)
 	if err != nil {
 		return nil, err
 	}
-	p.Revision = cmp.Or(p.Revision, reply.Header.GetRevision())
-	p.Cluster, p.Count = reply.Header.GetClusterId(), cmp.Or(p.Count, reply.Count)
-	p.Done = !reply.More || len(reply.Kvs) == 0
+	p.Revision = cmp.Or(p.Revision, response.Header.GetRevision())
+	p.Cluster, p.Count = response.Header.GetClusterId(), cmp.Or(p.Count, response.Count)
+	p.Done = !response.More || len(response.Kvs) == 0
 	if p.Done {
-		return reply.Kvs, nil
+		return response.Kvs, nil
 	}
 	size := 0
-	for _, record := range reply.Kvs {
+	for _, record := range response.Kvs {
 		size += len(record.GetKey()) + len(record.GetValue()) + keyBytesGuess
 	}
 	if size < pageBytes/2 {
@@ -94,6 +94,6 @@ func (p *Pager) read(ctx context.Context) ([]*mvccpb.KeyValue, error) {
 	} else if size > 2*pageBytes {
 		p.Limit = max(p.Limit*pageBytes/int64(size), 1)
 	}
-	p.Skip(reply.Kvs)
-	return reply.Kvs, nil
+	p.Skip(response.Kvs)
+	return response.Kvs, nil
 }

@@ -21,14 +21,14 @@ type slowKV struct {
 }
 
 func (kv slowKV) Range(_ context.Context, r *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
-	reply, large, size := new(pb.RangeResponse), make([]byte, 1<<20), 0
+	response, large, size := new(pb.RangeResponse), make([]byte, 1<<20), 0
 	for i := range 1500 {
 		record := &mvccpb.KeyValue{Key: fmt.Appendf(nil, "%04d", i)}
 		if string(record.Key) < string(r.Key) {
 			continue
 		}
-		reply.More = len(reply.Kvs) == int(r.Limit)
-		if reply.More {
+		response.More = len(response.Kvs) == int(r.Limit)
+		if response.More {
 			break
 		}
 		if i >= 1100 {
@@ -38,9 +38,9 @@ func (kv slowKV) Range(_ context.Context, r *pb.RangeRequest, _ ...grpc.CallOpti
 		if size > kv.maxBytes {
 			return nil, context.DeadlineExceeded
 		}
-		reply.Kvs = append(reply.Kvs, record)
+		response.Kvs = append(response.Kvs, record)
 	}
-	return reply, nil
+	return response, nil
 }
 
 func TestPager_ShrinksAfterATimeout(t *testing.T) {

@@ -179,17 +179,17 @@ func (w Writer) commit(ctx context.Context, step []Write) (revision int64, err e
 	}
 	ctx, cancel := withTimeout(ctx, w.Timeout)
 	defer cancel()
-	reply, err := w.Client.Txn(ctx).If(unchanged...).Then(then...).Else(otherwise...).Commit()
+	response, err := w.Client.Txn(ctx).If(unchanged...).Then(then...).Else(otherwise...).Commit()
 	if err != nil {
 		return 0, err
 	}
-	if reply.Succeeded {
-		return reply.Header.GetRevision(), nil
+	if response.Succeeded {
+		return response.Header.GetRevision(), nil
 	}
 	conflict := new(ConflictError)
 	for i, each := range step {
 		now := int64(0)
-		if records := reply.Responses[i].GetResponseRange().GetKvs(); len(records) > 0 {
+		if records := response.Responses[i].GetResponseRange().GetKvs(); len(records) > 0 {
 			now = records[0].GetModRevision()
 		}
 		if now != each.Seen {

@@ -77,9 +77,9 @@ func HasCode(err error, code int) bool {
 	return errors.As(err, &refused) && refused.code == code
 }
 
-// Call sends a request, and decodes the response into reply unless that is nil. body is nil
+// Call sends a request, and decodes the response into result unless that is nil. body is nil
 // or a merge patch.
-func (a *Client) Call(ctx context.Context, method, path string, body, reply any) error {
+func (a *Client) Call(ctx context.Context, method, path string, body, result any) error {
 	token, err := os.ReadFile(filepath.Join(a.account, "token")) // kubelet replaces it
 	if err != nil {
 		return fmt.Errorf("read the pod's token: %w", err)
@@ -110,8 +110,8 @@ func (a *Client) Call(ctx context.Context, method, path string, body, reply any)
 		var status struct{ Message string }
 		_ = json.Unmarshal(text, &status) // the code says enough
 		return &apiError{response.StatusCode, response.Status + ": " + status.Message}
-	case reply == nil:
+	case result == nil:
 		return nil
 	}
-	return json.Unmarshal(text, reply)
+	return json.Unmarshal(text, result)
 }

@@ -58,7 +58,7 @@ func hashOf(key string, value []byte, exists bool) string {
 //
 // It also forgets the writes that others have replaced. A deleted key has no revision, so their
 // later delete could not be told from the recorded one.
-func (a *Applied) Reconcile(now *Snapshot) {
+func (a *Applied) Reconcile(now *Content) {
 	unreached := func(_ string, v version) bool { return v.revision > now.Revision }
 	maps.DeleteFunc(a.written, func(key string, v version) bool { return unreached(key, v) || now.hashOf(key) != v.hash })
 	maps.DeleteFunc(a.said, unreached)
@@ -90,7 +90,7 @@ func (a *Applied) Finish(writes []guarded.Write, done guarded.Result) {
 // Complete records what the file says, after an apply has succeeded. before is the store before
 // the writes. A key that is as it was exported needs no new record. It keeps an existing one,
 // because a revert can bring back the earlier export.
-func (a *Applied) Complete(before *Snapshot, entries []keyfile.Entry, exported int64) {
+func (a *Applied) Complete(before *Content, entries []keyfile.Entry, exported int64) {
 	said := map[string]version{}
 	for _, entry := range entries {
 		key := before.Prefix + entry.Name
@@ -176,18 +176,18 @@ func indexVersions(list []versionJSON) map[string]version {
 	return versions
 }
 
-func (s *Snapshot) hashOf(key string) string {
-	stored := s.find(key)
+func (content *Content) hashOf(key string) string {
+	stored := content.find(key)
 	return hashOf(key, stored.GetValue(), stored != nil)
 }
 
 // find returns a key of the snapshot, or nil.
-func (s *Snapshot) find(key string) *mvccpb.KeyValue {
-	i, found := slices.BinarySearchFunc(s.Records, key, func(stored *mvccpb.KeyValue, key string) int {
+func (content *Content) find(key string) *mvccpb.KeyValue {
+	i, found := slices.BinarySearchFunc(content.Records, key, func(stored *mvccpb.KeyValue, key string) int {
 		return strings.Compare(string(stored.Key), key)
 	})
 	if !found {
 		return nil
 	}
-	return s.Records[i]
+	return content.Records[i]
 }

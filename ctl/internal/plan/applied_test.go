@@ -22,7 +22,7 @@ func stored(key, value string, revision int64) *mvccpb.KeyValue {
 }
 
 // revert merges the export of revision 1 again, with a saved record and a compacted history.
-func revert(t *testing.T, applied *Applied, now *Snapshot) (Merge, error) {
+func revert(t *testing.T, applied *Applied, now *Content) (Merge, error) {
 	t.Helper()
 	loaded, err := DecodeApplied(applied.Encode())
 	if err != nil {
@@ -67,7 +67,7 @@ func TestApplied_CoversWhatWasWritten(t *testing.T) {
 		if c.done != nil {
 			applied.Finish(firstEdit, *c.done)
 		}
-		m, err := revert(t, applied, &Snapshot{Revision: 3, Records: c.now})
+		m, err := revert(t, applied, &Content{Revision: 3, Records: c.now})
 		if len(m.Ours) != c.ours || len(m.Conflicts) != c.conflicts || c.conflicts == 0 && err != nil {
 			t.Errorf("%s: got %+v, %v", c.name, m, err)
 		}
@@ -87,6 +87,6 @@ func FuzzDecodeApplied(f *testing.F) {
 		if err != nil || !bytes.Equal(first.Encode(), second.Encode()) {
 			t.Errorf("%s became %s, %v", first.Encode(), second.Encode(), err)
 		}
-		first.Reconcile(&Snapshot{Revision: 2})
+		first.Reconcile(&Content{Revision: 2})
 	})
 }

@@ -33,7 +33,7 @@ func (m *sharedPrefix) write(w guarded.Write, foreign bool) {
 }
 
 func (m *sharedPrefix) apply(t *testing.T, seed uint64) {
-	now, f := &Snapshot{Revision: m.revision}, new(keyfile.File)
+	now, f := &Content{Revision: m.revision}, new(keyfile.File)
 	for _, key := range slices.Sorted(maps.Keys(m.stored)) {
 		now.Records = append(now.Records, m.stored[key])
 	}

@@ -102,10 +102,10 @@ type Plan struct {
 // Plan compares the snapshot with a file's entries, which it places below its own prefix.
 // With prune, it deletes the keys that the file does not have. It fails if the end of the
 // prefix is ambiguous.
-func (s *Snapshot) Plan(f *keyfile.File, prune bool) (*Plan, error) {
-	p, records := new(Plan), s.Records
+func (content *Content) Plan(f *keyfile.File, prune bool) (*Plan, error) {
+	p, records := new(Plan), content.Records
 	for _, entry := range f.Entries {
-		key := s.Prefix + entry.Name
+		key := content.Prefix + entry.Name
 		if key == "" {
 			return nil, errors.New("an empty name below an empty prefix is not a valid key")
 		}
@@ -124,7 +124,7 @@ func (s *Snapshot) Plan(f *keyfile.File, prune bool) (*Plan, error) {
 	for _, record := range records {
 		p.addUnlisted(record, prune)
 	}
-	return p, s.checkChanges(p.Changes, f)
+	return p, content.checkChanges(p.Changes, f)
 }
 
 func (p *Plan) addUnlisted(record *mvccpb.KeyValue, prune bool) {
@@ -140,10 +140,10 @@ func (p *Plan) addUnlisted(record *mvccpb.KeyValue, prune bool) {
 
 // Unseen returns the keys that the file does not have and that were written after its revision.
 // It omits keys on leases, as an export does.
-func (s *Snapshot) Unseen(f *keyfile.File) (keys []string) {
+func (content *Content) Unseen(f *keyfile.File) (keys []string) {
 	entries := f.Entries
-	for _, record := range s.Records {
-		name := string(record.Key[len(s.Prefix):])
+	for _, record := range content.Records {
+		name := string(record.Key[len(content.Prefix):])
 		for len(entries) > 0 && entries[0].Name < name {
 			entries = entries[1:]
 		}

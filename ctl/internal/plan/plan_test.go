@@ -123,7 +123,7 @@ func TestRead_StopsAtTheLimit(t *testing.T) {
 }
 
 func TestUnseen_IgnoresKeysOnLeases(t *testing.T) {
-	now := &Snapshot{Records: []*mvccpb.KeyValue{{Key: []byte("lock"), ModRevision: 3, Lease: 1}}}
+	now := &Content{Records: []*mvccpb.KeyValue{{Key: []byte("lock"), ModRevision: 3, Lease: 1}}}
 	if keys := now.Unseen(&keyfile.File{Revision: 2}); len(keys) > 0 {
 		t.Errorf("got %q, which a new export would also omit", keys)
 	}

@@ -56,44 +56,44 @@ func mayBeFolder(ctx context.Context, sources ...Source) (bool, error) {
 }
 
 // Check refuses a snapshot that has both a folder and keys beside it.
-func (s *Snapshot) Check() error {
-	if s.Raw || !s.hasFolder() {
+func (content *Content) Check() error {
+	if content.Raw || !content.hasFolder() {
 		return nil
 	}
-	for _, record := range s.Records {
-		if err := CheckKey(s.Prefix, string(record.Key)); err != nil {
+	for _, record := range content.Records {
+		if err := CheckKey(content.Prefix, string(record.Key)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *Snapshot) hasFolder() bool {
-	folder := []byte(s.Prefix + "/")
-	return slices.ContainsFunc(s.Records, func(r *mvccpb.KeyValue) bool { return bytes.HasPrefix(r.Key, folder) })
+func (content *Content) hasFolder() bool {
+	folder := []byte(content.Prefix + "/")
+	return slices.ContainsFunc(content.Records, func(r *mvccpb.KeyValue) bool { return bytes.HasPrefix(r.Key, folder) })
 }
 
 // ShowsRawNames reports whether an export's names show that the prefix is not a folder.
-func (s *Snapshot) ShowsRawNames() bool {
-	return !s.hasFolder() && slices.ContainsFunc(s.Records, func(r *mvccpb.KeyValue) bool {
-		return r.Lease == 0 && CheckKey(s.Prefix, string(r.Key)) != nil
+func (content *Content) ShowsRawNames() bool {
+	return !content.hasFolder() && slices.ContainsFunc(content.Records, func(r *mvccpb.KeyValue) bool {
+		return r.Lease == 0 && CheckKey(content.Prefix, string(r.Key)) != nil
 	})
 }
 
 // checkChanges also refuses a name that repeats the prefix's last character, as in /app//host.
 // The author of an export has seen the names and the older keys of a raw prefix.
-func (s *Snapshot) checkChanges(changes []Change, f *keyfile.File) error {
-	if s.Raw || s.Prefix == "" {
+func (content *Content) checkChanges(changes []Change, f *keyfile.File) error {
+	if content.Raw || content.Prefix == "" {
 		return nil
 	}
-	short, last := s.Prefix[:len(s.Prefix)-1], s.Prefix[len(s.Prefix)-1:]
-	exportedRaw := f.Cluster != 0 && f.Prefix == s.Prefix && s.ShowsRawNames()
-	mayRepeat := !isClosed(s.Prefix) || f.Cluster != 0 && strings.HasSuffix(f.Prefix, last)
+	short, last := content.Prefix[:len(content.Prefix)-1], content.Prefix[len(content.Prefix)-1:]
+	exportedRaw := f.Cluster != 0 && f.Prefix == content.Prefix && content.ShowsRawNames()
+	mayRepeat := !isClosed(content.Prefix) || f.Cluster != 0 && strings.HasSuffix(f.Prefix, last)
 	for _, c := range changes {
-		if name := c.Key[len(s.Prefix):]; c.Kind == Added && !mayRepeat && strings.HasPrefix(name, last) {
-			return fmt.Errorf("the prefix %q ends in %q, and the name %q begins with it: use the prefix %q to write %q, or cleatctl's --raw-prefix to write %q", s.Prefix, last, name, short, short+name, c.Key)
+		if name := c.Key[len(content.Prefix):]; c.Kind == Added && !mayRepeat && strings.HasPrefix(name, last) {
+			return fmt.Errorf("the prefix %q ends in %q, and the name %q begins with it: use the prefix %q to write %q, or cleatctl's --raw-prefix to write %q", content.Prefix, last, name, short, short+name, c.Key)
 		}
-		if err := CheckKey(s.Prefix, c.Key); err != nil && (!exportedRaw || c.Kind == Deleted && c.Seen > f.Revision) {
+		if err := CheckKey(content.Prefix, c.Key); err != nil && (!exportedRaw || c.Kind == Deleted && c.Seen > f.Revision) {
 			return err
 		}
 	}

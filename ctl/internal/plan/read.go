@@ -3,8 +3,8 @@
 // Package plan compares the keys below a prefix with a file, another cluster or an earlier
 // revision.
 //
-//	Source.Read ─► Snapshot ─ File ─► keyfile.File, which a user edits
-//	Snapshot.Plan(file)     ─► Plan ─ Writes ─► guarded.Writer
+//	Source.Read ─► Content ─ File ─► keyfile.File, which a user edits
+//	Content.Plan(file)     ─► Plan ─ Writes ─► guarded.Writer
 //	Plan.Merge(source, …)   ─► the changes that only the file made since then, or since it was Applied
 //	Diff(source, source)    ─► a stream of changes
 //
@@ -60,8 +60,8 @@ func (s Source) String() string {
 // Limit bounds what is read into memory. A zero field stands for the limit of a file.
 type Limit struct{ Keys, Bytes int }
 
-// Snapshot is the content of a prefix.
-type Snapshot struct {
+// Content has the keys of a prefix at one revision.
+type Content struct {
 	Prefix   string
 	Raw      bool // as in Source
 	Cluster  uint64
@@ -70,7 +70,7 @@ type Snapshot struct {
 }
 
 // Read returns all keys, or fails with [ErrTooLarge].
-func (s Source) Read(ctx context.Context, limit Limit) (*Snapshot, error) {
+func (s Source) Read(ctx context.Context, limit Limit) (*Content, error) {
 	maxKeys, maxBytes := cmp.Or(limit.Keys, keyfile.MaxKeys), cmp.Or(limit.Bytes, keyfile.MaxBytes)
 	var records []*mvccpb.KeyValue
 	c := s.cursor()
@@ -86,18 +86,18 @@ func (s Source) Read(ctx context.Context, limit Limit) (*Snapshot, error) {
 		case size > maxBytes:
 			return nil, fmt.Errorf("%w: %q has more than %s: use a longer prefix", ErrTooLarge, s.Prefix, humanize.IBytes(uint64(maxBytes)))
 		case record == nil:
-			return &Snapshot{s.Prefix, s.Raw, c.pages.Cluster, c.pages.Revision, records}, nil
+			return &Content{s.Prefix, s.Raw, c.pages.Cluster, c.pages.Revision, records}, nil
 		}
 		records = append(records, record)
 	}
 }
 
 // File returns the snapshot as a file, with or without the keys on leases.
-func (s *Snapshot) File(leased bool) *keyfile.File {
-	f := &keyfile.File{Prefix: s.Prefix, HasPrefix: true, Cluster: s.Cluster, Revision: s.Revision}
-	for _, r := range s.Records {
+func (content *Content) File(leased bool) *keyfile.File {
+	f := &keyfile.File{Prefix: content.Prefix, HasPrefix: true, Cluster: content.Cluster, Revision: content.Revision}
+	for _, r := range content.Records {
 		if leased || r.GetLease() == 0 {
-			f.Entries = append(f.Entries, keyfile.Entry{Name: string(r.GetKey()[len(s.Prefix):]), Value: r.GetValue()})
+			f.Entries = append(f.Entries, keyfile.Entry{Name: string(r.GetKey()[len(content.Prefix):]), Value: r.GetValue()})
 		}
 	}
 	return f

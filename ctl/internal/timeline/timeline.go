@@ -113,35 +113,35 @@ func Locate(ctx context.Context, s *connect.Session, p *Point) (Moment, error) {
 	if p.Revision == 0 {
 		question.Time = timestamppb.New(p.Time)
 	}
-	reply, err := admin.NewHistoryClient(s.ActiveConnection()).Locate(ctx, question)
+	response, err := admin.NewHistoryClient(s.ActiveConnection()).Locate(ctx, question)
 	if status.Code(err) == codes.Unimplemented && p.Revision != 0 {
 		return Moment{Revision: p.Revision}, nil
 	}
 	if err != nil {
 		return Moment{}, fmt.Errorf("find the revision: %w", err)
 	}
-	if reply.GetAt() != nil {
-		return MomentOf(reply.GetAt()), nil
+	if response.GetAt() != nil {
+		return MomentOf(response.GetAt()), nil
 	}
-	oldest, newest := MomentOf(reply.GetOldest()), MomentOf(reply.GetNewest())
+	oldest, newest := MomentOf(response.GetOldest()), MomentOf(response.GetNewest())
 	switch {
 	case p.Revision > newest.Revision:
 		return Moment{}, fmt.Errorf("revision %d does not exist yet: the current one is %d", p.Revision, newest.Revision)
 	case p.Revision != 0:
 		return Moment{}, CompactedError{fmt.Errorf("revision %d is no longer kept: the history begins at %v", p.Revision, oldest)}
-	case reply.GetTimed() == nil:
+	case response.GetTimed() == nil:
 		return Moment{}, fmt.Errorf("the cluster has no times of its revisions yet: use a revision from %d to %d", oldest.Revision, newest.Revision)
 	}
-	return Moment{}, CompactedError{fmt.Errorf("%s is before the history, which has times since %v", FormatTime(p.Time), MomentOf(reply.GetTimed()))}
+	return Moment{}, CompactedError{fmt.Errorf("%s is before the history, which has times since %v", FormatTime(p.Time), MomentOf(response.GetTimed()))}
 }
 
 // locateBackup returns the revision of a backup, unless that number means something else here.
 func locateBackup(ctx context.Context, s *connect.Session, p *Point) (Moment, error) {
-	reply, err := s.Txn(ctx).Commit() // needs no permission
+	response, err := s.Txn(ctx).Commit() // needs no permission
 	if err != nil {
 		return Moment{}, fmt.Errorf("ask the cluster for its ID: %w", err)
 	}
-	if id := reply.Header.GetClusterId(); id != p.cluster {
+	if id := response.Header.GetClusterId(); id != p.cluster {
 		return Moment{}, fmt.Errorf("the backup is of cluster %x, and this is cluster %x: if this one was restored or copied from it, use revision %d instead of the name", p.cluster, id, p.Revision)
 	}
 	at, err := Locate(ctx, s, &Point{Revision: p.Revision})

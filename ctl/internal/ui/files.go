@@ -22,7 +22,7 @@ import (
 // editLimit is what a text area handles well.
 var editLimit = plan.Limit{Keys: 5000, Bytes: 2 << 20}
 
-func (s store) read(ctx context.Context, prefix escaped) (*plan.Snapshot, error) {
+func (s store) read(ctx context.Context, prefix escaped) (*plan.Content, error) {
 	snapshot, err := plan.Source{Client: s.cluster, Prefix: string(prefix), Timeout: s.timeout}.Read(ctx, editLimit)
 	if errors.Is(err, plan.ErrTooLarge) {
 		return nil, fmt.Errorf("the page edits at most %d keys and %d MiB: use a longer prefix, or cleatctl export and apply", editLimit.Keys, editLimit.Bytes>>20)
@@ -80,7 +80,7 @@ func (r editRequest) plan() (*plan.Plan, error) {
 			return nil, fmt.Errorf("the request's base is not an export of %q: open the prefix again", r.Prefix)
 		}
 	}
-	snapshot := plan.Snapshot{Prefix: string(r.Prefix), Records: r.Base}
+	snapshot := plan.Content{Prefix: string(r.Prefix), Records: r.Base}
 	snapshot.Raw = snapshot.ShowsRawNames()
 	file, err := keyfile.Parse("text", []byte(r.Text))
 	if err != nil {

@@ -18,7 +18,7 @@
 // Every change can be interrupted at any point: the next [Open] finishes it, or finds the
 // directory as it was before. The order of the renames and syncs ensures that.
 //
-// Packages kv, raft, pki and agent own the contents of their folders. Package lifecycle says
+// Packages kv, raft, pki and agent own the contents of their directories. Package lifecycle says
 // which state follows from the files.
 package datadir
 
@@ -48,7 +48,7 @@ import (
 const dirFormat = 1
 
 // dataFolders hold the data of a member.
-var dataFolders = []string{"state", "raft", "pki"}
+var dataDirs = []string{"state", "raft", "pki"}
 
 // Dir is a data directory that this process has locked. Reopen, SetUnused and SetCluster
 // must not run concurrently with other methods.
@@ -182,7 +182,7 @@ func (d *Dir) Reopen(raftLog string) error {
 // machine's member; see package agent.
 const agentDir = "agent"
 
-// AgentPath returns the folder of package agent.
+// AgentPath returns the directory of package agent.
 func (d *Dir) AgentPath() string { return filepath.Join(d.path, agentDir) }
 
 // ChangesOwner reports whether the next start belongs to another member or agent.
@@ -204,17 +204,17 @@ func (d *Dir) RemoveAgent() error {
 // have ended between a rename and its sync, and a power loss would then undo the rename.
 // Pebble syncs state/ itself.
 func (d *Dir) syncNames() error {
-	folders := []string{".", "pki", keptDir, movingDir, restoredDir}
+	dirs := []string{".", "pki", keptDir, movingDir, restoredDir}
 	for _, root := range []string{"raft", joiningDir, agentDir} {
 		_ = fs.WalkDir(os.DirFS(d.path), root, func(name string, entry fs.DirEntry, err error) error {
 			if err == nil && entry.IsDir() {
-				folders = append(folders, name)
+				dirs = append(dirs, name)
 			}
 			return nil
 		})
 	}
-	for _, name := range slices.Backward(folders) { // the contents of a folder before its name
-		// Whoever needs a missing or forbidden folder has better advice, and no start needs keptDir.
+	for _, name := range slices.Backward(dirs) { // the contents of a directory before its name
+		// Whoever needs a missing or forbidden directory has better advice, and no start needs keptDir.
 		if err := durable.SyncDir(filepath.Join(d.path, name)); IsDiskFailure(err) && name != keptDir {
 			return dataDirError(err)
 		}

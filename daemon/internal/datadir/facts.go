@@ -83,7 +83,7 @@ func (d *Dir) layout() lifecycle.Facts {
 		Restoring: d.unfinishedRestore(),
 		Blank:     d.member.Joined == nil && !d.isAgent,
 	}
-	for _, name := range dataFolders {
+	for _, name := range dataDirs {
 		_, err := os.Stat(filepath.Join(d.path, name))
 		f.Blank = f.Blank && errors.Is(err, fs.ErrNotExist)
 		if err == nil && !d.hasMember() {

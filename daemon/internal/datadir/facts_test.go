@@ -22,7 +22,7 @@ const (
 	ownNote     = "1 2\n"
 )
 
-// files has the content of files by their path. That of a folder ends with a slash.
+// files has the content of files by their path. That of a directory ends with a slash.
 type files map[string]string
 
 func (f files) has(name string) bool { _, found := f[name]; return found }
@@ -296,7 +296,7 @@ func TestReadFacts_ReadsNoNoteAfterTheDecidingOne(t *testing.T) {
 		f := files{"member.json": founderJSON, "state/": "", note: ownNote}
 		for _, later := range []string{OutdatedNote, SupersededNote, StartedNote} {
 			if later != note {
-				f[later+"/"] = "" // a folder is unreadable even for root
+				f[later+"/"] = "" // a directory is unreadable even for root
 			}
 		}
 		f.writeTo(t, path)

@@ -28,7 +28,7 @@ type JoinRecord struct {
 
 func (d *Dir) joinPath(name string) string { return filepath.Join(d.path, joiningDir, name) }
 
-// BeginJoin returns the folder for the certificates of a join.
+// BeginJoin returns the directory for the certificates of a join.
 func (d *Dir) BeginJoin() (pkiDir string, err error) {
 	if err := os.MkdirAll(d.joinPath(""), 0o700); err != nil {
 		return "", err

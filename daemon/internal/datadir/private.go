@@ -9,7 +9,7 @@ import (
 	"syscall"
 )
 
-// makePrivate takes the permissions of the group and of others from the folders with data,
+// makePrivate takes the permissions of the group and of others from the directories with data,
 // and from everything in them. The directory itself keeps its mode: it may be a mount point,
 // or hold the socket. So do the files of another user, which this one may reach only through
 // the group, as with Kubernetes' fsGroup.

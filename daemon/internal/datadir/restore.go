@@ -43,7 +43,7 @@ func OpenToReplace(path string) (d *Dir, occupied bool, err error) {
 			return err
 		}
 		if marker, err := os.Lstat(filepath.Join(path, restoringFile)); err == nil && !marker.IsDir() && !d.hasMember() {
-			if err := removeAll(path, dataFolders...); err != nil { // an older version built the member in place
+			if err := removeAll(path, dataDirs...); err != nil { // an older version built the member in place
 				return err
 			}
 		}
@@ -58,7 +58,7 @@ func OpenToReplace(path string) (d *Dir, occupied bool, err error) {
 }
 
 func (d *Dir) isOccupied() bool {
-	return d.isAgent || slices.ContainsFunc(dataFolders, func(name string) bool { return exists(filepath.Join(d.path, name)) })
+	return d.isAgent || slices.ContainsFunc(dataDirs, func(name string) bool { return exists(filepath.Join(d.path, name)) })
 }
 
 // BeginRestore returns an empty directory with new IDs, which must not be closed.
@@ -71,7 +71,7 @@ func (d *Dir) BeginRestore(raftLog string) (*Dir, error) {
 	if err := durable.MkdirAll(staged.path); err != nil {
 		return nil, err
 	}
-	return staged, removeAll(staged.path, dataFolders...)
+	return staged, removeAll(staged.path, dataDirs...)
 }
 
 // AbortRestore frees the space of a failed restore. A directory without a member stays
@@ -80,7 +80,7 @@ func (d *Dir) AbortRestore() error {
 	if d.isOccupied() {
 		return removeAll(d.path, restoringFile)
 	}
-	return removeAll(filepath.Join(d.path, restoringFile), dataFolders...)
+	return removeAll(filepath.Join(d.path, restoringFile), dataDirs...)
 }
 
 // FinishRestore replaces the old member by the staged one.
@@ -112,7 +112,7 @@ func (d *Dir) finishRestore() error {
 			return err
 		}
 	}
-	for _, name := range slices.Concat(dataFolders, notes, []string{"member.json"}) {
+	for _, name := range slices.Concat(dataDirs, notes, []string{"member.json"}) {
 		if !exists(filepath.Join(from, name)) {
 			continue
 		}
@@ -163,12 +163,12 @@ func (d *Dir) unfinishedRestore() bool {
 	return begun == nil && errors.Is(ended, os.ErrNotExist)
 }
 
-// removeAll deletes entries of a folder durably.
-func removeAll(folder string, names ...string) error {
+// removeAll deletes entries of a directory durably.
+func removeAll(dir string, names ...string) error {
 	for _, name := range names {
-		if err := os.RemoveAll(filepath.Join(folder, name)); err != nil {
+		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return err
 		}
 	}
-	return durable.SyncDir(folder)
+	return durable.SyncDir(dir)
 }

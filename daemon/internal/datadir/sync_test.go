@@ -18,7 +18,7 @@ import (
 )
 
 // traceSyncs calls prepare with a new data directory, and then act in a process under
-// strace. If failing names a folder, its syncs fail there.
+// strace. If failing names a directory, its syncs fail there.
 func traceSyncs(t *testing.T, prepare, act func(path string) error, failing string) (path string, trace []byte) {
 	t.Helper()
 	const variable = "CLEAT_TEST_TRACED_DIR"
@@ -51,12 +51,12 @@ func traceSyncs(t *testing.T, prepare, act func(path string) error, failing stri
 	return path, trace
 }
 
-func expectSyncs(t *testing.T, prepare, act func(path string) error, folders ...string) {
+func expectSyncs(t *testing.T, prepare, act func(path string) error, dirs ...string) {
 	t.Helper()
 	path, trace := traceSyncs(t, prepare, act, "")
-	for _, folder := range folders {
-		if !strings.Contains(string(trace), "<"+filepath.Join(path, folder)+">") {
-			t.Errorf("%s was not synced", folder)
+	for _, dir := range dirs {
+		if !strings.Contains(string(trace), "<"+filepath.Join(path, dir)+">") {
+			t.Errorf("%s was not synced", dir)
 		}
 	}
 }
@@ -79,15 +79,15 @@ func createJoinKey(path string) error {
 
 // The previous process may have been killed between a rename and its sync.
 func TestOpen_SyncsTheNamesThatItFinds(t *testing.T) {
-	folders := []string{"..", ".", "raft", "raft/labels", "pki", "joining", "joining/pki.joining", "agent", "agent/users/web", "kept", "kept.new"}
+	dirs := []string{"..", ".", "raft", "raft/labels", "pki", "joining", "joining/pki.joining", "agent", "agent/users/web", "kept", "kept.new"}
 	expectSyncs(t, func(path string) error {
-		for _, folder := range folders {
-			if err := os.MkdirAll(filepath.Join(path, folder), 0o700); err != nil {
+		for _, dir := range dirs {
+			if err := os.MkdirAll(filepath.Join(path, dir), 0o700); err != nil {
 				return err
 			}
 		}
 		return nil
-	}, openAndClose, folders...)
+	}, openAndClose, dirs...)
 }
 
 // The token is spent on the key, so a machine that loses the key cannot join.
@@ -105,10 +105,10 @@ func TestRemoveAgent_SyncsItsRename(t *testing.T) {
 		func(path string) error { return (&Dir{path: path}).RemoveAgent() }, ".")
 }
 
-func TestBackup_SyncsTheNameOfANewFolder(t *testing.T) {
+func TestBackup_SyncsTheNameOfANewDir(t *testing.T) {
 	expectSyncs(t, openAndClose, func(path string) error {
-		folder := archive.Folder{Path: filepath.Join(path, "backups")}
-		_, err := folder.Save(t.Context(), archive.Backup{}, strings.NewReader("x"), func() error { return nil })
+		dir := archive.Folder{Path: filepath.Join(path, "backups")}
+		_, err := dir.Save(t.Context(), archive.Backup{}, strings.NewReader("x"), func() error { return nil })
 		return err
 	}, ".", "backups")
 }
@@ -120,7 +120,7 @@ func TestOpen_ToleratesAFailedSyncOfKeptData(t *testing.T) {
 	}
 }
 
-func TestMkdirAll_DoesNotTrustTheFolderOfAFailedAttempt(t *testing.T) {
+func TestMkdirAll_DoesNotTrustTheDirOfAFailedAttempt(t *testing.T) {
 	traceSyncs(t, openAndClose, func(path string) error {
 		for range 2 {
 			if durable.MkdirAll(filepath.Join(path, "a", "b")) == nil {

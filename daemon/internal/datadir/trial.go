@@ -41,7 +41,7 @@ func CheckTrial(path string) error {
 // NoteTrial records whether this start is a trial. For a trial it repeats CheckTrial,
 // now under the lock.
 func (d *Dir) NoteTrial(trial bool) error {
-	_, noted, _ := d.ReadNote(TrialNote) // as above; a member may have a folder of that name
+	_, noted, _ := d.ReadNote(TrialNote) // as above; a member may have a directory of that name
 	switch {
 	case noted == trial:
 		return nil

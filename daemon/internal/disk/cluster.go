@@ -244,11 +244,11 @@ func (g *Guard) WatchDisks(ctx context.Context) error {
 func (g *Guard) pollDisk(ctx context.Context, m raft.Member) diskReport {
 	ctx, cancel := context.WithTimeout(ctx, cluster.StatusTimeout)
 	defer cancel()
-	reply := new(admin.StatusResponse)
-	if g.Peers.Invoke(ctx, m.ID, m.Address, admin.Peer_Status_FullMethodName, new(admin.StatusRequest), reply) != nil {
+	response := new(admin.StatusResponse)
+	if g.Peers.Invoke(ctx, m.ID, m.Address, admin.Peer_Status_FullMethodName, new(admin.StatusRequest), response) != nil {
 		return diskReport{} // raft logs members that do not respond
 	}
-	return newDiskReport(reply)
+	return newDiskReport(response)
 }
 
 func (g *Guard) trimLog(space diskUsage, leading bool, members []raft.Member) {

@@ -27,7 +27,7 @@ import (
 )
 
 func TestAskOneOf_PassesOverMachinesOutsideTheCluster(t *testing.T) {
-	answers := map[string]codes.Code{"admits": codes.OK, "refuses": codes.PermissionDenied, "full": codes.FailedPrecondition, "down": codes.Unavailable}
+	responses := map[string]codes.Code{"admits": codes.OK, "refuses": codes.PermissionDenied, "full": codes.FailedPrecondition, "down": codes.Unavailable}
 	for addresses, want := range map[string]codes.Code{
 		"outside down admits":    codes.OK,
 		"outside refuses admits": codes.PermissionDenied,
@@ -40,7 +40,7 @@ func TestAskOneOf_PassesOverMachinesOutsideTheCluster(t *testing.T) {
 			if address == "outside" {
 				return outsiderError{pki.ErrTokenDigest}
 			}
-			return status.Error(answers[address], address)
+			return status.Error(responses[address], address)
 		})
 		if status.Code(err) != want {
 			t.Errorf("%s: %v, want %v", addresses, err, want)

@@ -158,13 +158,13 @@ func (a *Admission) CheckAdmitted(ctx context.Context, id uint64) error {
 
 // listMembers returns the members to which a new one can connect.
 func (a *Admission) listMembers() *admin.ArriveResponse {
-	reply := new(admin.ArriveResponse)
+	response := new(admin.ArriveResponse)
 	for _, m := range a.Machine.Members() {
-		reply.Members = append(reply.Members, &admin.Member{
+		response.Members = append(response.Members, &admin.Member{
 			Id: m.ID, Name: m.Name, PeerUrls: m.PeerURLs, ClientUrls: m.ClientURLs, Learner: m.Learner,
 		})
 	}
-	return reply
+	return response
 }
 
 // CheckDiscovery decides whether a machine with the cluster token may join. If a member

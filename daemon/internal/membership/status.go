@@ -73,8 +73,8 @@ func (s *Service) Known() []*pb.Member {
 // difference of the clocks as NTP does: the other clock was read in the middle
 // of the round trip.
 func (s *Service) fetchMemberStatus(ctx context.Context, at raft.Member, metrics []string, entry *admin.MemberStatus) {
-	reply, sent := new(admin.StatusResponse), time.Now()
-	err := s.Peers.Invoke(ctx, at.ID, at.Address, admin.Peer_Status_FullMethodName, &admin.StatusRequest{Metrics: metrics}, reply)
+	response, sent := new(admin.StatusResponse), time.Now()
+	err := s.Peers.Invoke(ctx, at.ID, at.Address, admin.Peer_Status_FullMethodName, &admin.StatusRequest{Metrics: metrics}, response)
 	roundTrip := time.Since(sent)
 	switch {
 	case status.Code(err) == codes.Unimplemented:
@@ -89,9 +89,9 @@ func (s *Service) fetchMemberStatus(ctx context.Context, at raft.Member, metrics
 			entry.Unreached = strings.TrimSuffix(entry.Unreached, `"`)
 		}
 	default:
-		entry.Status, entry.Name = reply, cmp.Or(entry.Name, reply.Name)
+		entry.Status, entry.Name = response, cmp.Or(entry.Name, response.Name)
 		entry.RoundTrip = durationpb.New(roundTrip)
-		entry.Ahead = durationpb.New(reply.Time.AsTime().Sub(sent.Add(roundTrip / 2)))
+		entry.Ahead = durationpb.New(response.Time.AsTime().Sub(sent.Add(roundTrip / 2)))
 	}
 }
 

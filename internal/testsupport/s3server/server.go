@@ -44,7 +44,7 @@ type Memory struct {
 	begun   map[string]time.Time         // under mu; by upload ID
 	quota   int                          // under mu; 0: none
 	session string                       // under mu
-	damaged bool                         // under mu
+	corrupt bool                         // under mu
 	denied  []string                     // under mu; methods
 }
 
@@ -81,11 +81,11 @@ func (m *Memory) SetSession(token string) {
 	m.session = token
 }
 
-// Damage flips a bit in what the server returns from now on.
-func (m *Memory) Damage() {
+// Corrupt flips a bit in what the server returns from now on.
+func (m *Memory) Corrupt() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.damaged = true
+	m.corrupt = true
 }
 
 // Deny refuses these HTTP methods for objects from now on, and permits all others. Uploads
@@ -216,7 +216,7 @@ func (m *Memory) read(w http.ResponseWriter, r *http.Request, key string) {
 		return
 	}
 	data := o.data
-	if m.damaged && len(data) > 0 {
+	if m.corrupt && len(data) > 0 {
 		data = bytes.Clone(data)
 		data[0] ^= 1
 	}

@@ -29,7 +29,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/corruption"
 	"github.com/cleatd/cleat/kv/internal/pebblefs"
 )
 
@@ -63,7 +63,7 @@ type DB struct {
 	Options    *pebble.Options
 	FS         *pebblefs.FS
 	Space      *pebblefs.SpaceGuard
-	Corruption *damage.Note
+	Corruption *corruption.Note
 	Scheduler  Scheduler
 	Throttle   Throttle
 	Filters    BloomFilters
@@ -96,14 +96,14 @@ type DB struct {
 // Open checks the files in a directory and opens them, or creates a database.
 func Open(o Options) (_ *DB, err error) {
 	d := &DB{
-		Space: pebblefs.NewSpaceGuard(o.FS, o.Dir, o.Margin, o.Short), Corruption: damage.NewNote(o.FS, o.Dir),
+		Space: pebblefs.NewSpaceGuard(o.FS, o.Dir, o.Margin, o.Short), Corruption: corruption.NewNote(o.FS, o.Dir),
 		dir: o.Dir, log: o.Logger, filesChanged: make(chan struct{}, 1),
 		fatal: o.Fatal, failed: make(chan struct{}), halted: make(chan struct{}),
 	}
 	d.FS = pebblefs.Wrap(d.Space, o.Steps, d.halt)
 	o.FS = d.FS
-	if err := cmp.Or(damage.CheckFiles(o.FS, o.Dir), d.Corruption.Check()); err != nil {
-		return nil, damage.Mark(err)
+	if err := cmp.Or(corruption.CheckFiles(o.FS, o.Dir), d.Corruption.Check()); err != nil {
+		return nil, corruption.Mark(err)
 	}
 	d.DB, err = d.openPebble(o)
 	if err != nil {
@@ -138,7 +138,7 @@ func (d *DB) openPebble(o Options) (*pebble.DB, error) {
 	}()
 	select {
 	case r := <-opened:
-		return r.db, damage.Mark(withFileNames(o, r.err))
+		return r.db, corruption.Mark(withFileNames(o, r.err))
 	case <-d.failed:
 		return nil, d.Err()
 	}
@@ -152,7 +152,7 @@ func (d *DB) closeUnlessComplete(db *pebble.DB) error {
 		path := d.Path(blob.Physical.FileNum.String() + ".blob")
 		_, err := d.FS.Stat(path)
 		if errors.Is(err, fs.ErrNotExist) {
-			err = damage.Missing(path)
+			err = corruption.Missing(path)
 		}
 		if err != nil {
 			return errors.Join(err, db.Close())

@@ -13,7 +13,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/compressed"
 	"github.com/cleatd/cleat/kv/internal/codec"
-	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/corruption"
 )
 
 // Package kv exports and documents these.
@@ -28,7 +28,7 @@ var (
 // start would succeed, and the next read would stop the member again.
 func (d *DB) Fail(cause error) error {
 	cause = d.markCorrupt(cause)
-	if errors.Is(cause, damage.ErrCorruptFile) {
+	if errors.Is(cause, corruption.ErrCorruptFile) {
 		if err := d.Corruption.Record(cause); err != nil {
 			d.log.Error("cannot record the corruption; the next start will not know of it", "cause", err)
 		}
@@ -59,7 +59,7 @@ func (d *DB) ReadFailed(cause error) error {
 	if errors.Is(cause, pebble.ErrClosed) {
 		return ErrClosed
 	}
-	return d.FailRead(fmt.Errorf("read: %w", d.nameDamagedBlob(cause)))
+	return d.FailRead(fmt.Errorf("read: %w", d.nameCorruptBlob(cause)))
 }
 
 // BackgroundReadFailed is ReadFailed for a reader that can give up. The store stays usable, and
@@ -72,7 +72,7 @@ func (d *DB) BackgroundReadFailed(cause error) error {
 		return cause
 	}
 	cause = d.markCorrupt(cause)
-	if errors.Is(cause, damage.ErrCorruptFile) && !d.Corruption.Salvaging && d.finding.CompareAndSwap(nil, &cause) {
+	if errors.Is(cause, corruption.ErrCorruptFile) && !d.Corruption.Salvaging && d.finding.CompareAndSwap(nil, &cause) {
 		d.log.Error("a background read has found a corrupt file; check the disk", "cause", cause)
 	}
 	d.failedReads.Add(1)
@@ -93,9 +93,9 @@ func (d *DB) FailedReads() uint64 { return d.failedReads.Load() }
 // markCorrupt turns each kind of corruption into an ErrCorruptFile.
 func (d *DB) markCorrupt(cause error) error {
 	if errors.Is(cause, codec.ErrCorrupt) || errors.Is(cause, compressed.ErrCorrupt) {
-		return damage.MarkFile(cause)
+		return corruption.MarkFile(cause)
 	}
-	return d.nameDamagedBlob(cause)
+	return d.nameCorruptBlob(cause)
 }
 
 // FailRead is Fail for the error of a read. A store that is being salvaged survives a corrupt
@@ -104,7 +104,7 @@ func (d *DB) FailRead(cause error) error {
 	switch {
 	case errors.Is(cause, ErrUnreadable):
 		return cause
-	case d.Corruption.Salvaging && (errors.Is(cause, damage.ErrCorruptFile) || errors.Is(cause, compressed.ErrCorrupt)):
+	case d.Corruption.Salvaging && (errors.Is(cause, corruption.ErrCorruptFile) || errors.Is(cause, compressed.ErrCorrupt)):
 		return fmt.Errorf("%w: %w", ErrUnreadable, cause)
 	}
 	return d.Fail(cause)
@@ -117,8 +117,8 @@ const CorruptionBackoff = 50 * time.Millisecond
 // noteBackgroundError gets the errors of Pebble's flushes, compactions and statistics. Only
 // corruption is known to come from a read. Any other error may be that of a write.
 func (d *DB) noteBackgroundError(err error) {
-	err = fmt.Errorf("background: %w", d.nameDamagedBlob(err))
-	if !errors.Is(err, damage.ErrCorruptFile) {
+	err = fmt.Errorf("background: %w", d.nameCorruptBlob(err))
+	if !errors.Is(err, corruption.ErrCorruptFile) {
 		_ = d.Fail(err)
 		return
 	}
@@ -143,18 +143,18 @@ var numberInError = regexp.MustCompile(`pebble: file (\d+)`)
 
 // nameDamagedBlob turns Pebble's corruption error into an ErrCorruptFile. It adds
 // the path of a blob file, for which Pebble gives only the number.
-func (d *DB) nameDamagedBlob(err error) error {
-	if !pebble.IsCorruptionError(err) || errors.Is(err, damage.ErrCorruptFile) {
+func (d *DB) nameCorruptBlob(err error) error {
+	if !pebble.IsCorruptionError(err) || errors.Is(err, corruption.ErrCorruptFile) {
 		return err
 	}
 	if info := pebble.ExtractDataCorruptionInfo(err); info != nil {
-		return damage.MarkFile(fmt.Errorf("corrupt file %s: %w", info.Path, info.Details)) // err's text ends with a placeholder for info
+		return corruption.MarkFile(fmt.Errorf("corrupt file %s: %w", info.Path, info.Details)) // err's text ends with a placeholder for info
 	}
-	damaged := "a file in " + d.dir
+	corrupt := "a file in " + d.dir
 	if number := numberInError.FindStringSubmatch(err.Error()); number != nil {
-		damaged = path.Join(d.dir, number[1]+".blob")
+		corrupt = path.Join(d.dir, number[1]+".blob")
 	}
-	return damage.MarkFile(fmt.Errorf("%s is corrupt: %w", damaged, err))
+	return corruption.MarkFile(fmt.Errorf("%s is corrupt: %w", corrupt, err))
 }
 
 // halt is called on errors after which Pebble cannot continue. It blocks the

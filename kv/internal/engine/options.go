@@ -14,7 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
 	"github.com/cockroachdb/pebble/v2/sstable"
 
-	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/corruption"
 	"github.com/cleatd/cleat/kv/internal/pebblefs"
 )
 
@@ -114,7 +114,7 @@ func (d *DB) eventListener(memtableBytes int) *pebble.EventListener {
 			d.Space.End()
 			d.pauseIfTooLarge(i.Err)
 			if i.Err != nil && !errors.Is(i.Err, pebble.ErrCancelledCompaction) {
-				_ = d.Fail(fmt.Errorf("background: %w", d.nameDamagedBlob(i.Err))) // Pebble would retry immediately and forever
+				_ = d.Fail(fmt.Errorf("background: %w", d.nameCorruptBlob(i.Err))) // Pebble would retry immediately and forever
 			}
 			d.noteFilesChanged()
 		},
@@ -126,7 +126,7 @@ func (d *DB) noteCompactionEnd(i pebble.CompactionInfo) {
 	d.noteFilesChanged()
 	d.Space.End()
 	d.pauseIfTooLarge(i.Err)
-	if errors.Is(d.nameDamagedBlob(i.Err), damage.ErrCorruptFile) {
+	if errors.Is(d.nameCorruptBlob(i.Err), corruption.ErrCorruptFile) {
 		d.Scheduler.backOff()
 	}
 }

@@ -5,12 +5,12 @@ package engine
 import (
 	"testing"
 
-	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/corruption"
 )
 
 func TestTableBytes_LimitsWhatACompactionRewrites(t *testing.T) {
 	const limit = 2 << 20
-	options := (&DB{Corruption: new(damage.Note)}).pebbleOptions
+	options := (&DB{Corruption: new(corruption.Note)}).pebbleOptions
 	small, usual := options(Options{TableBytes: limit}), options(Options{})
 	for level, size := range small.TargetFileSizes {
 		if size > limit {

@@ -17,7 +17,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatd/cleat/internal/ondisk"
-	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/corruption"
 )
 
 // LiveFiles returns the current manifest, its tables and blob files, and Pebble's options.
@@ -77,9 +77,9 @@ func (d *DB) VerifyFile(name string, throttle ondisk.Throttle) (err error) {
 		case err != nil:
 			return err
 		case path.Ext(name) == ".sst":
-			return damage.VerifyTable(file, d.Options.MakeReaderOptions())
+			return corruption.VerifyTable(file, d.Options.MakeReaderOptions())
 		case path.Ext(name) == ".blob":
-			return damage.VerifyBlobFile(file)
+			return corruption.VerifyBlobFile(file)
 		}
 		raw := make([]byte, file.Size()) // later appends may not be on the disk yet
 		if err := file.ReadAt(context.Background(), raw, 0); err != nil {
@@ -88,7 +88,7 @@ func (d *DB) VerifyFile(name string, throttle ondisk.Throttle) (err error) {
 		if strings.HasPrefix(path.Base(name), "OPTIONS") { // it has no checksum; Open makes this check
 			return d.Options.CheckCompatibility(d.dir, string(raw))
 		}
-		return damage.VerifyManifest(raw)
+		return corruption.VerifyManifest(raw)
 	})
 }
 

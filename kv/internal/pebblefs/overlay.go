@@ -20,13 +20,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/corruption"
 )
 
 // Overlay lets Pebble open a version of a store without changing it. Pebble runs in a
 // scratch directory, which has a copy of the manifest and an empty file for each table and
 // blob file. Those are read from the source, and every failure to read them is a
-// damage.ErrCorruptFile.
+// corruption.ErrCorruptFile.
 type Overlay struct {
 	vfs.FS
 	source, name string
@@ -162,9 +162,9 @@ func (o *Overlay) Populate(disk vfs.FS, dir string) (err error) {
 		}
 	}
 	write(o.name, o.manifest)
-	write(damage.ManifestMarker+"000001."+o.name, nil)
+	write(corruption.ManifestMarker+"000001."+o.name, nil)
 	write("marker.format-version.000001."+pebble.FormatNewest.String(), nil)
-	write(damage.SalvageFile, nil)
+	write(corruption.SalvageFile, nil)
 	for name := range o.files {
 		write(name, nil)
 	}
@@ -208,5 +208,5 @@ func (f sourceFile) ReadAt(p []byte, at int64) (int, error) {
 }
 
 func unreadable(name string, cause error) error {
-	return damage.MarkFile(fmt.Errorf("read %s: %v", name, cause)) // not %w: an I/O error would fail the store
+	return corruption.MarkFile(fmt.Errorf("read %s: %v", name, cause)) // not %w: an I/O error would fail the store
 }

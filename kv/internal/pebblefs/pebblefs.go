@@ -29,7 +29,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable/blob"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/corruption"
 )
 
 // FS is the file system that Pebble uses. It works around Pebble's handling
@@ -92,7 +92,7 @@ func (r *FS) Open(name string, o ...vfs.OpenOption) (vfs.File, error) {
 func (r *FS) openBlob(name string) (vfs.File, error) {
 	f, err := r.FS.Open(name)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, damage.Missing(name)
+		return nil, corruption.Missing(name)
 	}
 	return f, err
 }
@@ -108,7 +108,7 @@ func (r *FS) check(name string) error {
 	}
 	_, err = blob.NewFileReader(context.Background(), file, blob.FileReaderOptions{})
 	if pebble.IsCorruptionError(err) {
-		err = damage.MarkFile(fmt.Errorf("corrupt file %s: %v", name, err)) // not %w: Pebble panics over a corruption error
+		err = corruption.MarkFile(fmt.Errorf("corrupt file %s: %v", name, err)) // not %w: Pebble panics over a corruption error
 	}
 	return errors.Join(err, file.Close())
 }
@@ -155,7 +155,7 @@ func (f blobReader) ReadAt(p []byte, at int64) (int, error) {
 		return n, nil
 	}
 	if _, rewriting := f.fs.rewriting.Load(path.Base(f.name)); rewriting {
-		f.fs.halt(damage.MarkFile(fmt.Errorf("rewrite %s: %w", f.name, err)))
+		f.fs.halt(corruption.MarkFile(fmt.Errorf("rewrite %s: %w", f.name, err)))
 	}
 	return n, err
 }
@@ -189,7 +189,7 @@ func verifyBlock(f vfs.File, name string, p []byte, at int64) error {
 	if err != nil || at+int64(len(p)) == info.Size() {
 		return err
 	}
-	return damage.MarkFile(fmt.Errorf("corrupt file %s: the block at byte %d does not match its checksum", name, at))
+	return corruption.MarkFile(fmt.Errorf("corrupt file %s: the block at byte %d does not match its checksum", name, at))
 }
 
 // haltingFile is a file whose failed writes stop the store.
@@ -229,7 +229,7 @@ func (f haltingFile) Close() error    { return f.checkWrite(f.File.Close()) }
 // its marker, removes the old marker, and syncs once: a power loss could keep a later step
 // without an earlier one.
 func (r *FS) syncBeforeMarker(name string) error {
-	if !strings.HasPrefix(path.Base(name), damage.ManifestMarker) || path.Dir(name) != path.Clean(r.dir) {
+	if !strings.HasPrefix(path.Base(name), corruption.ManifestMarker) || path.Dir(name) != path.Clean(r.dir) {
 		return nil
 	}
 	return syncOpened(r.OpenDir(r.dir))

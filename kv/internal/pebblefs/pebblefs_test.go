@@ -11,7 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable/blob"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/corruption"
 )
 
 // appliedOption counts the files that it is applied to.
@@ -54,7 +54,7 @@ func TestOpen_VerifiesTheLargeBlocksOfATable(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if _, err := f.ReadAt(block, 0); !errors.Is(err, damage.ErrCorruptFile) {
+	if _, err := f.ReadAt(block, 0); !errors.Is(err, corruption.ErrCorruptFile) {
 		t.Errorf("a block without its checksum reads with %v", err)
 	}
 }

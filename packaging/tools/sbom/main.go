@@ -93,7 +93,7 @@ func describeModule(m *debug.Module) (cyclonedx.Component, error) {
 		m = m.Replace
 	}
 	c := library(m.Path, m.Version)
-	if m.Sum == "" { // a folder in place of a module
+	if m.Sum == "" { // a directory in place of a module
 		return c, nil
 	}
 	// The same sum as in go.sum: SHA-256 of the list of the module's files.

@@ -52,7 +52,7 @@ func TestSealedKey_OpensForItsRoleAndClusterKeyOnly(t *testing.T) {
 	}
 }
 
-func TestSealedKey_DoesNotOpenIfDamaged(t *testing.T) {
+func TestSealedKey_DoesNotOpenIfCorrupt(t *testing.T) {
 	key := testClusterKey(t, 1)
 	sealed, err := key.Seal(RoleRoot, newKey(t))
 	if err != nil {

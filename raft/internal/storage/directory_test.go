@@ -180,8 +180,8 @@ func (d *storedDirectory) refusesFlip(t *testing.T, path string, data []byte, bi
 	switch where := fmt.Sprintf("bit %d of byte %d of %s", bit%8, bit/8, path); {
 	case err == nil && got != want:
 		t.Fatalf("%s: the member starts with\n%swant\n%s", where, got, want)
-	case err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrFormat):
-		t.Fatalf("%s: %v is not ErrDamaged", where, err)
+	case err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrFormat):
+		t.Fatalf("%s: %v is not ErrCorrupt", where, err)
 	case err != nil && !bytes.Equal(read(t, path), data):
 		t.Fatalf("%s: the refused file was changed", where)
 	}

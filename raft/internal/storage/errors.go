@@ -14,18 +14,18 @@ import (
 // Package raft exports and documents these.
 var (
 	ErrWrongMember = errors.New("raft: wrong member")
-	ErrDamaged     = errors.New("raft: corrupt directory")
+	ErrCorrupt     = errors.New("raft: corrupt directory")
 	ErrDiverged    = errors.New("raft: this member has diverged from the cluster")
 	ErrFormat      = errors.New("raft: unknown format")
 	ErrRecovering  = errors.New("raft: unfinished recovery")
 )
 
-// damage is an error that counts as ErrDamaged and keeps its own text.
-type damage struct{ error }
+// corruption is an error that counts as ErrCorrupt and keeps its own text.
+type corruption struct{ error }
 
-func (d damage) Unwrap() error { return d.error }
+func (d corruption) Unwrap() error { return d.error }
 
-func (damage) Is(target error) bool { return target == ErrDamaged }
+func (corruption) Is(target error) bool { return target == ErrCorrupt }
 
 // newerFormat is an error that counts as ErrFormat and keeps its own text.
 type newerFormat struct{ error }
@@ -38,9 +38,9 @@ func FormatError(what string, format, newest byte) error {
 	return newerFormat{fmt.Errorf("%s has format %d, this version reads %d", what, format, newest)}
 }
 
-// Damaged marks an error of opening the directory as ErrDamaged, unless the
+// AsCorrupt marks an error of opening the directory as ErrCorrupt, unless the
 // disk, another process, a wrong member or a newer version caused it.
-func Damaged(err error) error {
+func AsCorrupt(err error) error {
 	err = restoreErrno(err)
 	var errno syscall.Errno
 	disk := errors.As(err, &errno) && errno != syscall.ENOENT
@@ -50,7 +50,7 @@ func Damaged(err error) error {
 	case errors.Is(err, bbolterrors.ErrVersionMismatch):
 		return newerFormat{err}
 	}
-	return damage{err}
+	return corruption{err}
 }
 
 // restoreErrno wraps the error of a system call again if only its text is left, as when

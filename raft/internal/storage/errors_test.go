@@ -15,11 +15,11 @@ import (
 	hraft "github.com/hashicorp/raft"
 )
 
-func TestDamaged_IsNoDiskErrorThatBoltHasFormatted(t *testing.T) {
+func TestCorrupt_IsNoDiskErrorThatBoltHasFormatted(t *testing.T) {
 	for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EUCLEAN, syscall.EBADMSG, syscall.ESTALE, syscall.ETIMEDOUT, syscall.ENOTCONN, syscall.ENODATA} {
 		cause := fmt.Errorf("file sync error: sync stable.db.tmp: %s", errno)
-		if err := Damaged(cause); errors.Is(err, ErrDamaged) || !errors.Is(err, errno) || err.Error() != cause.Error() {
-			t.Errorf("%v: damage: %t, has the errno: %t", err, errors.Is(err, ErrDamaged), errors.Is(err, errno))
+		if err := AsCorrupt(cause); errors.Is(err, ErrCorrupt) || !errors.Is(err, errno) || err.Error() != cause.Error() {
+			t.Errorf("%v: damage: %t, has the errno: %t", err, errors.Is(err, ErrCorrupt), errors.Is(err, errno))
 		}
 	}
 }

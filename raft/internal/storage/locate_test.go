@@ -40,7 +40,7 @@ func expectOffset(t *testing.T, part []byte) {
 		t.Fatal(err)
 	}
 	err = (&Log{store: store, path: path, fail: func(error) {}}).GetLog(2, new(hraft.Log))
-	if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), segment) || !strings.Contains(err.Error(), "begins at byte") {
+	if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), segment) || !strings.Contains(err.Error(), "begins at byte") {
 		t.Errorf("got %v", err)
 	}
 }

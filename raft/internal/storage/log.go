@@ -247,7 +247,7 @@ func (r *Log) handleUnreadable(index uint64, err error, fail func(error)) error 
 		r.logger.Error("raft: an old entry is unreadable; nothing is lost, but check the disk", "err", err)
 		return hraft.ErrLogNotFound
 	}
-	err = Damaged(r.locate(index, err))
+	err = AsCorrupt(r.locate(index, err))
 	fail(err)
 	return err
 }

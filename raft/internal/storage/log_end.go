@@ -33,7 +33,7 @@ func ReadLogEnd(c Config) (_ Position, err error) {
 	}
 	store, err := openLog(&c)
 	if err != nil {
-		return Position{}, Damaged(err)
+		return Position{}, AsCorrupt(err)
 	}
 	defer func() { err = errors.Join(err, store.Close()) }()
 	log := &Log{store: store, path: logPath(&c), fail: func(error) {}} // GetLog also returns the error

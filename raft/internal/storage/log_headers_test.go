@@ -85,11 +85,11 @@ func TestGuardedLog_ForgetsTheHeaderOfACorruptEntry(t *testing.T) {
 	if err := store.StoreLog(&hraft.Log{Index: 2, Term: 7, Data: []byte("no checksum")}); err != nil {
 		t.Fatal(err)
 	}
-	if err := g.Complete(header); !errors.Is(err, ErrDamaged) {
-		t.Errorf("Complete: %v, want %v", err, ErrDamaged)
+	if err := g.Complete(header); !errors.Is(err, ErrCorrupt) {
+		t.Errorf("Complete: %v, want %v", err, ErrCorrupt)
 	}
-	if err := g.GetLog(2, new(hraft.Log)); !errors.Is(err, ErrDamaged) {
-		t.Errorf("GetLog: %v, want %v", err, ErrDamaged)
+	if err := g.GetLog(2, new(hraft.Log)); !errors.Is(err, ErrCorrupt) {
+		t.Errorf("GetLog: %v, want %v", err, ErrCorrupt)
 	}
 }
 

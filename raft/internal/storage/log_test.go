@@ -139,11 +139,11 @@ func TestLog_RefusesWritesAfterAFailedDelete(t *testing.T) {
 }
 
 // The entry may have been committed, so the member cannot continue without it.
-func TestLog_StopsTheMemberAtADamagedEntry(t *testing.T) {
+func TestLog_StopsTheMemberAtACorruptEntry(t *testing.T) {
 	store := hraft.NewInmemStore()
-	damaged := entry(1, "x")
-	damaged.Extensions = entryChecksum(entry(1, "y"))
-	if err := store.StoreLog(damaged); err != nil {
+	corrupt := entry(1, "x")
+	corrupt.Extensions = entryChecksum(entry(1, "y"))
+	if err := store.StoreLog(corrupt); err != nil {
 		t.Fatal(err)
 	}
 	var reported error
@@ -173,7 +173,7 @@ var rots = map[string]func(*hraft.Log) error{
 	"decoder": func(*hraft.Log) error { panic("out of range") },
 }
 
-func TestLog_ReportsAnyUnreadableEntryAsDamage(t *testing.T) {
+func TestLog_ReportsAnyUnreadableEntryAsCorruption(t *testing.T) {
 	for name, rot := range rots {
 		store, err := logstore.Open(logstore.Options{Kind: logstore.BoltDB, Path: filepath.Join(t.TempDir(), "log.db")})
 		if err != nil {
@@ -187,8 +187,8 @@ func TestLog_ReportsAnyUnreadableEntryAsDamage(t *testing.T) {
 		}
 		var reported error
 		d := &Log{store: rottenLog{store, 1, rot}, fail: func(err error) { reported = err }}
-		if err := d.GetLog(1, new(hraft.Log)); err == nil || !errors.Is(reported, ErrDamaged) {
-			t.Errorf("%s: %v, reported %v, want %v", name, err, reported, ErrDamaged)
+		if err := d.GetLog(1, new(hraft.Log)); err == nil || !errors.Is(reported, ErrCorrupt) {
+			t.Errorf("%s: %v, reported %v, want %v", name, err, reported, ErrCorrupt)
 		}
 	}
 }

@@ -97,16 +97,16 @@ func (s *Store) open(applied uint64, h Hooks) error {
 		return err
 	}
 	if err := checkFilesPresent(c, applied); err != nil {
-		return Damaged(err)
+		return AsCorrupt(err)
 	}
 	stable, err := openStable(c)
 	if err != nil {
-		return Damaged(err)
+		return AsCorrupt(err)
 	}
 	s.closers = append(s.closers, stable)
 	log, err := openLog(c)
 	if err != nil {
-		return Damaged(err)
+		return AsCorrupt(err)
 	}
 	s.closers = append(s.closers, log)
 	s.voteFiles, _ = stable.(fileStore)
@@ -133,9 +133,9 @@ func (s *Store) open(applied uint64, h Hooks) error {
 	s.Log.first.reload(log)
 	s.Guarded = &GuardedLog{Log: s.Log, applied: h.Applied}
 	if err := s.Resume(applied); err != nil {
-		return Damaged(fmt.Errorf("raft: %w", err))
+		return AsCorrupt(fmt.Errorf("raft: %w", err))
 	}
-	return Damaged(checkConsistency(c, s.Log, s.Votes, s.Snapshots, applied))
+	return AsCorrupt(checkConsistency(c, s.Log, s.Votes, s.Snapshots, applied))
 }
 
 // noteFirstWrite records that the log has an entry: from now on an empty log is a lost one.

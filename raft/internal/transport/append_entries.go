@@ -17,12 +17,12 @@ import (
 )
 
 // The encoding of a stream of entries. Integers are uvarints, and texts have
-// their length before them. Requests and replies alternate.
+// their length before them. Requests and responses alternate.
 //
-//	stream:  0xe1 | request, reply, request, reply, …
+//	stream:  0xe1 | request, response, request, response, …
 //	request: length, 4 bytes big endian | header | term | previous index | previous term | commit |
 //	         count | count × (index | term | type | time of appending, ns | data)
-//	reply:   length, 4 bytes big endian | header | term | last index | flags | error's text
+//	response:   length, 4 bytes big endian | header | term | last index | flags | error's text
 //	header:  hraft's protocol version | member's id | member's address
 //
 // The first byte is the format's version behind a mark with which hraft's own
@@ -32,8 +32,8 @@ import (
 const entriesMark = 0xe1
 
 const (
-	replySuccess = 1 << iota
-	replyNoBackoff
+	responseSuccess = 1 << iota
+	responseNoBackoff
 )
 
 // fieldBytes is room for the fields of a request, or for those around an entry's data.
@@ -102,17 +102,17 @@ func decodeEntries(message []byte) (*hraft.AppendEntriesRequest, error) {
 	return a, nil
 }
 
-// encodeEntriesReply appends a reply with its length in front.
-func encodeEntriesReply(to []byte, a *hraft.AppendEntriesResponse, cause error) []byte {
+// encodeEntriesReply appends a response with its length in front.
+func encodeEntriesResponse(to []byte, a *hraft.AppendEntriesResponse, cause error) []byte {
 	at := len(to)
 	to = appendHeader(append(to, 0, 0, 0, 0), a.RPCHeader)
 	to = codec.AppendUvarints(to, a.Term, a.LastLog)
 	flags, text := byte(0), ""
 	if a.Success {
-		flags |= replySuccess
+		flags |= responseSuccess
 	}
 	if a.NoRetryBackoff {
-		flags |= replyNoBackoff
+		flags |= responseNoBackoff
 	}
 	if cause != nil {
 		text = cause.Error()
@@ -120,14 +120,14 @@ func encodeEntriesReply(to []byte, a *hraft.AppendEntriesResponse, cause error) 
 	return putLength(codec.AppendText(append(to, flags), text), at)
 }
 
-// decodeEntriesReply fills in a reply, and returns the error of the other
+// decodeEntriesReply fills in a response, and returns the error of the other
 // member.
-func decodeEntriesReply(message []byte, a *hraft.AppendEntriesResponse) error {
+func decodeEntriesResponse(message []byte, a *hraft.AppendEntriesResponse) error {
 	r := codec.Decoder{Rest: message}
 	a.RPCHeader = decodeHeader(&r)
 	a.Term, a.LastLog = r.Uvarint(), r.Uvarint()
 	flags, text := r.Byte(), r.Text()
-	a.Success, a.NoRetryBackoff = flags&replySuccess != 0, flags&replyNoBackoff != 0
+	a.Success, a.NoRetryBackoff = flags&responseSuccess != 0, flags&responseNoBackoff != 0
 	switch {
 	case r.Bad || len(r.Rest) != 0:
 		return codec.ErrMessage

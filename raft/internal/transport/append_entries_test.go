@@ -34,12 +34,12 @@ func TestAppendEntries_RoundTrip(t *testing.T) {
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v, %v; want %+v", got, err, want)
 	}
-	answer := &hraft.AppendEntriesResponse{RPCHeader: want.RPCHeader, Term: 3, LastLog: 4, Success: true, NoRetryBackoff: true}
+	response := &hraft.AppendEntriesResponse{RPCHeader: want.RPCHeader, Term: 3, LastLog: 4, Success: true, NoRetryBackoff: true}
 	var again hraft.AppendEntriesResponse
-	if err := decodeEntriesReply(encodeEntriesReply(nil, answer, nil)[4:], &again); err != nil || !reflect.DeepEqual(&again, answer) {
-		t.Errorf("%+v, %v; want %+v", again, err, answer)
+	if err := decodeEntriesResponse(encodeEntriesResponse(nil, response, nil)[4:], &again); err != nil || !reflect.DeepEqual(&again, response) {
+		t.Errorf("%+v, %v; want %+v", again, err, response)
 	}
-	if err := decodeEntriesReply(encodeEntriesReply(nil, answer, errors.New("why"))[4:], &again); err == nil || err.Error() != "why" {
+	if err := decodeEntriesResponse(encodeEntriesResponse(nil, response, errors.New("why"))[4:], &again); err == nil || err.Error() != "why" {
 		t.Errorf("the other member's error became %v", err)
 	}
 }
@@ -64,15 +64,15 @@ func TestAppendEntries_OfANewerTermAreRefused(t *testing.T) {
 	request := someEntries()
 	request.Entries[1].Term++
 	peer := new(Transport)
-	if reply, err := peer.HandleAppendEntries(request, nil); !errors.Is(err, ErrDeposed) || reply.Success {
-		t.Errorf("receive: %+v, %v, want %v", reply, err, ErrDeposed)
+	if response, err := peer.HandleAppendEntries(request, nil); !errors.Is(err, ErrDeposed) || response.Success {
+		t.Errorf("receive: %+v, %v, want %v", response, err, ErrDeposed)
 	}
 }
 
 func FuzzAppendEntries(f *testing.F) {
 	f.Add(encodeEntries(nil, someEntries())[4:])
 	f.Add(encodeEntries(nil, &hraft.AppendEntriesRequest{})[4:])
-	f.Add(encodeEntriesReply(nil, &hraft.AppendEntriesResponse{Success: true}, errors.New("x"))[4:])
+	f.Add(encodeEntriesResponse(nil, &hraft.AppendEntriesResponse{Success: true}, errors.New("x"))[4:])
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if r, err := decodeEntries(data); err == nil {
 			again, err := decodeEntries(encodeEntries(nil, r)[4:])
@@ -81,8 +81,8 @@ func FuzzAppendEntries(f *testing.F) {
 			}
 		}
 		var a, again hraft.AppendEntriesResponse
-		if cause := decodeEntriesReply(data, &a); !errors.Is(cause, codec.ErrMessage) {
-			if same := decodeEntriesReply(encodeEntriesReply(nil, &a, cause)[4:], &again); !reflect.DeepEqual(a, again) || (same == nil) != (cause == nil) {
+		if cause := decodeEntriesResponse(data, &a); !errors.Is(cause, codec.ErrMessage) {
+			if same := decodeEntriesResponse(encodeEntriesResponse(nil, &a, cause)[4:], &again); !reflect.DeepEqual(a, again) || (same == nil) != (cause == nil) {
 				t.Fatalf("%+v, %v became %+v, %v", a, cause, again, same)
 			}
 		}
@@ -107,10 +107,10 @@ func TestAppendEntries_KeepTheirForm(t *testing.T) {
 			RPCHeader: header, Term: 3, PrevLogEntry: 9, PrevLogTerm: 2, LeaderCommitIndex: 8,
 			Entries: []*hraft.Log{{Index: 10, Term: 3, Data: []byte("d"), AppendedAt: time.Unix(7, 9)}, {Index: 11, Term: 3, Type: hraft.LogConfiguration}},
 		})), "\x00\x00\x00\x19\x06\x01a\x01b\x03\t\x02\b\x02\n\x03\x00\x92\x98ܓ4\x01d\v\x03\x05\x00\x00"},
-		"reply to entries": {string(encodeEntriesReply(nil, &hraft.AppendEntriesResponse{
+		"reply to entries": {string(encodeEntriesResponse(nil, &hraft.AppendEntriesResponse{
 			RPCHeader: header, Term: 3, LastLog: 11, Success: true, NoRetryBackoff: true,
 		}, nil)), "\x00\x00\x00\t\x06\x01a\x01b\x03\v\x03\x00"},
-		"refused entries": {string(encodeEntriesReply(nil, &hraft.AppendEntriesResponse{RPCHeader: header, Term: 3}, io.EOF)), "\x00\x00\x00\f\x06\x01a\x01b\x03\x00\x00\x03EOF"},
+		"refused entries": {string(encodeEntriesResponse(nil, &hraft.AppendEntriesResponse{RPCHeader: header, Term: 3}, io.EOF)), "\x00\x00\x00\f\x06\x01a\x01b\x03\x00\x00\x03EOF"},
 		"mark":            {string([]byte{entriesMark}), "\xe1"},
 	} {
 		if c.is != c.was {

@@ -17,7 +17,7 @@ import (
 // member that becomes the leader has little to apply.
 
 // appendEntries passes a message other than a heartbeat to hraft. The caller holds logSlot.
-func (t *Transport) appendEntries(request *hraft.AppendEntriesRequest, replies chan hraft.RPCResponse) (*hraft.AppendEntriesResponse, error) {
+func (t *Transport) appendEntries(request *hraft.AppendEntriesRequest, responses chan hraft.RPCResponse) (*hraft.AppendEntriesResponse, error) {
 	commit := request.LeaderCommitIndex
 	index, term := lastEntry(request)
 	for {
@@ -30,9 +30,9 @@ func (t *Transport) appendEntries(request *hraft.AppendEntriesRequest, replies c
 			return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, err
 		}
 		request.LeaderCommitIndex = min(commit, limit)
-		reply, err := askWith[hraft.AppendEntriesResponse](t, hraft.RPC{Command: request}, replies)
-		if err != nil || !reply.Success || limit >= min(commit, index) {
-			return reply, err
+		response, err := askWith[hraft.AppendEntriesResponse](t, hraft.RPC{Command: request}, responses)
+		if err != nil || !response.Success || limit >= min(commit, index) {
+			return response, err
 		}
 		request = &hraft.AppendEntriesRequest{RPCHeader: request.RPCHeader, Term: request.Term, PrevLogEntry: index, PrevLogTerm: term}
 	}

@@ -22,7 +22,7 @@ const TokenSize = 12
 // tokenAttempts limits how many timeouts an installation may take.
 const tokenAttempts = 10
 
-// retryLate sends a token again after a timeout, while the member answers heartbeats. It goes
+// retryLate sends a token again after a timeout, while the member responds to heartbeats. It goes
 // on installing the checkpoint, and after an error hraft would send a whole new one.
 func (t *Transport) retryLate(id hraft.ServerID, term uint64, c *OutgoingCheckpoint, send func() error) error {
 	defer c.TokenEnded.Store(true)

@@ -109,12 +109,12 @@ func (t *Transport) FollowerWaits(id hraft.ServerID) (done func()) {
 	return func() { add(-1) }
 }
 
-// noteReplicated records what a follower has after its reply to a message.
+// noteReplicated records what a follower has after its response to a message.
 func (t *Transport) noteReplicated(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, accepted bool) {
 	t.followersMu.Lock()
 	defer t.followersMu.Unlock()
 	f := t.followers[id]
-	if f != nil && f.header.Term > args.Term { // a late reply to an earlier leadership
+	if f != nil && f.header.Term > args.Term { // a late response to an earlier leadership
 		return
 	}
 	if !accepted {
@@ -238,13 +238,13 @@ func (t *Transport) sendCommits(id hraft.ServerID, f *follower) {
 		message.PrevLogEntry, message.PrevLogTerm, message.LeaderCommitIndex = commit.Index, commit.Term, commit.Index
 		t.followersMu.Unlock()
 
-		var reply hraft.AppendEntriesResponse
+		var response hraft.AppendEntriesResponse
 		t.awaitUnmuted()
-		err := t.exchange(t.target(id, address), &message, &reply, "")
+		err := t.exchange(t.target(id, address), &message, &response, "")
 
 		t.followersMu.Lock()
 		switch {
-		case err == nil && reply.Success:
+		case err == nil && response.Success:
 			f.sentCommit = max(f.sentCommit, commit.Index)
 		case err == nil && early:
 			f.sentIndex = 0

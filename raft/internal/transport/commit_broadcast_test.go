@@ -42,8 +42,8 @@ func (f *scriptedFollower) Dial(context.Context, uint64, string) (net.Conn, erro
 				return
 			}
 			f.got = append(f.got, fmt.Sprint(request.PrevLogEntry, "/", request.PrevLogTerm, ", ", request.LeaderCommitIndex))
-			reply := &hraft.AppendEntriesResponse{Term: request.Term, Success: f.accepts}
-			if _, err := follower.Write(encodeEntriesReply(nil, reply, nil)); err != nil {
+			response := &hraft.AppendEntriesResponse{Term: request.Term, Success: f.accepts}
+			if _, err := follower.Write(encodeEntriesResponse(nil, response, nil)); err != nil {
 				return
 			}
 		}

@@ -65,13 +65,13 @@ func (t *Transport) unapplied(index, applied uint64) storage.Position {
 // last entry, and the first and last entry of each term within the overlap: an entry that
 // differs from the leader's contradicts one of those. It returns the member's term.
 func (t *Transport) showHistory(target hraft.ServerAddress, c *hraft.InstallSnapshotRequest) (uint64, error) {
-	var reply hraft.AppendEntriesResponse
+	var response hraft.AppendEntriesResponse
 	show := func(index, term uint64) error {
 		t.awaitUnmuted()
-		return t.exchange(target, &hraft.AppendEntriesRequest{RPCHeader: c.RPCHeader, Term: c.Term, PrevLogEntry: index, PrevLogTerm: term}, &reply, "")
+		return t.exchange(target, &hraft.AppendEntriesRequest{RPCHeader: c.RPCHeader, Term: c.Term, PrevLogEntry: index, PrevLogTerm: term}, &response, "")
 	}
 	err := show(c.LastLogIndex, c.LastLogTerm)
-	index, end := t.config.Store.Log.CachedFirstIndex(), min(reply.LastLog, c.LastLogIndex)
+	index, end := t.config.Store.Log.CachedFirstIndex(), min(response.LastLog, c.LastLogIndex)
 	for err == nil && 0 < index && index <= end {
 		term := t.termAt(index)
 		if term != 0 {
@@ -80,7 +80,7 @@ func (t *Transport) showHistory(target hraft.ServerAddress, c *hraft.InstallSnap
 		restOfTerm := sort.Search(int(end-index), func(i int) bool { return t.termAt(index+1+uint64(i)) != term })
 		index += uint64(max(restOfTerm, 1))
 	}
-	return reply.Term, err
+	return response.Term, err
 }
 
 // termAt returns 0 for an entry that cannot be read: the snapshot covers it, or the read

@@ -55,7 +55,7 @@ func (t *Transport) heartbeat(id hraft.ServerID, target hraft.ServerAddress, arg
 }
 
 // silenceFactor: a leader sends heartbeats to a follower from which hraft had no
-// other reply for so many CommitTimeouts. hraft sends the commit index after one to
+// other response for so many CommitTimeouts. hraft sends the commit index after one to
 // two of them, so an idle leader sends hardly any heartbeats.
 const silenceFactor = 2.1
 
@@ -80,16 +80,16 @@ func (t *Transport) awaitSilence(id hraft.ServerID, term uint64) {
 }
 
 // handleHeartbeat does not wait for a busy hraft.
-func (t *Transport) handleHeartbeat(request *hraft.AppendEntriesRequest, replies chan hraft.RPCResponse) (*hraft.AppendEntriesResponse, error) {
+func (t *Transport) handleHeartbeat(request *hraft.AppendEntriesRequest, responses chan hraft.RPCResponse) (*hraft.AppendEntriesResponse, error) {
 	busy := time.NewTimer(t.config.LeaderTimeout / heartbeatWaitFraction)
 	defer busy.Stop()
 	for {
 		select {
-		case t.inbox <- hraft.RPC{Command: request, RespChan: replies}:
-			return awaitReply[hraft.AppendEntriesResponse](t, replies)
+		case t.inbox <- hraft.RPC{Command: request, RespChan: responses}:
+			return awaitResponse[hraft.AppendEntriesResponse](t, responses)
 		case <-busy.C:
-			if reply := t.respondToHeartbeat(request); reply != nil {
-				return reply, nil
+			if response := t.respondToHeartbeat(request); response != nil {
+				return response, nil
 			}
 		case <-t.closed:
 			return nil, net.ErrClosed

@@ -72,7 +72,7 @@ func startRaft(t *testing.T, id hraft.ServerID, voter bool) (*Transport, func(*h
 	}
 }
 
-func TestHeartbeat_IsAnsweredForTheKnownLeaderOnly(t *testing.T) {
+func TestHeartbeat_IsAcknowledgedForTheKnownLeaderOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader, _ := startRaft(t, "leader", true)
 		<-leader.config.Raft().LeaderCh()
@@ -94,9 +94,9 @@ func TestHeartbeat_IsAnsweredForTheKnownLeaderOnly(t *testing.T) {
 			"a member beside a leader": {leader, third, term, false},
 		} {
 			request := &hraft.AppendEntriesRequest{RPCHeader: x.from.Header(), Term: x.term}
-			reply := x.at.respondToHeartbeat(request)
-			if (reply != nil) != x.want || reply != nil && (!reply.Success || reply.Term != x.term) {
-				t.Errorf("%s: %+v, want an answer: %v", name, reply, x.want)
+			response := x.at.respondToHeartbeat(request)
+			if (response != nil) != x.want || response != nil && (!response.Success || response.Term != x.term) {
+				t.Errorf("%s: %+v, want an answer: %v", name, response, x.want)
 			}
 		}
 	})

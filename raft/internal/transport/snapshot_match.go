@@ -67,13 +67,13 @@ func (t *Transport) skipSnapshotted(request *hraft.AppendEntriesRequest) {
 // HandleInstallSnapshot passes an InstallSnapshot on to hraft, unless this member has the
 // checkpoint's last entry. Then the message says only that this entry is committed.
 func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest, data io.Reader) (*hraft.InstallSnapshotResponse, error) {
-	reply := &hraft.InstallSnapshotResponse{RPCHeader: t.Header()}
+	response := &hraft.InstallSnapshotResponse{RPCHeader: t.Header()}
 	token, err := io.ReadAll(io.LimitReader(data, TokenSize)) // here, so that hraft waits for no network
 	if err != nil {
-		return reply, err
+		return response, err
 	}
 	if !t.acquireLog() {
-		return reply, net.ErrClosed
+		return response, net.ErrClosed
 	}
 	defer t.releaseLog()
 	checkpoint := storage.Position{Index: request.LastLogIndex, Term: request.LastLogTerm}
@@ -82,22 +82,22 @@ func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest,
 		PrevLogEntry: checkpoint.Index, PrevLogTerm: checkpoint.Term, LeaderCommitIndex: checkpoint.Index,
 	}
 	if err := t.checkHistory(notice); err != nil {
-		return reply, err
+		return response, err
 	}
 	matched, err := t.appendEntries(notice, make(chan hraft.RPCResponse, 1))
 	if err != nil {
-		return reply, err
+		return response, err
 	}
-	reply.Term, reply.Success = matched.Term, matched.Success
+	response.Term, response.Success = matched.Term, matched.Success
 	if matched.Success || matched.Term > request.Term || !t.lacks(checkpoint, matched.LastLog) {
-		return reply, t.config.Store.Installation.Decline(checkpoint.Index)
+		return response, t.config.Store.Installation.Decline(checkpoint.Index)
 	}
 	if err := t.checkReplaceable(checkpoint); err != nil {
-		return reply, err
+		return response, err
 	}
 	installed, err := t.install(hraft.RPC{Command: request, Reader: bytes.NewReader(token)}, checkpoint, matched.LastLog)
 	if err != nil {
-		return reply, err
+		return response, err
 	}
 	return installed, nil
 }
@@ -112,7 +112,7 @@ func (t *Transport) lacks(entry storage.Position, last uint64) bool {
 	var stored hraft.Log
 	err := t.config.Store.Log.GetLog(entry.Index, &stored)
 	if err != nil && entry.Index > t.config.Store.Snapshots.Newest().Index {
-		t.config.Fail(storage.Damaged(err)) // it would refuse this checkpoint forever
+		t.config.Fail(storage.AsCorrupt(err)) // it would refuse this checkpoint forever
 	}
 	return err == nil && stored.Term != entry.Term
 }
@@ -177,38 +177,38 @@ func (t *Transport) rewindLastIndex(checkpoint storage.Position) error {
 			RPCHeader: hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax}, Term: max(t.currentTerm(), checkpoint.Term),
 			Entries: []*hraft.Log{{Index: checkpoint.Index, Term: checkpoint.Term, Type: hraft.LogNoop}},
 		}
-		reply, err := ask[hraft.AppendEntriesResponse](t, hraft.RPC{Command: request})
+		response, err := ask[hraft.AppendEntriesResponse](t, hraft.RPC{Command: request})
 		if err != nil {
 			return err // the member is stopping, and the entry must not be written later
 		}
-		if reply.Term <= request.Term {
+		if response.Term <= request.Term {
 			t.config.Store.Guarded.SetRewinding(false)
 			return nil
 		}
 	}
 }
 
-// ask passes a message to hraft and waits for the reply, or until the transport is
+// ask passes a message to hraft and waits for the response, or until the transport is
 // closed.
-func ask[Reply any](t *Transport, rpc hraft.RPC) (*Reply, error) {
-	return askWith[Reply](t, rpc, make(chan hraft.RPCResponse, 1))
+func ask[Response any](t *Transport, rpc hraft.RPC) (*Response, error) {
+	return askWith[Response](t, rpc, make(chan hraft.RPCResponse, 1))
 }
 
-func askWith[Reply any](t *Transport, rpc hraft.RPC, replies chan hraft.RPCResponse) (*Reply, error) {
-	rpc.RespChan = replies
+func askWith[Response any](t *Transport, rpc hraft.RPC, responses chan hraft.RPCResponse) (*Response, error) {
+	rpc.RespChan = responses
 	select {
 	case t.inbox <- rpc:
-		return awaitReply[Reply](t, replies)
+		return awaitResponse[Response](t, responses)
 	case <-t.closed:
 		return nil, net.ErrClosed
 	}
 }
 
-func awaitReply[Reply any](t *Transport, replies chan hraft.RPCResponse) (*Reply, error) {
+func awaitResponse[Response any](t *Transport, responses chan hraft.RPCResponse) (*Response, error) {
 	select {
-	case r := <-replies:
-		reply, _ := r.Response.(*Reply) // nil with an error
-		return reply, r.Error
+	case r := <-responses:
+		response, _ := r.Response.(*Response) // nil with an error
+		return response, r.Error
 	case <-t.closed:
 		return nil, net.ErrClosed
 	}

@@ -21,7 +21,7 @@ import (
 )
 
 // streams adapts the Network to hraft. It tracks every connection, because
-// hraft does not close those on which it waits for a reply.
+// hraft does not close those on which it waits for a response.
 type streams struct {
 	network Network
 	id      hraft.ServerID
@@ -140,8 +140,8 @@ func (a streamAddress) String() string { return string(a) }
 // uses it.
 type entryStream struct {
 	net.Conn
-	replies *bufio.Reader
-	buffer  []byte // for the next request
+	responses *bufio.Reader
+	buffer    []byte // for the next request
 }
 
 func (s *entryStream) expiring() bool {
@@ -166,7 +166,7 @@ func (s *streams) openEntryStream(target hraft.ServerAddress, timeout time.Durat
 	if err != nil {
 		return nil, err
 	}
-	return &entryStream{Conn: c, replies: bufio.NewReader(c), buffer: []byte{entriesMark}}, nil
+	return &entryStream{Conn: c, responses: bufio.NewReader(c), buffer: []byte{entriesMark}}, nil
 }
 
 func (s *streams) takeIdle(target hraft.ServerAddress) *entryStream {
@@ -270,16 +270,16 @@ func isBroken(err error) bool {
 	return false
 }
 
-// exchange sends a message and waits for the reply. For hraft's own entries, follower names
+// exchange sends a message and waits for the response. For hraft's own entries, follower names
 // the receiver: they may be throttled, are noted as sent, and do not time out while it is busy
 // with them.
-func (t *Transport) exchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, reply *hraft.AppendEntriesResponse, follower hraft.ServerID) error {
-	_, err := t.timeExchange(target, request, reply, follower)
+func (t *Transport) exchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, response *hraft.AppendEntriesResponse, follower hraft.ServerID) error {
+	_, err := t.timeExchange(target, request, response, follower)
 	return err
 }
 
 // timeExchange is exchange, and returns how long it took without opening a stream.
-func (t *Transport) timeExchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, reply *hraft.AppendEntriesResponse, follower hraft.ServerID) (took time.Duration, err error) {
+func (t *Transport) timeExchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, response *hraft.AppendEntriesResponse, follower hraft.ServerID) (took time.Duration, err error) {
 	if err := t.checkTerm(request.Term); err != nil {
 		return 0, err
 	}
@@ -295,7 +295,7 @@ func (t *Transport) timeExchange(target hraft.ServerAddress, request *hraft.Appe
 			return errors.Join(err, s.Close())
 		}
 		t.streams.release(target, s)
-		return decodeEntriesReply(message, reply)
+		return decodeEntriesResponse(message, response)
 	})
 	return took, err
 }
@@ -323,16 +323,16 @@ func (t *Transport) roundTrip(s *entryStream, target hraft.ServerAddress, reques
 	if follower != "" {
 		t.noteSent(follower, request)
 	}
-	return readMessage(s.replies, maxReplyBytes, func() {})
+	return readMessage(s.responses, maxResponseBytes, func() {})
 }
 
 const (
-	maxBufferBytes = 1 << 18 // larger buffers are not kept
-	maxReplyBytes  = 1 << 16 // only an error's text varies in length
+	maxBufferBytes   = 1 << 18 // larger buffers are not kept
+	maxResponseBytes = 1 << 16 // only an error's text varies in length
 )
 
 func (t *Transport) serveEntries(c net.Conn) {
-	from, replies := bufio.NewReader(c), make(chan hraft.RPCResponse, 1)
+	from, responses := bufio.NewReader(c), make(chan hraft.RPCResponse, 1)
 	var out []byte
 	for {
 		message, err := readMessage(from, maxEntriesBytes, t.NoteReceived)
@@ -344,28 +344,28 @@ func (t *Transport) serveEntries(c net.Conn) {
 			t.config.Logger.Warn("raft: closed a stream with a corrupt message", "cause", err)
 			return
 		}
-		reply, err := t.HandleAppendEntries(request, replies)
+		response, err := t.HandleAppendEntries(request, responses)
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		out = encodeEntriesReply(out[:0], reply, err)
+		out = encodeEntriesResponse(out[:0], response, err)
 		if _, err := c.Write(out); err != nil {
 			return
 		}
 	}
 }
 
-// HandleAppendEntries passes a request on to hraft, and returns its reply.
-func (t *Transport) HandleAppendEntries(request *hraft.AppendEntriesRequest, replies chan hraft.RPCResponse) (*hraft.AppendEntriesResponse, error) {
+// HandleAppendEntries passes a request on to hraft, and returns its response.
+func (t *Transport) HandleAppendEntries(request *hraft.AppendEntriesRequest, responses chan hraft.RPCResponse) (*hraft.AppendEntriesResponse, error) {
 	if fromDeposedLeader(request) { // an older version may send it
 		return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, ErrDeposed
 	}
 	if isHeartbeat(request) {
-		reply, err := t.handleHeartbeat(request, replies)
+		response, err := t.handleHeartbeat(request, responses)
 		if err == nil {
-			reply.NoRetryBackoff = t.reception.busy()
+			response.NoRetryBackoff = t.reception.busy()
 		}
-		return reply, err
+		return response, err
 	}
 	t.reception.handling.Add(1)
 	defer t.reception.handling.Add(-1)
@@ -376,7 +376,7 @@ func (t *Transport) HandleAppendEntries(request *hraft.AppendEntriesRequest, rep
 	if err := t.checkHistory(request); err != nil {
 		return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, err
 	}
-	return t.appendEntries(request, replies)
+	return t.appendEntries(request, responses)
 }
 
 var errBusy = errors.New("raft: member is busy writing")

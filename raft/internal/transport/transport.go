@@ -132,7 +132,7 @@ func New(c Config) *Transport {
 	t.NetworkTransport = hraft.NewNetworkTransportWithConfig(&hraft.NetworkTransportConfig{
 		Stream: s, MaxPool: StreamPool, Timeout: t.timeout,
 		// No pipelines: one group at a time is being committed, and hraft's
-		// pipeline hangs forever, and replication with it, when another reply
+		// pipeline hangs forever, and replication with it, when another response
 		// follows one that refuses entries.
 		MaxRPCsInFlight: 1,
 		Logger:          c.LibraryLogger, MsgpackUseNewTimeFormat: true,

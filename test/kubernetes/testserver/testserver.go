@@ -80,7 +80,7 @@ func start(t testing.TB, cleatd *exec.Cmd) {
 	})
 }
 
-// awaitReady waits until the member answers. The client itself retries while nothing
+// awaitReady waits until the member responds. The client itself retries while nothing
 // listens.
 func awaitReady(t testing.TB, client *clientv3.Client) {
 	t.Helper()

@@ -73,14 +73,14 @@ func authEnable(ctx context.Context, s *connect.Session) error {
 	}
 	ctx, cancel := connect.WithTimeout(s.CLI.Context, s.CLI) // the question may have outlasted the first one
 	defer cancel()
-	reply, err := s.AuthEnable(ctx)
+	response, err := s.AuthEnable(ctx)
 	if errors.Is(err, rpctypes.ErrRootRoleNotExist) {
-		reply, err = enableWithRole(ctx, s)
+		response, err = enableWithRole(ctx, s)
 	}
 	if err != nil {
 		return err
 	}
-	return s.Out.PrintLine((*pb.AuthEnableResponse)(reply), "Authentication Enabled")
+	return s.Out.PrintLine((*pb.AuthEnableResponse)(response), "Authentication Enabled")
 }
 
 // enableWithRole gives the user root the role root, as etcdctl does, and then
@@ -96,19 +96,19 @@ func enableWithRole(ctx context.Context, s *connect.Session) (*clientv3.AuthEnab
 }
 
 func authDisable(ctx context.Context, s *connect.Session) error {
-	reply, err := s.AuthDisable(ctx)
+	response, err := s.AuthDisable(ctx)
 	if err != nil {
 		return err
 	}
-	return s.Out.PrintLine((*pb.AuthDisableResponse)(reply), "Authentication Disabled")
+	return s.Out.PrintLine((*pb.AuthDisableResponse)(response), "Authentication Disabled")
 }
 
 func authStatus(ctx context.Context, s *connect.Session) error {
-	reply, err := s.AuthStatus(ctx)
+	response, err := s.AuthStatus(ctx)
 	if err != nil {
 		return err
 	}
-	r := (*pb.AuthStatusResponse)(reply)
+	r := (*pb.AuthStatusResponse)(response)
 	return s.Out.Print(output.Result{Message: r, Simple: func(p *output.Printer) {
 		p.Linef("Authentication Status: %t", r.GetEnabled())
 		p.Linef("AuthRevision: %d", r.GetAuthRevision())

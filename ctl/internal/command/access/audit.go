@@ -66,8 +66,8 @@ func audit(c *cli.Context) error {
 		request := &admin.AuditRequest{Since: since, Follow: c.Bool("follow")}
 		s.Out.SetHeading(fmt.Sprintf(eventColumns, "TIME", "MEMBER", "TYPE", "EVENT"))
 		shown := 0
-		err := connect.ReceiveAll(ctx, s.Admin().Audit, request, func(reply *admin.AuditResponse) error {
-			events := eventsOf(reply, act)
+		err := connect.ReceiveAll(ctx, s.Admin().Audit, request, func(response *admin.AuditResponse) error {
+			events := eventsOf(response, act)
 			shown += len(events)
 			return output.PrintEach(s.Out, events, func(e event) string { return e.line(s.Out.ForPerson()) })
 		})
@@ -117,9 +117,9 @@ type event struct {
 }
 
 // eventsOf returns the events of a type, or all if act is empty.
-func eventsOf(reply *admin.AuditResponse, act string) []event {
+func eventsOf(response *admin.AuditResponse, act string) []event {
 	var events []event
-	for _, e := range reply.GetEvents() {
+	for _, e := range response.GetEvents() {
 		if act == "" || e.GetAct() == act {
 			events = append(events, eventOf(e))
 		}

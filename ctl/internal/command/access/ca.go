@@ -49,11 +49,11 @@ Example:
 }
 
 func caStatus(ctx context.Context, s *connect.Session) error {
-	reply, err := s.Admin().CAStatus(ctx, &admin.CAStatusRequest{})
+	response, err := s.Admin().CAStatus(ctx, &admin.CAStatusRequest{})
 	if err != nil {
 		return fmt.Errorf("get the state of the CA: %w", err)
 	}
-	return showCA(s, reply)
+	return showCA(s, response)
 }
 
 func showCA(s *connect.Session, r *admin.CAStatusResponse) error {
@@ -205,23 +205,23 @@ func checkUntil(c *cli.Context) error {
 
 func startRotation(c *cli.Context, call func(context.Context, admin.AdminClient) (*admin.CAStatusResponse, error)) error {
 	return connect.WithSocket(c, output.AdminFormats, func(ctx context.Context, s *connect.Session) error {
-		reply, err := call(ctx, s.Admin())
+		response, err := call(ctx, s.Admin())
 		if err != nil {
-			return explainLostAnswer(err, "check cleatctl ca status; if there is no rotation, run the command again")
+			return explainLostResponse(err, "check cleatctl ca status; if there is no rotation, run the command again")
 		}
 		if !c.Bool("no-wait") {
-			reply, err = watchRotation(s, reply)
+			response, err = watchRotation(s, response)
 			if err != nil {
 				return err
 			}
 		}
-		return showCA(s, reply)
+		return showCA(s, response)
 	})
 }
 
 // explainLostAnswer adds what to do next if the called member or the leader went down
 // before it responded. The change may have been made.
-func explainLostAnswer(err error, next string) error {
+func explainLostResponse(err error, next string) error {
 	if code := status.Code(err); code != codes.Unavailable && code != codes.Unknown {
 		return err
 	}
@@ -336,9 +336,9 @@ func caImport(c *cli.Context) error {
 }
 
 func printRequest(ctx context.Context, s *connect.Session) error {
-	reply, err := s.Admin().RequestCA(ctx, &admin.RequestCARequest{})
+	response, err := s.Admin().RequestCA(ctx, &admin.RequestCARequest{})
 	if err != nil {
 		return fmt.Errorf("create the signing request: %w", err)
 	}
-	return s.Out.Print(output.Result{JSON: output.ProtoJSON(reply), Simple: func(p *output.Printer) { _, _ = p.Out.Write(reply.GetCsrPem()) }})
+	return s.Out.Print(output.Result{JSON: output.ProtoJSON(response), Simple: func(p *output.Printer) { _, _ = p.Out.Write(response.GetCsrPem()) }})
 }

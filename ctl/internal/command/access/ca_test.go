@@ -21,22 +21,22 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/failure"
 )
 
-// fakeCA returns one answer after the other, and the last one again and again.
+// fakeCA returns one response after the other, and the last one again and again.
 type fakeCA struct {
 	ctltest.Admin
-	mu       sync.Mutex
-	answers  []*admin.CAStatusResponse // under mu
-	rotated  *admin.RotateCARequest    // under mu
-	imported *admin.ImportCARequest    // under mu
-	refuses  error                     // of RotateCA
+	mu        sync.Mutex
+	responses []*admin.CAStatusResponse // under mu
+	rotated   *admin.RotateCARequest    // under mu
+	imported  *admin.ImportCARequest    // under mu
+	refuses   error                     // of RotateCA
 }
 
 func (o *fakeCA) next() *admin.CAStatusResponse {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	now := o.answers[0]
-	if len(o.answers) > 1 {
-		o.answers = o.answers[1:]
+	now := o.responses[0]
+	if len(o.responses) > 1 {
+		o.responses = o.responses[1:]
 	}
 	return proto.CloneOf(now)
 }
@@ -82,7 +82,7 @@ func TestCARotate_ShowsProgressUntilItWaitsForTheUser(t *testing.T) {
 	trusts, moved := &admin.CAMember{Id: 1, Trusts: true}, &admin.CAMember{Id: 1, Trusts: true, Moved: true}
 	last := step("issuing", "2 unexpired certificates hang", moved)
 	last.Hanging = []*admin.CAHanging{{Name: "alice", Count: 3, Renewed: 1, NotAfter: timestamppb.New(time.Unix(1.5e9, 0))}, {Name: "bob", Count: 1, Renewed: 1}, {Name: "web", Count: 3, Renewed: 1, Reissued: 2}}
-	o := &fakeCA{answers: []*admin.CAStatusResponse{
+	o := &fakeCA{responses: []*admin.CAStatusResponse{
 		authorityAt(step("prepared", "member 1 has not said", &admin.CAMember{Id: 1})),
 		authorityAt(step("issuing", "member 1 has no certificate", trusts)),
 		authorityAt(last),
@@ -109,7 +109,7 @@ func TestCARotate_ShowsProgressUntilItWaitsForTheUser(t *testing.T) {
 }
 
 func TestCARotate_ContinuesInTheBackground(t *testing.T) {
-	o := &fakeCA{answers: []*admin.CAStatusResponse{authorityAt(step("prepared", "member 1 has not said", &admin.CAMember{Id: 1}))}}
+	o := &fakeCA{responses: []*admin.CAStatusResponse{authorityAt(step("prepared", "member 1 has not said", &admin.CAMember{Id: 1}))}}
 	socket := o.open(t)
 	if code, stdout, stderr := ctltest.Run(t, "ca", "rotate", "--intermediate", "--no-wait", "--socket", socket); code != failure.ExitOK || !strings.Contains(stdout, "step: prepared") {
 		t.Errorf("with --no-wait: code %d, %s%s", code, stdout, stderr)
@@ -124,8 +124,8 @@ func TestCARotate_ContinuesInTheBackground(t *testing.T) {
 	}
 }
 
-func TestCARotate_ReportsALostAnswer(t *testing.T) {
-	o := &fakeCA{answers: []*admin.CAStatusResponse{authorityAt(nil)}}
+func TestCARotate_ReportsALostResponse(t *testing.T) {
+	o := &fakeCA{responses: []*admin.CAStatusResponse{authorityAt(nil)}}
 	socket := o.open(t)
 	for _, code := range []codes.Code{codes.Unavailable, codes.Unknown} {
 		o.refuses = status.Error(code, "error reading from server: EOF")
@@ -137,7 +137,7 @@ func TestCARotate_ReportsALostAnswer(t *testing.T) {
 }
 
 func TestCAImport_RequestsAndImportsAnIntermediate(t *testing.T) {
-	o := &fakeCA{answers: []*admin.CAStatusResponse{authorityAt(nil)}}
+	o := &fakeCA{responses: []*admin.CAStatusResponse{authorityAt(nil)}}
 	socket, dir := o.open(t), t.TempDir()
 	code, stdout, stderr := ctltest.Run(t, "ca", "import", "--csr", "--socket", socket)
 	if code != failure.ExitOK || stdout != "the request\n" {
@@ -156,7 +156,7 @@ func TestCAImport_RequestsAndImportsAnIntermediate(t *testing.T) {
 }
 
 func TestCACommands_RejectInvalidArguments(t *testing.T) {
-	o := &fakeCA{answers: []*admin.CAStatusResponse{authorityAt(nil)}}
+	o := &fakeCA{responses: []*admin.CAStatusResponse{authorityAt(nil)}}
 	socket := o.open(t)
 	for _, line := range [][]string{
 		{"rotate"}, {"rotate", "--root", "--abort"}, {"rotate", "--root", "--force"}, {"rotate", "--abort", "--until", "issuing"},

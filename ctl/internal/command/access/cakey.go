@@ -72,23 +72,23 @@ func caKeyExport(c *cli.Context) error {
 		return err
 	}
 	return connect.WithMember(c, connect.TimeoutAtLeast(c, 2*time.Minute), func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Admin().ExportClusterKey(ctx, &admin.ExportClusterKeyRequest{})
+		response, err := s.Admin().ExportClusterKey(ctx, &admin.ExportClusterKeyRequest{})
 		if err != nil {
 			return fmt.Errorf("export the cluster key: %s", failure.MemberMessage(err))
 		}
-		defer clear(reply.Keys)
-		if err := writeExport(c.App.Writer, path, reply.GetKeys(), passphrase); err != nil {
+		defer clear(response.Keys)
+		if err := writeExport(c.App.Writer, path, response.GetKeys(), passphrase); err != nil {
 			return err
 		}
-		if _, err := s.Admin().ConfirmExport(ctx, &admin.ConfirmExportRequest{Id: reply.GetId()}); err != nil {
+		if _, err := s.Admin().ConfirmExport(ctx, &admin.ConfirmExportRequest{Id: response.GetId()}); err != nil {
 			return fmt.Errorf("%s was written and verified, but the cluster did not record the export: %s", path, failure.MemberMessage(err))
 		}
 		if output.IsStdout(path) {
-			terminal.Note(c, "exported cluster key %s", reply.GetId())
+			terminal.Note(c, "exported cluster key %s", response.GetId())
 			return nil
 		}
-		return s.Out.PrintOutcome(keyResult{Key: reply.GetId(), File: path},
-			"Exported cluster key %s to %s: keep the file and its passphrase apart from the backups", reply.GetId(), path)
+		return s.Out.PrintOutcome(keyResult{Key: response.GetId(), File: path},
+			"Exported cluster key %s to %s: keep the file and its passphrase apart from the backups", response.GetId(), path)
 	})
 }
 
@@ -161,12 +161,12 @@ func caKeyRotate(c *cli.Context) error {
 		return cmdline.Errorf("invalid --wait %s: use a duration between 1s and 1h", wait)
 	}
 	return connect.WithMember(c, connect.TimeoutAtLeast(c, wait+30*time.Second), func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Admin().RotateClusterKey(ctx, &admin.RotateClusterKeyRequest{PatienceSeconds: int64(wait / time.Second)})
+		response, err := s.Admin().RotateClusterKey(ctx, &admin.RotateClusterKeyRequest{PatienceSeconds: int64(wait / time.Second)})
 		if err != nil {
-			err = explainLostAnswer(err, "run the command again to continue the rotation")
+			err = explainLostResponse(err, "run the command again to continue the rotation")
 			return fmt.Errorf("rotate the cluster key: %s", failure.MemberMessage(err))
 		}
-		done := keyResult{Key: reply.GetNew(), Old: reply.GetOld(), Missing: hexid.Each(hexid.Short, reply.GetMissing())}
+		done := keyResult{Key: response.GetNew(), Old: response.GetOld(), Missing: hexid.Each(hexid.Short, response.GetMissing())}
 		text := fmt.Sprintf("Rotated the cluster key to %s; ", done.Key)
 		if len(done.Missing) == 0 {
 			text += "all members have it and delete " + done.Old + " unless a joining machine still needs it"
@@ -251,11 +251,11 @@ func caUnlock(c *cli.Context) error {
 		defer clear(keys)
 	}
 	return connect.WithMember(c, connect.TimeoutAtLeast(c, 10*time.Second), func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Admin().UnlockCA(ctx, &admin.UnlockCARequest{Keys: keys})
+		response, err := s.Admin().UnlockCA(ctx, &admin.UnlockCARequest{Keys: keys})
 		if err != nil {
 			return fmt.Errorf("unlock the CA: %s", failure.MemberMessage(err))
 		}
-		return s.Out.PrintOutcome(keyResult{Key: reply.GetId()}, "Unlocked the CA on this member with cluster key %s", reply.GetId())
+		return s.Out.PrintOutcome(keyResult{Key: response.GetId()}, "Unlocked the CA on this member with cluster key %s", response.GetId())
 	})
 }
 
@@ -329,13 +329,13 @@ func sealClusterKey(c *cli.Context, path string) (id string, err error) {
 		if err := checkKeyCopies(ctx, s.Admin()); err != nil {
 			return err
 		}
-		reply, err := s.Admin().ExportClusterKey(ctx, &admin.ExportClusterKeyRequest{})
+		response, err := s.Admin().ExportClusterKey(ctx, &admin.ExportClusterKeyRequest{})
 		if err != nil {
 			return errors.New(failure.MemberMessage(err))
 		}
-		defer clear(reply.Keys)
-		id = reply.GetId()
-		return writeCredential(ctx, path, reply.Keys)
+		defer clear(response.Keys)
+		id = response.GetId()
+		return writeCredential(ctx, path, response.Keys)
 	})
 	if errors.Is(err, fs.ErrPermission) {
 		err = fmt.Errorf("%w: run the command as root", err)

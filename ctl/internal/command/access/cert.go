@@ -166,14 +166,14 @@ func signingRequest(name string) (request, keyPEM []byte, err error) {
 // may be 0.0.0.0. It returns none if the member does not respond, since the certificate
 // is written and valid.
 func clientURLs(ctx context.Context, s *connect.Session) []string {
-	reply, err := s.MemberList(ctx, clientv3.WithSerializable())
+	response, err := s.MemberList(ctx, clientv3.WithSerializable())
 	if err != nil {
 		return nil
 	}
 	var own, others []string
-	for _, member := range reply.Members {
+	for _, member := range response.Members {
 		switch {
-		case member.ID == reply.Header.GetMemberId():
+		case member.ID == response.Header.GetMemberId():
 			own = append(own, member.ClientURLs...)
 		case !member.IsLearner:
 			others = append(others, member.ClientURLs...)

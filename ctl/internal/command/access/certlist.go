@@ -64,14 +64,14 @@ func certList(ctx context.Context, s *connect.Session, request *admin.ListCertif
 	if err != nil {
 		return err
 	}
-	reply, err := s.Admin().ListCertificates(ctx, request)
+	response, err := s.Admin().ListCertificates(ctx, request)
 	if err != nil {
 		return fmt.Errorf("list the certificates: %w", err)
 	}
-	if len(reply.GetCertificates()) == 0 {
+	if len(response.GetCertificates()) == 0 {
 		noteNoCertificates(s.CLI)
 	}
-	return printCertificates(s, reply.GetCertificates())
+	return printCertificates(s, response.GetCertificates())
 }
 
 func noteNoCertificates(c *cli.Context) {
@@ -191,7 +191,7 @@ func certShow(c *cli.Context) error {
 		which = leaf.SerialNumber.String()
 	}
 	return connect.WithSocket(c, output.AdminFormats, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Admin().ListCertificates(ctx,
+		response, err := s.Admin().ListCertificates(ctx,
 			&admin.ListCertificatesRequest{Certificate: which, Ended: true})
 		if leaf != nil && status.Code(err) == codes.NotFound {
 			terminal.Note(c, "the cluster has no record of this certificate: it is from another CA, or expired more than a week ago")
@@ -200,7 +200,7 @@ func certShow(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("show certificate %s: %w", which, err)
 		}
-		found := reply.GetCertificates()
+		found := response.GetCertificates()
 		if at := slices.IndexFunc(found, func(i *admin.IssuedCertificate) bool { return leaf != nil && bytes.Equal(i.GetDer(), leaf.Raw) }); at >= 0 {
 			found = found[at : at+1] // other CAs may have used its serial number
 		}
@@ -378,10 +378,10 @@ func certRevoke(c *cli.Context) error {
 	}
 	return connect.WithSocket(c, output.ListFormats, func(ctx context.Context, s *connect.Session) error {
 		request := &admin.RevokeCertificateRequest{Certificate: which, Reason: reason, Unrecorded: c.Bool("unrecorded")}
-		reply, err := revokeByNameOrFile(ctx, s.Admin(), request)
+		response, err := revokeByNameOrFile(ctx, s.Admin(), request)
 		if err != nil {
-			if len(reply.GetCertificates()) > 0 { // others of the file
-				err = errors.Join(err, printCertificates(s, reply.GetCertificates()))
+			if len(response.GetCertificates()) > 0 { // others of the file
+				err = errors.Join(err, printCertificates(s, response.GetCertificates()))
 			}
 			return fmt.Errorf("revoke %s: %w", which, err)
 		}
@@ -391,16 +391,16 @@ func certRevoke(c *cli.Context) error {
 		if request.Unrecorded && strings.Trim(which, "0123456789") == "" {
 			terminal.Note(c, "%s was read as a decimal number; if openssl printed it, revoke 0x%[1]s", which)
 		}
-		return printCertificates(s, reply.GetCertificates())
+		return printCertificates(s, response.GetCertificates())
 	})
 }
 
 // revokeByNameOrFile prefers a name to a file, which would leave the other certificates
 // of that name valid.
 func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.RevokeCertificateRequest) (*admin.RevokeCertificateResponse, error) {
-	reply, err := member.RevokeCertificate(ctx, r)
+	response, err := member.RevokeCertificate(ctx, r)
 	if status.Code(err) != codes.NotFound {
-		return reply, err
+		return response, err
 	}
 	if info, missing := os.Stat(r.Certificate); missing != nil || info.IsDir() {
 		if r.Unrecorded {
@@ -415,7 +415,7 @@ func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.
 	if certs == nil {
 		return nil, os.ErrNotExist // deleted meanwhile
 	}
-	reply = new(admin.RevokeCertificateResponse)
+	response = new(admin.RevokeCertificateResponse)
 	var failed []error
 	for _, leaf := range withoutChains(certs) {
 		done, err := member.RevokeCertificate(ctx, &admin.RevokeCertificateRequest{Der: leaf.Raw, Reason: r.Reason})
@@ -425,9 +425,9 @@ func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.
 		if err != nil {
 			failed = append(failed, fmt.Errorf("certificate %s: %w", leaf.SerialNumber, err))
 		}
-		reply.Certificates = append(reply.Certificates, done.GetCertificates()...)
+		response.Certificates = append(response.Certificates, done.GetCertificates()...)
 	}
-	return reply, errors.Join(failed...)
+	return response, errors.Join(failed...)
 }
 
 // withoutChains returns the certificates that are not CAs. If there are none, it returns
@@ -472,11 +472,11 @@ func certCRL(c *cli.Context) error {
 		return cmdline.Errorf("cert crl takes no argument: use --issuer ID and --out FILE")
 	}
 	return connect.WithSocket(c, []string{output.SimpleFormat}, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Admin().RevocationList(ctx, &admin.RevocationListRequest{Issuer: c.String("issuer")})
+		response, err := s.Admin().RevocationList(ctx, &admin.RevocationListRequest{Issuer: c.String("issuer")})
 		if err != nil {
 			return fmt.Errorf("get the revocation list: %w", err)
 		}
-		list := reply.GetDer()
+		list := response.GetDer()
 		if !c.Bool("der") {
 			list = pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: list})
 		}

@@ -280,8 +280,8 @@ func pemDigests(text []byte) (digests []string) {
 	return digests
 }
 
-func callSecret(ctx context.Context, a *kubeapi.Client, method string, t *secretTarget, body, reply any) error {
-	if err := a.Call(ctx, method, t.path(), body, reply); err != nil {
+func callSecret(ctx context.Context, a *kubeapi.Client, method string, t *secretTarget, body, response any) error {
+	if err := a.Call(ctx, method, t.path(), body, response); err != nil {
 		return fmt.Errorf("secret %s: %w", t, err)
 	}
 	return nil

@@ -39,7 +39,7 @@ type fakeSecrets struct {
 	data      map[string][]byte
 	immutable bool
 	refusals  int    // of the next patches
-	onGet     func() // called after each answer to GET; may be nil
+	onGet     func() // called after each response to GET; may be nil
 }
 
 func (f *fakeSecrets) ServeHTTP(w http.ResponseWriter, r *http.Request) {

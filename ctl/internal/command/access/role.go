@@ -52,11 +52,11 @@ func newRoleName(c *cli.Context) (string, error) {
 }
 
 func roleAdd(ctx context.Context, s *connect.Session, name string) error {
-	reply, err := s.RoleAdd(ctx, name)
+	response, err := s.RoleAdd(ctx, name)
 	if err != nil {
 		return fmt.Errorf("add role %s: %w", name, err)
 	}
-	return s.Out.PrintHeaderOnly((*pb.AuthRoleAddResponse)(reply), "Role %s created", name)
+	return s.Out.PrintHeaderOnly((*pb.AuthRoleAddResponse)(response), "Role %s created", name)
 }
 
 func roleDeleteCommand() *cli.Command {
@@ -69,11 +69,11 @@ func roleDeleteCommand() *cli.Command {
 }
 
 func roleDelete(ctx context.Context, s *connect.Session, name string) error {
-	reply, err := s.RoleDelete(ctx, name)
+	response, err := s.RoleDelete(ctx, name)
 	if err != nil {
 		return fmt.Errorf("delete role %s: %w", name, err)
 	}
-	return s.Out.PrintHeaderOnly((*pb.AuthRoleDeleteResponse)(reply), "Role %s deleted", name)
+	return s.Out.PrintHeaderOnly((*pb.AuthRoleDeleteResponse)(response), "Role %s deleted", name)
 }
 
 func roleGetCommand() *cli.Command {
@@ -86,11 +86,11 @@ func roleGetCommand() *cli.Command {
 }
 
 func roleGet(ctx context.Context, s *connect.Session, name string) error {
-	reply, err := s.RoleGet(ctx, name)
+	response, err := s.RoleGet(ctx, name)
 	if err != nil {
 		return fmt.Errorf("get role %s: %w", name, err)
 	}
-	return showRole(s, name, (*pb.AuthRoleGetResponse)(reply))
+	return showRole(s, name, (*pb.AuthRoleGetResponse)(response))
 }
 
 func showRole(s *connect.Session, name string, r *pb.AuthRoleGetResponse) error {
@@ -149,11 +149,11 @@ func roleListCommand() *cli.Command {
 }
 
 func roleList(ctx context.Context, s *connect.Session) error {
-	reply, err := s.RoleList(ctx)
+	response, err := s.RoleList(ctx)
 	if err != nil {
 		return err
 	}
-	r := (*pb.AuthRoleListResponse)(reply)
+	r := (*pb.AuthRoleListResponse)(response)
 	if len(r.GetRoles()) == 0 && terminal.StderrIsTerminal(s.CLI) {
 		terminal.Note(s.CLI, "no roles: cleatctl role add creates one")
 	}
@@ -205,11 +205,11 @@ func roleGrantPermission(c *cli.Context) error {
 		return err
 	}
 	return connect.WithSession(c, output.KeyFormats, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.RoleGrantPermission(ctx, args[0], key, end, kind)
+		response, err := s.RoleGrantPermission(ctx, args[0], key, end, kind)
 		if err != nil {
 			return fmt.Errorf("grant a permission to role %s: %w", args[0], err)
 		}
-		return s.Out.PrintHeaderOnly((*pb.AuthRoleGrantPermissionResponse)(reply), "Role %s updated", args[0])
+		return s.Out.PrintHeaderOnly((*pb.AuthRoleGrantPermissionResponse)(response), "Role %s updated", args[0])
 	})
 }
 
@@ -239,11 +239,11 @@ func roleRevokePermission(c *cli.Context) error {
 		what = "range " + formatRange(args[1], end)
 	}
 	return connect.WithSession(c, output.KeyFormats, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.RoleRevokePermission(ctx, args[0], key, end)
+		response, err := s.RoleRevokePermission(ctx, args[0], key, end)
 		if err != nil {
 			return fmt.Errorf("revoke a permission of role %s: %w", args[0], err)
 		}
-		return s.Out.PrintHeaderOnly((*pb.AuthRoleRevokePermissionResponse)(reply), "Permission of %s is revoked from role %s", what, args[0])
+		return s.Out.PrintHeaderOnly((*pb.AuthRoleRevokePermissionResponse)(response), "Permission of %s is revoked from role %s", what, args[0])
 	})
 }
 

@@ -50,16 +50,16 @@ Example:
 }
 
 func tokenList(ctx context.Context, s *connect.Session) error {
-	reply, err := s.Admin().ListTokens(ctx, &admin.ListTokensRequest{})
+	response, err := s.Admin().ListTokens(ctx, &admin.ListTokensRequest{})
 	if err != nil {
 		return fmt.Errorf("list the tokens: %w", err)
 	}
-	if len(reply.GetTokens()) == 0 {
+	if len(response.GetTokens()) == 0 {
 		terminal.Note(s.CLI, "no tokens: cleatctl invite creates one for a machine, and cleatctl token create for a user")
 	}
 	return s.Out.PrintList(output.Result{
-		JSON:  output.ProtoJSON(reply),
-		Table: output.TableOf(reply.GetTokens(), tokenRow, "ID", "state", "role", "uses left", "expires", "created by", "for", "joined"),
+		JSON:  output.ProtoJSON(response),
+		Table: output.TableOf(response.GetTokens(), tokenRow, "ID", "state", "role", "uses left", "expires", "created by", "for", "joined"),
 	})
 }
 
@@ -114,11 +114,11 @@ func tokenRevoke(c *cli.Context) error {
 		return cmdline.Errorf("token revoke needs one ID from token list")
 	}
 	return connect.WithSocket(c, output.AdminFormats, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Admin().RevokeToken(ctx, &admin.RevokeTokenRequest{Token: id})
+		response, err := s.Admin().RevokeToken(ctx, &admin.RevokeTokenRequest{Token: id})
 		if err != nil {
 			return fmt.Errorf("revoke the token: %w", err)
 		}
-		return s.Out.Print(output.Result{JSON: output.ProtoJSON(reply), Simple: output.OneLine("token %s revoked", output.TokenID(reply.GetToken().GetId()))})
+		return s.Out.Print(output.Result{JSON: output.ProtoJSON(response), Simple: output.OneLine("token %s revoked", output.TokenID(response.GetToken().GetId()))})
 	})
 }
 

@@ -100,11 +100,11 @@ func userAdd(c *cli.Context) error {
 		}
 	}
 	return connect.WithSession(c, output.KeyFormats, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.UserAddWithOptions(ctx, name, password, &clientv3.UserAddOptions{NoPassword: c.Bool("no-password")})
+		response, err := s.UserAddWithOptions(ctx, name, password, &clientv3.UserAddOptions{NoPassword: c.Bool("no-password")})
 		if err != nil {
 			return fmt.Errorf("add user %s: %w", name, err)
 		}
-		return s.Out.PrintHeaderOnly((*pb.AuthUserAddResponse)(reply), "User %s created", name)
+		return s.Out.PrintHeaderOnly((*pb.AuthUserAddResponse)(response), "User %s created", name)
 	})
 }
 
@@ -123,11 +123,11 @@ Example:
 }
 
 func userDelete(ctx context.Context, s *connect.Session, name string) error {
-	reply, err := s.UserDelete(ctx, name)
+	response, err := s.UserDelete(ctx, name)
 	if err != nil {
 		return fmt.Errorf("delete user %s: %w", name, err)
 	}
-	return s.Out.PrintHeaderOnly((*pb.AuthUserDeleteResponse)(reply), "User %s deleted", name)
+	return s.Out.PrintHeaderOnly((*pb.AuthUserDeleteResponse)(response), "User %s deleted", name)
 }
 
 func userGetCommand() *cli.Command {
@@ -152,11 +152,11 @@ func userGet(c *cli.Context) error {
 		forms = output.KeyFormats
 	}
 	return connect.WithSession(c, forms, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.UserGet(ctx, name)
+		response, err := s.UserGet(ctx, name)
 		if err != nil {
 			return fmt.Errorf("get user %s: %w", name, err)
 		}
-		r := (*pb.AuthUserGetResponse)(reply)
+		r := (*pb.AuthUserGetResponse)(response)
 		if c.Bool("detail") {
 			return userDetail(ctx, s, name, r.GetRoles())
 		}
@@ -174,14 +174,14 @@ func userDetail(ctx context.Context, s *connect.Session, name string, roles []st
 		return err
 	}
 	for _, role := range roles {
-		reply, err := s.RoleGet(ctx, role)
+		response, err := s.RoleGet(ctx, role)
 		if err != nil {
 			return fmt.Errorf("get role %s: %w", role, err)
 		}
 		if err := s.Out.Printf(""); err != nil {
 			return err
 		}
-		if err := showRole(s, role, (*pb.AuthRoleGetResponse)(reply)); err != nil {
+		if err := showRole(s, role, (*pb.AuthRoleGetResponse)(response)); err != nil {
 			return err
 		}
 	}
@@ -199,11 +199,11 @@ func userListCommand() *cli.Command {
 }
 
 func userList(ctx context.Context, s *connect.Session) error {
-	reply, err := s.UserList(ctx)
+	response, err := s.UserList(ctx)
 	if err != nil {
 		return err
 	}
-	r := (*pb.AuthUserListResponse)(reply)
+	r := (*pb.AuthUserListResponse)(response)
 	if len(r.GetUsers()) == 0 && terminal.StderrIsTerminal(s.CLI) {
 		terminal.Note(s.CLI, "no users: cleatctl user add creates one")
 	}
@@ -236,11 +236,11 @@ func userPasswd(c *cli.Context) error {
 		return err
 	}
 	return connect.WithSession(c, output.KeyFormats, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.UserChangePassword(ctx, name, password)
+		response, err := s.UserChangePassword(ctx, name, password)
 		if err != nil {
 			return fmt.Errorf("change the password of %s: %w", name, err)
 		}
-		return s.Out.PrintHeaderOnly((*pb.AuthUserChangePasswordResponse)(reply), "Password updated")
+		return s.Out.PrintHeaderOnly((*pb.AuthUserChangePasswordResponse)(response), "Password updated")
 	})
 }
 
@@ -263,19 +263,19 @@ func userRoleCommand(name, usage string, act func(context.Context, *connect.Sess
 }
 
 func userGrantRole(ctx context.Context, s *connect.Session, user, role string) error {
-	reply, err := s.UserGrantRole(ctx, user, role)
+	response, err := s.UserGrantRole(ctx, user, role)
 	if err != nil {
 		return fmt.Errorf("grant role %s to %s: %w", role, user, err)
 	}
-	return s.Out.PrintHeaderOnly((*pb.AuthUserGrantRoleResponse)(reply), "Role %s is granted to user %s", role, user)
+	return s.Out.PrintHeaderOnly((*pb.AuthUserGrantRoleResponse)(response), "Role %s is granted to user %s", role, user)
 }
 
 func userRevokeRole(ctx context.Context, s *connect.Session, user, role string) error {
-	reply, err := s.UserRevokeRole(ctx, user, role)
+	response, err := s.UserRevokeRole(ctx, user, role)
 	if err != nil {
 		return fmt.Errorf("revoke role %s from %s: %w", role, user, err)
 	}
-	return s.Out.PrintHeaderOnly((*pb.AuthUserRevokeRoleResponse)(reply), "Role %s is revoked from user %s", role, user)
+	return s.Out.PrintHeaderOnly((*pb.AuthUserRevokeRoleResponse)(response), "Role %s is revoked from user %s", role, user)
 }
 
 // readNewPassword prompts twice for a password, or reads the first line of

@@ -123,7 +123,7 @@ func parseKeyFile(c *cli.Context, path string) (*keyfile.File, error) {
 	return keyfile.Read(path, file, c.Bool("nested"))
 }
 
-func planFile(s *connect.Session, f *keyfile.File, prune bool) (*plan.Snapshot, *plan.Plan, error) {
+func planFile(s *connect.Session, f *keyfile.File, prune bool) (*plan.Content, *plan.Plan, error) {
 	now, err := readPrefix(s, cmp.Or(s.CLI.String("prefix"), f.Prefix), 0, plan.Limit{})
 	if err == nil && f.IsEnv {
 		err = f.MatchVariables(now.File(true))
@@ -252,7 +252,7 @@ type applyReport struct {
 }
 
 // writePlan makes the changes, unless --dry-run is set, and prints the result.
-func writePlan(s *connect.Session, from *plan.Snapshot, p *plan.Plan, record *applyRecord) (done guarded.Result, err error) {
+func writePlan(s *connect.Session, from *plan.Content, p *plan.Plan, record *applyRecord) (done guarded.Result, err error) {
 	report := applyReport{From: from.Revision}
 	report.add(p.Changes...)
 	writer, writes := guarded.Writer{Client: s.Client, Timeout: s.CLI.Duration("command-timeout"), MaxOps: s.CLI.Int("max-txn-ops")}, p.Writes()

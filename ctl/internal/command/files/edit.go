@@ -56,7 +56,7 @@ Examples:
 
 // draft is what a user edits.
 type draft struct {
-	from  *plan.Snapshot
+	from  *plan.Content
 	name  string // of the file, whose extension selects the editor's syntax
 	text  []byte
 	parse func(path string, edited []byte) (*keyfile.File, error)
@@ -103,15 +103,15 @@ var keyExtension = regexp.MustCompile(`\.\w{1,10}$`)
 func draftOfKey(s *connect.Session, key string) (*draft, error) {
 	ctx, cancel := connect.WithTimeout(s.CLI.Context, s.CLI)
 	defer cancel()
-	reply, err := s.Get(ctx, key)
+	response, err := s.Get(ctx, key)
 	if err != nil {
 		return nil, fmt.Errorf("read %q: %w", key, err)
 	}
 	var value []byte
 	put := "put"
-	if len(reply.Kvs) > 0 {
-		value = reply.Kvs[0].GetValue()
-		if reply.Kvs[0].GetLease() != 0 {
+	if len(response.Kvs) > 0 {
+		value = response.Kvs[0].GetValue()
+		if response.Kvs[0].GetLease() != 0 {
 			put += " --ignore-lease"
 		}
 	} else {
@@ -121,7 +121,7 @@ func draftOfKey(s *connect.Session, key string) (*draft, error) {
 		return nil, fmt.Errorf("the value of %q is binary: use --prefix to edit it in base64", key)
 	}
 	return &draft{
-		from: &plan.Snapshot{Prefix: key, Revision: reply.Header.GetRevision(), Records: reply.Kvs},
+		from: &plan.Content{Prefix: key, Revision: response.Header.GetRevision(), Records: response.Kvs},
 		name: "value" + cmp.Or(keyExtension.FindString(key), "."+cmp.Or(edit.Syntax(key, value), "txt")), text: value,
 		retry: put + " -- " + output.ShellWord(key) + " <", raw: true,
 		parse: func(path string, saved []byte) (*keyfile.File, error) {

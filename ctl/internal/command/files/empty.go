@@ -32,11 +32,11 @@ func suggestPrefix(s *connect.Session, prefix string) string {
 func countKeys(s *connect.Session, prefix string) (int64, *pb.ResponseHeader) {
 	ctx, cancel := connect.WithTimeout(s.CLI.Context, s.CLI)
 	defer cancel()
-	reply, err := s.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly(), clientv3.WithSerializable())
+	response, err := s.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly(), clientv3.WithSerializable())
 	if err != nil {
 		return 0, nil
 	}
-	return reply.Count, reply.Header
+	return response.Count, response.Header
 }
 
 // noteEmptyPrefix says that a prefix has no keys at a revision, or now if that is zero.

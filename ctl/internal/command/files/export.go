@@ -196,7 +196,7 @@ func prefixAt(s *connect.Session, prefix string, revision int64) plan.Source {
 	return plan.Source{Client: s.Client, Prefix: prefix, Raw: s.CLI.Bool("raw-prefix"), Revision: revision, Timeout: s.CLI.Duration("command-timeout")}
 }
 
-func readPrefix(s *connect.Session, prefix string, revision int64, limit plan.Limit) (*plan.Snapshot, error) {
+func readPrefix(s *connect.Session, prefix string, revision int64, limit plan.Limit) (*plan.Content, error) {
 	shown := terminal.StartProgress(s.CLI, "Reading", terminal.FormatKeys)
 	defer shown.Close()
 	source := prefixAt(s, prefix, revision)

@@ -22,7 +22,7 @@ const otherWriter = "another client, or an apply of another file,"
 
 // merge removes from the plan the keys that only others have changed after a
 // revision. It refuses a plan that overwrites what the file's author has not seen.
-func merge(s *connect.Session, f *keyfile.File, since int64, now *plan.Snapshot, p *plan.Plan,
+func merge(s *connect.Session, f *keyfile.File, since int64, now *plan.Content, p *plan.Plan,
 	applied *plan.Applied) (err error) {
 	refuse := func(format string, args ...any) error {
 		return fmt.Errorf("nothing was written: %s: to write this difference anyway, use --since %d or --force", fmt.Sprintf(format, args...), now.Revision)
@@ -88,7 +88,7 @@ func isEdited(s *connect.Session, f *keyfile.File, prefix string, revision int64
 
 // noteNextApply is for a file without a record. It names the revision that the file now matches,
 // unless that would hide what others wrote after the export.
-func noteNextApply(s *connect.Session, f *keyfile.File, now *plan.Snapshot, written []int64) {
+func noteNextApply(s *connect.Session, f *keyfile.File, now *plan.Content, written []int64) {
 	last := written[len(written)-1]
 	if last != now.Revision+int64(len(written)) {
 		after, err := readPrefix(s, now.Prefix, last, plan.Limit{})

@@ -32,7 +32,7 @@ type applyRecord struct {
 }
 
 // openRecord returns the record of the command's file, which was exported at a revision.
-func openRecord(c *cli.Context, now *plan.Snapshot, exported int64) *applyRecord {
+func openRecord(c *cli.Context, now *plan.Content, exported int64) *applyRecord {
 	r := new(applyRecord)
 	source, named := canonicalPath(c.Args().First())
 	if exported == 0 || !named { // a file without a revision always wins

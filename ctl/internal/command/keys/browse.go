@@ -51,11 +51,11 @@ func receiveScan[Q, R any](s *connect.Session, open func(context.Context, Q, ...
 	silence := time.AfterFunc(s.CLI.Duration("command-timeout"), func() { cancel(context.DeadlineExceeded) })
 	defer silence.Stop()
 	last := new(R)
-	err := connect.ReceiveAll(ctx, open, request, func(reply *R) error {
+	err := connect.ReceiveAll(ctx, open, request, func(response *R) error {
 		silence.Stop() // the output may block
 		defer silence.Reset(connect.TimeoutOr(s.CLI, scanSilence))
-		last = reply
-		return handle(reply)
+		last = response
+		return handle(response)
 	})
 	if err != nil {
 		return nil, cmp.Or(context.Cause(ctx), err)
@@ -104,8 +104,8 @@ func listChildren(s *connect.Session, prefix []byte) error {
 	if long {
 		s.Out.SetHeading(fmt.Sprintf(childColumns, "SIZE", "REVISION", "LEASE", "KEY"))
 	}
-	last, err := receiveScan(s, browseClient(s).List, r, func(reply *admin.ListResponse) error {
-		children := output.Map(reply.Children, func(c *admin.Child) listedChild {
+	last, err := receiveScan(s, browseClient(s).List, r, func(response *admin.ListResponse) error {
+		children := output.Map(response.Children, func(c *admin.Child) listedChild {
 			return listedChild{c.Key, c.Folder, c.ValueBytes, c.ModRevision, c.Lease}
 		})
 		found += len(children)
@@ -191,11 +191,11 @@ Examples:
 }
 
 func printSpaceUsage(s *connect.Session, prefix []byte) error {
-	reply, err := measureKeys(s, prefix)
+	response, err := measureKeys(s, prefix)
 	if err != nil {
 		return fmt.Errorf("measure the keys: %w", err)
 	}
-	u := spaceUsage{Revision: reply.Revision, Total: spaceEntryOf(reply.Total), Entries: output.Map(reply.Entries, spaceEntryOf), Omitted: reply.Omitted}
+	u := spaceUsage{Revision: response.Revision, Total: spaceEntryOf(response.Total), Entries: output.Map(response.Entries, spaceEntryOf), Omitted: response.Omitted}
 	if err := s.Out.Print(output.Result{JSON: u, Simple: u.print}); err != nil {
 		return err
 	}
@@ -240,8 +240,8 @@ func noteOutsideRoot(s *connect.Session, inside spaceEntry) bool {
 }
 
 func measure(s *connect.Session, shown *terminal.Progress, r *admin.UsageRequest) (*admin.UsageResponse, error) {
-	return receiveScan(s, browseClient(s).Usage, r, func(reply *admin.UsageResponse) error {
-		shown.Set(reply.ScannedKeys, 0)
+	return receiveScan(s, browseClient(s).Usage, r, func(response *admin.UsageResponse) error {
+		shown.Set(response.ScannedKeys, 0)
 		return nil
 	})
 }
@@ -345,10 +345,10 @@ func printMatches(s *connect.Session, prefix []byte) error {
 		r.Pattern = "(?i)" + r.Pattern
 	}
 	found, shown := 0, terminal.StartProgress(s.CLI, "searching", formatScanned)
-	last, err := receiveScan(s, browseClient(s).Search, r, func(reply *admin.SearchResponse) error {
-		matches := output.Map(reply.Matches, func(m *admin.Match) keyMatch { return keyMatch{m.Key, m.Excerpt} })
+	last, err := receiveScan(s, browseClient(s).Search, r, func(response *admin.SearchResponse) error {
+		matches := output.Map(response.Matches, func(m *admin.Match) keyMatch { return keyMatch{m.Key, m.Excerpt} })
 		found += len(matches)
-		shown.Set(reply.ScannedKeys, 0)
+		shown.Set(response.ScannedKeys, 0)
 		return printScanned(s.Out, shown, matches, func(m keyMatch) string { return m.text(s.Out) })
 	})
 	shown.Close()

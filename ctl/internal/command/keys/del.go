@@ -65,28 +65,28 @@ func del(c *cli.Context) error {
 	}
 	return connect.WithSession(c, output.KeyFormats, func(ctx context.Context, s *connect.Session) error {
 		if c.Bool("compact") {
-			reply, err := partialDelete{s, c.Duration("command-timeout"), c.App.ErrWriter}.run(c.Context, op)
+			response, err := partialDelete{s, c.Duration("command-timeout"), c.App.ErrWriter}.run(c.Context, op)
 			if err != nil {
 				return err
 			}
-			return printDeleted(s, op, reply)
+			return printDeleted(s, op, response)
 		}
-		reply, err := s.Do(ctx, op)
+		response, err := s.Do(ctx, op)
 		if errors.Is(err, rpctypes.ErrNoSpace) {
 			return errDeleteTooLarge
 		}
 		if err != nil {
 			return err
 		}
-		return printDeleted(s, op, (*pb.DeleteRangeResponse)(reply.Del()))
+		return printDeleted(s, op, (*pb.DeleteRangeResponse)(response.Del()))
 	})
 }
 
-func printDeleted(s *connect.Session, op clientv3.Op, reply *pb.DeleteRangeResponse) error {
-	if reply.GetDeleted() == 0 && terminal.StderrIsTerminal(s.CLI) {
+func printDeleted(s *connect.Session, op clientv3.Op, response *pb.DeleteRangeResponse) error {
+	if response.GetDeleted() == 0 && terminal.StderrIsTerminal(s.CLI) {
 		selectionOf(op).noteAbsence(s, hasKeys)
 	}
-	return s.Out.Print(delResult(reply))
+	return s.Out.Print(delResult(response))
 }
 
 func delOp(c *cli.Context) (clientv3.Op, error) {
@@ -150,7 +150,7 @@ func (p partialDelete) run(ctx context.Context, op clientv3.Op) (*pb.DeleteRange
 		return nil, err
 	}
 	for from, keys, progressed := key, maxPartKeys, time.Now(); ; {
-		reply, tried, err := p.deletePart(ctx, from, end, keys)
+		response, tried, err := p.deletePart(ctx, from, end, keys)
 		switch refused := errors.Is(err, rpctypes.ErrNoSpace); {
 		case refused && tried.keys > 1 && tried.bytes > minPartBytes:
 			keys = tried.keys / 2
@@ -166,7 +166,7 @@ func (p partialDelete) run(ctx context.Context, op clientv3.Op) (*pb.DeleteRange
 		case err != nil:
 			return nil, err
 		}
-		total.Header, total.Deleted = reply.Header, total.Deleted+reply.Deleted
+		total.Header, total.Deleted = response.Header, total.Deleted+response.Deleted
 		if err := p.compact(ctx, key); err != nil {
 			return nil, fmt.Errorf("compact after %d deleted keys: %w", total.Deleted, err)
 		}
@@ -193,8 +193,8 @@ func (p partialDelete) deletePart(ctx context.Context, from, end string, keys in
 		tried.next = string(first.Kvs[keys].Key)
 		end = tried.next
 	}
-	reply, err := p.kv.Delete(ctx, from, clientv3.WithRange(end))
-	return reply, tried, err
+	response, err := p.kv.Delete(ctx, from, clientv3.WithRange(end))
+	return response, tried, err
 }
 
 // compact compacts up to the current revision, which it learns by reading a key.

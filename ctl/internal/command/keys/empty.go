@@ -59,8 +59,8 @@ func hasKeys(s *connect.Session, k selection) bool { return hadKeysAt(0)(s, k) }
 // hadKeysAt finds the keys of a revision. Zero is the current one.
 func hadKeysAt(revision int64) finder {
 	return func(s *connect.Session, k selection) bool {
-		reply, err := firstKey(s, k, revision)
-		return err == nil && len(reply.Kvs) > 0
+		response, err := firstKey(s, k, revision)
+		return err == nil && len(response.Kvs) > 0
 	}
 }
 
@@ -81,8 +81,8 @@ func hasKeysOrHistory(s *connect.Session, k selection) bool {
 	request := &admin.ChangesRequest{Key: []byte(k.key), RangeEnd: []byte(k.end), Limit: 1}
 	found := false
 	changes := admin.NewHistoryClient(s.ActiveConnection()).Changes
-	_ = connect.ReceiveAll(ctx, changes, request, func(reply *admin.ChangesResponse) error { // a failure finds none
-		found = found || len(reply.GetChanges()) > 0
+	_ = connect.ReceiveAll(ctx, changes, request, func(response *admin.ChangesResponse) error { // a failure finds none
+		found = found || len(response.GetChanges()) > 0
 		return nil
 	})
 	return found

@@ -97,32 +97,32 @@ func getAt(ctx context.Context, s *connect.Session, op clientv3.Op, point *timel
 		return err
 	}
 	clientv3.WithRev(cmp.Or(at.Revision, op.Rev()))(&op)
-	reply, err := fetch(ctx, s, op)
+	response, err := fetch(ctx, s, op)
 	if err != nil {
 		return err
 	}
-	shown := getResult(reply)
+	shown := getResult(response)
 	shown.JSON = struct {
 		*pb.RangeResponse
 		At timeline.Moment `json:"at,omitzero"`
-	}{reply, at}
+	}{response, at}
 	if s.CLI.Bool("decode") {
-		shown = decodedRange(reply, at)
+		shown = decodedRange(response, at)
 	}
 	if point != nil && s.Out.Format != output.JSONFormat {
 		terminal.Note(s.CLI, "at %v", at)
 	}
-	if len(reply.GetKvs()) == 0 && !s.CLI.Bool("count-only") && terminal.StderrIsTerminal(s.CLI) {
-		noteEmptyRange(s, op, reply)
+	if len(response.GetKvs()) == 0 && !s.CLI.Bool("count-only") && terminal.StderrIsTerminal(s.CLI) {
+		noteEmptyRange(s, op, response)
 	}
 	s.Out.ValueOnly = s.CLI.Bool("print-value-only")
 	return s.Out.Print(shown)
 }
 
-func noteEmptyRange(s *connect.Session, op clientv3.Op, reply *pb.RangeResponse) {
+func noteEmptyRange(s *connect.Session, op clientv3.Op, response *pb.RangeResponse) {
 	switch keys := selectionOf(op); {
-	case reply.GetCount() > 0:
-		terminal.Note(s.CLI, "the limits on revisions exclude %s", terminal.FormatKeys(reply.GetCount()))
+	case response.GetCount() > 0:
+		terminal.Note(s.CLI, "the limits on revisions exclude %s", terminal.FormatKeys(response.GetCount()))
 	case op.Rev() > 0:
 		terminal.Note(s.CLI, "at revision %d, %s%s", op.Rev(), keys.absence(), keys.alternative(s, hadKeysAt(op.Rev())))
 	default:
@@ -132,15 +132,15 @@ func noteEmptyRange(s *connect.Session, op clientv3.Op, reply *pb.RangeResponse)
 
 func fetch(ctx context.Context, s *connect.Session, op clientv3.Op) (*pb.RangeResponse, error) {
 	if !s.CLI.Bool("stream") {
-		reply, err := s.Do(ctx, op)
-		return (*pb.RangeResponse)(reply.Get()), err
+		response, err := s.Do(ctx, op)
+		return (*pb.RangeResponse)(response.Get()), err
 	}
 	pieces, err := s.GetStream(ctx, string(op.KeyBytes()), func(o *clientv3.Op) { *o = op })
 	if err != nil {
 		return nil, err
 	}
-	reply, err := clientv3.GetStreamToGetResponse(pieces)
-	return (*pb.RangeResponse)(reply), err
+	response, err := clientv3.GetStreamToGetResponse(pieces)
+	return (*pb.RangeResponse)(response), err
 }
 
 func getOp(c *cli.Context) (clientv3.Op, error) {

@@ -106,23 +106,23 @@ func lastChangeBefore(ctx context.Context, s *connect.Session, key, end string, 
 	}
 	ctx, cancel := connect.WithTimeout(ctx, s.CLI)
 	defer cancel()
-	reply, err := s.Get(ctx, key, clientv3.WithKeysOnly())
-	if err != nil || len(reply.Kvs) == 0 {
+	response, err := s.Get(ctx, key, clientv3.WithKeysOnly())
+	if err != nil || len(response.Kvs) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("; %s was last changed before, at revision %d", output.QuoteField(key), reply.Kvs[0].GetModRevision())
+	return fmt.Sprintf("; %s was last changed before, at revision %d", output.QuoteField(key), response.Kvs[0].GetModRevision())
 }
 
 // printHistory prints the changes as they arrive. It returns their number and the
 // oldest revision that the cluster keeps.
 func printHistory(ctx context.Context, s *connect.Session, r *admin.ChangesRequest) (shown int64, oldest timeline.Moment, err error) {
 	s.Out.SetHeading(fmt.Sprintf(changeColumns, "REVISION", "TIME", "USER", "CHANGE", "SIZE", "KEY"))
-	err = connect.ReceiveAll(ctx, admin.NewHistoryClient(s.ActiveConnection()).Changes, r, func(reply *admin.ChangesResponse) error {
-		if reply.GetOldest() != nil {
-			oldest = timeline.MomentOf(reply.GetOldest())
+	err = connect.ReceiveAll(ctx, admin.NewHistoryClient(s.ActiveConnection()).Changes, r, func(response *admin.ChangesResponse) error {
+		if response.GetOldest() != nil {
+			oldest = timeline.MomentOf(response.GetOldest())
 		}
-		shown += int64(len(reply.GetChanges()))
-		return output.PrintEach(s.Out, output.Map(reply.GetChanges(), changeOf), func(k keyChange) string { return k.text(s.Out.Hex, r.Values) })
+		shown += int64(len(response.GetChanges()))
+		return output.PrintEach(s.Out, output.Map(response.GetChanges(), changeOf), func(k keyChange) string { return k.text(s.Out.Hex, r.Values) })
 	})
 	return shown, oldest, err
 }

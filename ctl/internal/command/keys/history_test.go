@@ -26,11 +26,11 @@ type fakeHistory struct {
 func (f *fakeHistory) Changes(r *admin.ChangesRequest, out grpc.ServerStreamingServer[admin.ChangesResponse]) error {
 	f.asked = r
 	for i, c := range f.changes {
-		reply := &admin.ChangesResponse{Changes: []*admin.Change{c, c}}
+		response := &admin.ChangesResponse{Changes: []*admin.Change{c, c}}
 		if i == 0 {
-			reply.Oldest, reply.Newest = &admin.Moment{Revision: 5}, &admin.Moment{Revision: 9}
+			response.Oldest, response.Newest = &admin.Moment{Revision: 5}, &admin.Moment{Revision: 9}
 		}
-		if err := out.Send(reply); err != nil {
+		if err := out.Send(response); err != nil {
 			return err
 		}
 	}

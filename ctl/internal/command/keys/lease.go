@@ -58,15 +58,15 @@ func leaseGrant(c *cli.Context) error {
 		return cmdline.Errorf("lease grant needs TTL, a number of seconds or a duration such as 5m, not %q", c.Args().First())
 	}
 	return connect.WithSession(c, output.KeyFormats, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Grant(ctx, ttl)
+		response, err := s.Grant(ctx, ttl)
 		if err != nil {
 			return fmt.Errorf("grant a lease: %w", err)
 		}
 		return s.Out.Print(output.Result{
-			JSON:    reply,
-			Message: reply.ResponseHeader, // the header alone, as etcdctl
-			Simple:  output.OneLine("lease %016x granted with TTL(%ds)", reply.ID, reply.TTL),
-			Fields:  func(p *output.Printer) { printLeaseTTL(p, reply.ResponseHeader, reply.ID, reply.TTL) },
+			JSON:    response,
+			Message: response.ResponseHeader, // the header alone, as etcdctl
+			Simple:  output.OneLine("lease %016x granted with TTL(%ds)", response.ID, response.TTL),
+			Fields:  func(p *output.Printer) { printLeaseTTL(p, response.ResponseHeader, response.ID, response.TTL) },
 		})
 	})
 }
@@ -89,11 +89,11 @@ func leaseRevokeCommand() *cli.Command {
 }
 
 func leaseRevoke(ctx context.Context, s *connect.Session, id clientv3.LeaseID) error {
-	reply, err := s.Revoke(ctx, id)
+	response, err := s.Revoke(ctx, id)
 	if err != nil {
 		return fmt.Errorf("revoke lease %016x: %w", uint64(id), err)
 	}
-	return s.Out.PrintHeaderOnly((*pb.LeaseRevokeResponse)(reply), "lease %016x revoked", id)
+	return s.Out.PrintHeaderOnly((*pb.LeaseRevokeResponse)(response), "lease %016x revoked", id)
 }
 
 func leaseArgument(c *cli.Context) (clientv3.LeaseID, error) {
@@ -120,11 +120,11 @@ func leaseTimeToLive(ctx context.Context, s *connect.Session, id clientv3.LeaseI
 	if s.CLI.Bool("keys") {
 		options = append(options, clientv3.WithAttachedKeys())
 	}
-	reply, err := s.TimeToLive(ctx, id, options...)
+	response, err := s.TimeToLive(ctx, id, options...)
 	if err != nil {
 		return err
 	}
-	return s.Out.Print(timeToLiveResult(reply, s.CLI.Bool("keys")))
+	return s.Out.Print(timeToLiveResult(response, s.CLI.Bool("keys")))
 }
 
 func timeToLiveResult(r *clientv3.LeaseTimeToLiveResponse, keys bool) output.Result {
@@ -173,22 +173,22 @@ Examples:
 }
 
 func leaseList(ctx context.Context, s *connect.Session) error {
-	reply, err := s.Leases(ctx)
+	response, err := s.Leases(ctx)
 	if err != nil {
 		return err
 	}
 	return s.Out.Print(output.Result{
-		JSON:    reply,
-		Message: reply.ResponseHeader,
+		JSON:    response,
+		Message: response.ResponseHeader,
 		Simple: func(p *output.Printer) {
-			p.Linef("found %d leases", len(reply.Leases))
-			for _, lease := range reply.Leases {
+			p.Linef("found %d leases", len(response.Leases))
+			for _, lease := range response.Leases {
 				p.Linef("%016x", lease.ID)
 			}
 		},
 		Fields: func(p *output.Printer) {
-			p.Header(reply.ResponseHeader)
-			for _, lease := range reply.Leases {
+			p.Header(response.ResponseHeader)
+			for _, lease := range response.Leases {
 				p.Linef(`"ID" : %s`, p.Lease(int64(lease.ID)))
 			}
 		},
@@ -231,11 +231,11 @@ func leaseKeepAlive(c *cli.Context) error {
 	}
 	if c.Bool("once") {
 		return connect.WithSession(c, output.KeyFormats, func(ctx context.Context, s *connect.Session) error {
-			reply, err := s.KeepAliveOnce(ctx, id)
+			response, err := s.KeepAliveOnce(ctx, id)
 			if err != nil {
 				return err
 			}
-			return s.Out.Print(keepAliveResult(reply))
+			return s.Out.Print(keepAliveResult(response))
 		})
 	}
 	return connect.WithConnection(c, output.KeyFormats, connect.Choose, func(_ context.Context, s *connect.Session) error {
@@ -247,11 +247,11 @@ func leaseKeepAlive(c *cli.Context) error {
 // nothing, so a single renewal finds the reason.
 func keepRenewing(s *connect.Session, id clientv3.LeaseID) error {
 	for {
-		replies, err := s.KeepAlive(s.CLI.Context, id)
+		responses, err := s.KeepAlive(s.CLI.Context, id)
 		if err != nil {
 			return err
 		}
-		if err := printRenewals(s, id, replies); err != nil {
+		if err := printRenewals(s, id, responses); err != nil {
 			return err
 		}
 		// The client also gives up when no member responds, while the lease may live on.
@@ -269,19 +269,19 @@ func keepRenewing(s *connect.Session, id clientv3.LeaseID) error {
 	}
 }
 
-// printRenewals returns when replies is closed, or the user may not renew the lease.
-func printRenewals(s *connect.Session, id clientv3.LeaseID, replies <-chan *clientv3.LeaseKeepAliveResponse) error {
+// printRenewals returns when responses is closed, or the user may not renew the lease.
+func printRenewals(s *connect.Session, id clientv3.LeaseID, responses <-chan *clientv3.LeaseKeepAliveResponse) error {
 	var interval time.Duration // of the client's renewals
 	for {
 		select {
-		case reply, ok := <-replies:
+		case response, ok := <-responses:
 			if !ok {
 				return nil
 			}
-			if err := s.Out.Print(keepAliveResult(reply)); err != nil {
+			if err := s.Out.Print(keepAliveResult(response)); err != nil {
 				return err
 			}
-			interval = time.Duration(reply.TTL) * time.Second / 3
+			interval = time.Duration(response.TTL) * time.Second / 3
 		case <-time.After(interval + s.CLI.Duration("command-timeout")):
 			err := renewOnce(s, id)
 			if errors.Is(err, rpctypes.ErrPermissionDenied) || errors.Is(err, rpctypes.ErrUserEmpty) || errors.Is(err, rpctypes.ErrAuthFailed) {
@@ -294,11 +294,11 @@ func printRenewals(s *connect.Session, id clientv3.LeaseID, replies <-chan *clie
 func renewOnce(s *connect.Session, id clientv3.LeaseID) error {
 	ctx, cancel := connect.WithTimeout(s.CLI.Context, s.CLI)
 	defer cancel()
-	reply, err := s.KeepAliveOnce(ctx, id)
+	response, err := s.KeepAliveOnce(ctx, id)
 	if err != nil {
 		return fmt.Errorf("lease %016x was not renewed, and may expire: %w", id, err)
 	}
-	return s.Out.Print(keepAliveResult(reply))
+	return s.Out.Print(keepAliveResult(response))
 }
 
 func keepAliveResult(r *clientv3.LeaseKeepAliveResponse) output.Result {

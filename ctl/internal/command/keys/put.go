@@ -41,11 +41,11 @@ Examples:
 }
 
 func put(ctx context.Context, s *connect.Session, op clientv3.Op) error {
-	reply, err := s.Do(ctx, op)
+	response, err := s.Do(ctx, op)
 	if err != nil {
 		return err
 	}
-	return s.Out.Print(putResult((*pb.PutResponse)(reply.Put())))
+	return s.Out.Print(putResult((*pb.PutResponse)(response.Put())))
 }
 
 func putOp(c *cli.Context) (clientv3.Op, error) { return putOpFrom(c, c.App.Reader) }

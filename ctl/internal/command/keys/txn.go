@@ -58,11 +58,11 @@ func txn(c *cli.Context) error {
 		return script.err
 	}
 	return connect.WithSession(c, output.KeyFormats, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Txn(ctx).If(conditions...).Then(then...).Else(otherwise...).Commit()
+		response, err := s.Txn(ctx).If(conditions...).Then(then...).Else(otherwise...).Commit()
 		if err != nil {
 			return err
 		}
-		return s.Out.Print(txnResult((*pb.TxnResponse)(reply)))
+		return s.Out.Print(txnResult((*pb.TxnResponse)(response)))
 	})
 }
 
@@ -143,7 +143,7 @@ func txnResult(r *pb.TxnResponse) output.Result {
 	}
 }
 
-// opResult formats the reply to one request. Transactions typed here are not
+// opResult formats the response to one request. Transactions typed here are not
 // nested.
 func opResult(r *pb.ResponseOp) output.Result {
 	switch {

@@ -155,11 +155,11 @@ func countDeleted(ctx context.Context, s *connect.Session, u *undo.Undo) int64 {
 	count := func(revision int64) clientv3.Op {
 		return clientv3.OpGet(u.Range.Key, clientv3.WithRange(u.Range.End), clientv3.WithRev(revision), clientv3.WithCountOnly())
 	}
-	reply, err := s.Txn(ctx).Then(count(u.To-1), count(u.To)).Commit()
+	response, err := s.Txn(ctx).Then(count(u.To-1), count(u.To)).Commit()
 	if err != nil {
 		return 0 // the revision before may be compacted
 	}
-	return reply.Responses[0].GetResponseRange().GetCount() - reply.Responses[1].GetResponseRange().GetCount()
+	return response.Responses[0].GetResponseRange().GetCount() - response.Responses[1].GetResponseRange().GetCount()
 }
 
 func confirmAndUndo(ctx context.Context, s *connect.Session, u *undo.Undo, to undoTarget) error {

@@ -57,12 +57,12 @@ type lineage struct {
 
 func readLineage(ctx context.Context, s *connect.Session, cluster uint64) lineage {
 	l := lineage{Cluster: cluster}
-	reply, err := admin.NewSourceClient(s.ActiveConnection()).Lineage(ctx, new(admin.LineageRequest))
+	response, err := admin.NewSourceClient(s.ActiveConnection()).Lineage(ctx, new(admin.LineageRequest))
 	if err != nil { // as of etcd
 		return l
 	}
 	l.Ancestors = map[uint64]int64{}
-	for _, h := range reply.GetHistories() {
+	for _, h := range response.GetHistories() {
 		if h.GetClusterId() != cluster {
 			l.Ancestors[h.GetClusterId()] = h.GetRevision()
 		}
@@ -79,18 +79,18 @@ func undoFromBackup(c *cli.Context, u *undo.Undo) error {
 		s.KV = clientv3.NewKVFromKVClient(boundedPages{clientv3.RetryKVClient(s.Client)}, s.Client)
 		limited, cancel := connect.WithTimeout(ctx, c)
 		defer cancel()
-		reply, err := s.Get(limited, u.Range.Key, clientv3.WithRange(u.Range.End), clientv3.WithCountOnly())
+		response, err := s.Get(limited, u.Range.Key, clientv3.WithRange(u.Range.End), clientv3.WithCountOnly())
 		if err != nil { // such as a missing permission, before the long restore
 			return fmt.Errorf("read the keys: %w", err)
 		}
 		if hasNamespace(limited, s) {
 			return errors.New("the agent limits you to a namespace, but a backup has the cluster's full keys: run the command as root, with the namespace before KEY")
 		}
-		r := scratchRestore{connected: readLineage(limited, s, reply.Header.GetClusterId())}
+		r := scratchRestore{connected: readLineage(limited, s, response.Header.GetClusterId())}
 		defer func() { _, _ = r.snapshot.Close(), r.values.Close() }() // they may be nil or closed
 		if err = r.run(c, point); err == nil {
 			u.Client, u.To = s.Client, r.Revision
-			err = r.load(c, u, reply.Header.GetClusterId())
+			err = r.load(c, u, response.Header.GetClusterId())
 		}
 		if err != nil && r.lacksSpace(err) {
 			return fmt.Errorf("%w: %s has too little space: set TMPDIR to a directory on a larger disk", err, os.TempDir())

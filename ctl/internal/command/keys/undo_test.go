@@ -19,12 +19,12 @@ import (
 type timingOut struct{ pb.UnimplementedKVServer }
 
 func (timingOut) Range(_ context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	reply := &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: 2}}
+	response := &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: 2}}
 	if r.GetRevision() != 1 {
-		reply.Count = 1
-		reply.Kvs = []*mvccpb.KeyValue{{Key: []byte("a"), CreateRevision: 2, ModRevision: 2, Version: 1}}
+		response.Count = 1
+		response.Kvs = []*mvccpb.KeyValue{{Key: []byte("a"), CreateRevision: 2, ModRevision: 2, Version: 1}}
 	}
-	return reply, nil
+	return response, nil
 }
 
 func (timingOut) Txn(context.Context, *pb.TxnRequest) (*pb.TxnResponse, error) {

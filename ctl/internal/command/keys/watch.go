@@ -85,8 +85,8 @@ func watch(c *cli.Context) error {
 // noteUnlikelyWatch warns of a watch that would stay silent, if its keys do not exist but similar
 // ones do.
 func noteUnlikelyWatch(s *connect.Session, keys selection) {
-	reply, err := firstKey(s, keys, 0)
-	if err != nil || len(reply.Kvs) > 0 {
+	response, err := firstKey(s, keys, 0)
+	if err != nil || len(response.Kvs) > 0 {
 		return
 	}
 	if other := keys.alternative(s, hasKeys); other != "" {

@@ -31,7 +31,7 @@ func logInAgent(c *cli.Context, address, token string) error {
 		return cmdline.Errorf("--namespace needs --for USER, because root and the group cleat reach all keys")
 	}
 	return connect.WithMember(c, connect.TimeoutOr(c, loginTimeout), func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Admin().LogInAgent(ctx, &admin.LogInAgentRequest{
+		response, err := s.Admin().LogInAgent(ctx, &admin.LogInAgentRequest{
 			Token: token, Address: address, Who: who, Namespace: namespace, Discard: c.Bool("discard"),
 		})
 		if err != nil {
@@ -44,7 +44,7 @@ func logInAgent(c *cli.Context, address, token string) error {
 		if who == "" {
 			acts = "This machine is an agent: root and the group cleat act"
 		}
-		return s.Out.PrintOutcome(output.ProtoJSON(reply), "%s as user %s of the cluster", acts, reply.GetUser())
+		return s.Out.PrintOutcome(output.ProtoJSON(response), "%s as user %s of the cluster", acts, response.GetUser())
 	})
 }
 
@@ -63,11 +63,11 @@ func awaitRestart(ctx context.Context, calls admin.AdminClient, change string, d
 
 func logOutAgent(c *cli.Context) error {
 	return connect.WithMember(c, connect.TimeoutOr(c, loginTimeout), func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Admin().LogOutAgent(ctx, &admin.LogOutAgentRequest{NewCluster: c.Bool("new-cluster")})
+		response, err := s.Admin().LogOutAgent(ctx, &admin.LogOutAgentRequest{NewCluster: c.Bool("new-cluster")})
 		if err != nil {
 			return fmt.Errorf("log out: %w", err)
 		}
-		if users := reply.GetUsers(); len(users) > 0 {
+		if users := response.GetUsers(); len(users) > 0 {
 			terminal.Note(c, "the certificates of %s stay valid until they expire for anyone who has a copy of the keys", strings.Join(users, ", "))
 		}
 		left, err := awaitRestart(ctx, s.Admin(), "logout", func(a *admin.Agent) bool { return a == nil || len(a.GetUsers()) == 0 && !c.Bool("new-cluster") })
@@ -75,9 +75,9 @@ func logOutAgent(c *cli.Context) error {
 			return err
 		}
 		if left == nil {
-			return s.Out.PrintOutcome(output.ProtoJSON(reply), "This machine is no agent any more; it has a new member without data")
+			return s.Out.PrintOutcome(output.ProtoJSON(response), "This machine is no agent any more; it has a new member without data")
 		}
-		return s.Out.PrintOutcome(output.ProtoJSON(reply), "The agent is logged out; it refuses applications until cleatctl login --agent or cleatctl join")
+		return s.Out.PrintOutcome(output.ProtoJSON(response), "The agent is logged out; it refuses applications until cleatctl login --agent or cleatctl join")
 	})
 }
 

@@ -157,7 +157,7 @@ func (h otherHistory) String() string {
 }
 
 // backupFolder is the result of backup list in JSON.
-type backupFolder struct {
+type backupDir struct {
 	Folder  string        `json:"folder"`
 	Every   string        `json:"every"`
 	Keep    string        `json:"keep"`
@@ -168,15 +168,15 @@ type backupFolder struct {
 }
 
 func backupList(ctx context.Context, s *connect.Session) error {
-	reply, err := admin.NewBackupClient(s.ActiveConnection()).List(ctx, &admin.ListBackupsRequest{})
+	response, err := admin.NewBackupClient(s.ActiveConnection()).List(ctx, &admin.ListBackupsRequest{})
 	if err != nil {
 		return err
 	}
-	folder := backupFolder{reply.GetFolder(), reply.GetEvery().AsDuration().String(), reply.GetKeep(),
-		output.Map(reply.GetBackups(), newSavedBackup), output.Map(reply.GetRanges(), newBackupRange), output.Map(reply.GetOtherHistories(), newOtherHistory)}
-	table := append(output.TableOf(folder.Backups, savedBackup.cells, "file", "time", "revision", "size"), output.Map(folder.Ranges, backupRange.cells)...)
+	dir := backupDir{response.GetFolder(), response.GetEvery().AsDuration().String(), response.GetKeep(),
+		output.Map(response.GetBackups(), newSavedBackup), output.Map(response.GetRanges(), newBackupRange), output.Map(response.GetOtherHistories(), newOtherHistory)}
+	table := append(output.TableOf(dir.Backups, savedBackup.cells, "file", "time", "revision", "size"), output.Map(dir.Ranges, backupRange.cells)...)
 	err = s.Out.PrintList(output.Result{
-		JSON: folder,
+		JSON: dir,
 		Simple: func(p *output.Printer) {
 			for _, cells := range table[1:] {
 				p.Linef("%s, %s, revision %s, %s", cells[0], cells[1], cells[2], cells[3])
@@ -190,12 +190,12 @@ func backupList(ctx context.Context, s *connect.Session) error {
 	// Scripts take each line of standard output for a backup of this cluster.
 	switch {
 	case len(table) > 1:
-	case reply.GetUnused():
+	case response.GetUnused():
 		terminal.Note(s.CLI, "no backups yet: this cluster has stored nothing, and they begin with its first write; cleatctl backup verify tests the target now")
 	default:
 		terminal.Note(s.CLI, "no backups of this cluster yet: cleatctl status shows whether they are failing")
 	}
-	for _, h := range folder.OtherHistories {
+	for _, h := range dir.OtherHistories {
 		terminal.Note(s.CLI, "%v", h)
 	}
 	return nil

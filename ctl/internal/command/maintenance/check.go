@@ -302,18 +302,18 @@ func (t *loadTest) memory(ctx context.Context) (float64, error) {
 	if err != nil {
 		return 0, err
 	}
-	reply, err := get.Do(request)
+	response, err := get.Do(request)
 	if err != nil {
 		return 0, fmt.Errorf("read the member's metrics: %w", err)
 	}
-	defer reply.Body.Close()
-	lines := bufio.NewScanner(reply.Body)
+	defer response.Body.Close()
+	lines := bufio.NewScanner(response.Body)
 	for lines.Scan() {
 		if value, ok := strings.CutPrefix(lines.Text(), residentMemory+" "); ok {
 			return strconv.ParseFloat(value, 64)
 		}
 	}
-	return 0, errors.Join(fmt.Errorf("%s/metrics returned %s without the metric %s", address, reply.Status, residentMemory), lines.Err())
+	return 0, errors.Join(fmt.Errorf("%s/metrics returned %s without the metric %s", address, response.Status, residentMemory), lines.Err())
 }
 
 var workloadNames = map[string]string{

@@ -74,11 +74,11 @@ func compact(c *cli.Context) error {
 			}
 			revision = at.Revision
 		}
-		reply, err := s.Compact(ctx, revision, options...)
+		response, err := s.Compact(ctx, revision, options...)
 		if err != nil {
 			return err
 		}
-		return s.Out.PrintLine((*pb.CompactionResponse)(reply), "compacted revision %d", revision)
+		return s.Out.PrintLine((*pb.CompactionResponse)(response), "compacted revision %d", revision)
 	})
 }
 
@@ -114,25 +114,25 @@ Example:
 }
 
 func alarmList(ctx context.Context, s *connect.Session) error {
-	reply, err := s.AlarmList(ctx)
+	response, err := s.AlarmList(ctx)
 	if err != nil {
 		return fmt.Errorf("list the alarms: %w", err)
 	}
-	if len(reply.Alarms) == 0 && terminal.StderrIsTerminal(s.CLI) {
+	if len(response.Alarms) == 0 && terminal.StderrIsTerminal(s.CLI) {
 		terminal.Note(s.CLI, "no alarms")
 	}
-	return s.Out.Print(alarmResult((*pb.AlarmResponse)(reply)))
+	return s.Out.Print(alarmResult((*pb.AlarmResponse)(response)))
 }
 
 func alarmDisarm(ctx context.Context, s *connect.Session) error {
-	reply, err := s.AlarmDisarm(ctx, &clientv3.AlarmMember{}) // all alarms of all members
+	response, err := s.AlarmDisarm(ctx, &clientv3.AlarmMember{}) // all alarms of all members
 	if err != nil {
 		return fmt.Errorf("disarm the alarms: %w", err)
 	}
-	if len(reply.Alarms) == 0 && terminal.StderrIsTerminal(s.CLI) {
+	if len(response.Alarms) == 0 && terminal.StderrIsTerminal(s.CLI) {
 		terminal.Note(s.CLI, "no alarm was disarmed")
 	}
-	return s.Out.Print(alarmResult((*pb.AlarmResponse)(reply)))
+	return s.Out.Print(alarmResult((*pb.AlarmResponse)(response)))
 }
 
 func alarmResult(r *pb.AlarmResponse) output.Result {
@@ -256,11 +256,11 @@ func downgradeTo(name, usage string, action clientv3.DowngradeAction) *cli.Comma
 
 func downgrade(c *cli.Context, action clientv3.DowngradeAction, version string) error {
 	return connect.WithSession(c, output.HeaderFormats, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Downgrade(ctx, action, version)
+		response, err := s.Downgrade(ctx, action, version)
 		if err != nil {
 			return fmt.Errorf("%s: %w", cmdline.CommandPath(c), err)
 		}
-		r := (*pb.DowngradeResponse)(reply)
+		r := (*pb.DowngradeResponse)(response)
 		return s.Out.Print(output.Result{Message: r, Simple: func(p *output.Printer) {
 			p.Linef("Downgrade %s success, cluster version %s", c.Command.Name, r.GetVersion())
 		}})

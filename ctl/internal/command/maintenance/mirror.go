@@ -238,7 +238,7 @@ func (m *mirrorJob) copy(ctx context.Context) error {
 	revision := max(m.next-1, 0)
 	from, end := cmp.Or(m.prefix, "\x00"), clientv3.GetPrefixRangeEnd(m.prefix)
 	for keys := int64(mirrorPageKeys); ; {
-		reply, err := m.do(ctx, m.from, clientv3.OpGet(from, clientv3.WithRange(end), clientv3.WithRev(revision), clientv3.WithLimit(keys)))
+		response, err := m.do(ctx, m.from, clientv3.OpGet(from, clientv3.WithRange(end), clientv3.WithRev(revision), clientv3.WithLimit(keys)))
 		if status.Code(err) == codes.ResourceExhausted && keys > 1 {
 			keys = max(keys/8, 1)
 			continue
@@ -246,7 +246,7 @@ func (m *mirrorJob) copy(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("read the source: %w", err)
 		}
-		page := reply.Get()
+		page := response.Get()
 		revision = cmp.Or(revision, page.Header.GetRevision())
 		m.next = revision + 1
 		for _, record := range page.Kvs {

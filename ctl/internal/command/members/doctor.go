@@ -95,8 +95,8 @@ func diagnose(c *cli.Context) (findings doctor.Findings, err error) {
 		request.Der = append(request.Der, cert.Raw...)
 	}
 	err = connect.WithSocket(c, output.AnyFormat, func(ctx context.Context, member *connect.Session) error {
-		reply, err := admin.NewTrustClient(member.ActiveConnection()).IdentifyCertificate(ctx, &request)
-		findings = doctor.Findings{certificateFinding(reply, chain[0].IsCA)}
+		response, err := admin.NewTrustClient(member.ActiveConnection()).IdentifyCertificate(ctx, &request)
+		findings = doctor.Findings{certificateFinding(response, chain[0].IsCA)}
 		return err
 	})
 	return findings, err

@@ -134,15 +134,15 @@ func check(ctx context.Context, c *cli.Context, p connect.Endpoint) health {
 
 // describeAlarms returns the active alarms in etcdctl's words.
 func describeAlarms(ctx context.Context, s *connect.Session) string {
-	reply, err := s.AlarmList(ctx)
+	response, err := s.AlarmList(ctx)
 	if err != nil {
 		return "Unable to fetch the alarm list"
 	}
-	if len(reply.Alarms) == 0 {
+	if len(response.Alarms) == 0 {
 		return ""
 	}
 	text := activeAlarms
-	for _, alarm := range reply.Alarms {
+	for _, alarm := range response.Alarms {
 		text += alarm.GetAlarm().String() + " "
 	}
 	return text
@@ -199,8 +199,8 @@ type memberStatus struct {
 
 func endpointStatus(c *cli.Context, out *output.Printer) error {
 	all, failed := askMembers(c, "status", func(ctx context.Context, p connect.Endpoint) (memberStatus, error) {
-		reply, err := statusOf(ctx, p, c)
-		return memberStatus{p.URL, reply}, err
+		response, err := statusOf(ctx, p, c)
+		return memberStatus{p.URL, response}, err
 	})
 	return errors.Join(out.Print(statusResult(all)), failed)
 }
@@ -318,8 +318,8 @@ func endpointHashKV(c *cli.Context, out *output.Printer) error {
 			return memberHash{}, err
 		}
 		defer s.Close()
-		reply, err := s.HashKV(ctx, p.Dialer.Endpoints[0], revision)
-		return memberHash{p.URL, (*pb.HashKVResponse)(reply)}, err
+		response, err := s.HashKV(ctx, p.Dialer.Endpoints[0], revision)
+		return memberHash{p.URL, (*pb.HashKVResponse)(response)}, err
 	})
 	return errors.Join(out.Print(hashResult(all)), failed)
 }
@@ -353,11 +353,11 @@ func statusOf(ctx context.Context, p connect.Endpoint, c *cli.Context) (*pb.Stat
 		return nil, err
 	}
 	defer s.Close()
-	reply, err := s.Status(ctx, p.Dialer.Endpoints[0])
+	response, err := s.Status(ctx, p.Dialer.Endpoints[0])
 	if err != nil || p.Indirect == nil {
-		return (*pb.StatusResponse)(reply), err
+		return (*pb.StatusResponse)(response), err
 	}
-	return indirectStatus(p.Indirect, (*pb.StatusResponse)(reply))
+	return indirectStatus(p.Indirect, (*pb.StatusResponse)(response))
 }
 
 // indirectHealth is that of the member at the socket, whose read needs the quorum and whose alarms

@@ -135,18 +135,18 @@ func join(c *cli.Context) error {
 		return err
 	}
 	return withRunningMember(c, connect.TimeoutOr(c, joinTimeout), func(ctx context.Context, s *connect.Session) error {
-		reply, err := requestJoin(ctx, s, request)
+		response, err := requestJoin(ctx, s, request)
 		if err != nil {
 			return explainJoinError(request.GetAddress(), err)
 		}
-		if err := printJoined(s, reply); err != nil {
+		if err := printJoined(s, response); err != nil {
 			return err
 		}
 		if c.Bool("no-wait") {
-			return printCaughtUp(s, reply, false, false)
+			return printCaughtUp(s, response, false, false)
 		}
-		votes, err := waitCaughtUp(s, reply)
-		return errors.Join(printCaughtUp(s, reply, err == nil, votes), err)
+		votes, err := waitCaughtUp(s, response)
+		return errors.Join(printCaughtUp(s, response, err == nil, votes), err)
 	})
 }
 
@@ -159,9 +159,9 @@ const (
 
 func requestJoin(ctx context.Context, s *connect.Session, request *admin.JoinRequest) (*admin.JoinResponse, error) {
 	for attempt := 1; ; attempt++ {
-		reply, err := s.Admin().Join(ctx, request)
+		response, err := s.Admin().Join(ctx, request)
 		if status.Code(err) != codes.Aborted || attempt == joinAttempts || backoff.Sleep(ctx, joinRetryInterval) != nil {
-			return reply, err
+			return response, err
 		}
 	}
 }

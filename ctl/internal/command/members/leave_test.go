@@ -28,16 +28,16 @@ func TestMemberLeave_RemovesItsOwnMember(t *testing.T) {
 }
 
 func TestMemberLeave_OnlyIfThePodIsSurplus(t *testing.T) {
-	answer := ""
+	response := ""
 	account := ctltest.EnterPod(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != "/apis/apps/v1/namespaces/shop/statefulsets/my-cleat" || answer == "" {
+		if r.URL.Path != "/apis/apps/v1/namespaces/shop/statefulsets/my-cleat" || response == "" {
 			w.WriteHeader(http.StatusNotFound)
 		}
-		_, _ = w.Write([]byte(answer))
+		_, _ = w.Write([]byte(response))
 	}))
 	for name, c := range map[string]struct {
-		pod, answer string
-		want        bool
+		pod, response string
+		want          bool
 	}{
 		"one of three":            {"my-cleat-2", `{"spec": {"replicas": 3}}`, false},
 		"the fourth of three":     {"my-cleat-3", `{"spec": {"replicas": 3}}`, true},
@@ -46,7 +46,7 @@ func TestMemberLeave_OnlyIfThePodIsSurplus(t *testing.T) {
 		"one before the first":    {"my-cleat-1", `{"spec": {"replicas": 3, "ordinals": {"start": 2}}}`, true},
 		"the StatefulSet is gone": {"my-cleat-4", "", false},
 	} {
-		answer = c.answer
+		response = c.response
 		if got, err := podIsSurplus(t.Context(), account, c.pod); err != nil || got != c.want {
 			t.Errorf("%s: %v, %v; want %v", name, got, err, c.want)
 		}
@@ -178,7 +178,7 @@ func TestWantedPods_AreNoneOnlyIfTheAPIServerSaysSo(t *testing.T) {
 	}
 }
 
-func TestHoldUnlessSurplus_LeavesWhateverTheFirstAnswersAre(t *testing.T) {
+func TestHoldUnlessSurplus_LeavesWhateverTheFirstResponsesAre(t *testing.T) {
 	for name, replicas := range map[string][]int{ // zero is an error; the last repeats
 		"scaled down while still needed": {4, 4, 3},
 		"the API server is busy":         {0, 3, 0, 3},

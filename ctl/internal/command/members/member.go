@@ -69,11 +69,11 @@ func memberList(c *cli.Context) error {
 		return cmdline.Errorf("invalid --consistency %q: use l (linearizable) or s (serializable)", consistency)
 	}
 	return connect.WithSession(c, memberFormats, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.MemberList(ctx, options...)
+		response, err := s.MemberList(ctx, options...)
 		if err != nil {
 			return fmt.Errorf("list the members: %w", err)
 		}
-		return printMembers(s, (*pb.MemberListResponse)(reply), nil)
+		return printMembers(s, (*pb.MemberListResponse)(response), nil)
 	})
 }
 
@@ -140,14 +140,14 @@ func memberAdd(c *cli.Context) error {
 		if c.Bool("learner") {
 			add = s.MemberAddAsLearner
 		}
-		reply, err := add(ctx, urls)
+		response, err := add(ctx, urls)
 		if err != nil {
 			return fmt.Errorf("add member %s: %w", name, err)
 		}
-		if err := printMembers(s, (*pb.MemberAddResponse)(reply), func(p *output.Printer) { printAdded(p, reply, name, c.String("peer-urls")) }); err != nil {
+		if err := printMembers(s, (*pb.MemberAddResponse)(response), func(p *output.Printer) { printAdded(p, response, name, c.String("peer-urls")) }); err != nil {
 			return err
 		}
-		terminal.Note(c, "to let the machine join, run cleatctl invite --member %x on a member", reply.Member.GetID())
+		terminal.Note(c, "to let the machine join, run cleatctl invite --member %x on a member", response.Member.GetID())
 		return nil
 	})
 }
@@ -205,11 +205,11 @@ func memberRemove(ctx context.Context, s *connect.Session, id uint64) error {
 }
 
 func requestRemoval(ctx context.Context, s *connect.Session, id uint64) error {
-	reply, err := s.MemberRemove(ctx, id)
+	response, err := s.MemberRemove(ctx, id)
 	if err != nil {
 		return fmt.Errorf("remove member %x: %w", id, err)
 	}
-	return printChanged(s, (*pb.MemberRemoveResponse)(reply), id, "removed from")
+	return printChanged(s, (*pb.MemberRemoveResponse)(response), id, "removed from")
 }
 
 func memberUpdateCommand() *cli.Command {
@@ -243,11 +243,11 @@ func memberUpdate(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		reply, err := s.MemberUpdate(ctx, id, urls)
+		response, err := s.MemberUpdate(ctx, id, urls)
 		if err != nil {
 			return fmt.Errorf("update member %x: %w", id, err)
 		}
-		return printChanged(s, (*pb.MemberUpdateResponse)(reply), id, "updated in")
+		return printChanged(s, (*pb.MemberUpdateResponse)(response), id, "updated in")
 	})
 }
 
@@ -266,26 +266,26 @@ Example:
 }
 
 func memberPromote(ctx context.Context, s *connect.Session, id uint64) error {
-	reply, err := s.MemberPromote(ctx, id)
+	response, err := s.MemberPromote(ctx, id)
 	if err != nil {
 		return fmt.Errorf("promote member %x: %w", id, err)
 	}
-	return printChanged(s, (*pb.MemberPromoteResponse)(reply), id, "promoted in")
+	return printChanged(s, (*pb.MemberPromoteResponse)(response), id, "promoted in")
 }
 
-func printChanged(s *connect.Session, m memberReply, id uint64, done string) error {
+func printChanged(s *connect.Session, m memberResponse, id uint64, done string) error {
 	return printMembers(s, m, func(p *output.Printer) {
 		p.Linef("Member %16x %s cluster %16x", id, done, m.GetHeader().GetClusterId())
 	})
 }
 
-type memberReply interface {
+type memberResponse interface {
 	output.HeaderMessage
 	GetMembers() []*pb.Member
 }
 
 // printMembers prints a response. Only the simple format differs between the commands.
-func printMembers(s *connect.Session, m memberReply, simple func(*output.Printer)) error {
+func printMembers(s *connect.Session, m memberResponse, simple func(*output.Printer)) error {
 	shown := output.Result{
 		Simple:  simple,
 		Message: m,
@@ -349,7 +349,7 @@ type (
 	}
 )
 
-func membershipInHex(m memberReply) hexMembership {
+func membershipInHex(m memberResponse) hexMembership {
 	out := hexMembership{
 		Header: &hexHeader{
 			ClusterID: hexid.Short(m.GetHeader().GetClusterId()), MemberID: hexid.Short(m.GetHeader().GetMemberId()),
@@ -404,11 +404,11 @@ func moveLeader(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	reply, err := s.MoveLeader(ctx, target)
+	response, err := s.MoveLeader(ctx, target)
 	if err != nil {
 		return fmt.Errorf("move leadership from %x to %x: %w", leader, target, err)
 	}
-	return out.PrintHeaderOnly((*pb.MoveLeaderResponse)(reply), "Leadership transferred from %x to %x", leader, target)
+	return out.PrintHeaderOnly((*pb.MoveLeaderResponse)(response), "Leadership transferred from %x to %x", leader, target)
 }
 
 // findLeader opens a session with the leader. If the leader is not among the

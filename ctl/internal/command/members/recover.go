@@ -69,7 +69,7 @@ func forceNewCluster(ctx context.Context, s *connect.Session) error {
 		return fmt.Errorf("a second recovery would split the cluster: %s. If the recovered cluster is lost too, stop cleatd and use cleatd recover", why)
 	}
 	warnIfRecoveryRaisesFormat(s.CLI, before)
-	reply, err := calls.Recover(ctx, &admin.RecoverRequest{ForceNewCluster: true})
+	response, err := calls.Recover(ctx, &admin.RecoverRequest{ForceNewCluster: true})
 	if err != nil {
 		return fmt.Errorf("recover: %s", failure.MemberMessage(err))
 	}
@@ -77,15 +77,15 @@ func forceNewCluster(ctx context.Context, s *connect.Session) error {
 	if err != nil {
 		return fmt.Errorf("recover: the member accepted the request but does not respond yet: %s; see its log", failure.MemberMessage(err))
 	}
-	return s.Out.Print(output.Result{JSON: output.ProtoJSON(reply), Simple: func(p *output.Printer) {
+	return s.Out.Print(output.Result{JSON: output.ProtoJSON(response), Simple: func(p *output.Printer) {
 		p.Linef("Member %x started new cluster %x at revision %d", now.GetMemberId(), now.GetClusterId(), now.GetDatabase().GetRevision())
-		if reply.GetLastIndex() > 0 {
-			p.Linef("Its log ended at term %d, index %d", reply.GetLastTerm(), reply.GetLastIndex())
+		if response.GetLastIndex() > 0 {
+			p.Linef("Its log ended at term %d, index %d", response.GetLastTerm(), response.GetLastIndex())
 		}
-		if n := reply.GetUnconfirmed(); n > 0 {
+		if n := response.GetUnconfirmed(); n > 0 {
 			p.Linef("The last %d log entries were applied without confirmation by a quorum", n)
 		}
-		for _, m := range reply.GetRemoved() {
+		for _, m := range response.GetRemoved() {
 			p.Linef("Member %s was removed; writes that only removed members have stored are lost", idAndName(m.GetId(), m.GetName()))
 		}
 		if before.GetCorrupt() {
@@ -147,10 +147,10 @@ func deleteKept(c *cli.Context) error {
 	}
 	name := c.Args().First()
 	return connect.WithSocket(c, output.AdminFormats, func(ctx context.Context, s *connect.Session) error {
-		reply, err := s.Admin().DeleteKept(ctx, &admin.DeleteKeptRequest{Name: name})
+		response, err := s.Admin().DeleteKept(ctx, &admin.DeleteKeptRequest{Name: name})
 		if err != nil {
 			return fmt.Errorf("delete the kept data: %w", err)
 		}
-		return s.Out.Print(output.Result{JSON: output.ProtoJSON(reply), Simple: output.OneLine("Kept data %s deleted", name)})
+		return s.Out.Print(output.Result{JSON: output.ProtoJSON(response), Simple: output.OneLine("Kept data %s deleted", name)})
 	})
 }

@@ -120,13 +120,13 @@ func (n *node) replicate(to *node, term uint64, previous position, logs ...*hraf
 	a := to.receiving(request)
 	to.enterTerm(term)
 	to.write(logs...)
-	to.replying(a, true)
+	to.responding(a, true)
 }
 
-func (n *node) reply(request any, accepted bool) { n.replying(n.receiving(request), accepted) }
+func (n *node) respond(request any, accepted bool) { n.responding(n.receiving(request), accepted) }
 
 func (n *node) preVoteFor(term uint64, candidate *node) {
-	n.reply(&hraft.RequestPreVoteRequest{RPCHeader: hraft.RPCHeader{Addr: fmt.Append(nil, candidate.ID)}, Term: term}, true)
+	n.respond(&hraft.RequestPreVoteRequest{RPCHeader: hraft.RPCHeader{Addr: fmt.Append(nil, candidate.ID)}, Term: term}, true)
 }
 
 func (n *node) campaign(term uint64, claimed position) {
@@ -162,7 +162,7 @@ func TestChecker_NamesTheBrokenRule(t *testing.T) {
 		}},
 		{"a second vote after a restart", ruleVotesOnce, func(c *cluster) { c.b.start(c.b.ID); c.b.voteFor(2, c.c) }},
 		{"a second vote on the wire", ruleVotesOnce, func(c *cluster) {
-			c.b.reply(&hraft.RequestVoteRequest{RPCHeader: hraft.RPCHeader{Addr: []byte("3")}, Term: 2}, true)
+			c.b.respond(&hraft.RequestVoteRequest{RPCHeader: hraft.RPCHeader{Addr: []byte("3")}, Term: 2}, true)
 		}},
 		{"a vote for a shorter log", ruleVotesWell, func(c *cluster) {
 			c.c.voteFor(3, c.c)
@@ -180,7 +180,7 @@ func TestChecker_NamesTheBrokenRule(t *testing.T) {
 			c.c.voteFor(3, c.c)
 			c.c.write(command(2, 3))
 		}},
-		{"a reply before the write", ruleSynced, func(c *cluster) { c.b.reply(entries(2, last, 0, command(3, 2)), true) }},
+		{"a reply before the write", ruleSynced, func(c *cluster) { c.b.respond(entries(2, last, 0, command(3, 2)), true) }},
 		{"a write without a sync", ruleSynced, func(c *cluster) {
 			c.a.written = map[string][]byte{"1.wal": []byte("checksum 3")}
 			c.a.write(command(3, 2))
@@ -192,8 +192,8 @@ func TestChecker_NamesTheBrokenRule(t *testing.T) {
 		{"an entry is lost", ruleKeeps, func(c *cluster) { _ = c.b.store.DeleteRange(2, 2); c.b.start(c.b.ID) }},
 		{"an empty log without a note", ruleKeeps, func(c *cluster) { c.a.persisted(2); _ = c.a.log.DeleteRange(1, 2) }},
 		{"a vote is lost", ruleKeeps, func(c *cluster) { _ = c.b.store.SetUint64([]byte(keyVoteTerm), 1); c.b.start(c.b.ID) }},
-		{"an old leader is obeyed", ruleTerms, func(c *cluster) { c.b.enterTerm(3); c.b.reply(entries(2, last, 0), true) }},
-		{"a needless refusal", ruleCheckpoint, func(c *cluster) { c.b.reply(entries(2, last, 0), false); c.b.apply(2, 2, "x") }},
+		{"an old leader is obeyed", ruleTerms, func(c *cluster) { c.b.enterTerm(3); c.b.respond(entries(2, last, 0), true) }},
+		{"a needless refusal", ruleCheckpoint, func(c *cluster) { c.b.respond(entries(2, last, 0), false); c.b.apply(2, 2, "x") }},
 		{"a needless checkpoint", ruleCheckpoint, func(c *cluster) { _ = installation{checkpoint{index: 2}, c.b.Member}.Install() }},
 		{"an early promotion", rulePromotes, func(c *cluster) { c.a.write(configure(3, 2, 4)) }},
 	} {

@@ -16,7 +16,7 @@ type Start struct {
 	Disk        Disk
 	KeepsLog    bool                // the log stays far below its trailing bytes, and nothing trims it
 	Emit        func(Event)         // it may block
-	Intercept   func(Exchange) Fate // decides about each request, and about its reply
+	Intercept   func(Exchange) Fate // decides about each request, and about its response
 	Go          func(func())        // starts a goroutine in the member's process
 }
 
@@ -48,7 +48,7 @@ type Member struct {
 
 	changes, changing int    // of its log: how many have begun, and are in progress
 	overwritten       bool   // it has deleted the end of its log, and not written since
-	installing        bool   // from an installation until the reply to it
+	installing        bool   // from an installation until the response to it
 	installations     int    // so far
 	refusal           string // describes a needless refusal of entries
 	accepted          []byte // the last request that it has accepted, of those that name an entry

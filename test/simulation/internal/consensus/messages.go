@@ -87,9 +87,9 @@ func (m *Member) receiving(request any) arrival {
 	return a
 }
 
-// replying checks a reply without an error that the member writes to the network. Any
+// replying checks a response without an error that the member writes to the network. Any
 // time may have passed since it was decided.
-func (m *Member) replying(a arrival, accepted bool) {
+func (m *Member) responding(a arrival, accepted bool) {
 	if accepted && a.halted && namesEntry(a.request) {
 		m.failf(ruleHalts, "accepts a %T that has arrived after its failure", a.request)
 	}
@@ -153,14 +153,14 @@ func (m *Member) checkTerm(accepted, reached uint64) {
 
 func (m *Member) acceptedEntries(a arrival, r *hraft.AppendEntriesRequest) {
 	last := lastOf(r)
-	if last.index == 0 { // a heartbeat is answered beside hashicorp/raft, which may be storing a term
+	if last.index == 0 { // a heartbeat is handled beside hashicorp/raft, which may be storing a term
 		m.checkTerm(r.Term, a.voted)
 		return
 	}
 	m.checkTerm(r.Term, a.term)
 	m.contact = contact{r.Term, a.at}
 	if len(r.Entries) == 0 && m.led > 0 && !m.has(last) {
-		return // a former leader may still be writing it; such a reply counts for no commit
+		return // a former leader may still be writing it; such a response counts for no commit
 	}
 	m.acknowledge(r.Term, last)
 	if len(r.Entries) == 0 {

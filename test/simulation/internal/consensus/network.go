@@ -33,7 +33,7 @@ const (
 )
 
 // Exchange is a request that is about to be sent, or that has taken effect and whose
-// sender has no reply yet.
+// sender has no response yet.
 type Exchange struct {
 	Kind     Kind
 	Unsent   bool
@@ -44,7 +44,7 @@ type Exchange struct {
 	Repeat func()
 }
 
-// Fate is what happens to the unsent request, or to the reply. The zero value passes it on.
+// Fate is what happens to the unsent request, or to the response. The zero value passes it on.
 type Fate struct {
 	Held <-chan struct{} // if set, the message waits until it is closed
 	Lost bool            // the sender then gets an error instead
@@ -123,7 +123,7 @@ func (n *network) Call(ctx context.Context, member uint64, address string, reque
 	if err := n.intercept(ctx, Exchange{Kind: Call, Unsent: true, To: member, Proposal: request[1] == callPropose}); err != nil {
 		return nil, err
 	}
-	reply, err := n.Network.Call(ctx, member, address, request)
+	response, err := n.Network.Call(ctx, member, address, request)
 	if err != nil {
 		return nil, err
 	}
@@ -134,7 +134,7 @@ func (n *network) Call(ctx context.Context, member uint64, address string, reque
 	if err := n.intercept(ctx, e); err != nil {
 		return nil, err
 	}
-	return reply, nil
+	return response, nil
 }
 
 func (n *network) SendCheckpoint(ctx context.Context, member uint64, address string, state io.WriterTo) error {
@@ -249,11 +249,11 @@ func (c *outgoing) Expiring() bool {
 	return ok && e.Expiring()
 }
 
-// incoming is a stream on which the member replies, with one Write for each request.
+// incoming is a stream on which the member responses, with one Write for each request.
 type incoming struct {
 	net.Conn
 	network  *network
-	repeated bool // nobody gets its reply
+	repeated bool // nobody gets its response
 	requests stream
 	arrival  arrival
 	encoded  []byte // the request of arrival
@@ -274,14 +274,14 @@ func (c *incoming) Write(data []byte) (int, error) {
 	m, a, encoded := c.network.member, c.arrival, c.encoded
 	c.arrival = arrival{}
 	m.observe(func() {
-		if accepted, valid := c.requests.decodeReply(data); valid {
-			m.replying(a, accepted)
+		if accepted, valid := c.requests.decodeResponse(data); valid {
+			m.responding(a, accepted)
 			if accepted && namesEntry(a.request) {
 				m.accepted = encoded
 			}
 		}
 	})
-	if c.repeated || a.request == nil { // an error may be the reply to half a request
+	if c.repeated || a.request == nil { // an error may be the response to half a request
 		return c.Conn.Write(data)
 	}
 	e := Exchange{Kind: kindOf(a.request), Repeat: func() { m.past.latest.deliver(encoded) }}

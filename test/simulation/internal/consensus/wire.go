@@ -11,7 +11,7 @@ import (
 	hraft "github.com/hashicorp/raft"
 )
 
-// The checker decodes the streams between members itself. Requests and replies alternate.
+// The checker decodes the streams between members itself. Requests and responses alternate.
 // A stream that begins with entriesMark has cleat's encoding (raft/internal/transport), any
 // other that of hashicorp/raft: a byte for the kind of request, and msgpack.
 const entriesMark = 0xe1
@@ -96,8 +96,8 @@ func decodeRequest(data []byte) (request any) {
 	return request
 }
 
-// decodeReply decodes a whole reply. It is valid unless it is an error.
-func (s *stream) decodeReply(data []byte) (accepted, valid bool) {
+// decodeReply decodes a whole response. It is valid unless it is an error.
+func (s *stream) decodeResponse(data []byte) (accepted, valid bool) {
 	if s.entries {
 		r := reader(data[4:])
 		r.header()
@@ -107,11 +107,11 @@ func (s *stream) decodeReply(data []byte) (accepted, valid bool) {
 		return flags&1 != 0, len(r.text()) == 0
 	}
 	var cause string
-	var reply struct{ Granted, Success bool }
+	var response struct{ Granted, Success bool }
 	d := codec.NewDecoderBytes(data, new(codec.MsgpackHandle))
 	d.MustDecode(&cause)
-	d.MustDecode(&reply)
-	return reply.Granted || reply.Success, cause == ""
+	d.MustDecode(&response)
+	return response.Granted || response.Success, cause == ""
 }
 
 func decodeEntries(data []byte) *hraft.AppendEntriesRequest {

@@ -10,7 +10,7 @@ import (
 )
 
 // How an end of a connection learns that the other is gone. It gives up when its
-// keepalive probes get no answer, and tells nobody. The other end is reset when a probe
+// keepalive probes get no response, and tells nobody. The other end is reset when a probe
 // or a write of its own arrives there. Without either it stays half-open forever.
 
 var (
@@ -28,7 +28,7 @@ func keepAliveOf(d *net.Dialer) net.KeepAliveConfig {
 	return k
 }
 
-// reaches reports whether the other machine would answer.
+// reaches reports whether the other machine would respond.
 func (c *conn) reaches() bool {
 	return !c.out.cut && !c.in.cut && (c.link.To == nil || !c.link.To.off)
 }

@@ -145,7 +145,7 @@ func (m *Machine) DialLocal(ctx context.Context, address string) (net.Conn, erro
 	return connect(ctx, nil, m, impatient, "tcp", address)
 }
 
-// connect waits while nobody answers. It is refused if the machine runs and nobody
+// connect waits while nobody responds. It is refused if the machine runs and nobody
 // listens.
 func connect(ctx context.Context, p *Process, from *Machine, k net.KeepAliveConfig, network, address string) (net.Conn, error) {
 	fail := func(err error) (net.Conn, error) {

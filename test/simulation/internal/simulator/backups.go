@@ -49,11 +49,11 @@ var backupFault = &kind{"backup", 0.8, saveBackup}
 // checks wait until the clients have finished.
 type backups struct {
 	every  time.Duration // zero: none are scheduled
-	shared bool          // all members have the same folder
+	shared bool          // all members have the same directory
 	files  int           // that the operator has named
 
 	saved    []*snapshot
-	listings map[string]map[string]*snapshot // by folder and name: the last listing
+	listings map[string]map[string]*snapshot // by directory and name: the last listing
 	deleted  []deletion
 	lost     map[string]bool // by path: it has writes that its cluster has lost
 
@@ -67,13 +67,13 @@ type snapshot struct {
 	workload.Snapshot
 	path string
 
-	// Of a backup in a folder:
+	// Of a backup in a directory:
 	archive archive.Backup
 	file    os.FileInfo
 	listed  time.Duration // when it was first seen
 }
 
-// deletion is a backup that has vanished from its folder.
+// deletion is a backup that has vanished from its directory.
 type deletion struct {
 	gone *snapshot
 	left []*snapshot
@@ -95,7 +95,7 @@ func drawBackups(p *plan) *backups {
 }
 
 // backupFolder lies on no machine's disk, as on a file server.
-func (m *machine) backupFolder() string {
+func (m *machine) backupDir() string {
 	if m.cluster.backups.shared {
 		return filepath.Join(host.Root, "backups")
 	}
@@ -105,7 +105,7 @@ func (m *machine) backupFolder() string {
 // scheduleBackups sets a shorter interval than the settings allow.
 func (m *machine) scheduleBackups(c *settings.Config) {
 	if every := m.cluster.backups.every; every > 0 && m.role != agent && !m.fleet.stray && !m.atSite {
-		c.BackupTo, c.BackupEvery, c.BackupKeep = m.backupFolder(), every, "1 hourly"
+		c.BackupTo, c.BackupEvery, c.BackupKeep = m.backupDir(), every, "1 hourly"
 	}
 }
 
@@ -160,14 +160,14 @@ func (m *machine) saveSnapshot(ctx context.Context) (*snapshot, error) {
 	return s, nil
 }
 
-// noteBackup examines the folder when the machine logs that it has saved a backup.
+// noteBackup examines the directory when the machine logs that it has saved a backup.
 func (m *machine) noteBackup(attributes string) {
 	attribute := func(key string) string {
 		_, value, _ := strings.Cut(attributes, " "+key+"=")
 		value, _, _ = strings.Cut(value, " ")
 		return value
 	}
-	c, b, folder := m.cluster, m.cluster.backups, m.backupFolder()
+	c, b, dir := m.cluster, m.cluster.backups, m.backupDir()
 	saved, _ := archive.ParseName(attribute("file"))
 	if saved.Cluster == m.served.cluster && saved.Revision < m.served.beforeStart {
 		c.failf(ruleServed, "%s saved %s, but had revision %d before its restart", m, saved.Name(), m.served.beforeStart)
@@ -179,26 +179,26 @@ func (m *machine) noteBackup(attributes string) {
 		if deleted := attribute("deleted"); deleted != "0" {
 			c.failf(ruleMinority, "%s has deleted %s", m, deleted)
 		}
-		for _, name := range slices.Sorted(maps.Keys(b.listings[folder])) {
-			if s := b.listings[folder][name]; s.archive.Cluster == saved.Cluster && s.Revision >= saved.Revision && s.listed < began {
+		for _, name := range slices.Sorted(maps.Keys(b.listings[dir])) {
+			if s := b.listings[dir][name]; s.archive.Cluster == saved.Cluster && s.Revision >= saved.Revision && s.listed < began {
 				c.failf(ruleMinority, "%s has saved %s after %s", m, saved.Name(), name)
 			}
 		}
 	}
-	c.listBackups(folder)
+	c.listBackups(dir)
 }
 
-// listBackups checks the backups that are new in a folder, and those that are gone.
-func (c *cluster) listBackups(folder string) []archive.Backup {
+// listBackups checks the backups that are new in a directory, and those that are gone.
+func (c *cluster) listBackups(dir string) []archive.Backup {
 	b := c.backups
-	all, err := archive.Folder{Path: folder}.List(context.Background())
+	all, err := archive.Folder{Path: dir}.List(context.Background())
 	if err != nil {
 		panic(err)
 	}
-	before, now := b.listings[folder], map[string]*snapshot{}
+	before, now := b.listings[dir], map[string]*snapshot{}
 	var left []*snapshot
 	for i, each := range all {
-		path, s := filepath.Join(folder, each.Name()), before[each.Name()]
+		path, s := filepath.Join(dir, each.Name()), before[each.Name()]
 		if file, _ := os.Stat(path); s == nil || !os.SameFile(s.file, file) { // a clock may repeat a second
 			s = c.readBackup(path, each)
 			s.file = file
@@ -218,7 +218,7 @@ func (c *cluster) listBackups(folder string) []archive.Backup {
 			c.checkDeletion(before[name], left)
 		}
 	}
-	b.listings[folder] = now
+	b.listings[dir] = now
 	return all
 }
 
@@ -258,10 +258,10 @@ func (c *cluster) checkDeletion(gone *snapshot, left []*snapshot) {
 }
 
 // loseBackups notes that a stopped cluster returns to a revision.
-func (c *cluster) loseBackups(folder string, cluster uint64, revision int64) {
-	for _, b := range c.listBackups(folder) {
+func (c *cluster) loseBackups(dir string, cluster uint64, revision int64) {
+	for _, b := range c.listBackups(dir) {
 		if b.Cluster == cluster && b.Revision > revision {
-			c.backups.lost[filepath.Join(folder, b.Name())] = true
+			c.backups.lost[filepath.Join(dir, b.Name())] = true
 		}
 	}
 }
@@ -269,7 +269,7 @@ func (c *cluster) loseBackups(folder string, cluster uint64, revision int64) {
 // checkMarkers returns an error unless all backups beyond a cluster's revision are marked.
 func (c *cluster) checkMarkers(members []*machine, cluster uint64, revision int64) error {
 	for _, m := range members {
-		for _, b := range c.listBackups(m.backupFolder()) {
+		for _, b := range c.listBackups(m.backupDir()) {
 			if b.Cluster == cluster && b.Revision > revision && !b.Diverged {
 				return fmt.Errorf("the cluster is at revision %d, and %s has no marker", revision, b.Name())
 			}
@@ -279,10 +279,10 @@ func (c *cluster) checkMarkers(members []*machine, cluster uint64, revision int6
 }
 
 // removeBackups deletes backups as the operator.
-func (c *cluster) removeBackups(folder string, all []archive.Backup) {
+func (c *cluster) removeBackups(dir string, all []archive.Backup) {
 	for _, b := range all {
-		delete(c.backups.listings[folder], b.Name())
-		if err := os.Remove(filepath.Join(folder, b.Name())); err != nil {
+		delete(c.backups.listings[dir], b.Name())
+		if err := os.Remove(filepath.Join(dir, b.Name())); err != nil {
 			panic(err)
 		}
 	}

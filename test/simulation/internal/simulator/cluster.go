@@ -31,7 +31,7 @@ type cluster struct {
 	certificates map[string]*issuance          // by user
 	probes       map[*machine]*grpc.ClientConn // with which the simulator checks health
 	sockets      int                           // made so far
-	folders      int                           // the same
+	dirs         int                           // the same
 	armed        []*armed
 	lastTarget   *machine
 	staying      []func()      // heal the faults that stay during the checks

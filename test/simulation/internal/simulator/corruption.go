@@ -122,7 +122,7 @@ func (c *cluster) checkCorruptionAlarm() {
 	create := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: corruptKey, Value: []byte("the same everywhere")}}}
 	_, err := pb.NewKVClient(conn).Txn(ctx, &pb.TxnRequest{Compare: []*pb.Compare{missing}, Success: []*pb.RequestOp{create}}, grpc.WaitForReady(true))
 	if err != nil {
-		c.failf(ruleAnswers, "%v", err)
+		c.failf(ruleResponses, "%v", err)
 	}
 	lease, err := c.writeUntilAlarm(ctx, d)
 	copied := func(m *machine) bool { return m.member.hasOtherValue() != (m == c.corrupted) }

@@ -79,7 +79,7 @@ func (a *aftermath) moveToSecondSite() {
 
 // followCommand issues a certificate, and returns the command that follows all members.
 func (c *cluster) followCommand(ctx context.Context) ([]string, error) {
-	dir := c.newFolder()
+	dir := c.newDir()
 	_, err := c.administer(ctx, "cert", "issue", "root", "--force", "--out", dir)
 	var from []string
 	for _, m := range c.members() {

@@ -42,7 +42,7 @@ func (a *aftermath) rollBack(members []*machine, beforeCrash func()) {
 	for _, m := range members {
 		m.writeData(images[m])
 		m.served = served{}
-		a.loseBackups(m.backupFolder(), lost.id, kept)
+		a.loseBackups(m.backupDir(), lost.id, kept)
 	}
 	checkChains := a.forkChains(members, lost.id)
 	restart()

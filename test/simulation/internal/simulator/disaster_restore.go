@@ -22,12 +22,12 @@ const (
 	ruleChoice  = "a restore takes the highest revision, and does not choose between histories"
 )
 
-// restoreBackup loses all members, and restores a snapshot or the best backup of a folder.
+// restoreBackup loses all members, and restores a snapshot or the best backup of a directory.
 func (a *aftermath) restoreBackup() {
-	m, fromFolder := a.spreadUsers(), a.backups.every > 0 && a.has("a folder", 2, 3)
+	m, fromDir := a.spreadUsers(), a.backups.every > 0 && a.has("a folder", 2, 3)
 	var s *snapshot
 	a.storm(func() {
-		if fromFolder {
+		if fromDir {
 			a.crowdBackups(m)
 		} else {
 			s = a.snapshot()
@@ -38,7 +38,7 @@ func (a *aftermath) restoreBackup() {
 	a.lost = append(a.lost, each(a.except(m), func(o *machine) func() { return down(o, o.PowerOff) }))
 	restart := a.crash(m)
 	a.noteOutage()
-	if fromFolder {
+	if fromDir {
 		from, best := a.chooseBackup(m)
 		a.restore(m, from, best, restart)
 	} else {
@@ -89,10 +89,10 @@ func (a *aftermath) crowdBackups(at *machine) {
 	}
 }
 
-// chooseBackup returns what to restore of a stopped member's folder, and its revision. A
-// folder with several histories is refused, so the operator moves the others away.
+// chooseBackup returns what to restore of a stopped member's directory, and its revision. A
+// directory with several histories is refused, so the operator moves the others away.
 func (a *aftermath) chooseBackup(m *machine) (from string, revision int64) {
-	from = m.backupFolder()
+	from = m.backupDir()
 	all := a.listBackups(from)
 	own := slices.DeleteFunc(slices.Clone(all), func(b archive.Backup) bool { return b.Cluster != a.current.id || b.Diverged })
 	if len(own) < len(all) {

@@ -111,7 +111,7 @@ func (c *cluster) deleteAt(m *machine, key []byte) {
 	ctx, cancel := context.WithTimeout(context.Background(), c.recovery())
 	defer cancel()
 	if _, err := pb.NewKVClient(c.probes[m]).DeleteRange(ctx, &pb.DeleteRangeRequest{Key: key}); err != nil && !says(err, "corrupt cluster") {
-		c.failf(ruleAnswers, "%v", err)
+		c.failf(ruleResponses, "%v", err)
 	}
 }
 

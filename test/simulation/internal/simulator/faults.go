@@ -89,7 +89,7 @@ func powerOffGroup(i *injection) func() {
 }
 
 // powerOffAtWrite switches the machine off before one of its next writes or syncs, of any
-// file or of those in one folder. It is on again a moment later.
+// file or of those in one directory. It is on again a moment later.
 func powerOffAtWrite(i *injection) func() {
 	m, part := i.machine, pick(i.dice, "", "", "", "raft/", "raft/stable.db", "state/")
 	count := int(host.Between(1, 100, i.size))

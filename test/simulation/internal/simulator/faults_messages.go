@@ -17,14 +17,14 @@ var messageFaults = []*kind{
 	{"lost requests", 0.5, func(i *injection) func() {
 		return i.hitMessages(requests, func(*machine, consensus.Exchange) consensus.Fate { return consensus.Fate{Lost: true} })
 	}},
-	{"late replies", 1, func(i *injection) func() { return holdMessages(i, replies, false) }},
-	{"lost replies", 1, func(i *injection) func() { return holdMessages(i, replies, true) }},
+	{"late replies", 1, func(i *injection) func() { return holdMessages(i, responses, false) }},
+	{"lost replies", 1, func(i *injection) func() { return holdMessages(i, responses, true) }},
 }
 
 // direction says whether a fault comes before or after a request takes effect.
 type direction bool
 
-const requests, replies direction = true, false
+const requests, responses direction = true, false
 
 type messageFault struct {
 	machine   *machine // that sends the message on a stream, or makes the call; nil: all
@@ -69,7 +69,7 @@ func (c *cluster) addMessageFault(f *messageFault) (heal func()) {
 // repeatRequests delivers requests again: at once, later, or when the fault ends.
 func repeatRequests(i *injection) func() {
 	over := make(chan struct{})
-	return together(func() { close(over) }, i.hitMessages(replies, func(_ *machine, e consensus.Exchange) consensus.Fate {
+	return together(func() { close(over) }, i.hitMessages(responses, func(_ *machine, e consensus.Exchange) consensus.Fate {
 		if e.Repeat != nil {
 			delay := pick(i.dice, 0, 0, i.duration(time.Millisecond, i.scale(1, 30)))
 			go func() {
@@ -85,7 +85,7 @@ func repeatRequests(i *injection) func() {
 func holdMessages(i *injection, d direction, lost bool) func() {
 	over := make(chan struct{})
 	return together(func() { close(over) }, i.hitMessages(d, func(*machine, consensus.Exchange) consensus.Fate {
-		if lost && d == replies && !i.oneIn(4) {
+		if lost && d == responses && !i.oneIn(4) {
 			return consensus.Fate{Lost: true}
 		}
 		held, longest := make(chan struct{}), i.scale(0.1, 10)

@@ -21,7 +21,7 @@ var networkFaults = []*kind{
 	{"packet loss", 0.5, func(i *injection) func() {
 		return host.Inject(host.LinkFault{Links: i.someLinks(), Loss: 0.3 * i.size})
 	}},
-	// The request or its reply is lost, and cleat repeats some requests.
+	// The request or its response is lost, and cleat repeats some requests.
 	{"broken connections", 1.5, func(i *injection) func() {
 		return host.Inject(host.LinkFault{Links: i.someLinks(), Reset: 0.01 + 0.3*i.size*i.size})
 	}},

@@ -133,7 +133,7 @@ func (a *applicant) block(machines []*machine) (heal func()) {
 
 // insist repeats a command at the contact, and returns the token that it prints, if any.
 func (a *applicant) insist(args ...string) (token string) {
-	a.cluster.requireSoon(ruleAnswers, func() error {
+	a.cluster.requireSoon(ruleResponses, func() error {
 		output, err := a.contact.machine.command(args...)
 		token = tokenPattern.FindString(output)
 		return err

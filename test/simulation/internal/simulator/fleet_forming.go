@@ -197,15 +197,15 @@ func (m *member) acknowledgesPut() (acknowledged bool) {
 }
 
 // interruptJoin lets the machine crash before some of its next writes, or of those during
-// which a temporary folder exists. A second crash may hit the start that finishes the join.
+// which a temporary directory exists. A second crash may hit the start that finishes the join.
 // Or one sync fails instead.
 func (j *job) interruptJoin() (disarm func()) {
 	var disarms []func()
-	folder, writes := pick(j.dice, "", "", "data/kept.new", "data/kept.new", "data/joining"), joinWrites
-	if folder != "" {
+	dir, writes := pick(j.dice, "", "", "data/kept.new", "data/kept.new", "data/joining"), joinWrites
+	if dir != "" {
 		writes /= 4
 	}
-	exists := func(string) bool { return j.has(folder) }
+	exists := func(string) bool { return j.has(dir) }
 	for at := 0; len(disarms) < 2 && j.IntN(5) < 3; {
 		at += 1 + j.IntN(writes)
 		crash := pick(j.dice, j.kill, j.PowerOff)

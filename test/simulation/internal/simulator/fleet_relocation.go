@@ -66,7 +66,7 @@ func (c *cluster) awaitRecords(majority []*machine) {
 func (m *machine) updateMember(url string) {
 	c := m.cluster
 	m.logf("the operator updates it to %s", url)
-	c.requireSoon(ruleAnswers, func() error {
+	c.requireSoon(ruleResponses, func() error {
 		return m.callSocket(10*c.plan.timeout, func(ctx context.Context, conn *grpc.ClientConn) error {
 			_, err := pb.NewClusterClient(conn).MemberUpdate(ctx, &pb.MemberUpdateRequest{ID: m.member.id, PeerURLs: []string{url}})
 			if says(err, rpctypes.ErrPeerURLExist.Error()) {

@@ -17,7 +17,7 @@ func focusOnClients(p *plan, d dice) {
 	p.voters, p.learners, p.agents, p.idleness = s.voters, s.learners, s.agents, 4
 	p.timeout, p.drift = d.duration(600*time.Millisecond, 1300*time.Millisecond).Round(time.Millisecond), deal(p, 3, 0, 0, 0, 0, 0.1)
 	p.oldFormat = deal(p, 4, 0, 0, 0, 0, 0, uint32(state.Format-1-d.IntN(4)))
-	p.sizes.reply, p.sizes.snapshot, p.sizes.segment, p.sizes.memtable = d.bytes(2<<10, 16<<10), 1<<20, 8<<10, 1<<20
+	p.sizes.response, p.sizes.snapshot, p.sizes.segment, p.sizes.memtable = d.bytes(2<<10, 16<<10), 1<<20, 8<<10, 1<<20
 	p.logStore = deal(p, 7, "wal", "boltdb", "boltdb")
 	if p.round%2 == 1 {
 		p.need(withAuth)

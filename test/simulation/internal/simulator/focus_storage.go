@@ -13,12 +13,12 @@ var (
 	crashLoopFault = &kind{"crash loop", 0.7, crashLoop}
 	storageFaults  = []*kind{crashLoopFault}
 
-	damageFault    = &kind{"damage", 0, damageFiles}
-	oldEntryFault  = &kind{"rot of an old entry", 0, rotOldEntry}
-	failoverFault  = &kind{"failovers to slow disks", 0, failOverToSlowDisks}
-	slowFlushFault = &kind{"slow flushes", 0, slowFlushes}
-	startFault     = &kind{"failing starts", 0, failStarts}
-	historyFault   = &kind{"interrupted history compaction", 0, interruptCompaction}
+	corruptionFault = &kind{"damage", 0, corruptFiles}
+	oldEntryFault   = &kind{"rot of an old entry", 0, rotOldEntry}
+	failoverFault   = &kind{"failovers to slow disks", 0, failOverToSlowDisks}
+	slowFlushFault  = &kind{"slow flushes", 0, slowFlushes}
+	startFault      = &kind{"failing starts", 0, failStarts}
+	historyFault    = &kind{"interrupted history compaction", 0, interruptCompaction}
 )
 
 // focusOnStorage has few members with tiny files, and starts them a few dozen times. A
@@ -36,7 +36,7 @@ func focusOnStorage(p *plan, d dice) {
 		return
 	}
 	p.tuning.hashInterval = 1500 * time.Millisecond
-	p.addStorageEpisodes(d, shuffled(d, []*kind{crashLoopFault, damageFault, oldEntryFault, failoverFault})...)
+	p.addStorageEpisodes(d, shuffled(d, []*kind{crashLoopFault, corruptionFault, oldEntryFault, failoverFault})...)
 	if d.oneIn(2) {
 		p.addStorageEpisodes(d, historyFault)
 	}

@@ -17,7 +17,7 @@ import (
 // healthKey is what the simulator itself writes and reads.
 const healthKey = "simulator/health"
 
-// recovery is how long members may need to answer again after the last fault. A message
+// recovery is how long members may need to respond again after the last fault. A message
 // on a connection that hangs takes ten election timeouts to fail.
 func (c *cluster) recovery() time.Duration {
 	return 15*time.Second + 25*c.plan.timeout + c.catchUp + max(0, c.renewed-host.Now())
@@ -161,7 +161,7 @@ func (c *cluster) checkCalm(length time.Duration) {
 	before := c.leadership()
 	c.logf("calm for %s", length)
 	for _, text := range c.workload.FailuresDuring(func() { time.Sleep(length) }) {
-		c.fail(ruleAnswers, text)
+		c.fail(ruleResponses, text)
 	}
 	if now := c.leadership(); now != before {
 		c.failf(ruleLeads, "%v led in term %d, and now %v leads in term %d", before.machine, before.term, now.machine, now.term)

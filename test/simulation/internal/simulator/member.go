@@ -33,7 +33,7 @@ func (p probe) ConfigureStore(o *kv.Options) {
 
 func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machine) (*raft.Node, error) {
 	s := p.cluster.plan.sizes
-	c.SegmentBytes, c.SnapshotBytes, c.TrailingBytes, c.ReplyBytes = s.segment, int64(s.snapshot), int64(s.trailing), s.reply
+	c.SegmentBytes, c.SnapshotBytes, c.TrailingBytes, c.ReplyBytes = s.segment, int64(s.snapshot), int64(s.trailing), s.response
 	c.UnappliedBytes = cmp.Or(int64(s.unapplied), c.UnappliedBytes)
 	m := &member{Machine: machine, id: c.Member, machine: p.machine, process: host.Current(), state: state, logger: c.Logger}
 	start := consensus.Start{

@@ -58,9 +58,9 @@ func (c *cluster) administer(ctx context.Context, args ...string) (output string
 }
 
 // newFolder returns an unused path on no machine's disk.
-func (c *cluster) newFolder() string {
-	c.folders++
-	return fmt.Sprint(host.Root, "/folder-", c.folders)
+func (c *cluster) newDir() string {
+	c.dirs++
+	return fmt.Sprint(host.Root, "/folder-", c.dirs)
 }
 
 var tokenPattern = regexp.MustCompile(`cleat1\.[^\s'"]+`)

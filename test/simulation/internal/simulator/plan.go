@@ -43,7 +43,7 @@ type plan struct {
 
 // sizes are tiny, so that what a member does once an hour happens all the time.
 type sizes struct {
-	segment, snapshot, trailing, reply, memtable, table, eventCache, recordCache, unapplied int
+	segment, snapshot, trailing, response, memtable, table, eventCache, recordCache, unapplied int
 }
 
 // episode is faults at about the same time, after which the cluster must recover.
@@ -169,7 +169,7 @@ func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 		timeout: d.duration(200*time.Millisecond, time.Second).Round(time.Millisecond), drift: pick(d, 0, 0, 0.01, 0.1, 0.3),
 		logStore: pick(d, "wal", "wal", "wal", "wal", "boltdb"),
 		sizes: sizes{
-			segment: d.bytes(8<<10, 256<<10), snapshot: d.bytes(2<<10, 256<<10), trailing: d.bytes(64, 256<<10), reply: d.bytes(16<<10, 4<<20),
+			segment: d.bytes(8<<10, 256<<10), snapshot: d.bytes(2<<10, 256<<10), trailing: d.bytes(64, 256<<10), response: d.bytes(16<<10, 4<<20),
 			memtable: d.bytes(128<<10, 1<<20), table: d.bytes(128<<10, 2<<20), eventCache: d.bytes(1<<10, 1<<20), recordCache: d.bytes(16<<10, 1<<20),
 		},
 	}

@@ -92,7 +92,7 @@ func (c *cluster) revokeDuring(e episode, done <-chan struct{}) {
 
 // issueOwn has the cluster's CA issue a certificate, which may fail.
 func (c *cluster) issueOwn(d dice, user string) (credential, error) {
-	dir := c.newFolder()
+	dir := c.newDir()
 	_, err := c.ask(d, "cert", "issue", user, "--out", dir)
 	if err != nil {
 		return credential{}, err

@@ -51,7 +51,7 @@ func (c *cluster) openSite() {
 	s := &site{dice: newDice(c.plan.seed, 82), founder: c.newSiteMachine("site1"), over: make(chan struct{})}
 	c.site, s.machine = s, s.founder
 	s.start()
-	dir := c.newFolder()
+	dir := c.newDir()
 	s.insist("cert", "issue", "root", "--force", "--out", dir)
 	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "root.crt"), filepath.Join(dir, "root.key"))
 	must(err)

@@ -65,7 +65,7 @@ func (c *cluster) checkSlowUplink(d dice) {
 }
 
 // checkSlowFollowers requires that a healthy leader stays, whatever the disks of the others
-// do: they answer heartbeats without them. All must have been well for a while.
+// do: they respond to heartbeats without them. All must have been well for a while.
 func (c *cluster) checkSlowFollowers(d dice) {
 	before, timeout := c.leadership(), c.plan.timeout
 	others := slices.DeleteFunc(c.members(), func(m *machine) bool { return m == before.machine })

@@ -69,7 +69,7 @@ func (c *cluster) leaveGarbage(m *machine, d dice) (written int) {
 	}
 	for _, part := range d.Perm(idleKeys) {
 		put := &pb.PutRequest{Key: append(workload.BulkKey(part), d.noise(keyBytes)...), Value: d.noise(idleValueBytes)}
-		c.expect(ruleAnswers, func(ctx context.Context) error {
+		c.expect(ruleResponses, func(ctx context.Context) error {
 			_, err := pb.NewKVClient(c.probes[m]).Put(ctx, put)
 			return err
 		})

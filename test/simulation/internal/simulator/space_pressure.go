@@ -274,12 +274,12 @@ func fillDisk(i *injection) func() {
 
 // atNewFile calls do before the first write to one of the next files of the log or the store.
 func (m *machine) atNewFile(d dice, do func()) (disarm func()) {
-	folder, count := "raft/wal/", 1
+	dir, count := "raft/wal/", 1
 	if d.oneIn(3) {
-		folder, count = "state/", 1+d.IntN(8)
+		dir, count = "state/", 1+d.IntN(8)
 	}
 	return m.Disk.BeforeChange(count, func(path string) bool {
-		if !strings.Contains(path, folder) {
+		if !strings.Contains(path, dir) {
 			return false
 		}
 		bytes, found := m.Disk.Files(path)

@@ -178,7 +178,7 @@ func (d dice) anySync(e ending) int {
 	switch {
 	case e.path == inCompaction:
 		return 1
-	case e.path != inLog && !strings.Contains(e.path, "."): // a folder
+	case e.path != inLog && !strings.Contains(e.path, "."): // a directory
 		return 1 + d.IntN(20)
 	}
 	return pick(d, 1, 1, 2, 2, 3, 4)

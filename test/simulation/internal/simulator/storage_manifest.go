@@ -12,7 +12,7 @@ import (
 )
 
 // A member that takes a corrupt manifest for a torn one deletes tables, and whether it
-// loses data then depends on its log. So it must refuse all damage that
+// loses data then depends on its log. So it must refuse all corruption that
 // docs/internals/integrity.md does not list as torn.
 
 const ruleManifest = "a member refuses a manifest that no power loss explains"
@@ -34,7 +34,7 @@ func (m *machine) currentManifest() string {
 }
 
 // damageManifest flips a bit of a record, overwrites the end with garbage, and cuts the file.
-func (t *trial) damageManifest() {
+func (t *trial) corruptManifest() {
 	path := t.currentManifest()
 	intact := t.image[path]
 	bounds := recordBounds(intact)

@@ -51,7 +51,7 @@ func allMessages() map[consensus.Kind]float64 {
 func (r *rounds) run() {
 	all := allMessages()
 	defer r.cluster.addMessageFault(&messageFault{direction: requests, chances: all, dice: r.dice, hit: r.hold})()
-	defer r.cluster.addMessageFault(&messageFault{direction: replies, chances: all, dice: r.dice, hit: r.noteReply})()
+	defer r.cluster.addMessageFault(&messageFault{direction: responses, chances: all, dice: r.dice, hit: r.noteResponse})()
 	defer r.partition(nil, false)
 	if !r.oneIn(3) {
 		r.absent = slices.DeleteFunc(r.cluster.members(), func(m *machine) bool { return m.role != learner })
@@ -259,7 +259,7 @@ func (r *rounds) hold(from *machine, e consensus.Exchange) consensus.Fate {
 
 // noteReply finds the voters that have installed a checkpoint. Most get it again, as from a
 // sender that has stalled, and no order to install it follows.
-func (r *rounds) noteReply(from *machine, e consensus.Exchange) consensus.Fate {
+func (r *rounds) noteResponse(from *machine, e consensus.Exchange) consensus.Fate {
 	m := from.running()
 	if e.Kind != consensus.Installation || from.role != voter || m == nil {
 		return consensus.Fate{}

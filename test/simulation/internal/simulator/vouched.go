@@ -28,7 +28,7 @@ type memberID struct{ cluster, member uint64 }
 // a revision that no empty store has.
 func (c *cluster) settleHome() {
 	first := c.members()[0]
-	c.requireSoon(ruleAnswers, func() error { return first.putOften(healthKey, nil, 1) })
+	c.requireSoon(ruleResponses, func() error { return first.putOften(healthKey, nil, 1) })
 	c.checkRecovery()
 	c.home = first.clusterID()
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package damage
+package corruption
 
 import (
 	"context"
@@ -83,7 +83,7 @@ func verifyBlocks(f objstorage.Readable, blocks []block.Handle) error {
 // VerifyManifest checks the records of a manifest. A last one that Pebble is still writing
 // looks torn, and passes.
 func VerifyManifest(raw []byte) error {
-	if at, damaged := findDamage(raw); damaged {
+	if at, corrupt := findCorruption(raw); corrupt {
 		return fmt.Errorf("the record at byte %d does not match its checksum", at)
 	}
 	return nil

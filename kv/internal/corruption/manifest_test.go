@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package damage
+package corruption
 
 import (
 	"bytes"
@@ -38,13 +38,13 @@ func TestManifest_LastRecordIsTornOnlyIfACrashExplainsIt(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			whole, last := manifestOf(t, sizes...)
 			for at := last; at < len(whole); at++ {
-				if _, damaged := findDamage(whole[:at]); damaged {
+				if _, corrupt := findCorruption(whole[:at]); corrupt {
 					t.Fatalf("cut at byte %d: damaged", at)
 				}
 				torn, sector := bytes.Clone(whole), at-at%sectorBytes
 				clear(torn[max(sector, last):min(sector+sectorBytes, len(torn))])
 				for _, size := range []int{at, len(torn)} {
-					if _, damaged := findDamage(torn[:size]); damaged {
+					if _, corrupt := findCorruption(torn[:size]); corrupt {
 						t.Fatalf("the sector of byte %d is missing, of %d bytes: damaged", at, size)
 					}
 				}
@@ -53,7 +53,7 @@ func TestManifest_LastRecordIsTornOnlyIfACrashExplainsIt(t *testing.T) {
 				}
 				flipped := bytes.Clone(whole)
 				flipped[at] ^= 1 << (at % 8)
-				if _, damaged := findDamage(flipped); !damaged {
+				if _, corrupt := findCorruption(flipped); !corrupt {
 					t.Errorf("a bit of byte %d is flipped: not damaged", at)
 				}
 			}
@@ -61,12 +61,12 @@ func TestManifest_LastRecordIsTornOnlyIfACrashExplainsIt(t *testing.T) {
 	}
 }
 
-func TestManifest_GarbageInTheLastSectorIsDamage(t *testing.T) {
+func TestManifest_GarbageInTheLastSectorIsCorruption(t *testing.T) {
 	whole, _ := manifestOf(t, sectorBytes-chunkHeader, 100, 100)
 	random, torn := rand.NewChaCha8([32]byte{}), 0
 	for range 1000 {
 		_, _ = random.Read(whole[sectorBytes:]) // never fails
-		if _, damaged := findDamage(whole); !damaged {
+		if _, corrupt := findCorruption(whole); !corrupt {
 			torn++
 		}
 	}

@@ -74,12 +74,12 @@ func (m *testMember) awaitSnapshot() {
 	}
 }
 
-// damage returns the offsets of the damaged bytes in a file.
-type damage func(whole []byte) []int
+// damage returns the offsets of the corrupt bytes in a file.
+type corruption func(whole []byte) []int
 
 // byteAt damages one byte, at a percentage of the file without the zeros at its
 // end.
-func byteAt(hundredths int) damage {
+func byteAt(hundredths int) corruption {
 	return func(whole []byte) []int { return []int{(len(trimZeros(whole)) - 1) * hundredths / 100} }
 }
 
@@ -94,7 +94,7 @@ func trimZeros(whole []byte) []byte {
 
 // afterEach damages the byte after each copy of a text, because bbolt keeps old
 // pages.
-func afterEach(text string) damage {
+func afterEach(text string) corruption {
 	return func(whole []byte) []int {
 		var at []int
 		for from := 0; ; {
@@ -108,11 +108,11 @@ func afterEach(text string) damage {
 	}
 }
 
-func TestDamage_ErrorNamesTheFile(t *testing.T) {
+func TestCorruption_ErrorNamesTheFile(t *testing.T) {
 	made := map[string]Options{"wal": filledMember(t, "wal"), "boltdb": filledMember(t, "boltdb")}
 	for name, c := range map[string]struct {
 		log, file string
-		spots     damage
+		spots     corruption
 		says      string // beside the file's name
 	}{
 		"member.json, its form":          {"wal", "member.json", afterEach(`"for`), "is corrupt"},
@@ -158,7 +158,7 @@ func TestDamage_ErrorNamesTheFile(t *testing.T) {
 }
 
 // The member continues to serve requests.
-func TestDamage_ClusterKeyLocksTheCA(t *testing.T) {
+func TestCorruption_ClusterKeyLocksTheCA(t *testing.T) {
 	o := copyDataDir(t, filledMember(t, "wal"))
 	flip(t, onlyMatch(t, o.Config.DataDir, "pki/cluster.key"), byteAt(50))
 	m := startMember(t, o)
@@ -171,11 +171,11 @@ func TestDamage_ClusterKeyLocksTheCA(t *testing.T) {
 }
 
 // Some bytes contain nothing that was acknowledged.
-func TestDamage_HarmlessBytesAreIgnored(t *testing.T) {
+func TestCorruption_HarmlessBytesAreIgnored(t *testing.T) {
 	made := filledMember(t, "wal")
 	for name, c := range map[string]struct {
 		file  string
-		spots damage
+		spots corruption
 	}{
 		"LOCK tells only who holds it":                    {"LOCK", byteAt(0)},
 		"below the label the state is read, not the log":  {"raft/wal/*.wal", byteAt(30)},
@@ -197,7 +197,7 @@ func TestDamage_HarmlessBytesAreIgnored(t *testing.T) {
 // Blocks are checked when they are read, because reading all files at every
 // start would take minutes. The client gets an error instead of a wrong value,
 // and the member stops until an operator salvages it.
-func TestDamage_RecordStopsTheMemberThatReadsIt(t *testing.T) {
+func TestCorruption_RecordStopsTheMemberThatReadsIt(t *testing.T) {
 	const keys, size = 200, 4 << 10
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
@@ -253,7 +253,7 @@ func TestDamage_RecordStopsTheMemberThatReadsIt(t *testing.T) {
 	}
 }
 
-func TestDamage_MemberOfAClusterIsToldToJoinAgain(t *testing.T) {
+func TestCorruption_MemberOfAClusterIsToldToJoinAgain(t *testing.T) {
 	m := startThreeWith(t, func(o *Options) { o.Config.RepairsPerDay = 0 })[0]
 	remove := "cleatctl member remove " + hexid.Padded(m.d.process.Dir.MemberID())
 	m.d.process.Fail(kv.ErrDamaged)
@@ -263,7 +263,7 @@ func TestDamage_MemberOfAClusterIsToldToJoinAgain(t *testing.T) {
 }
 
 // The names of JSON's fields are not case-sensitive, so some flips change nothing.
-func TestDamage_MemberFileIsRefusedOrUnchangedAfterAFlippedBit(t *testing.T) {
+func TestCorruption_MemberFileIsRefusedOrUnchangedAfterAFlippedBit(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
 	identity := func(d *datadir.Dir) string {
@@ -297,7 +297,7 @@ func TestDamage_MemberFileIsRefusedOrUnchangedAfterAFlippedBit(t *testing.T) {
 }
 
 // A changed ID that is still valid is found by comparison with the other files.
-func TestDamage_WrongIDInMemberFile(t *testing.T) {
+func TestCorruption_WrongIDInMemberFile(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	if err := startMember(t, o).shutdown(); err != nil {
 		t.Fatal(err)
@@ -356,8 +356,8 @@ func copyDataDir(t *testing.T, o Options) Options {
 	return next
 }
 
-// flip inverts the bits of the damaged bytes.
-func flip(t *testing.T, path string, spots damage) {
+// flip inverts the bits of the corrupt bytes.
+func flip(t *testing.T, path string, spots corruption) {
 	t.Helper()
 	whole, err := os.ReadFile(path)
 	if err != nil {

@@ -24,8 +24,8 @@ import (
 // A member that reaches no other promises nothing new, so its directory can be put back.
 // That makes a corrupt file as cheap as a start:
 //
-//	stop ─► copy ─► damage ─► start ─► it refuses, or has lost nothing ─► put the copy back ─┐
-//	                  ▲──────────────────────────────────────────────────────────────────────┘
+//	stop ─► copy ─► corrupt ─► start ─► it refuses, or has lost nothing ─► put the copy back ─┐
+//	                  ▲───────────────────────────────────────────────────────────────────────┘
 
 const (
 	ruleIntact    = "a member with a corrupt file refuses it, or has lost nothing"
@@ -68,7 +68,7 @@ type trial struct {
 	hash  *pb.HashKVResponse // of the intact copy; nil if the member has to replay its log
 }
 
-func damageFiles(i *injection) func() {
+func corruptFiles(i *injection) func() {
 	m := i.victim(func(m *machine) bool { return m.running() != nil && len(m.member.voters()) > 1 })
 	if m == nil {
 		return nothing
@@ -77,7 +77,7 @@ func damageFiles(i *injection) func() {
 	for _, how := range shuffled(i.dice, []string{byKill, byStop}) {
 		m.start()
 		if m.awaitReady() {
-			i.damageAfter(how)
+			i.corruptAfter(how)
 		}
 	}
 	m.fleet.job = nil
@@ -85,8 +85,8 @@ func damageFiles(i *injection) func() {
 	return nothing
 }
 
-// damageAfter writes, ends the member, and tries each damage that suits that end.
-func (i *injection) damageAfter(how string) {
+// corruptAfter writes, ends the member, and tries each corruption that suits that end.
+func (i *injection) corruptAfter(how string) {
 	m, w := i.machine, i.machine.newWriter(i.dice)
 	olderList, _ := os.ReadFile(m.path("data/" + segmentList)) // a bolt log has none
 	// A start infers the segment that follows a full one, so the list must miss two.
@@ -103,7 +103,7 @@ func (i *injection) damageAfter(how string) {
 	m.Disk.Sync()
 	t := &trial{machine: m, dice: i.dice, image: readFiles(m.path("data"))}
 	t.tryIntact(map[string]syscall.Errno{byKill: syscall.ENOSPC, byStop: syscall.EDQUOT}[how])
-	t.damageManifest()
+	t.corruptManifest()
 	for _, p := range places[how] {
 		t.try(func() string { return t.flip(p) })
 	}
@@ -152,11 +152,11 @@ func (t *trial) replaceList(older []byte) string {
 	return segmentList
 }
 
-// try starts the member after damage to the file that damage returns. Package consensus
+// try starts the member after corruption of the file that corruption returns. Package consensus
 // checks the log and the vote of a member that starts.
-func (t *trial) try(damage func() (path string)) {
+func (t *trial) try(corruption func() (path string)) {
 	defer t.allowRefusal()()
-	path := damage()
+	path := corruption()
 	before, starts := t.evidence(path), t.fleet.starts
 	t.start()
 	if t.awaitReady() {
@@ -206,9 +206,9 @@ func (t *trial) tryIntact(full syscall.Errno) {
 
 // evidence returns the files that a refusal must leave as they are. Bolt commits when it
 // opens a log.
-func (t *trial) evidence(damaged string) files {
-	found, paths := files{}, []string{t.path("data/" + damaged)}
-	switch damaged {
+func (t *trial) evidence(corrupt string) files {
+	found, paths := files{}, []string{t.path("data/" + corrupt)}
+	switch corrupt {
 	case "raft/log.db":
 		return nil
 	case segmentList:

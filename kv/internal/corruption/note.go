@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package damage
+package corruption
 
 import (
 	"errors"
@@ -52,7 +52,7 @@ func (n *Note) Check() error {
 		if n.Salvaging {
 			return nil
 		}
-		return damagedError{fmt.Errorf("%s records corruption: %s", path, strings.TrimSpace(cause)), ErrCorruptFile}
+		return corruptError{fmt.Errorf("%s records corruption: %s", path, strings.TrimSpace(cause)), ErrCorruptFile}
 	}
 	return nil
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package damage
+package corruption
 
 import (
 	"bytes"
@@ -45,7 +45,7 @@ func CheckFiles(disk vfs.FS, dir string) error {
 	if err != nil {
 		return err
 	}
-	if at, damaged := findDamage(raw); damaged {
+	if at, corrupt := findCorruption(raw); corrupt {
 		return fmt.Errorf("%s is corrupt at byte %d", desc.ManifestFilename, at)
 	}
 	if disk.PathBase(desc.ManifestFilename) != firstManifest && !hasSecondRecord(raw) {
@@ -109,7 +109,7 @@ func readFile(disk vfs.FS, name string) ([]byte, error) {
 
 // findDamage returns the offset of an unreadable record that is not torn. Pebble
 // syncs each record before it writes the next, so a crash can tear only the last.
-func findDamage(manifest []byte) (at int64, damaged bool) {
+func findCorruption(manifest []byte) (at int64, corrupt bool) {
 	r := record.NewReader(bytes.NewReader(manifest), 0)
 	for {
 		at = r.Offset()
