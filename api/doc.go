@@ -13,7 +13,8 @@
 // for the call's memory. A service applies etcd's checks (validate.go), and reads the
 // state through the replica or submits a write (write.go). internal/wire encodes the
 // response, and one table translates errors (errors.go). The dispatcher then reports
-// the call to the activity counters and the access log (meter.go).
+// the call to the activity counters and the access log (meter.go). internal/fair
+// serves waiting users in turn, and internal/browse has the scans of ls, du and grep.
 //
 // The invariant: a request has the identity of its connection, which the listener has
 // determined. No header can change who a client is, except for a token, which is

@@ -20,7 +20,18 @@
 //	connect   the choice of a member, the connection, and why it fails
 //	timeline  revisions that are named by a time or a backup
 //
-// The other packages below ctl hold the logic of the commands of their names.
+// Other packages in internal each have a subject that few commands share:
+//
+//	activity, locks          clients' rates and lock queues, from the members' reports
+//	clusterpin               keeping a long-running command with its cluster
+//	edit                     the rules for a value that comes back from an editor
+//	guarded                  writes that fail after a concurrent change
+//	job                      running the command of lock, and stopping its descendants
+//	keyfile, plan, linediff  a prefix as a file; the differences of keys, and of lines
+//	kubeapi, kubevalue       calls to Kubernetes from a pod; decoding its objects
+//	ui                       the web page and its server
+//
+// The packages directly below ctl hold the logic of the commands of their names.
 //
 // This is an implementation package. The supported Go API is client, cleattest
 // and the protocols.
