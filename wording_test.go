@@ -66,7 +66,7 @@ var foreignTexts = map[string]string{
 	"ctl/render/explain.go explainTemplate":           "text/template has the position only in its text",
 
 	"kv/internal/corruption/note.go Record":         "Pebble names a corrupt file only in its text",
-	"kv/internal/engine/failure.go nameDamagedBlob": "Pebble has a blob file's number only in its text",
+	"kv/internal/engine/failure.go nameCorruptBlob": "Pebble has a blob file's number only in its text",
 }
 
 func TestProduct_DecidesNothingByWording(t *testing.T) {
