@@ -85,6 +85,17 @@ func TestAgent_OpensItsSocketToAll(t *testing.T) {
 	}
 }
 
+// A member takes a missing file for a sign of a lost log. An agent has neither a log nor a member ID.
+func TestAgent_ExitsWithTheErrorOfAMissingFile(t *testing.T) {
+	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
+	two.becomeAgent(one, "alice")
+	missing := &fs.PathError{Op: "open", Path: "joining", Err: syscall.ENOENT}
+	two.d.process.Fail(missing)
+	if err := two.awaitExit(); !errors.Is(err, missing) || errors.Is(err, ErrConfig) {
+		t.Errorf("it exited with %v, want %v and no ErrConfig", err, missing)
+	}
+}
+
 func TestAgent_LogsInWithACredential(t *testing.T) {
 	one, o := startMember(t, advertisedOptions(t, "one")), advertisedOptions(t, "two")
 	token, dir := one.loginToken("alice"), t.TempDir()

@@ -178,10 +178,14 @@ func (p *Process) advertised() listen.Advertised {
 	return listen.Advertised{Host: p.AdvertisedWith(c), ClientHost: host, ClientPort: port}
 }
 
-// RaftConfig returns what is needed to open the log without running it.
+// RaftDir returns the directory of the member's log.
+func (p *Process) RaftDir() string { return filepath.Join(p.Dir.Path(), "raft") }
+
+// RaftConfig returns what is needed to open the log without running it. It panics for an agent,
+// which has no member ID.
 func (p *Process) RaftConfig() raft.Config {
 	return raft.Config{
-		Dir:      filepath.Join(p.Dir.Path(), "raft"),
+		Dir:      p.RaftDir(),
 		Member:   p.Dir.MemberID(),
 		LogStore: p.Config().RaftLog,
 		Logger:   p.Log,

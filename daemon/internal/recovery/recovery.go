@@ -81,7 +81,7 @@ func Stopped(p *process.Process) (_ Result, err error) {
 	if p.Dir.IsAgent() {
 		return Result{}, settings.Refusef("%s belongs to an agent, which has no data to recover", p.Dir.Path())
 	}
-	if !raft.HasFiles(p.RaftConfig().Dir) {
+	if !raft.HasFiles(p.RaftDir()) {
 		return Result{}, settings.Refusef("there is no member to recover: %s has no raft log", p.Dir.Path())
 	}
 	var recovered Result // must not be read after an error, because Apply may still run then

@@ -61,7 +61,7 @@ func otherAddresses(p *process.Process) []string {
 // error. The error does not wrap settings.ErrConfig, so that systemd starts cleatd again.
 func RecordForNextStart(p *process.Process, fatal error, node *raft.Node) (exit error, recorded bool) {
 	cause := fatal
-	logIsMissing := errors.Is(fatal, fs.ErrNotExist) && !raft.HasFiles(p.RaftConfig().Dir)
+	logIsMissing := errors.Is(fatal, fs.ErrNotExist) && !raft.HasFiles(p.RaftDir())
 	if logIsMissing {
 		cause = fmt.Errorf("%w: the log is missing: %w", raft.ErrDamaged, fatal)
 	}
