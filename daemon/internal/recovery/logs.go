@@ -17,9 +17,13 @@ import (
 
 // A recovery is an election without a quorum, and compares logs as raft does in one: a log is
 // newer if its last entry has a higher term, or the same term and a higher index. A write is
-// acknowledged once a majority has it, so any one survivor may lack it. Of the survivors, the one
-// with the newest log has every committed entry that any of them has. To recover another one may
-// lose acknowledged writes although a copy of them still exists.
+// acknowledged once a majority has it, so any one survivor may lack it. The survivor with the newest
+// log is the one that raft would elect. To recover another one may lose acknowledged writes although
+// a copy of them still exists.
+//
+// Without a quorum that is the best choice, but no guarantee. The newest log may end in an entry
+// that was never committed, while an older log has the entry that the lost majority committed at
+// that index in a later term. The survivors cannot tell which of the two was committed.
 //
 // These checks see only the members that respond. So an administrator who accepts the loss can
 // override them, by stopping the member that the refusal names.
