@@ -18,7 +18,9 @@
 // expire, because the signs also vanish when the old cluster is down.
 //
 // The founder lacks the CA that could verify the other side, so anybody can fake a sign. Hence
-// the invariant: a sign never stops an established member. A member is established if
+// the invariant: a sign counts only if the member has just failed the test of [Guard.IsEstablished].
+// No lock covers the time from that test to the restart, so a member that becomes established in it
+// may still be stopped. A member is established if
 //
 //   - another member has joined it,
 //   - an administrator has recovered it, which is the decision to keep the new cluster, or
