@@ -72,8 +72,8 @@ func (m *member) openRaft() error {
 	if err := m.Dir.NoteStart(); err != nil && !datadir.IsDiskFull(err) {
 		return err
 	}
-	m.corruption, err = m.Dir.ResumeDespiteRepair()
-	if err != nil { // before this member connects to others
+	m.corruption, err = m.Dir.ResumeDespiteRepair() // before this member connects to others
+	if err != nil {
 		return err
 	}
 	return m.checkSuperseded()

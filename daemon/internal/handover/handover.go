@@ -8,7 +8,8 @@
 //  1. Reserve the change of owner, with [process.Process.LockOwner].
 //  2. Decide whether the present owner may leave. [Member] does that for a running member.
 //  3. Get the new identity from the cluster, and store it durably beside the old one.
-//  4. Restart. Once the old owner has stopped, its data moves to kept/.
+//  4. Restart. Once the old owner has stopped, a member's data moves to kept/, and an agent's
+//     certificates are deleted.
 //
 // Until step 3 is complete, a failure or a crash leaves the old owner as it was. From then on the
 // directory belongs to the new one, and the next start finishes the change if step 4 does not.

@@ -185,8 +185,8 @@ const maxStart = 1 << 60
 // Clients may have seen later revisions than the restored one. If the new cluster used those
 // numbers for other changes, a watch that resumes would silently skip them, and a cache would stay
 // stale. A bump avoids the numbers and compacts the history, so such a watch fails and its client
-// reads again. Package source proposes the first revision, unless it leaves a whole snapshot its
-// own. The administrator's choice overrides that.
+// reads again. Package source proposes the first revision of the new cluster, or zero if the
+// snapshot is to keep its revision. The administrator's choice overrides that.
 func (r *restorer) chooseBump() (int64, error) {
 	chosenByAdministrator := r.options.BumpRevision != 0 || r.options.KeepHistory
 	start := r.snapshot.Start

@@ -54,8 +54,8 @@ func (s *StandIn) run(ctx context.Context) error {
 	if err := s.noteRemoval(); err != nil {
 		return err
 	}
-	// The leader removes a member for its repair only once that has stored the token. So without
-	// one, an administrator has removed it, and the machine must not return on its own.
+	// A member stores the token before the leader removes it for its repair. So if there is no
+	// token, an administrator has removed the member, and the machine must not return on its own.
 	token, err := join.ParseToken(note.Token)
 	if err != nil {
 		return s.tasks.Dir.RemovedError()
