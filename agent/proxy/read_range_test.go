@@ -53,7 +53,7 @@ func randomWrite(r *rand.Rand, lease int64) *pb.TxnRequest {
 	return t
 }
 
-// Every answer is the member's at the revision of its header, and no response is older
+// Every response is the member's at the revision of its header, and no response is older
 // than one before it.
 func TestRangeCopy_RespondsAsTheMember(t *testing.T) {
 	unraced.Skip(t, "a long sequential sweep")

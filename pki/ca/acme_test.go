@@ -43,7 +43,7 @@ func local(t testing.TB) Policy {
 // responder answers the http-01 challenges of this process.
 type responder struct {
 	mu        sync.Mutex
-	responses map[string]string // under mu: path -> answer
+	responses map[string]string // under mu: path -> response
 	asked     atomic.Int32
 }
 

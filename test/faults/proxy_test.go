@@ -60,7 +60,7 @@ func TestFaults_ProxyKeepsThePromisesOfTheMembers(t *testing.T) {
 }
 
 // startProxy starts a proxy that prefers a member, and returns its socket. The proxy
-// counts the reads that it belongs to itself.
+// counts the reads that it serves itself.
 func (c *cluster) startProxy(first int, cachedReads *atomic.Int64) string {
 	c.t.Helper()
 	d := &dialer{cluster: c, next: first}

@@ -188,7 +188,7 @@ func (c *checker) checkFresh(op *operation, saw int64) {
 	}
 }
 
-// compareAnswer compares a response with the expected one, and records which
+// compareResponse compares a response with the expected one, and records which
 // steps were applied.
 func (c *checker) compareResponse(op *operation, want response) {
 	if op.response.succeeded == want.succeeded {

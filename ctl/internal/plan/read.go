@@ -4,7 +4,7 @@
 // revision.
 //
 //	Source.Read ─► Content ─ File ─► keyfile.File, which a user edits
-//	Content.Plan(file)     ─► Plan ─ Writes ─► guarded.Writer
+//	Content.Plan(file)      ─► Plan ─ Writes ─► guarded.Writer
 //	Plan.Merge(source, …)   ─► the changes that only the file made since then, or since it was Applied
 //	Diff(source, source)    ─► a stream of changes
 //

@@ -87,7 +87,7 @@ func (m *Member) receiving(request any) arrival {
 	return a
 }
 
-// replying checks a response without an error that the member writes to the network. Any
+// responding checks a response without an error that the member writes to the network. Any
 // time may have passed since it was decided.
 func (m *Member) responding(a arrival, accepted bool) {
 	if accepted && a.halted && namesEntry(a.request) {

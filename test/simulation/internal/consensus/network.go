@@ -249,7 +249,7 @@ func (c *outgoing) Expiring() bool {
 	return ok && e.Expiring()
 }
 
-// incoming is a stream on which the member responses, with one Write for each request.
+// incoming is a stream on which the member responds, with one Write for each request.
 type incoming struct {
 	net.Conn
 	network  *network

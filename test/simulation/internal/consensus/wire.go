@@ -96,7 +96,7 @@ func decodeRequest(data []byte) (request any) {
 	return request
 }
 
-// decodeReply decodes a whole response. It is valid unless it is an error.
+// decodeResponse decodes a whole response. It is valid unless it is an error.
 func (s *stream) decodeResponse(data []byte) (accepted, valid bool) {
 	if s.entries {
 		r := reader(data[4:])

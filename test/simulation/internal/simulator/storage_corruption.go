@@ -152,8 +152,8 @@ func (t *trial) replaceList(older []byte) string {
 	return segmentList
 }
 
-// try starts the member after corruption of the file that corruption returns. Package consensus
-// checks the log and the vote of a member that starts.
+// try calls corruption, which corrupts a file and returns its path, and starts the member. Package
+// consensus checks the log and the vote of a member that starts.
 func (t *trial) try(corruption func() (path string)) {
 	defer t.allowRefusal()()
 	path := corruption()
