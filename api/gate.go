@@ -30,9 +30,11 @@ var (
 		"cleat: this member has not replayed its log since a crash, so its data may be older than what it has served; "+
 			"it needs a quorum: use another member, or start those that are down")
 	errCatchingUp = reason.Error(codes.Unavailable, reason.NotServing,
-		"cleat: this member has joined and has not caught up yet, so it lacks the cluster's data: use another member, or try again later")
+		"cleat: this member has joined and has not caught up yet, so it lacks the cluster's data: "+
+			"use another member, or try again later")
 	errLoading = reason.Error(codes.Unavailable, reason.NotServing,
-		"cleat: this cluster follows another one, and its first load is not complete: use the other cluster, or try again later")
+		"cleat: this cluster follows another one, and its first load is not complete: "+
+			"use the other cluster, or try again later")
 )
 
 // exposure says to whom a method is served while the data is withheld.

@@ -39,7 +39,9 @@ func verifyMember(chain []*x509.Certificate, roots *x509.CertPool) error {
 	}
 	leaf := chain[0]
 	_, err := leaf.Verify(x509.VerifyOptions{
-		Roots: roots, Intermediates: certificate.Pool(chain[1:]...), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		Roots:         roots,
+		Intermediates: certificate.Pool(chain[1:]...),
+		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w%s", ErrCluster, err, explainExpiredCA(chain, err))
@@ -60,7 +62,8 @@ func explainExpiredCA(chain []*x509.Certificate, err error) string {
 	// The member's certificate expires with its intermediate, and is checked first.
 	for _, c := range append([]*x509.Certificate{invalid.Cert}, chain[:min(len(chain), 2)]...) {
 		if c.IsCA && time.Now().After(c.NotAfter) {
-			return fmt.Sprintf("; the server's CA expired at %s: if this machine's clock is right, run cleatctl status on a member, which says how to replace the CA",
+			return fmt.Sprintf("; the server's CA expired at %s: "+
+				"if this machine's clock is right, run cleatctl status on a member, which says how to replace the CA",
 				c.NotAfter.UTC().Format(time.RFC3339))
 		}
 	}
@@ -101,7 +104,8 @@ func (b *Bundle) CheckServer(leaf *x509.Certificate, chosen bool) error {
 	}
 	for _, host := range hosts {
 		if leaf.VerifyHostname(host) == nil {
-			return fmt.Errorf("%w: the server's certificate %s has the member's name %s, but was issued to another service", ErrCluster, leaf.SerialNumber, host)
+			return fmt.Errorf("%w: the server's certificate %s has the member's name %s, "+
+				"but was issued to another service", ErrCluster, leaf.SerialNumber, host)
 		}
 	}
 	return nil

@@ -15,9 +15,11 @@ import (
 	"github.com/cleatd/cleat/raft"
 )
 
-var errNoPeerListener = errors.New("this member has no peer listener that others can reach: start it with --advertise HOST, then invite")
+var errNoPeerListener = errors.New("this member has no peer listener that others can reach: " +
+	"start it with --advertise HOST, then invite")
 
-var errNoCAListener = errors.New("this member has no CA listener: start it with --advertise HOST or --listen-ca, then create the token")
+var errNoCAListener = errors.New("this member has no CA listener: " +
+	"start it with --advertise HOST or --listen-ca, then create the token")
 
 // statusCodes maps errors to gRPC codes. Unavailable means that nothing has
 // happened, so that a client can safely retry.

@@ -58,11 +58,23 @@ const (
 
 var (
 	// ErrMemory refuses a connection, a call or a watch.
-	ErrMemory = status.Error(codes.ResourceExhausted, "cleat: too many connections, calls and watches for the agent's memory: close some, or raise memory-bytes on the agent")
+	ErrMemory = status.Error(codes.ResourceExhausted,
+		"cleat: too many connections, calls and watches for the agent's memory: "+
+			"close some, or raise memory-bytes on the agent")
 
-	errMessageMemory   = status.Error(codes.ResourceExhausted, "cleat: the messages in flight are too large for the agent's memory: send or read less at once, or raise memory-bytes on the agent")
-	errStreamMemory    = reason.Error(codes.Unavailable, reason.NotServing, "cleat: the stream was closed because unread responses fill the agent's memory: open it again, or raise memory-bytes on the agent") // etcd's client resumes a watch after this code
-	errResponseDropped = status.Error(codes.ResourceExhausted, "cleat: the request was executed, but its response was dropped because it is too large for the agent's memory: read less at once, or raise memory-bytes on the agent")
+	errMessageMemory = status.Error(codes.ResourceExhausted,
+		"cleat: the messages in flight are too large for the agent's memory: "+
+			"send or read less at once, or raise memory-bytes on the agent")
+
+	// etcd's client resumes a watch after this code.
+	errStreamMemory = reason.Error(codes.Unavailable, reason.NotServing,
+		"cleat: the stream was closed because unread responses fill the agent's memory: "+
+			"open it again, or raise memory-bytes on the agent")
+
+	errResponseDropped = status.Error(codes.ResourceExhausted,
+		"cleat: the request was executed, but its response was dropped "+
+			"because it is too large for the agent's memory: "+
+			"read less at once, or raise memory-bytes on the agent")
 )
 
 // NewBudget returns a budget for a process that may use this many bytes.

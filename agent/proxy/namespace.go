@@ -65,7 +65,8 @@ const adminService = "/cleat.admin.v1.Admin/"
 
 // admit refuses a method that concerns more than the namespace, or that is unknown.
 func (n namespace) admit(method string) error {
-	if n == "" || translated[method] || unchanged[method] || knownMethods[method] != nil && strings.HasPrefix(method, adminService) {
+	if n == "" || translated[method] || unchanged[method] ||
+		knownMethods[method] != nil && strings.HasPrefix(method, adminService) {
 		return nil
 	}
 	return n.refuse(path.Base(method))
@@ -82,7 +83,12 @@ func (n namespace) response(method string, m *message) (*message, error) {
 	return n.translate(method, m, protoreflect.MethodDescriptor.Output, n.removeFrom)
 }
 
-func (n namespace) translate(method string, m *message, kindOf func(protoreflect.MethodDescriptor) protoreflect.MessageDescriptor, change func(proto.Message) error) (*message, error) {
+func (n namespace) translate(
+	method string,
+	m *message,
+	kindOf func(protoreflect.MethodDescriptor) protoreflect.MessageDescriptor,
+	change func(proto.Message) error,
+) (*message, error) {
 	if n == "" || !translated[method] {
 		return m, nil
 	}
@@ -254,7 +260,10 @@ func appendKeys(keys []*[]byte, response proto.Message) []*[]byte {
 		return appendRecordKeys(keys, r.GetPrevKvs()...)
 	case *pb.TxnResponse:
 		for _, op := range r.GetResponses() { // each has one of the four, and the others are nil
-			for _, inner := range []proto.Message{op.GetResponseRange(), op.GetResponsePut(), op.GetResponseDeleteRange(), op.GetResponseTxn()} {
+			responses := []proto.Message{
+				op.GetResponseRange(), op.GetResponsePut(), op.GetResponseDeleteRange(), op.GetResponseTxn(),
+			}
+			for _, inner := range responses {
 				keys = appendKeys(keys, inner)
 			}
 		}

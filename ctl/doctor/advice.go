@@ -61,7 +61,9 @@ func Advise(s *admin.StatusResponse, now time.Time) Findings {
 	f.trust(s)
 	f.clientTLS(s)
 	f.voters(s)
-	slices.SortStableFunc(f, func(a, b Finding) int { return strings.Compare(string(a.Grade), string(b.Grade)) }) // "fault" < "warning"
+	slices.SortStableFunc(f, func(a, b Finding) int {
+		return strings.Compare(string(a.Grade), string(b.Grade)) // "fault" < "warning"
+	})
 	return f
 }
 
@@ -91,17 +93,23 @@ func (f *Findings) alarms(s *admin.StatusResponse) {
 			if isShort(cluster.Member(s, a.GetMember())) {
 				continue // space reports it
 			}
-			advice = "delete keys and compact, enlarge the disk, or raise quota-backend-bytes; the alarm clears itself once there is space, unless it was raised by hand"
+			advice = "delete keys and compact, enlarge the disk, or raise quota-backend-bytes; " +
+				"the alarm clears itself once there is space, unless it was raised by hand"
 		case "CORRUPT":
 			if a.GetMember() == 0 {
-				f.add(Fault, "alarm", `use the cluster that has taken over; if none has, search the members' logs for "data corruption", `+
+				f.add(Fault, "alarm", `use the cluster that has taken over; `+
+					`if none has, search the members' logs for "data corruption", `+
 					"and find out which data is right before you run cleatctl alarm disarm",
 					"a take-over has fenced this cluster with the CORRUPT alarm, or the members' data differs")
 				continue
 			}
-			advice = "the member's data differs from the others': run cleatctl member remove and cleatctl invite, and on its machine cleatd join with the printed arguments; " +
-				"run cleatctl alarm disarm once cleat_hash_comparisons_total has risen on the leader and cleat_divergent_members is 0 there"
-			if slices.ContainsFunc(s.GetAlarms(), func(a *admin.Alarm) bool { return a.GetType() == "CORRUPT" && a.GetMember() == 0 }) {
+			advice = "the member's data differs from the others': " +
+				"run cleatctl member remove and cleatctl invite, " +
+				"and on its machine cleatd join with the printed arguments; " +
+				"run cleatctl alarm disarm once cleat_hash_comparisons_total has risen on the leader " +
+				"and cleat_divergent_members is 0 there"
+			namesNoMember := func(a *admin.Alarm) bool { return a.GetType() == "CORRUPT" && a.GetMember() == 0 }
+			if slices.ContainsFunc(s.GetAlarms(), namesNoMember) {
 				advice = "find out which data is right before you remove a member: the majority may be wrong"
 			}
 		}
@@ -121,12 +129,15 @@ func (f *Findings) refused(s *admin.StatusResponse) {
 			reported[r.GetIncarnation()] = true
 			name, when := cluster.Name(s, r.GetMember()), r.GetTime().AsTime().Format(time.RFC3339)
 			if r.GetReason() == "duplicate" {
-				f.add(Warning, "member", "run cleatd join there with the arguments that cleatctl invite prints, or delete that machine",
+				f.add(Warning, "member",
+					"run cleatd join there with the arguments that cleatctl invite prints, or delete that machine",
 					"%s was started a second time, at %s, and that process exited on %s", name, r.GetAddress(), when)
 				continue
 			}
-			f.add(Warning, "member", "run cleatd join there with the arguments that cleatctl invite prints"+withLeader(s, "; if the member runs nowhere else, run cleatctl member remove %x first", r.GetMember()),
-				"%s was started with an outdated data directory, at %s, and that process exited on %s", name, r.GetAddress(), when)
+			f.add(Warning, "member", "run cleatd join there with the arguments that cleatctl invite prints"+
+				withLeader(s, "; if the member runs nowhere else, run cleatctl member remove %x first", r.GetMember()),
+				"%s was started with an outdated data directory, at %s, and that process exited on %s",
+				name, r.GetAddress(), when)
 		}
 	}
 }
@@ -135,11 +146,14 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 	name := cluster.Name(s, m.GetId())
 	switch {
 	case m.GetAnnounced():
-		f.add(Warning, "member", fmt.Sprintf("run the command that cleatctl invite --member %x prints on its machine", m.GetId())+withLeader(s, ", or remove it with cleatctl member remove %x", m.GetId()),
+		f.add(Warning, "member",
+			fmt.Sprintf("run the command that cleatctl invite --member %x prints on its machine", m.GetId())+
+				withLeader(s, ", or remove it with cleatctl member remove %x", m.GetId()),
 			"%s was added but has not joined yet", name)
 		return
 	case m.GetStatus() == nil:
-		f.add(Fault, "member", "on its machine, check systemctl status cleatd and cleatctl doctor"+withLeader(s, "; if it is lost for good, run cleatctl member remove %x", m.GetId()),
+		f.add(Fault, "member", "on its machine, check systemctl status cleatd and cleatctl doctor"+
+			withLeader(s, "; if it is lost for good, run cleatctl member remove %x", m.GetId()),
 			"%s is unreachable from this member (%s)", name, m.GetUnreached())
 		return
 	}
@@ -153,22 +167,29 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 		f.add(Warning, "replay", advice,
 			"%s has joined and has not caught up yet, and refuses reads, watches and backups", name)
 	} else if own.GetRaft().GetReplaying() {
-		f.add(Warning, "replay", "it catches up once there is a leader; to choose a member to recover, compare logs, not revisions",
+		f.add(Warning, "replay",
+			"it catches up once there is a leader; to choose a member to recover, compare logs, not revisions",
 			"%s has not replayed its log since a crash, and refuses reads, watches and backups", name)
 	}
 	f.space(name, own)
-	catchUp := "free space on its disk, or delete keys and compact through another member; it then catches up by itself"
-	if filledByOthers(&admin.StatusResponse{Database: cluster.Member(s, s.GetRaft().GetLeader()).GetStatus().GetDatabase(), Space: own.GetSpace()}) {
+	catchUp := "free space on its disk, or delete keys and compact through another member; " +
+		"it then catches up by itself"
+	leaderData := cluster.Member(s, s.GetRaft().GetLeader()).GetStatus().GetDatabase()
+	if filledByOthers(&admin.StatusResponse{Database: leaderData, Space: own.GetSpace()}) {
 		catchUp = freeDisk + "; it then catches up by itself" // what it lacks is small too
 	}
 	switch disk := own.GetSpace(); {
 	case disk.GetStalled():
-		f.add(Fault, "disk", catchUp, "%s has no disk space for the data that it lacks: it does not replicate, and linearizable reads and watches wait there", name)
-	case isShort(m) && cluster.Lag(s, own) > 0 && disk.GetFree() < disk.GetReserve()/4*3: // older versions do not report a stall
-		f.add(Warning, "disk", catchUp, "%s has a nearly full disk and is behind, so linearizable reads and watches wait there", name)
+		f.add(Fault, "disk", catchUp, "%s has no disk space for the data that it lacks: "+
+			"it does not replicate, and linearizable reads and watches wait there", name)
+	case isShort(m) && cluster.Lag(s, own) > 0 && disk.GetFree() < disk.GetReserve()/4*3:
+		// Older versions do not report a stall.
+		f.add(Warning, "disk", catchUp,
+			"%s has a nearly full disk and is behind, so linearizable reads and watches wait there", name)
 	}
 	if why := own.GetBackupFailure(); why != "" {
-		f.add(Warning, "backup", "remove the cause, then run cleatctl backup now on its machine", "%s cannot make its backups: %s", name, why)
+		f.add(Warning, "backup", "remove the cause, then run cleatctl backup now on its machine",
+			"%s cannot make its backups: %s", name, why)
 	}
 	f.reload(name, own)
 	f.notices(name, own)
@@ -180,7 +201,8 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 		}
 	}
 	if skew := m.GetAhead().AsDuration(); skew.Abs()-m.GetRoundTrip().AsDuration()/2 > maxClockSkew {
-		f.add(Warning, "clock", "synchronize both clocks (timedatectl shows their state): certificates and tokens depend on them",
+		f.add(Warning, "clock",
+			"synchronize both clocks (timedatectl shows their state): certificates and tokens depend on them",
 			"the clock of %s differs by %s from this machine's", name, skew.Abs().Round(time.Millisecond))
 	}
 }
@@ -188,7 +210,8 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 func (f *Findings) reload(name string, own *admin.StatusResponse) {
 	if why := own.GetReloadFailure(); why != "" {
 		f.add(Warning, "reload", "correct that and run systemctl reload cleatd there, or its next start may fail",
-			"%s failed to reload its settings, and runs with the previous ones: %s", name, strings.TrimPrefix(why, "configuration: "))
+			"%s failed to reload its settings, and runs with the previous ones: %s",
+			name, strings.TrimPrefix(why, "configuration: "))
 	}
 }
 
@@ -213,12 +236,15 @@ func (f *Findings) lag(s *admin.StatusResponse, name string, own *admin.StatusRe
 	switch entries := cluster.Lag(s, own); {
 	case own.GetSpace().GetStalled(): // its disk is reported
 	case lag.GetLosing():
-		f.add(Fault, "lag", "its link or its disk is too slow for the writes, or the leader cannot connect to it: see the leader's log, and run cleatctl doctor on its machine",
+		f.add(Fault, "lag", "its link or its disk is too slow for the writes, or the leader cannot connect to it: "+
+			"see the leader's log, and run cleatctl doctor on its machine",
 			"%s does not gain on the leader%s", name, state)
 	case lag != nil:
 		f.add(Warning, "lag", "wait for it before you stop another member", "%s is catching up%s", name, state)
 	case entries > maxLag:
-		f.add(Warning, "lag", "if it does not catch up, its disk or network is too slow: run cleatctl doctor on its machine", "%s is %s log entries behind", name, humanize.Comma(entries))
+		f.add(Warning, "lag",
+			"if it does not catch up, its disk or network is too slow: run cleatctl doctor on its machine",
+			"%s is %s log entries behind", name, humanize.Comma(entries))
 	}
 }
 
@@ -231,26 +257,31 @@ func (f *Findings) space(name string, own *admin.StatusResponse) {
 	case free == 0 && reserve == 0:
 		f.add(Warning, "disk", "see the log of that member", "the free disk space of %s is unknown", name)
 	case !disk.GetOk():
-		f.add(Fault, "disk", advice, "%s refuses writes: %s of its disk is free, %s is reserved", name, humanize.Bytes(free), humanize.Bytes(reserve))
+		f.add(Fault, "disk", advice, "%s refuses writes: %s of its disk is free, %s is reserved",
+			name, humanize.Bytes(free), humanize.Bytes(reserve))
 	case free < reserve+reserve/2:
-		f.add(Warning, "disk", advice, "%s is running out of disk space: %s is free, writes stop below %s", name, humanize.Bytes(free), humanize.Bytes(reserve))
+		f.add(Warning, "disk", advice, "%s is running out of disk space: %s is free, writes stop below %s",
+			name, humanize.Bytes(free), humanize.Bytes(reserve))
 	}
 	if quota := d.GetQuota(); quota > 0 && d.GetSize() > quota/10*9 {
-		f.add(Warning, "quota", "delete keys and compact, or raise quota-backend-bytes", "%s uses %s of its %s quota", name, humanize.Bytes(uint64(d.GetSize())), humanize.Bytes(uint64(quota)))
+		f.add(Warning, "quota", "delete keys and compact, or raise quota-backend-bytes",
+			"%s uses %s of its %s quota", name, humanize.Bytes(uint64(d.GetSize())), humanize.Bytes(uint64(quota)))
 	}
 }
 
 func (f *Findings) clusterKey(name string, key *admin.ClusterKey) {
 	if why := key.GetLocked(); why != "" {
 		f.add(Warning, "authority", "on its machine, run cleatctl ca unlock, with the exported key if its own is gone",
-			"the CA is locked on %s, which cannot issue or renew certificates: %s", name, strings.TrimPrefix(why, "pki: "))
+			"the CA is locked on %s, which cannot issue or renew certificates: %s",
+			name, strings.TrimPrefix(why, "pki: "))
 	}
 	if key.GetStale() {
 		f.add(Warning, "authority", "on its machine, run cleatctl ca key seal, after cleatctl ca key export FILE",
 			"the systemd credential of %s contains an old cluster key", name)
 	}
 	if key.GetPlain() {
-		f.add(Warning, "authority", "on its machine, run cleatctl ca key seal", "%s has the cluster key as a systemd credential, and also unencrypted on disk", name)
+		f.add(Warning, "authority", "on its machine, run cleatctl ca key seal",
+			"%s has the cluster key as a systemd credential, and also unencrypted on disk", name)
 	}
 }
 
@@ -261,12 +292,14 @@ func (f *Findings) certificate(name string, c *admin.Certificate, now time.Time)
 	end := c.GetNotAfter().AsTime()
 	switch left := end.Sub(now); {
 	case now.Before(c.GetNotBefore().AsTime()):
-		f.add(Fault, "certificate", "correct the clock of its machine, or of this one; the member then replaces the certificate within a minute",
+		f.add(Fault, "certificate", "correct the clock of its machine, or of this one; "+
+			"the member then replaces the certificate within a minute",
 			"the certificate of %s is valid only from %s", name, c.GetNotBefore().AsTime().Format(time.RFC3339))
 	case left <= 0:
 		f.add(Fault, "certificate", advice, "the certificate of %s expired on %s", name, end.Format(time.RFC3339))
 	case left < (lifetime(c)-backdate)/5:
-		f.add(Fault, "certificate", advice, "the certificate of %s was not renewed in time and expires on %s", name, end.Format(time.RFC3339))
+		f.add(Fault, "certificate", advice,
+			"the certificate of %s was not renewed in time and expires on %s", name, end.Format(time.RFC3339))
 	}
 }
 
@@ -284,13 +317,16 @@ func (f *Findings) rotation(s *admin.StatusResponse) {
 
 func (f *Findings) versions(s *admin.StatusResponse) {
 	if each := differences(s, (*admin.StatusResponse).GetVersion); each != "" {
-		f.add(Warning, "version", "upgrade all members to the newest version, one at a time", "the members run different versions: %s", each)
+		f.add(Warning, "version", "upgrade all members to the newest version, one at a time",
+			"the members run different versions: %s", each)
 	}
 }
 
 func (f *Findings) trust(s *admin.StatusResponse) {
-	if each := differences(s, func(own *admin.StatusResponse) string { return cmp.Or(own.GetTrust(), "none") }); each != "" {
-		f.add(Warning, "trust", "make trusted-ca-file, trusted-ca-users, client-crl-file and their files the same on all members",
+	trustOf := func(own *admin.StatusResponse) string { return cmp.Or(own.GetTrust(), "none") }
+	if each := differences(s, trustOf); each != "" {
+		f.add(Warning, "trust",
+			"make trusted-ca-file, trusted-ca-users, client-crl-file and their files the same on all members",
 			"the members admit different outside certificates: %s", each)
 	}
 }
@@ -317,31 +353,38 @@ func differences(s *admin.StatusResponse, value func(*admin.StatusResponse) stri
 func (f *Findings) voters(s *admin.StatusResponse) {
 	if n := len(votersOf(s)); n > 0 && n%2 == 0 && s.GetRaft().GetLeader() != 0 {
 		f.add(Warning, "voters", "add another member (cleatctl invite), or remove one",
-			"the cluster has an even number of voters: with %d of the %d down it has no quorum, whereas %d voters would still have one",
+			"the cluster has an even number of voters: "+
+				"with %d of the %d down it has no quorum, whereas %d voters would still have one",
 			n/2, n, n+1)
 	}
 }
 
 func adviseAgent(a *admin.Agent, now time.Time) Findings {
-	const logInAgain = "log in again: cleatctl login --agent, with a new token from cleatctl token create --client NAME on a member"
+	const logInAgain = "log in again: cleatctl login --agent, " +
+		"with a new token from cleatctl token create --client NAME on a member"
 	var f Findings
 	if len(a.GetUsers()) == 0 {
-		f.add(Fault, "agent", logInAgain+"; or run cleatctl join, or start an empty cluster with cleatctl logout --agent --new-cluster", "the agent is logged out and refuses all applications")
+		f.add(Fault, "agent",
+			logInAgain+"; or run cleatctl join, or start an empty cluster with cleatctl logout --agent --new-cluster",
+			"the agent is logged out and refuses all applications")
 	}
 	for _, u := range a.GetUsers() {
 		end := u.GetCertificate().GetNotAfter().AsTime()
 		problem := reason.New(reason.Reason(u.GetProblemReason()), u.GetProblem())
 		switch {
 		case now.After(end):
-			f.add(Fault, "agent", logInAgain, "the certificate of user %s expired on %s", u.GetName(), end.Format(time.RFC3339))
+			f.add(Fault, "agent", logInAgain, "the certificate of user %s expired on %s",
+				u.GetName(), end.Format(time.RFC3339))
 		case reason.Is(problem, reason.AgentNeedsLogin): // it has named the next step
 			f.add(Fault, "agent", "", "%s", u.GetProblem())
 		case !u.GetConnected():
-			f.add(Fault, "agent", "check that the members run and that this machine can connect to them", "user %s is not connected: %s", u.GetName(), u.GetProblem())
+			f.add(Fault, "agent", "check that the members run and that this machine can connect to them",
+				"user %s is not connected: %s", u.GetName(), u.GetProblem())
 		}
 		if u.GetRenewal() != "" && now.Before(end) {
 			f.add(Warning, "agent", "cleatd tries again; if the certificate was revoked, "+logInAgain,
-				"the certificate of user %s, valid until %s, cannot be renewed: %s", u.GetName(), end.Format(time.RFC3339), u.GetRenewal())
+				"the certificate of user %s, valid until %s, cannot be renewed: %s",
+				u.GetName(), end.Format(time.RFC3339), u.GetRenewal())
 		}
 	}
 	return f
@@ -367,14 +410,16 @@ func (f *Findings) disks(s *admin.StatusResponse) {
 		return
 	}
 	slices.Sort(short)
-	fix := "delete keys and compact (cleatctl del, cleatctl compaction), or free space on those disks; writes then resume by themselves"
+	fix := "delete keys and compact (cleatctl del, cleatctl compaction), " +
+		"or free space on those disks; writes then resume by themselves"
 	if FilledByOthers(s) != "" {
 		fix = freeDisk + "; writes then resume by themselves"
 	}
 	if down > 0 {
 		fix = "start the members that are down, or " + fix
 	}
-	f.add(Fault, "disk", fix, "all members refuse writes: %d of %d voters are up to date and have disk space, and space is short on %s",
+	f.add(Fault, "disk", fix,
+		"all members refuse writes: %d of %d voters are up to date and have disk space, and space is short on %s",
 		roomy, len(voters), strings.Join(short, ", "))
 }
 
@@ -384,5 +429,7 @@ func isShort(m *admin.MemberStatus) bool {
 }
 
 func votersOf(s *admin.StatusResponse) []*admin.MemberStatus {
-	return slices.DeleteFunc(slices.Clone(s.GetMembers()), func(m *admin.MemberStatus) bool { return m.GetLearner() || m.GetAnnounced() })
+	return slices.DeleteFunc(slices.Clone(s.GetMembers()), func(m *admin.MemberStatus) bool {
+		return m.GetLearner() || m.GetAnnounced()
+	})
 }

@@ -23,7 +23,7 @@ type Subject struct {
 	Down       error                 // why it does not respond
 	Members    []*pb.Member          // the cluster's member list; nil if unknown
 	Cleatd     string                // the path of the program cleatd, which checks settings; "" if it was not found
-	ConfigFile string                // the settings to check; "": those of the running member, or else DefaultConfigFile
+	ConfigFile string                // the settings to check; "": the running member's, or else DefaultConfigFile
 	Version    string                // of the program that asks
 	Timeout    time.Duration         // for each connection and external command
 }
@@ -84,7 +84,8 @@ func (e *examination) members() {
 				reached++
 			}
 		}
-		e.add(OK, "member", "", "%d of %s reachable, no problems reported", reached, english.Plural(len(e.Status.GetMembers()), "member", ""))
+		e.add(OK, "member", "", "%d of %s reachable, no problems reported",
+			reached, english.Plural(len(e.Status.GetMembers()), "member", ""))
 	}
 	e.Findings = append(e.Findings, advice...)
 }

@@ -160,7 +160,8 @@ var loginStatusCodes = []struct {
 func (l *login) refuse(w http.ResponseWriter, r *http.Request, err error) {
 	code := loginStatusCode(err)
 	l.authority.AuditDenial(r.Context(), audit.Denial{
-		Message: "login refused", Listener: "ca", Reason: pki.ReasonNotGiven, Remote: r.RemoteAddr, Err: fmt.Errorf("%s: %w", r.URL.Path, err),
+		Message: "login refused", Listener: "ca", Reason: pki.ReasonNotGiven,
+		Remote: r.RemoteAddr, Err: fmt.Errorf("%s: %w", r.URL.Path, err),
 	})
 	writeLoginResponse(w, code, loginResponse{Error: err.Error(), Reason: reason.Attached(err)})
 }

@@ -35,9 +35,11 @@ const (
 // The errors of refused reads say what to do instead.
 var (
 	ErrTooLarge = reason.Error(codes.ResourceExhausted, reason.ReadTooLarge,
-		"cleat: the response needs more memory than this member allows for one: ask for less with a limit, page by page, or with RangeStream, or raise memory-bytes")
+		"cleat: the response needs more memory than this member allows for one: "+
+			"ask for less with a limit, page by page, or with RangeStream, or raise memory-bytes")
 	errReadTimeout = reason.Error(codes.ResourceExhausted, reason.ReadTooLarge,
-		"cleat: too many large reads are in flight: try again later, or ask for less with a limit, page by page, or with RangeStream")
+		"cleat: too many large reads are in flight: "+
+			"try again later, or ask for less with a limit, page by page, or with RangeStream")
 )
 
 var errMustWait = errors.New("api: the read must wait for a slot or for memory")
@@ -62,7 +64,9 @@ func (a *Controller) Refusal(err error) error {
 // returns a response and its size. do is called again if the read has had to wait. It must not
 // keep the response, which nothing counts meanwhile. The caller must call Adjust of the
 // reservation, which may be nil, with the final response.
-func ReadResponse[T any](ctx context.Context, a *Controller, from *Caller, do func(step func(int) error) (T, int, error)) (none T, _ *Reservation, _ error) {
+func ReadResponse[T any](
+	ctx context.Context, a *Controller, from *Caller, do func(step func(int) error) (T, int, error),
+) (none T, _ *Reservation, _ error) {
 	r := &read{admission: a, from: from, request: ctx, ctx: ctx}
 	defer r.end()
 	for {
@@ -85,7 +89,9 @@ func ReadResponse[T any](ctx context.Context, a *Controller, from *Caller, do fu
 }
 
 // Read is ReadResponse for a read that returns only a size.
-func (a *Controller) Read(ctx context.Context, from *Caller, do func(step func(int) error) (int, error)) (*Reservation, error) {
+func (a *Controller) Read(
+	ctx context.Context, from *Caller, do func(step func(int) error) (int, error),
+) (*Reservation, error) {
 	_, reserved, err := ReadResponse(ctx, a, from, func(step func(int) error) (_ struct{}, size int, err error) {
 		size, err = do(step)
 		return struct{}{}, size, err

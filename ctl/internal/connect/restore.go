@@ -27,7 +27,9 @@ var exitWithParent *syscall.SysProcAttr
 // RunRestore runs "cleatd restore" on this machine, and shows the progress that cleatd
 // writes to file descriptor 3. env has more variables for it. The error has the reason that
 // cleatd has written there, if any.
-func RunRestore(ctx context.Context, c *cli.Context, stdout, stderr io.Writer, source string, flags []string, env ...string) error {
+func RunRestore(
+	ctx context.Context, c *cli.Context, stdout, stderr io.Writer, source string, flags []string, env ...string,
+) error {
 	daemon, err := FindCleatd()
 	if err != nil {
 		return err
@@ -38,7 +40,8 @@ func RunRestore(ctx context.Context, c *cli.Context, stdout, stderr io.Writer, s
 	}
 	defer reading.Close()
 	var said bytes.Buffer // printed at the end, so that it does not mix with the progress line
-	run := exec.CommandContext(ctx, daemon, slices.Concat([]string{"restore"}, flags, []string{"--progress-fd", "3", "--", source})...)
+	args := slices.Concat([]string{"restore"}, flags, []string{"--progress-fd", "3", "--", source})
+	run := exec.CommandContext(ctx, daemon, args...)
 	run.Stdin, run.Stdout, run.Stderr, run.ExtraFiles = os.Stdin, stdout, &said, []*os.File{writing}
 	run.SysProcAttr, run.Env = exitWithParent, append(os.Environ(), env...)
 	err = run.Start()

@@ -110,21 +110,25 @@ var hints = []struct {
 	err  error
 	next string
 }{
-	{rpctypes.ErrCompacted, "older revisions were compacted; cleatctl endpoint status -w fields shows the current revision"},
-	{rpctypes.ErrFutureRev, "the revision does not exist yet; cleatctl endpoint status -w fields shows the current revision"},
+	{rpctypes.ErrCompacted, "older revisions were compacted; " +
+		"cleatctl endpoint status -w fields shows the current revision"},
+	{rpctypes.ErrFutureRev, "the revision does not exist yet; " +
+		"cleatctl endpoint status -w fields shows the current revision"},
 	{rpctypes.ErrLeaseNotFound, "it expired or was revoked; cleatctl lease list shows the active leases"},
 	{rpctypes.ErrLeaseExist, "use another ID, or omit it"},
 	{rpctypes.ErrLeaseTTLTooLarge, "the maximum TTL is 9000000000 seconds"},
 	{rpctypes.ErrEmptyKey, "use a key that is not empty"},
 	{rpctypes.ErrKeyNotFound, "--ignore-value and --ignore-lease need an existing key"},
 	{rpctypes.ErrLeaseProvided, "omit --lease or --ignore-lease"},
-	{rpctypes.ErrNoSpace, "if the store takes the space, delete keys and compact (cleatctl del PREFIX --prefix --compact); " +
-		"otherwise remove files outside the data directory, or enlarge the disk or quota; reads and small deletes still work"},
+	{rpctypes.ErrNoSpace, "if the store takes the space, delete keys and compact " +
+		"(cleatctl del PREFIX --prefix --compact); " +
+		"otherwise remove files outside the data directory, or enlarge the disk or quota; " +
+		"reads and small deletes still work"},
 	{rpctypes.ErrTooManyOps, "split the transaction, or raise max-txn-ops on all members"},
 	{rpctypes.ErrRequestTooLarge, "send smaller requests, or raise max-request-bytes on all members"},
 	{rpctypes.ErrDuplicateKey, "a transaction can put each key only once"},
-	{rpctypes.ErrPermissionDenied, "an administrator shows the user's permissions with cleatctl user get NAME --detail, " +
-		"and adds one with cleatctl role grant-permission"},
+	{rpctypes.ErrPermissionDenied, "an administrator shows the user's permissions with " +
+		"cleatctl user get NAME --detail, and adds one with cleatctl role grant-permission"},
 	{rpctypes.ErrUserEmpty, "authentication is enabled: add --user NAME"},
 	{rpctypes.ErrAuthFailed, "check --user and --password"},
 	{rpctypes.ErrRootUserNotExist, "add it first: cleatctl user add root"},
@@ -135,24 +139,33 @@ var hints = []struct {
 	{rpctypes.ErrRoleNotGranted, "cleatctl user get shows the user's roles"},
 	{rpctypes.ErrPermissionNotGranted, "cleatctl role get shows the ranges as they were granted"},
 	{rpctypes.ErrAuthNotEnabled, "omit --user, or enable authentication with cleatctl auth enable"},
-	{rpctypes.ErrInvalidAuthMgmt, "the user root and its role cannot be removed while authentication is enabled, and a range must end after its key"},
+	{rpctypes.ErrInvalidAuthMgmt, "the user root and its role cannot be removed " +
+		"while authentication is enabled, and a range must end after its key"},
 	{rpctypes.ErrNoLeader, "a majority of the members must be up and connected; try again, or check cleatctl status"},
 	{rpctypes.ErrMemberNotFound, "cleatctl member list shows the members and their IDs"},
 	{rpctypes.ErrMemberBadURLs, "use a peer URL such as https://10.0.0.2:2380"},
 	{rpctypes.ErrPeerURLExist, "another member uses it; cleatctl member list shows which"},
 	{rpctypes.ErrMemberNotLearner, "it is already a voter"},
-	{rpctypes.ErrMemberLearnerNotReady, "it has not caught up with the leader yet; cleatctl endpoint status --cluster shows its progress"},
-	{rpctypes.ErrTooManyLearners, "upgrade all members to lift the limit, or promote or remove a learner; cleatctl member list shows them"},
-	{rpctypes.ErrMemberNotEnoughStarted, "the running members would have no quorum; start the others, or remove one that is down"},
-	{rpctypes.ErrUnhealthy, "too few members are connected to do this safely; cleatctl endpoint health --cluster shows which are down"},
-	{rpctypes.ErrNotLeader, "send the request to the leader; cleatctl endpoint status --cluster shows which member leads"},
-	{rpctypes.ErrBadLeaderTransferee, "only a running voter can become the leader; cleatctl member list shows the members"},
+	{rpctypes.ErrMemberLearnerNotReady, "it has not caught up with the leader yet; " +
+		"cleatctl endpoint status --cluster shows its progress"},
+	{rpctypes.ErrTooManyLearners, "upgrade all members to lift the limit, " +
+		"or promote or remove a learner; cleatctl member list shows them"},
+	{rpctypes.ErrMemberNotEnoughStarted, "the running members would have no quorum; " +
+		"start the others, or remove one that is down"},
+	{rpctypes.ErrUnhealthy, "too few members are connected to do this safely; " +
+		"cleatctl endpoint health --cluster shows which are down"},
+	{rpctypes.ErrNotLeader, "send the request to the leader; " +
+		"cleatctl endpoint status --cluster shows which member leads"},
+	{rpctypes.ErrBadLeaderTransferee, "only a running voter can become the leader; " +
+		"cleatctl member list shows the members"},
 	{rpctypes.ErrWrongDowngradeVersionFormat, "use the form 3.6"},
 	{rpctypes.ErrInvalidDowngradeTargetVersion, "etcd can be downgraded by one minor version; " +
-		"cleat needs no such command: install an older version that supports the data format which cleatctl status shows"},
+		"cleat needs no such command: " +
+		"install an older version that supports the data format which cleatctl status shows"},
 	{rpctypes.ErrNoInflightDowngrade, "no downgrade is in progress"},
 	{rpctypes.ErrTimeout, "cleatctl status shows the state of the members"},
-	{context.DeadlineExceeded, "the request timed out; check that the member runs (cleatctl status, systemctl status cleatd), or raise --command-timeout"},
+	{context.DeadlineExceeded, "the request timed out; " +
+		"check that the member runs (cleatctl status, systemctl status cleatd), or raise --command-timeout"},
 }
 
 // explainedError needs no hint.
@@ -214,7 +227,8 @@ func hint(err error) string {
 		if serverHasResponded(err) {
 			return hint(rpctypes.ErrTimeout)
 		}
-		return "check the address and that the member runs; a cleat member also requires --cacert, --cert and --key over the network"
+		return "check the address and that the member runs; " +
+			"a cleat member also requires --cacert, --cert and --key over the network"
 	}
 	return ""
 }
@@ -225,7 +239,8 @@ func messageSizeHint(err error) string {
 	case strings.Contains(text, "send message larger than max"):
 		return "send smaller requests, or raise --max-request-bytes here and max-request-bytes on all members"
 	case strings.Contains(text, "larger than max"): // gRPC does not say which side has received it
-		return "send smaller requests, or raise max-request-bytes on all members; for a response, raise --max-recv-bytes"
+		return "send smaller requests, or raise max-request-bytes on all members; " +
+			"for a response, raise --max-recv-bytes"
 	}
 	return ""
 }

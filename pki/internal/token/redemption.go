@@ -84,7 +84,8 @@ func (r *tokenRecord) redeem(by Redemption, now time.Time) (member uint64, err e
 		return 0, fmt.Errorf("%w at %s", ErrTokenRevoked, profile.FormatTime(r.Revoked))
 	}
 	if !now.Before(r.Expires) {
-		return 0, fmt.Errorf("%w at %s, it is %s", ErrTokenExpired, profile.FormatTime(r.Expires), profile.FormatTime(now))
+		return 0, fmt.Errorf("%w at %s, it is %s",
+			ErrTokenExpired, profile.FormatTime(r.Expires), profile.FormatTime(now))
 	}
 	if r.Created.Sub(now) > profile.MaxClockDifference { // it would outlive its TTL by as much
 		err := fmt.Errorf("%w: the token was created at %s, here it is %s; create another one",
@@ -110,7 +111,8 @@ func (t *Table) read(ctx context.Context, id string) (tokenRecord, []byte, error
 		return tokenRecord{}, nil, fmt.Errorf("read the token: %w", err)
 	}
 	if raw == nil {
-		return tokenRecord{}, nil, fmt.Errorf("%w: this cluster did not create it, or it expired more than a day ago", ErrTokenUnknown)
+		return tokenRecord{}, nil, fmt.Errorf(
+			"%w: this cluster did not create it, or it expired more than a day ago", ErrTokenUnknown)
 	}
 	r, err := decodeToken(raw)
 	return r, raw, err

@@ -78,7 +78,8 @@ func Parse(text string) (Token, error) {
 	var t Token
 	text = usertext.Word(string(usertext.Decode([]byte(text))))
 	if at := strings.IndexFunc(text, func(r rune) bool { return r >= utf8.RuneSelf }); at >= 0 {
-		return t, fmt.Errorf("%w: it contains %q, which a word processor may have put there; copy the original", ErrTokenFormat, []rune(text[at:])[0])
+		return t, fmt.Errorf("%w: it contains %q, which a word processor may have put there; copy the original",
+			ErrTokenFormat, []rune(text[at:])[0])
 	}
 	parts := strings.Split(text, ".")
 	if !strings.HasPrefix(parts[0], "cleat") {
@@ -88,7 +89,8 @@ func Parse(text string) (Token, error) {
 		return t, fmt.Errorf("%w: it is of another version; this one reads %s", ErrTokenFormat, tokenVersion)
 	}
 	if len(parts) != 3 {
-		return t, fmt.Errorf("%w: it has %d parts with dots between them, not 3; it may be cut off", ErrTokenFormat, len(parts))
+		return t, fmt.Errorf("%w: it has %d parts with dots between them, not 3; it may be cut off",
+			ErrTokenFormat, len(parts))
 	}
 	if err := decodePart(t.Digest[:], "digest", parts[1]); err != nil {
 		return t, err
@@ -98,7 +100,8 @@ func Parse(text string) (Token, error) {
 
 func decodePart(into []byte, name, text string) error {
 	if want := base64url.EncodedLen(len(into)); len(text) != want {
-		return fmt.Errorf("%w: its %s has %d characters, not %d; it may be cut off", ErrTokenFormat, name, len(text), want)
+		return fmt.Errorf("%w: its %s has %d characters, not %d; it may be cut off",
+			ErrTokenFormat, name, len(text), want)
 	}
 	raw, err := base64url.DecodeString(text)
 	if err != nil {
@@ -111,7 +114,8 @@ func decodePart(into []byte, name, text string) error {
 // Text returns the token with its secret. It is not called String, so that no log
 // prints a secret by accident.
 func (t Token) Text() string {
-	return strings.Join([]string{tokenVersion, base64url.EncodeToString(t.Digest[:]), base64url.EncodeToString(t.secret[:])}, ".")
+	parts := []string{tokenVersion, base64url.EncodeToString(t.Digest[:]), base64url.EncodeToString(t.secret[:])}
+	return strings.Join(parts, ".")
 }
 
 // String identifies the token without its secret.

@@ -52,7 +52,11 @@ Examples:
 			&cli.StringFlag{Name: "profile", Usage: "Only certificates with `PROFILE` peer, client or server"},
 			&cli.StringFlag{Name: "member", Usage: "Only certificates of the member `NAME|ID`"},
 			&cli.BoolFlag{Name: "revoked", Usage: "Only revoked certificates"},
-			&cli.DurationFlag{Name: "ends-within", DefaultText: "any time", Usage: "Only certificates that expire within `DURATION`, such as 168h"},
+			&cli.DurationFlag{
+				Name:        "ends-within",
+				DefaultText: "any time",
+				Usage:       "Only certificates that expire within `DURATION`, such as 168h",
+			},
 			&cli.BoolFlag{Name: "all", Usage: "Include expired certificates"},
 		},
 		Action: connect.ActionWith(output.ListFormats, connect.ChooseSocket, certFilter, certList),
@@ -96,7 +100,10 @@ func certFilter(c *cli.Context) (*admin.ListCertificatesRequest, error) {
 		return nil, cmdline.Errorf("cert list takes no argument: filter with --name %s", c.Args().First())
 	}
 	r := &admin.ListCertificatesRequest{
-		Certificate: c.String("name"), Profile: strings.ToLower(c.String("profile")), Revoked: c.Bool("revoked"), Ended: c.Bool("all"),
+		Certificate:       c.String("name"),
+		Profile:           strings.ToLower(c.String("profile")),
+		Revoked:           c.Bool("revoked"),
+		Ended:             c.Bool("all"),
 		EndsWithinSeconds: int64(c.Duration("ends-within") / time.Second),
 	}
 	switch r.Profile {
@@ -194,19 +201,22 @@ func certShow(c *cli.Context) error {
 		response, err := s.Admin().ListCertificates(ctx,
 			&admin.ListCertificatesRequest{Certificate: which, Ended: true})
 		if leaf != nil && status.Code(err) == codes.NotFound {
-			terminal.Note(c, "the cluster has no record of this certificate: it is from another CA, or expired more than a week ago")
+			terminal.Note(c, "the cluster has no record of this certificate: "+
+				"it is from another CA, or expired more than a week ago")
 			return printDetails(s, leaf, nil)
 		}
 		if err != nil {
 			return fmt.Errorf("show certificate %s: %w", which, err)
 		}
 		found := response.GetCertificates()
-		if at := slices.IndexFunc(found, func(i *admin.IssuedCertificate) bool { return leaf != nil && bytes.Equal(i.GetDer(), leaf.Raw) }); at >= 0 {
+		isLeaf := func(i *admin.IssuedCertificate) bool { return leaf != nil && bytes.Equal(i.GetDer(), leaf.Raw) }
+		if at := slices.IndexFunc(found, isLeaf); at >= 0 {
 			found = found[at : at+1] // other CAs may have used its serial number
 		}
 		for _, i := range found {
 			if len(i.GetDer()) == 0 {
-				terminal.Note(c, "the cluster has no record of this certificate, only the revocation of its serial number")
+				terminal.Note(c, "the cluster has no record of this certificate, "+
+					"only the revocation of its serial number")
 				return printUnrecorded(s, leaf, i)
 			}
 			issued, err := x509.ParseCertificate(i.GetDer())
@@ -214,7 +224,8 @@ func certShow(c *cli.Context) error {
 				return fmt.Errorf("parse certificate %s from the member: %w", i.GetSerial(), err)
 			}
 			if leaf != nil && !leaf.Equal(issued) {
-				terminal.Note(c, "the cluster has no record of this certificate: it issued another one with this serial number")
+				terminal.Note(c, "the cluster has no record of this certificate: "+
+					"it issued another one with this serial number")
 				return printDetails(s, leaf, nil)
 			}
 			if err := printDetails(s, issued, i); err != nil {
@@ -228,7 +239,8 @@ func certShow(c *cli.Context) error {
 // printUnrecorded prints a revoked serial number, with the details of leaf if there is one.
 func printUnrecorded(s *connect.Session, leaf *x509.Certificate, i *admin.IssuedCertificate) error {
 	if leaf != nil {
-		i.Name, i.NotBefore, i.NotAfter = leaf.Subject.CommonName, timestamppb.New(leaf.NotBefore), timestamppb.New(leaf.NotAfter)
+		i.Name = leaf.Subject.CommonName
+		i.NotBefore, i.NotAfter = timestamppb.New(leaf.NotBefore), timestamppb.New(leaf.NotAfter)
 		return printDetails(s, leaf, i)
 	}
 	d := certificateDetails{certificateRow: certificateOf(i), Usages: []string{}}
@@ -251,7 +263,8 @@ func readCertificates(path string) ([]*x509.Certificate, error) {
 	}
 	certs, err := pemtext.Certificates(text)
 	if err != nil {
-		return nil, fmt.Errorf("%s contains no certificate in PEM: use the .crt file that cert issue wrote (%w)", path, err)
+		return nil, fmt.Errorf("%s contains no certificate in PEM: use the .crt file that cert issue wrote (%w)",
+			path, err)
 	}
 	return certs, nil
 }
@@ -275,14 +288,16 @@ func detailsOf(leaf *x509.Certificate, known *admin.IssuedCertificate) certifica
 		Usages: usagesOf(leaf),
 		Key:    leaf.PublicKeyAlgorithm.String(), SHA256: fmt.Sprintf("%x", sha256.Sum256(leaf.Raw)),
 	}
-	d.Names = slices.Concat(leaf.DNSNames, output.Map(leaf.IPAddresses, net.IP.String), output.Map(leaf.URIs, (*url.URL).String))
+	d.Names = slices.Concat(leaf.DNSNames,
+		output.Map(leaf.IPAddresses, net.IP.String), output.Map(leaf.URIs, (*url.URL).String))
 	if known != nil {
 		d.certificateRow = certificateOf(known)
 		d.State = d.state()
 		return d
 	}
 	d.certificateRow = certificateRow{
-		Serial: leaf.SerialNumber.String(), Name: leaf.Subject.CommonName, NotBefore: leaf.NotBefore, NotAfter: leaf.NotAfter,
+		Serial: leaf.SerialNumber.String(), Name: leaf.Subject.CommonName,
+		NotBefore: leaf.NotBefore, NotAfter: leaf.NotAfter,
 	}
 	d.State = "unknown to the cluster"
 	return d
@@ -307,8 +322,11 @@ func printDetails(s *connect.Session, leaf *x509.Certificate, known *admin.Issue
 	d := detailsOf(leaf, known)
 	return s.Out.Print(output.Result{JSON: d, Simple: func(p *output.Printer) {
 		for _, line := range [][2]string{
-			{"serial", d.Serial + " (hex " + leaf.SerialNumber.Text(16) + ")"}, {"name", d.Name}, {"profile", d.Profile}, {"member", d.Member},
-			{"not before", d.NotBefore.UTC().Format(time.RFC3339)}, {"not after", d.NotAfter.UTC().Format(time.RFC3339)}, {"state", d.State},
+			{"serial", d.Serial + " (hex " + leaf.SerialNumber.Text(16) + ")"},
+			{"name", d.Name}, {"profile", d.Profile}, {"member", d.Member},
+			{"not before", d.NotBefore.UTC().Format(time.RFC3339)},
+			{"not after", d.NotAfter.UTC().Format(time.RFC3339)},
+			{"state", d.State},
 			{"issuer", d.Issuer + " (key " + d.IssuerKeyID + ")"}, {"names", strings.Join(d.Names, " ")},
 			{"usages", strings.Join(d.Usages, " ")}, {"key", d.Key}, {"sha256", d.SHA256},
 		} {
@@ -322,7 +340,8 @@ func printDetails(s *connect.Session, leaf *x509.Certificate, known *admin.Issue
 // revocationReasons are the reasons of RFC 5280, except those for CAs and
 // certificateHold, because a revocation is final.
 var revocationReasons = []string{
-	"unspecified", "key-compromise", "affiliation-changed", "superseded", "cessation-of-operation", "privilege-withdrawn",
+	"unspecified", "key-compromise", "affiliation-changed", "superseded",
+	"cessation-of-operation", "privilege-withdrawn",
 }
 
 func certRevokeCommand() *cli.Command {
@@ -397,7 +416,9 @@ func certRevoke(c *cli.Context) error {
 
 // revokeByNameOrFile prefers a name to a file, which would leave the other certificates
 // of that name valid.
-func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.RevokeCertificateRequest) (*admin.RevokeCertificateResponse, error) {
+func revokeByNameOrFile(
+	ctx context.Context, member admin.AdminClient, r *admin.RevokeCertificateRequest,
+) (*admin.RevokeCertificateResponse, error) {
 	response, err := member.RevokeCertificate(ctx, r)
 	if status.Code(err) != codes.NotFound {
 		return response, err
@@ -406,7 +427,8 @@ func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.
 		if r.Unrecorded {
 			return nil, err
 		}
-		return nil, fmt.Errorf("%w; for a certificate that was signed elsewhere, give its file; or, if it is of an imported CA key, its serial number with --unrecorded", err)
+		return nil, fmt.Errorf("%w; for a certificate that was signed elsewhere, give its file; "+
+			"or, if it is of an imported CA key, its serial number with --unrecorded", err)
 	}
 	certs, err := readCertificates(r.Certificate)
 	if err != nil {
@@ -420,7 +442,8 @@ func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.
 	for _, leaf := range withoutChains(certs) {
 		done, err := member.RevokeCertificate(ctx, &admin.RevokeCertificateRequest{Der: leaf.Raw, Reason: r.Reason})
 		if status.Code(err) == codes.NotFound && reason.Is(err, reason.CertificateIgnored) {
-			err = errors.New("this version of cleatd cannot revoke by file: give the serial number, or upgrade the member")
+			err = errors.New("this version of cleatd cannot revoke by file: " +
+				"give the serial number, or upgrade the member")
 		}
 		if err != nil {
 			failed = append(failed, fmt.Errorf("certificate %s: %w", leaf.SerialNumber, err))
@@ -433,12 +456,14 @@ func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.
 // withoutChains returns the certificates that are not CAs. If there are none, it returns
 // the CAs that have signed no other.
 func withoutChains(certs []*x509.Certificate) []*x509.Certificate {
-	if leaves := slices.DeleteFunc(slices.Clone(certs), func(c *x509.Certificate) bool { return c.IsCA }); len(leaves) > 0 {
+	isCA := func(c *x509.Certificate) bool { return c.IsCA }
+	if leaves := slices.DeleteFunc(slices.Clone(certs), isCA); len(leaves) > 0 {
 		return leaves
 	}
 	return slices.DeleteFunc(slices.Clone(certs), func(ca *x509.Certificate) bool {
 		return slices.ContainsFunc(certs, func(c *x509.Certificate) bool {
-			return !bytes.Equal(c.RawSubjectPublicKeyInfo, ca.RawSubjectPublicKeyInfo) && c.CheckSignatureFrom(ca) == nil
+			return !bytes.Equal(c.RawSubjectPublicKeyInfo, ca.RawSubjectPublicKeyInfo) &&
+				c.CheckSignatureFrom(ca) == nil
 		})
 	})
 }

@@ -36,7 +36,10 @@ import (
 )
 
 // ownFlags translates the advice in cleatd's messages.
-var ownFlags = strings.NewReplacer(" --at ", " --to ", "use --skip-hash-check", "convert it with cleatd restore --skip-hash-check --output FILE")
+var ownFlags = strings.NewReplacer(
+	" --at ", " --to ",
+	"use --skip-hash-check", "convert it with cleatd restore --skip-hash-check --output FILE",
+)
 
 // scratchRestore is a backup that cleatd has turned into a snapshot. Its files are unlinked.
 type scratchRestore struct {
@@ -75,7 +78,7 @@ func undoFromBackup(c *cli.Context, u *undo.Undo) error {
 	if err != nil {
 		return err
 	}
-	return connect.WithConnection(c, output.AdminFormats, connect.Choose, func(ctx context.Context, s *connect.Session) error {
+	undoKeys := func(ctx context.Context, s *connect.Session) error {
 		s.KV = clientv3.NewKVFromKVClient(boundedPages{clientv3.RetryKVClient(s.Client)}, s.Client)
 		limited, cancel := connect.WithTimeout(ctx, c)
 		defer cancel()
@@ -84,7 +87,8 @@ func undoFromBackup(c *cli.Context, u *undo.Undo) error {
 			return fmt.Errorf("read the keys: %w", err)
 		}
 		if hasNamespace(limited, s) {
-			return errors.New("the agent limits you to a namespace, but a backup has the cluster's full keys: run the command as root, with the namespace before KEY")
+			return errors.New("the agent limits you to a namespace, but a backup has the cluster's full keys: " +
+				"run the command as root, with the namespace before KEY")
 		}
 		r := scratchRestore{connected: readLineage(limited, s, response.Header.GetClusterId())}
 		defer func() { _, _ = r.snapshot.Close(), r.values.Close() }() // they may be nil or closed
@@ -93,12 +97,14 @@ func undoFromBackup(c *cli.Context, u *undo.Undo) error {
 			err = r.load(c, u, response.Header.GetClusterId())
 		}
 		if err != nil && r.lacksSpace(err) {
-			return fmt.Errorf("%w: %s has too little space: set TMPDIR to a directory on a larger disk", err, os.TempDir())
+			return fmt.Errorf("%w: %s has too little space: set TMPDIR to a directory on a larger disk",
+				err, os.TempDir())
 		} else if err != nil {
 			return err
 		}
 		return confirmAndUndo(ctx, s, u, undoTarget{r.Moment, r.Source})
-	})
+	}
+	return connect.WithConnection(c, output.AdminFormats, connect.Choose, undoKeys)
 }
 
 // hasNamespace reports whether the session is with an agent that limits it to a namespace.
@@ -156,7 +162,8 @@ func (r *scratchRestore) run(c *cli.Context, point *timeline.Point) (err error) 
 	}
 	var result bytes.Buffer
 	connected, _ := json.Marshal(r.connected) // it has only numbers
-	err = connect.RunRestore(ctx, c, &result, &r.stderr, c.String("from"), flags, "CLEAT_UNDO_CLUSTER="+string(connected))
+	err = connect.RunRestore(ctx, c, &result, &r.stderr, c.String("from"), flags,
+		"CLEAT_UNDO_CLUSTER="+string(connected))
 	_, _ = ownFlags.WriteString(c.App.ErrWriter, r.stderr.String())
 	if err != nil { // standard error may be closed
 		return err
@@ -196,7 +203,9 @@ type boundedPages struct{ pb.KVClient }
 
 const maxPageBytes = 32 << 20
 
-func (kv boundedPages) Range(ctx context.Context, r *pb.RangeRequest, options ...grpc.CallOption) (*pb.RangeResponse, error) {
+func (kv boundedPages) Range(
+	ctx context.Context, r *pb.RangeRequest, options ...grpc.CallOption,
+) (*pb.RangeResponse, error) {
 	if r.GetLimit() > 1 {
 		options = append(slices.Clip(options), grpc.MaxCallRecvMsgSize(maxPageBytes))
 	}

@@ -30,7 +30,8 @@ func logInAgent(c *cli.Context, address, token string) error {
 	case namespace != "" && who == "":
 		return cmdline.Errorf("--namespace needs --for USER, because root and the group cleat reach all keys")
 	}
-	return connect.WithMember(c, connect.TimeoutOr(c, loginTimeout), func(ctx context.Context, s *connect.Session) error {
+	timeout := connect.TimeoutOr(c, loginTimeout)
+	return connect.WithMember(c, timeout, func(ctx context.Context, s *connect.Session) error {
 		response, err := s.Admin().LogInAgent(ctx, &admin.LogInAgentRequest{
 			Token: token, Address: address, Who: who, Namespace: namespace, Discard: c.Bool("discard"),
 		})
@@ -49,35 +50,44 @@ func logInAgent(c *cli.Context, address, token string) error {
 }
 
 // awaitRestart returns the first status that shows the change.
-func awaitRestart(ctx context.Context, calls admin.AdminClient, change string, done func(*admin.Agent) bool) (*admin.Agent, error) {
+func awaitRestart(
+	ctx context.Context, calls admin.AdminClient, change string, done func(*admin.Agent) bool,
+) (*admin.Agent, error) {
 	for {
 		now, err := connect.PollStatus(ctx, calls)
 		if err == nil && done(now.GetAgent()) {
 			return now.GetAgent(), nil
 		}
 		if backoff.Sleep(ctx, connect.PollInterval) != nil {
-			return nil, fmt.Errorf("the %s is accepted, but cleatd has not restarted yet: check with cleatctl status (%v)", change, err)
+			return nil, fmt.Errorf("the %s is accepted, but cleatd has not restarted yet: "+
+				"check with cleatctl status (%v)", change, err)
 		}
 	}
 }
 
 func logOutAgent(c *cli.Context) error {
-	return connect.WithMember(c, connect.TimeoutOr(c, loginTimeout), func(ctx context.Context, s *connect.Session) error {
+	timeout := connect.TimeoutOr(c, loginTimeout)
+	return connect.WithMember(c, timeout, func(ctx context.Context, s *connect.Session) error {
 		response, err := s.Admin().LogOutAgent(ctx, &admin.LogOutAgentRequest{NewCluster: c.Bool("new-cluster")})
 		if err != nil {
 			return fmt.Errorf("log out: %w", err)
 		}
 		if users := response.GetUsers(); len(users) > 0 {
-			terminal.Note(c, "the certificates of %s stay valid until they expire for anyone who has a copy of the keys", strings.Join(users, ", "))
+			terminal.Note(c, "the certificates of %s stay valid until they expire "+
+				"for anyone who has a copy of the keys", strings.Join(users, ", "))
 		}
-		left, err := awaitRestart(ctx, s.Admin(), "logout", func(a *admin.Agent) bool { return a == nil || len(a.GetUsers()) == 0 && !c.Bool("new-cluster") })
+		left, err := awaitRestart(ctx, s.Admin(), "logout", func(a *admin.Agent) bool {
+			return a == nil || len(a.GetUsers()) == 0 && !c.Bool("new-cluster")
+		})
 		if err != nil {
 			return err
 		}
 		if left == nil {
-			return s.Out.PrintOutcome(output.ProtoJSON(response), "This machine is no agent any more; it has a new member without data")
+			return s.Out.PrintOutcome(output.ProtoJSON(response),
+				"This machine is no agent any more; it has a new member without data")
 		}
-		return s.Out.PrintOutcome(output.ProtoJSON(response), "The agent is logged out; it refuses applications until cleatctl login --agent or cleatctl join")
+		return s.Out.PrintOutcome(output.ProtoJSON(response),
+			"The agent is logged out; it refuses applications until cleatctl login --agent or cleatctl join")
 	})
 }
 

@@ -67,13 +67,27 @@ Examples:
   cleatctl login --agent --token cleat1.SaZ….4Kc… 10.0.0.1
   cleatctl login --agent --for www-data --token cleat1.SaZ….9bE… 10.0.0.1`,
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "token", Usage: "Log in with this `TOKEN`; other users of this machine can see it while the command runs"},
+			&cli.StringFlag{
+				Name:  "token",
+				Usage: "Log in with this `TOKEN`; other users of this machine can see it while the command runs",
+			},
 			&cli.StringFlag{Name: "token-file", Usage: "Read the token from `FILE`, or - for standard input"},
 			&cli.BoolFlag{Name: "force", Usage: "Replace a context whose certificate is still valid"},
 			&cli.BoolFlag{Name: "agent", Usage: "Make this machine an agent of the cluster, or add a user to it"},
-			&cli.StringFlag{Name: "for", DefaultText: "root and the group cleat", Usage: "With --agent: let this `USER` or @GROUP of the machine act as the token's user"},
-			&cli.StringFlag{Name: "namespace", Usage: "With --agent --for: show only the keys that begin with `PREFIX`, without the prefix"},
-			&cli.BoolFlag{Name: "discard", Usage: "With --agent: give up the data of this machine's member; it is moved aside, see \"cleatctl kept\""},
+			&cli.StringFlag{
+				Name:        "for",
+				DefaultText: "root and the group cleat",
+				Usage:       "With --agent: let this `USER` or @GROUP of the machine act as the token's user",
+			},
+			&cli.StringFlag{
+				Name:  "namespace",
+				Usage: "With --agent --for: show only the keys that begin with `PREFIX`, without the prefix",
+			},
+			&cli.BoolFlag{
+				Name: "discard",
+				Usage: "With --agent: give up the data of this machine's member; " +
+					"it is moved aside, see \"cleatctl kept\"",
+			},
 		},
 		Action: logIn,
 	}
@@ -81,7 +95,8 @@ Examples:
 
 func logIn(c *cli.Context) error {
 	if c.NArg() != 1 {
-		return cmdline.Errorf("login needs HOST, a member with a CA listener: run the command that cleatctl token create printed there")
+		return cmdline.Errorf("login needs HOST, a member with a CA listener: " +
+			"run the command that cleatctl token create printed there")
 	}
 	address, err := cmdline.MemberAddress(c.Args().First(), cmdline.CAPort)
 	if err != nil {
@@ -130,8 +145,9 @@ func logIn(c *cli.Context) error {
 		return fmt.Errorf("make %s the current context: %w", name, err)
 	}
 	leaf := bundle.Certificate()
-	return out.PrintOutcome(readContext(name), "Saved context %s: user %s at %s, valid until %s", name, leaf.Subject.CommonName,
-		strings.Join(bundle.Endpoints(), " "), leaf.NotAfter.UTC().Format(time.RFC3339))
+	return out.PrintOutcome(readContext(name), "Saved context %s: user %s at %s, valid until %s",
+		name, leaf.Subject.CommonName, strings.Join(bundle.Endpoints(), " "),
+		leaf.NotAfter.UTC().Format(time.RFC3339))
 }
 
 func contextName(address string) string {
@@ -155,10 +171,12 @@ func checkReplaceable(name, token string) error {
 	const otherwise = "choose another name with --context, or replace it with --force"
 	leaf := existing.Certificate()
 	if !same {
-		return fmt.Errorf("context %s belongs to user %s of another cluster, or the cluster's root was replaced: %s", name, leaf.Subject.CommonName, otherwise)
+		return fmt.Errorf("context %s belongs to user %s of another cluster, or the cluster's root was replaced: %s",
+			name, leaf.Subject.CommonName, otherwise)
 	}
 	if time.Now().Before(leaf.NotAfter) {
-		return fmt.Errorf("context %s exists, for user %s and valid until %s: %s", name, leaf.Subject.CommonName, leaf.NotAfter.UTC().Format(time.RFC3339), otherwise)
+		return fmt.Errorf("context %s exists, for user %s and valid until %s: %s",
+			name, leaf.Subject.CommonName, leaf.NotAfter.UTC().Format(time.RFC3339), otherwise)
 	}
 	return nil
 }
@@ -169,7 +187,8 @@ var loginHints = []struct {
 	next  string
 }{
 	{reason.TokenOfOtherKind, "join tokens are for cleatctl join; login needs a token from cleatctl token create"},
-	{reason.TokenOfOtherCluster, "check HOST in the command that cleatctl token create printed, or " + newLoginTokenHint},
+	{reason.TokenOfOtherCluster,
+		"check HOST in the command that cleatctl token create printed, or " + newLoginTokenHint},
 	{reason.TokenUnknown, newLoginTokenHint},
 	{reason.TokenExpired, newLoginTokenHint},
 	{reason.TokenUsedUp, newLoginTokenHint + "; with --uses N it allows several logins"},
@@ -218,7 +237,10 @@ Examples:
   cleatctl logout --agent`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "agent", Usage: "Log this machine's agent out"},
-			&cli.BoolFlag{Name: "new-cluster", Usage: "With --agent: start an empty cluster on this machine, which its applications then use"},
+			&cli.BoolFlag{
+				Name:  "new-cluster",
+				Usage: "With --agent: start an empty cluster on this machine, which its applications then use",
+			},
 		},
 		Action: cmdline.WithoutArguments(logOut),
 	}
@@ -244,7 +266,8 @@ func logOut(c *cli.Context) error {
 		return connect.ExplainContext(name, err)
 	}
 	if removed.Fault == "" && time.Now().Before(removed.NotAfter) {
-		terminal.Note(c, "its certificate, serial %s of user %s, stays valid until %s for anyone who has a copy of the key", removed.Serial, removed.User, removed.expiry())
+		terminal.Note(c, "its certificate, serial %s of user %s, stays valid until %s "+
+			"for anyone who has a copy of the key", removed.Serial, removed.User, removed.expiry())
 	}
 	return out.PrintOutcome(removed, "Deleted context %s", name)
 }

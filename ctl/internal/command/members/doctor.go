@@ -50,7 +50,11 @@ Examples:
   cleatctl doctor app.crt
   cleatctl doctor --json`,
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "config", DefaultText: doctor.DefaultConfigFile + ", if it exists", Usage: "Check the settings in `FILE`"},
+			&cli.StringFlag{
+				Name:        "config",
+				DefaultText: doctor.DefaultConfigFile + ", if it exists",
+				Usage:       "Check the settings in `FILE`",
+			},
 		},
 		Action: output.Action(output.AdminFormats, runDoctor),
 	}
@@ -81,7 +85,8 @@ func diagnose(c *cli.Context) (findings doctor.Findings, err error) {
 	}
 	text, err := os.ReadFile(c.Args().First())
 	if c.NArg() > 1 || errors.Is(err, fs.ErrNotExist) {
-		return nil, cmdline.Errorf("doctor takes no argument but one certificate's file, which %q is not", strings.Join(c.Args().Slice(), " "))
+		return nil, cmdline.Errorf("doctor takes no argument but one certificate's file, which %q is not",
+			strings.Join(c.Args().Slice(), " "))
 	}
 	if err != nil {
 		return nil, err
@@ -103,11 +108,18 @@ func diagnose(c *cli.Context) (findings doctor.Findings, err error) {
 }
 
 func certificateFinding(r *admin.IdentifyCertificateResponse, isCA bool) doctor.Finding {
-	f := doctor.Finding{Check: "certificate", Grade: doctor.Fault, What: "this member refuses " + usertext.Line(failure.WithoutPackageNames(r.GetRefusal()))}
+	f := doctor.Finding{
+		Check: "certificate",
+		Grade: doctor.Fault,
+		What:  "this member refuses " + usertext.Line(failure.WithoutPackageNames(r.GetRefusal())),
+	}
 	if r.GetRefusal() == "" {
-		f.Grade, f.What = doctor.OK, fmt.Sprintf("this member accepts it as the user %q, from %q", r.GetUser(), cmp.Or(r.GetIssuer(), "the cluster CA"))
+		f.Grade = doctor.OK
+		f.What = fmt.Sprintf("this member accepts it as the user %q, from %q",
+			r.GetUser(), cmp.Or(r.GetIssuer(), "the cluster CA"))
 		if r.GetUser() == "" && r.GetIssuer() != "" {
-			f.What = fmt.Sprintf("this member accepts it from %q without a user, so it needs a password if authentication is enabled", r.GetIssuer())
+			f.What = fmt.Sprintf("this member accepts it from %q without a user, "+
+				"so it needs a password if authentication is enabled", r.GetIssuer())
 		}
 	}
 	if isCA {
@@ -123,24 +135,31 @@ func examiner(c *cli.Context) func(context.Context) doctor.Findings {
 // doctorSubject asks the member for its status. A member that does not respond is
 // examined, too.
 func doctorSubject(c *cli.Context) doctor.Subject {
-	s := doctor.Subject{Socket: cmdline.SocketPaths()[0], ConfigFile: c.String("config"), Version: cmdline.ProgramVersion(c), Timeout: c.Duration("dial-timeout")}
+	s := doctor.Subject{
+		Socket:     cmdline.SocketPaths()[0],
+		ConfigFile: c.String("config"),
+		Version:    cmdline.ProgramVersion(c),
+		Timeout:    c.Duration("dial-timeout"),
+	}
 	s.Cleatd, _ = connect.FindCleatd()
 	choose := func(c *cli.Context) (connect.Dialer, error) {
 		d, err := connect.ChooseSocket(c)
 		s.Socket = cmp.Or(d.Socket, s.Socket)
 		return d, err
 	}
-	s.Down = connect.Run(c, output.AnyFormat, choose, c.Duration("command-timeout"), func(ctx context.Context, member *connect.Session) (err error) {
+	ask := func(ctx context.Context, member *connect.Session) (err error) {
 		s.Status, err = member.Admin().Status(ctx, &admin.StatusRequest{Members: true})
 		if err != nil {
 			cause := reason.New(reason.Attached(err), failure.WithoutGRPCCode(err.Error()))
 			return fmt.Errorf("get the status: %w", cause)
 		}
-		if list, err := member.MemberList(ctx, clientv3.WithSerializable()); err == nil { // without it the other members' ports are not checked
+		// Without the list, the other members' ports are not checked.
+		if list, err := member.MemberList(ctx, clientv3.WithSerializable()); err == nil {
 			s.Members = list.Members
 		}
 		return nil
-	})
+	}
+	s.Down = connect.Run(c, output.AnyFormat, choose, c.Duration("command-timeout"), ask)
 	return s
 }
 

@@ -41,9 +41,17 @@ Examples:
   cleatctl invite --learner`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "learner", Usage: "Let the machine join as a learner, which never votes"},
-			&cli.DurationFlag{Name: "ttl", Value: time.Hour, Usage: "Let the token expire after `DURATION`, such as 10m"},
+			&cli.DurationFlag{
+				Name:  "ttl",
+				Value: time.Hour,
+				Usage: "Let the token expire after `DURATION`, such as 10m",
+			},
 			&cli.IntFlag{Name: "uses", Value: 1, Usage: "Let `N` machines join with the token"},
-			&cli.StringFlag{Name: "member", Usage: "Let the machine join as the member `ID` that \"member add\" printed; it has no name until it joins"},
+			&cli.StringFlag{
+				Name: "member",
+				Usage: "Let the machine join as the member `ID` that \"member add\" printed; " +
+					"it has no name until it joins",
+			},
 		},
 		Action: connect.ActionWith(output.AdminFormats, connect.ChooseSocket, inviteRequest, invite),
 	}
@@ -58,12 +66,17 @@ func invite(ctx context.Context, s *connect.Session, request *admin.InviteReques
 	if err != nil {
 		return fmt.Errorf("invite: %w", err)
 	}
-	if err := s.Out.Print(output.Result{JSON: output.ProtoJSON(made), Simple: output.OneLine("cleatctl join --token %s %s", made.GetToken(), made.GetAddress())}); err != nil {
+	result := output.Result{
+		JSON:   output.ProtoJSON(made),
+		Simple: output.OneLine("cleatctl join --token %s %s", made.GetToken(), made.GetAddress()),
+	}
+	if err := s.Out.Print(result); err != nil {
 		return err
 	}
 	info := made.GetInfo()
 	terminal.Note(s.CLI, "valid for %s until %s; the token is secret, and cleatctl token revoke %s revokes it",
-		countMachines(info.GetUsesLeft()), info.GetExpires().AsTime().Format(time.RFC3339), output.TokenID(info.GetId()))
+		countMachines(info.GetUsesLeft()), info.GetExpires().AsTime().Format(time.RFC3339),
+		output.TokenID(info.GetId()))
 	own, _ := s.Admin().Status(ctx, &admin.StatusRequest{}) // the token is valid without it
 	for _, n := range own.GetNotices() {
 		if n.GetCheck() == "advertise" {
@@ -119,11 +132,22 @@ Examples:
   cleatctl join --token cleat1.SaZ….4Kc… 10.0.0.1:2380
   cleatctl join --token-file - --advertise 10.0.0.2 '[fd00::1]' < token`,
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "token", Usage: "Join with this `TOKEN`; other users of this machine can see it while the command runs"},
+			&cli.StringFlag{
+				Name:  "token",
+				Usage: "Join with this `TOKEN`; other users of this machine can see it while the command runs",
+			},
 			&cli.StringFlag{Name: "token-file", Usage: "Read the token from `FILE`, or - for standard input"},
-			&cli.StringFlag{Name: "advertise", DefaultText: "the address from which this machine reaches HOST", Usage: "Advertise this member to others at `HOST`; the ports are those of \"listen-peer\" and \"listen-client\""},
+			&cli.StringFlag{
+				Name:        "advertise",
+				DefaultText: "the address from which this machine reaches HOST",
+				Usage: "Advertise this member to others at `HOST`; " +
+					"the ports are those of \"listen-peer\" and \"listen-client\"",
+			},
 			&cli.BoolFlag{Name: "no-wait", Usage: "Exit when the member has joined, before it has caught up"},
-			&cli.BoolFlag{Name: "discard", Usage: "Give up the data of this machine's member; it is moved aside, see \"cleatctl kept\""},
+			&cli.BoolFlag{
+				Name:  "discard",
+				Usage: "Give up the data of this machine's member; it is moved aside, see \"cleatctl kept\"",
+			},
 		},
 		Action: join,
 	}
@@ -160,7 +184,8 @@ const (
 func requestJoin(ctx context.Context, s *connect.Session, request *admin.JoinRequest) (*admin.JoinResponse, error) {
 	for attempt := 1; ; attempt++ {
 		response, err := s.Admin().Join(ctx, request)
-		if status.Code(err) != codes.Aborted || attempt == joinAttempts || backoff.Sleep(ctx, joinRetryInterval) != nil {
+		if status.Code(err) != codes.Aborted || attempt == joinAttempts ||
+			backoff.Sleep(ctx, joinRetryInterval) != nil {
 			return response, err
 		}
 	}
@@ -199,7 +224,8 @@ func printCaughtUp(s *connect.Session, r *admin.JoinResponse, caughtUp, votes bo
 
 func joinRequest(c *cli.Context) (*admin.JoinRequest, error) {
 	if c.NArg() != 1 {
-		return nil, cmdline.Errorf("join needs HOST, the member that created the invitation: run the command that cleatctl invite printed there")
+		return nil, cmdline.Errorf("join needs HOST, the member that created the invitation: " +
+			"run the command that cleatctl invite printed there")
 	}
 	address, err := cmdline.MemberAddress(c.Args().First(), cmdline.PeerPort)
 	if err != nil {
@@ -226,7 +252,8 @@ func advertised(text string) (string, error) {
 		err = errors.New("the port is set by listen-peer")
 	}
 	if err != nil {
-		return "", cmdline.Errorf("invalid --advertise %q: %v: use the HOST under which other members reach this one", text, err)
+		return "", cmdline.Errorf("invalid --advertise %q: %v: "+
+			"use the HOST under which other members reach this one", text, err)
 	}
 	return host, nil
 }
@@ -238,7 +265,8 @@ var joinHints = []struct {
 }{
 	{reason.TokenMalformed, "run the whole command that cleatctl invite printed"},
 	{reason.TokenOfOtherKind, "login tokens are for cleatctl login; " + newTokenHint},
-	{reason.TokenOfOtherCluster, "check HOST in the command that cleatctl invite printed, or create a new invitation there"},
+	{reason.TokenOfOtherCluster,
+		"check HOST in the command that cleatctl invite printed, or create a new invitation there"},
 	{reason.TokenUnknown, newTokenHint},
 	{reason.TokenExpired, newTokenHint},
 	{reason.TokenUsedUp, newTokenHint + "; with --uses N several machines can join"},
@@ -261,7 +289,8 @@ func explainJoinError(address string, err error) error {
 	}
 	switch rpcerror.Code(err) {
 	case codes.DeadlineExceeded:
-		return fmt.Errorf("join the cluster at %s: timed out, but the join may still succeed: check with cleatctl status; it is safe to run the same command again", address)
+		return fmt.Errorf("join the cluster at %s: timed out, but the join may still succeed: "+
+			"check with cleatctl status; it is safe to run the same command again", address)
 	case codes.Unimplemented:
 		return fmt.Errorf("join the cluster at %s: %w", address, err)
 	}
@@ -336,5 +365,6 @@ func explainNotCaughtUp(s *admin.StatusResponse, err error) error {
 	case s.GetRaft().GetLeader() != 0:
 		why = fmt.Sprintf("it is %s behind", terminal.FormatEntries(cluster.Lag(s, s)))
 	}
-	return errors.New("the member has joined, but has not caught up in time (" + why + "): cleatctl status shows its progress")
+	return errors.New("the member has joined, but has not caught up in time (" + why + "): " +
+		"cleatctl status shows its progress")
 }
