@@ -141,54 +141,81 @@ func (a *archiver) mayNeedJob() bool {
 
 var errNoQuorum = errors.New("this member cannot catch up with the cluster")
 
+// step looks at the target once, and continues the chain if it is this member's turn.
 func (a *archiver) step(ctx context.Context) error {
-	lacked, change := a.lacked, a.Machine.LastChange()
-	a.looked, a.lacked = time.Now(), 0
-	if a.Node.Status().Replaying && !a.catchUp(ctx) {
-		return errNoQuorum
+	lackedBefore := a.lacked
+	lastChange := a.Machine.LastChange()
+	a.looked = time.Now()
+	a.lacked = 0
+	if a.Node.Status().Replaying {
+		caughtUp := a.catchUp(ctx)
+		if !caughtUp {
+			return errNoQuorum
+		}
 	}
-	a.unused = a.Machine.Loading() || a.Store.Revision() == 1 && a.Unused != nil && a.Unused(ctx)
+	a.unused = a.hasNothingToSave(ctx)
 	if a.unused {
 		return nil
 	}
-	if !a.stopping && !a.hasRecipients(a.Self, a.keys.Fingerprint()) { // even if the target is unreachable
+	// The recipients are recorded before the look, which fails if the target is unreachable.
+	if !a.stopping && !a.hasRecipients(a.Self, a.keys.Fingerprint()) {
 		_ = a.recordRecipients(ctx) // the next step tries again
 	}
 	if err := a.look(ctx); err != nil {
 		return err
 	}
-	tip := cmp.Or(a.chain.Tip(), new(chain.Object))
-	if tip.To.Index < change {
-		a.lacked = tip.To.Index + 1
+
+	tip := cmp.Or(a.chain.Tip(), new(chain.Object)) // an empty chain ends at index 0
+	nextEntry := tip.To.Index + 1
+	if tip.To.Index < lastChange {
+		a.lacked = nextEntry
 	}
 	// A ledger write triggers a takeover if the chain needs a base and has no writer.
-	if !a.stopping && !a.announced && a.restorable != tip {
-		a.announced = a.recordRecipients(ctx) == nil
+	tipIsRestorable := a.restorable == tip
+	if !a.stopping && !a.announced && !tipIsRestorable {
+		err := a.recordRecipients(ctx)
+		a.announced = err == nil
 	}
-	stalled, displaces := lacked == tip.To.Index+1, !tip.IsFor(a.keys.Fingerprint())
+
+	// The chain is stalled if it still lacks the entry that it lacked at the previous step.
+	stalled := lackedBefore == nextEntry
+	displaces := !tip.IsFor(a.keys.Fingerprint())
 	if a.stopping { // there is no later look
 		stalled = a.lacksChanges()
 	}
 	a.writes = a.hasTurn(stalled, displaces)
 	if !a.writes {
 		a.jobFailure = nil
-		if a.stopping && (a.newest == nil || a.newest.To.Index < change) {
+		lastChangeIsSaved := a.newest != nil && a.newest.To.Index >= lastChange
+		if a.stopping && !lastChangeIsSaved {
 			return errOtherRecipients
 		}
 		return nil
 	}
-	if tip.Encrypted && len(a.keys) == 0 {
+	wouldAppendPlaintext := tip.Encrypted && len(a.keys) == 0
+	if wouldAppendPlaintext {
 		a.writes = false
 		return fmt.Errorf("%v is encrypted, and this member has no backup-recipients: "+
 			"set them, or set continuous-backup-to to another place", a.chain.ID)
 	}
-	before := a.written
+
+	writtenBefore := a.written
 	err := a.write(ctx)
-	if displaces && a.written != before {
+	wrote := a.written != writtenBefore
+	if displaces && wrote {
 		a.displaced = time.Now()
 		a.recordTarget(ctx) // any change makes idle members look again
 	}
 	return err
+}
+
+// hasNothingToSave reports whether the cluster is in the state that errUnused describes.
+func (a *archiver) hasNothingToSave(ctx context.Context) bool {
+	if a.Machine.Loading() {
+		return true
+	}
+	keysNeverChanged := a.Store.Revision() == 1
+	return keysNeverChanged && a.Unused != nil && a.Unused(ctx)
 }
 
 // hasTurn decides whether this member is the chain's writer. stalled: no other member saves a

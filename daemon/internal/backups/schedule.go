@@ -126,33 +126,42 @@ func (b *schedule) saveIfDue(ctx context.Context) (time.Duration, error) {
 	return 0, err
 }
 
-// observe updates the age of the newest backup from a listing.
+// observe updates the age of the newest backup from a listing, which it overwrites.
 func (b *schedule) observe(all []archive.Backup) {
-	now, seen := time.Now(), b.seen
+	now := time.Now()
+	seenBefore := b.seen
 	b.seen = map[string]bool{}
 	for _, each := range all {
-		b.seen[each.Name()] = !each.Truncated()
+		b.seen[each.Name()] = !each.Truncated() // a truncated one is new when it becomes complete
 	}
-	if seen == nil {
+	firstListing := seenBefore == nil
+	if firstListing {
 		b.newest = now.Add(-b.every) // without a usable backup, the leader begins at once
 	}
-	all = slices.DeleteFunc(all, func(each archive.Backup) bool { return each.Diverged || each.Truncated() })
-	if len(all) == 0 {
+	usable := slices.DeleteFunc(all, func(each archive.Backup) bool { return each.Diverged || each.Truncated() })
+	if len(usable) == 0 {
 		return
 	}
-	archive.SortAt(all, now)
-	latest := all[len(all)-1].Time
-	if scheduled := slices.DeleteFunc(all, func(each archive.Backup) bool { return each.Manual }); len(scheduled) > 0 {
+	archive.SortAt(usable, now)
+	latest := usable[len(usable)-1].Time
+
+	// A manual backup counts for the metric, but does not postpone the next scheduled one.
+	scheduled := slices.DeleteFunc(usable, func(each archive.Backup) bool { return each.Manual })
+	if len(scheduled) > 0 {
 		last := scheduled[len(scheduled)-1]
-		appeared := func(each archive.Backup) bool { return each.Revision == last.Revision && !seen[each.Name()] }
-		switch age := now.Sub(last.Time); {
-		case seen == nil && age >= 0:
+		age := now.Sub(last.Time)
+		datedInFuture := age < 0
+		appeared := slices.ContainsFunc(scheduled, func(each archive.Backup) bool {
+			return each.Revision == last.Revision && !seenBefore[each.Name()]
+		})
+		switch {
+		case firstListing && !datedInFuture:
 			b.newest = now.Add(-min(age, 2*b.every))
-		case seen != nil && slices.ContainsFunc(scheduled, appeared):
+		case !firstListing && appeared:
 			b.newest = now
 		}
 	}
-	if latest.After(now) {
+	if latest.After(now) { // one of the two clocks is wrong
 		latest = b.newest
 	}
 	b.metrics.last.Set(float64(latest.Unix()))
