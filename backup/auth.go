@@ -38,7 +38,12 @@ func writeAuth(w *tableWriter, c auth.Content) {
 }
 
 func encodeUser(u auth.User) []byte {
-	return encode(&authpb.User{Name: []byte(u.Name), Password: u.Hash, Roles: u.Roles, Options: &authpb.UserAddOptions{NoPassword: u.NoPassword}})
+	return encode(&authpb.User{
+		Name:     []byte(u.Name),
+		Password: u.Hash,
+		Roles:    u.Roles,
+		Options:  &authpb.UserAddOptions{NoPassword: u.NoPassword},
+	})
 }
 
 func encodeRole(role auth.Role) []byte {

@@ -178,7 +178,8 @@ func (s *externalSort) each(fn func(key, value []byte) error) error {
 	ahead := min(max(s.memory/len(s.runs), minReadAhead), maxReadAhead)
 	var runs runHeap
 	for _, r := range s.runs {
-		h := &runReader{from: bufio.NewReaderSize(io.NewSectionReader(s.file, r.from, r.to-r.from), ahead), longest: s.longest}
+		run := io.NewSectionReader(s.file, r.from, r.to-r.from)
+		h := &runReader{from: bufio.NewReaderSize(run, ahead), longest: s.longest}
 		if err := h.next(); err != nil {
 			return err
 		}

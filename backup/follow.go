@@ -128,10 +128,14 @@ func checkHistory(s *file.Reader, revision int64, store *kv.Store) error {
 			return nil
 		}
 		here, err := store.Range(kv.Range{Key: c.Key}, kv.ReadOptions{Revision: revision})
-		if err == nil && (len(here.Records) == 0 || here.Records[0].ModRevision() != c.Main || !bytes.Equal(here.Records[0].Value(), c.Record.Value())) {
+		if err != nil {
+			return err
+		}
+		sameRevision := len(here.Records) > 0 && here.Records[0].ModRevision() == c.Main
+		if !sameRevision || !bytes.Equal(here.Records[0].Value(), c.Record.Value()) {
 			differing[string(c.Key)] = true
 		}
-		return err
+		return nil
 	})
 	if err == nil && len(differing) > 0 {
 		return fmt.Errorf("%w up to revision %d", ErrOtherHistory, revision)
@@ -157,14 +161,21 @@ func lostDeletions(s *file.Reader, compacted int64, store *kv.Store) (lost []kv.
 	if err != nil {
 		return nil, err
 	}
-	return lost, store.Stream(kv.Range{Key: []byte{0}, End: []byte{0}}, kv.ReadOptions{KeysOnly: true}, func(r kv.Result) error {
+	allKeys := kv.Range{Key: []byte{0}, End: []byte{0}}
+	err = store.Stream(allKeys, kv.ReadOptions{KeysOnly: true}, func(r kv.Result) error {
 		for _, record := range r.Records {
 			if key := record.Key(); !alive[string(key)] {
-				lost = append(lost, kv.Change{Main: compacted, Sub: lostSub + uint32(len(lost)), Deleted: true, Key: slices.Clone(key)})
+				lost = append(lost, kv.Change{
+					Main:    compacted,
+					Sub:     lostSub + uint32(len(lost)),
+					Deleted: true,
+					Key:     slices.Clone(key),
+				})
 			}
 		}
 		return nil
 	})
+	return lost, err
 }
 
 // lostSub is the first sub-revision of lost deletions, after all others.
@@ -181,7 +192,9 @@ type changeBatch struct {
 }
 
 func (b *changeBatch) add(c kv.Change) error {
-	if n := len(b.changes); b.bytes >= replayBytes && b.changes[n-1].Main != c.Main && !slices.Contains(b.unsplit, b.changes[n-1].Main) {
+	n := len(b.changes)
+	full := b.bytes >= replayBytes
+	if full && b.changes[n-1].Main != c.Main && !slices.Contains(b.unsplit, b.changes[n-1].Main) {
 		if err := b.flush(); err != nil {
 			return err
 		}
@@ -215,7 +228,8 @@ func ReplayEventsCommand(after int64, events [][]byte) ([]byte, error) {
 		r := e.GetKv()
 		changes[i] = kv.Change{Main: r.GetModRevision(), Key: r.GetKey(), Deleted: e.GetType() == mvccpb.Event_DELETE}
 		if !changes[i].Deleted {
-			changes[i].Record = kv.NewRecord(r.GetKey(), r.GetValue(), r.GetCreateRevision(), r.GetModRevision(), r.GetVersion(), r.GetLease())
+			changes[i].Record = kv.NewRecord(r.GetKey(), r.GetValue(),
+				r.GetCreateRevision(), r.GetModRevision(), r.GetVersion(), r.GetLease())
 		}
 		switch {
 		case i == 0:

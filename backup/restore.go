@@ -183,7 +183,8 @@ func eachChange(s *file.Reader, fn func(kv.Change) error) error {
 			return fmt.Errorf("%w: record of revision %d.%d names revision %d, created at %d, version %d",
 				file.ErrDamaged, main, sub, record.ModRevision, record.CreateRevision, record.Version)
 		}
-		c.Record = kv.NewRecord(record.Key, record.Value, record.CreateRevision, record.ModRevision, record.Version, record.Lease)
+		c.Record = kv.NewRecord(record.Key, record.Value,
+			record.CreateRevision, record.ModRevision, record.Version, record.Lease)
 		return fn(c)
 	})
 }

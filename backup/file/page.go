@@ -65,7 +65,10 @@ func decodeMeta(page []byte) (m meta, ok bool) {
 		return m, false
 	}
 	c := page[pageHeader:]
-	if byteOrder.Uint32(c) != magic || byteOrder.Uint32(c[4:]) != version || byteOrder.Uint64(c[metaChecksum:]) != checksum(c[:metaChecksum]) {
+	if byteOrder.Uint32(c) != magic || byteOrder.Uint32(c[4:]) != version {
+		return m, false
+	}
+	if byteOrder.Uint64(c[metaChecksum:]) != checksum(c[:metaChecksum]) {
 		return m, false
 	}
 	m = meta{

@@ -89,8 +89,15 @@ func (r *Reader) readMeta(size int64) error {
 	if _, err := r.from.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	if len(head) >= pageHeader+4 && byteOrder.Uint32(head[pageHeader:]) != magic && !bytes.Contains(head, byteOrder.AppendUint32(nil, magic)) {
-		for program, begin := range map[string]string{"gzip": "\x1f\x8b", "zstd": "\x28\xb5\x2f\xfd", "xz": "\xfd7zXZ", "zip": "PK\x03\x04"} {
+	wrongMagic := len(head) >= pageHeader+4 && byteOrder.Uint32(head[pageHeader:]) != magic
+	if wrongMagic && !bytes.Contains(head, byteOrder.AppendUint32(nil, magic)) {
+		signatures := map[string]string{
+			"gzip": "\x1f\x8b",
+			"zstd": "\x28\xb5\x2f\xfd",
+			"xz":   "\xfd7zXZ",
+			"zip":  "PK\x03\x04",
+		}
+		for program, begin := range signatures {
 			if bytes.HasPrefix(head, []byte(begin)) {
 				return fmt.Errorf("%w: it is compressed with %s: unpack it first", ErrNotSnapshot, program)
 			}
@@ -248,9 +255,13 @@ func (p parsedPage) each(fn func(entry) error) error {
 		var at, keySize, valueSize uint64
 		if p.kind == kindLeaf {
 			e.flags = byteOrder.Uint32(head)
-			at, keySize, valueSize = uint64(byteOrder.Uint32(head[4:])), uint64(byteOrder.Uint32(head[8:])), uint64(byteOrder.Uint32(head[12:]))
+			at = uint64(byteOrder.Uint32(head[4:]))
+			keySize = uint64(byteOrder.Uint32(head[8:]))
+			valueSize = uint64(byteOrder.Uint32(head[12:]))
 		} else {
-			at, keySize, e.child = uint64(byteOrder.Uint32(head)), uint64(byteOrder.Uint32(head[4:])), byteOrder.Uint64(head[8:])
+			at = uint64(byteOrder.Uint32(head))
+			keySize = uint64(byteOrder.Uint32(head[4:]))
+			e.child = byteOrder.Uint64(head[8:])
 		}
 		at += uint64(begin)
 		if at < free || at+keySize+valueSize > uint64(len(p.bytes)) {

@@ -101,12 +101,17 @@ func (t target) clean(ctx context.Context, l listing) {
 	all := slices.Sorted(maps.Keys(l))
 	for _, each := range all {
 		name, is := strings.CutSuffix(each, mark)
-		if is && l.incomplete(name) && time.Since(l[each].modified) > objects.AbandonedAfter && t.removeIncomplete(ctx, name) != nil {
+		abandoned := is && l.incomplete(name) && time.Since(l[each].modified) > objects.AbandonedAfter
+		if abandoned && t.removeIncomplete(ctx, name) != nil {
 			break
 		}
 	}
 	for _, each := range all {
-		if name, is := strings.CutSuffix(each, verifiedMark); is && (t.Remove(ctx, name+mark) != nil || t.Remove(ctx, each) != nil) {
+		name, is := strings.CutSuffix(each, verifiedMark)
+		if !is {
+			continue
+		}
+		if t.Remove(ctx, name+mark) != nil || t.Remove(ctx, each) != nil {
 			break
 		}
 	}

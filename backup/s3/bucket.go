@@ -145,7 +145,9 @@ func partSize(size int64) uint64 { return uint64(max(8<<20, size/9_999)) }
 // upload stores content of unknown size, and returns its ETag. The library keeps each part in
 // memory, and so can send it again. It takes up to a minute to abort a canceled upload, which
 // continues in the background after cleanupTimeout.
-func (b *Bucket) upload(ctx context.Context, key string, content io.Reader, options minio.PutObjectOptions) (string, error) {
+func (b *Bucket) upload(
+	ctx context.Context, key string, content io.Reader, options minio.PutObjectOptions,
+) (string, error) {
 	// The library would take io.ErrUnexpectedEOF for the end, and ignore an error that comes
 	// with the last bytes of a part. It must not read content after this function returns.
 	var reading sync.Mutex

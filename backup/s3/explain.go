@@ -18,7 +18,9 @@ import (
 // The codes with which servers refuse keys.
 var (
 	wrongKeys  = []string{"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidSecurity"}
-	wrongToken = []string{"ExpiredToken", "ExpiredTokenException", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired"}
+	wrongToken = []string{
+		"ExpiredToken", "ExpiredTokenException", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired",
+	}
 )
 
 // advice is what to do about the errors of a server, by their codes.
@@ -28,12 +30,31 @@ var advice = []struct {
 }{
 	{[]string{"NoSuchBucket"}, "create the bucket, or correct its name in backup-to or continuous-backup-to"},
 	{wrongKeys, "correct the keys in /etc/credstore/cleatd.s3-keys, then restart cleatd"},
-	{wrongToken, "the session token has expired or is wrong: use keys that last, in /etc/credstore/cleatd.s3-keys, then restart cleatd"},
-	{[]string{"AccessDenied", "AllAccessDisabled"}, "permit these keys to list, read and write objects there, and to get the bucket's location unless backup-s3-region is set"},
-	{[]string{"SecondLevelDomainForbidden", "PathStyleDomainForbidden", "VirtualHostDomainRequired"}, "set backup-s3-addressing to virtual-host"},
-	{[]string{"XMinioAdminBucketQuotaExceeded", "QuotaExceeded", "XMinioStorageFull", "InsufficientStorage", "StorageFull"}, "free space there, or keep fewer backups with backup-keep and continuous-backup-keep"},
+	{
+		wrongToken,
+		"the session token has expired or is wrong: " +
+			"use keys that last, in /etc/credstore/cleatd.s3-keys, then restart cleatd",
+	},
+	{
+		[]string{"AccessDenied", "AllAccessDisabled"},
+		"permit these keys to list, read and write objects there, " +
+			"and to get the bucket's location unless backup-s3-region is set",
+	},
+	{
+		[]string{"SecondLevelDomainForbidden", "PathStyleDomainForbidden", "VirtualHostDomainRequired"},
+		"set backup-s3-addressing to virtual-host",
+	},
+	{
+		[]string{
+			"XMinioAdminBucketQuotaExceeded", "QuotaExceeded", "XMinioStorageFull", "InsufficientStorage", "StorageFull",
+		},
+		"free space there, or keep fewer backups with backup-keep and continuous-backup-keep",
+	},
 	{[]string{"RequestTimeTooSkewed"}, "correct the clock of this machine"},
-	{[]string{"AuthorizationHeaderMalformed", "InvalidRegion", "PermanentRedirect", "IllegalLocationConstraintException"}, "set backup-s3-region to the region of the bucket"},
+	{
+		[]string{"AuthorizationHeaderMalformed", "InvalidRegion", "PermanentRedirect", "IllegalLocationConstraintException"},
+		"set backup-s3-region to the region of the bucket",
+	},
 	{[]string{"NoSuchKey"}, "cleatctl backup list shows the backups that exist"},
 }
 
@@ -50,10 +71,12 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 	if errors.As(err, &said) {
 		if b.temporary != nil && slices.Contains(slices.Concat(wrongKeys, wrongToken), said.Code) {
 			b.temporary.Expire()
-			return fmt.Errorf("%s: %w (%s): the next attempt gets new keys; if it fails too, check that backup-s3-credentials fits this server", b.at, err, said.Code)
+			return fmt.Errorf("%s: %w (%s): the next attempt gets new keys; "+
+				"if it fails too, check that backup-s3-credentials fits this server", b.at, err, said.Code)
 		}
 		for _, known := range advice {
-			if slices.Contains(known.codes, said.Code) || said.StatusCode == http.StatusInsufficientStorage && slices.Contains(known.codes, "StorageFull") {
+			full := said.StatusCode == http.StatusInsufficientStorage && slices.Contains(known.codes, "StorageFull")
+			if slices.Contains(known.codes, said.Code) || full {
 				return fmt.Errorf("%s: %w (%s): %s", b.at, err, said.Code, known.text)
 			}
 		}
@@ -67,7 +90,8 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 		return fmt.Errorf("%s: %w: set backup-s3-ca-file to the certificate of its CA", b.at, err)
 	case errors.As(err, &mismatch) && strings.HasPrefix(mismatch.Host, b.at.Bucket+"."),
 		errors.As(err, &lookup) && lookup.IsNotFound && strings.HasPrefix(lookup.Name, b.at.Bucket+"."):
-		return fmt.Errorf("%s: %w: leave the bucket out of backup-s3-endpoint, or set backup-s3-addressing to path", b.at, err)
+		return fmt.Errorf("%s: %w: leave the bucket out of backup-s3-endpoint, or set backup-s3-addressing to path",
+			b.at, err)
 	case strings.Contains(err.Error(), "server gave HTTP response to HTTPS client"):
 		return fmt.Errorf("%s: the server has no TLS: enable it there, or write http:// in backup-s3-endpoint", b.at)
 	}

@@ -33,7 +33,11 @@ func (k Keys) GoString() string { return k.String() }
 
 // ReadKeys gets the keys from variables, such as with os.Getenv.
 func ReadKeys(get func(string) string) (Keys, error) {
-	k := Keys{strings.TrimSpace(get(idVariable)), strings.TrimSpace(get(secretVariable)), strings.TrimSpace(get(tokenVariable))}
+	k := Keys{
+		id:     strings.TrimSpace(get(idVariable)),
+		secret: strings.TrimSpace(get(secretVariable)),
+		token:  strings.TrimSpace(get(tokenVariable)),
+	}
 	switch {
 	case k.id == "" && k.secret == "":
 		return Keys{}, ErrNoKeys

@@ -36,7 +36,8 @@ func ParseURL(text string) (l Location, err error) {
 		return Location{}, errKeysInURL
 	}
 	if s3utils.CheckValidBucketNameStrict(l.Bucket) != nil {
-		return Location{}, fmt.Errorf("%q has no valid name of a bucket; write s3://BUCKET/PREFIX, and the server's address in backup-s3-endpoint", text)
+		return Location{}, fmt.Errorf("%q has no valid name of a bucket; "+
+			"write s3://BUCKET/PREFIX, and the server's address in backup-s3-endpoint", text)
 	}
 	if l.Prefix != "" && path.Clean("/"+l.Prefix) != "/"+l.Prefix || strings.ContainsFunc(l.Prefix, unicode.IsControl) {
 		return Location{}, fmt.Errorf("%q has an invalid prefix: empty parts, . and .. are not allowed", text)

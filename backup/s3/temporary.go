@@ -31,18 +31,21 @@ func newTemporaryKeys(s Server, endpoint *url.URL, transport http.RoundTripper) 
 	switch s.Credentials {
 	case "web-identity":
 		if tokenFile == "" {
-			return nil, errors.New("web-identity needs a token: set " + webTokenVariable + " and AWS_ROLE_ARN in the environment of cleatd")
+			return nil, errors.New("web-identity needs a token: set " + webTokenVariable +
+				" and AWS_ROLE_ARN in the environment of cleatd")
 		}
 		k.advice = "check AWS_ROLE_ARN, AWS_ENDPOINT_URL_STS, and that the role trusts the token in " + webTokenVariable
 		k.EKSIdentity.TokenFile, k.Region, k.Endpoint = tokenFile, s.Region, os.Getenv("AWS_ENDPOINT_URL_STS")
 		if !strings.HasSuffix(strings.TrimSuffix(endpoint.Hostname(), ".cn"), ".amazonaws.com") {
-			k.Endpoint = cmp.Or(k.Endpoint, endpoint.String()) // MinIO and Ceph are their own STS, and Amazon must not get their tokens
+			// MinIO and Ceph are their own STS, and Amazon must not get their tokens.
+			k.Endpoint = cmp.Or(k.Endpoint, endpoint.String())
 		}
 	case "instance-role":
 		if tokenFile != "" {
 			return nil, errors.New("instance-role conflicts with the variable " + webTokenVariable + ": use web-identity")
 		}
-		k.advice = "attach a role to this machine, task or pod; in a container on EC2, the metadata service needs a hop limit of 2"
+		k.advice = "attach a role to this machine, task or pod; " +
+			"in a container on EC2, the metadata service needs a hop limit of 2"
 		if os.Getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")+os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI") == "" {
 			k.Endpoint = strings.TrimSuffix(os.Getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/")
 		}
