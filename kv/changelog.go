@@ -61,7 +61,9 @@ func (l changeLog) history(r Range, from, to int64, maxBytes int) (changes []cha
 	var large int64
 	next, err = l.scanHistory(r, from, to, maxBytes, func(part []change) error {
 		changes = append(changes, part...)
-		if n := len(changes) - 1; n >= eventcache.LargeEvents && changes[n].main > from && changes[n].main == changes[n-eventcache.LargeEvents].main {
+		n := len(changes) - 1
+		later := n >= eventcache.LargeEvents && changes[n].main > from
+		if later && changes[n].main == changes[n-eventcache.LargeEvents].main {
 			large = changes[n].main
 			return errEnough
 		}
@@ -263,7 +265,10 @@ func (l changeLog) changesOfKey(r Range, from, to int64, maxBytes int) (changes 
 // readHistoryStep reads up to compactionStep history entries, from a revision
 // up to rev.
 func (l changeLog) readHistoryStep(from revision, rev int64) (changes []change, next revision, err error) {
-	it, err := l.newIter(&pebble.IterOptions{LowerBound: historyKey(from), UpperBound: historyKey(revision{main: rev + 1})})
+	it, err := l.newIter(&pebble.IterOptions{
+		LowerBound: historyKey(from),
+		UpperBound: historyKey(revision{main: rev + 1}),
+	})
 	if err != nil {
 		return nil, from, err
 	}

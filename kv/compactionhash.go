@@ -42,7 +42,8 @@ const unknownRevision = math.MinInt64
 func (c *compactor) hashBeforeDeleting(next *compaction, removed int64) error {
 	if next.rev == c.store.Compacted() && next.previous != unknownRevision && removed <= max(next.previous, 0) {
 		err := c.hash(next)
-		if err != nil && !errors.Is(err, ErrCompacted) { // it has no hash if an older version of the program has deleted something
+		// A compaction has no hash if an older version of the program has deleted something.
+		if err != nil && !errors.Is(err, ErrCompacted) {
 			return err
 		}
 	}
@@ -129,7 +130,12 @@ func (s *Store) hashBeforeCompaction(rev int64) (_ Hash, known bool, err error) 
 	if rev != s.Compacted() {
 		return Hash{}, false, ErrCompacted
 	}
-	return Hash{Hash: sum.FollowedBy(h.sum).CRC, Revision: s.Revision(), CompactRevision: h.previous, HashRevision: rev}, true, nil
+	return Hash{
+		Hash:            sum.FollowedBy(h.sum).CRC,
+		Revision:        s.Revision(),
+		CompactRevision: h.previous,
+		HashRevision:    rev,
+	}, true, nil
 }
 
 // compactionHash returns the stored checksum. Without one, its compacted is

@@ -199,7 +199,10 @@ func (c *compactor) reclaimSpace() error {
 		case <-c.store.db.Failed():
 			return c.store.db.Err()
 		}
-		err = errors.Join(db.Delete([]byte{spaceKeys, 0}, pebble.NoSync), db.Delete([]byte{spaceHistory + 1, 0}, pebble.NoSync))
+		err = errors.Join(
+			db.Delete([]byte{spaceKeys, 0}, pebble.NoSync),
+			db.Delete([]byte{spaceHistory + 1, 0}, pebble.NoSync),
+		)
 		if err != nil {
 			return err
 		}

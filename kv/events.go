@@ -93,7 +93,9 @@ func (s *Store) LargeRevision(rev int64) iter.Seq[Event] {
 		if ok {
 			err = yieldEvents(s.db, cached, everything, yield)
 		} else {
-			err = s.changes.scanRevision(rev, func(part []change) error { return yieldEvents(s.db, eventsOf(part), everything, yield) })
+			err = s.changes.scanRevision(rev, func(part []change) error {
+				return yieldEvents(s.db, eventsOf(part), everything, yield)
+			})
 		}
 		if err != nil && !errors.Is(err, errEnough) {
 			yield(Event{})

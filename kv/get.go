@@ -42,7 +42,9 @@ func (s *Store) rangeNewest(key []byte, reserve func(bytes int) error) (Result, 
 
 // readNewestVersion reads a key from Pebble at the result's revision, with copyRecord.
 // last reports that there is no newer version. A missing key has no record.
-func (s *Store) readNewestVersion(key []byte, res *Result, reserve func(bytes int) error) (record codec.Stored, last bool, err error) {
+func (s *Store) readNewestVersion(
+	key []byte, res *Result, reserve func(bytes int) error,
+) (record codec.Stored, last bool, err error) {
 	it, err := s.source().keysIter(Range{Key: key})
 	if err != nil {
 		return nil, false, err

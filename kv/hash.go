@@ -110,7 +110,8 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 	}
 	sum := codec.Checksum{CRC: p.Hash}
 	p.Next, err = changes.hashChunk(&sum, p.Next, rev, compacted, keep)
-	if compacted != s.Compacted() && (err == nil || errors.Is(err, ErrCompacted)) { // it may have deleted versions of the chunk
+	// A compaction in the meantime may have deleted versions of the chunk.
+	if compacted != s.Compacted() && (err == nil || errors.Is(err, ErrCompacted)) {
 		return HashProgress{}, nil
 	}
 	if err != nil {

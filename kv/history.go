@@ -76,7 +76,10 @@ func (c *historyChunk) visit() error {
 // was created.
 func (h *History) readRange(c *historyChunk) (full bool, err error) {
 	s := h.store
-	it, err := s.source().newIter(&pebble.IterOptions{LowerBound: historyKey(revision{main: max(h.since, 0)}), UpperBound: historyKey(h.before)})
+	it, err := s.source().newIter(&pebble.IterOptions{
+		LowerBound: historyKey(revision{main: max(h.since, 0)}),
+		UpperBound: historyKey(h.before),
+	})
 	if err != nil {
 		return false, err
 	}

@@ -47,7 +47,9 @@ func (b *Batch) writeTables(w *engine.TableWriter) error {
 	if err != nil {
 		return err
 	}
-	points = slices.DeleteFunc(points, func(p pointWrite) bool { return p.key[0] == spaceTables && b.removed.contains(p.key) })
+	points = slices.DeleteFunc(points, func(p pointWrite) bool {
+		return p.key[0] == spaceTables && b.removed.contains(p.key)
+	})
 	sources := []writeSource{func(next *pointWrite) bool {
 		if len(points) == 0 {
 			return false
@@ -128,7 +130,8 @@ func (l *largeDeletes) tombstones() writeSource {
 			return false
 		}
 		at := l.revisionAt(keys.Number)
-		p.key, p.value = appendVersionedKey(p.key[:0], keys.Key, encodeVersion(at.main, true)), appendVersionedValue(p.value[:0], at.sub, nil)
+		p.key = appendVersionedKey(p.key[:0], keys.Key, encodeVersion(at.main, true))
+		p.value = appendVersionedValue(p.value[:0], at.sub, nil)
 		return true
 	}
 }

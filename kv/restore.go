@@ -40,13 +40,16 @@ type PreparedRestore struct {
 //
 // The error is ErrDamagedCheckpoint, ErrFormat for a checkpoint of a newer
 // version, or ErrOldCheckpoint if the store is newer.
-func (s *Store) PrepareRestore(from io.Reader, visitTable func(table byte, key, value []byte) error) (_ *PreparedRestore, err error) {
+func (s *Store) PrepareRestore(
+	from io.Reader, visitTable func(table byte, key, value []byte) error,
+) (_ *PreparedRestore, err error) {
 	if err := s.db.Err(); err != nil {
 		return nil, err
 	}
 	dir := s.db.Path(restoreDir)
 	w := s.db.NewTableWriter(dir, vfs.WriteCategoryUnspecified, restoreTableBytes)
-	p := &PreparedRestore{store: s, tables: &tableBuilder{TableWriter: w, visitTable: visitTable, numbers: map[string]uint64{}}}
+	tables := &tableBuilder{TableWriter: w, visitTable: visitTable, numbers: map[string]uint64{}}
+	p := &PreparedRestore{store: s, tables: tables}
 	if err := errors.Join(p.Close(), s.db.FS.MkdirAll(dir, 0o700)); err != nil {
 		return nil, fmt.Errorf("kv: prepare: %w", err)
 	}

@@ -48,7 +48,11 @@ func (src source) spaceIter(space byte) (diskIter, error) {
 
 // keysIter returns an iterator over the versions of the keys of r.
 func (src source) keysIter(r Range) (diskIter, error) {
-	o := &pebble.IterOptions{LowerBound: appendPrefix(nil, r.Key), UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: len(r.End) == 0 && src.db.Filters.Useful()}
+	o := &pebble.IterOptions{
+		LowerBound:   appendPrefix(nil, r.Key),
+		UpperBound:   []byte{spaceKeys + 1, 0},
+		UseL6Filters: len(r.End) == 0 && src.db.Filters.Useful(),
+	}
 	if keys := r.interval(); keys.To != nil && !keys.Empty() {
 		o.UpperBound = appendPrefix(nil, keys.To)
 	}

@@ -49,7 +49,7 @@ type Options struct {
 	ValueSeparationBytes int   // records of at least this size are stored in blob files; zero: 256
 	EventCacheBytes      int   // size of the cache of recent events; zero: 16 MiB
 	RecordCacheBytes     int64 // size to which the cache of records may grow; zero: 64 MiB
-	LargeDeleteBytes     int   // the deletions of a batch that write this much bypass the memtable; zero: an eighth of that
+	LargeDeleteBytes     int   // a batch's deletions that write this much bypass the memtable; zero: an eighth of that
 
 	Space Space // until SetSpace; Pebble may compact before Open returns
 
@@ -130,7 +130,11 @@ func Open(o Options) (*Store, error) {
 		o.Fatal = func(error) {}
 	}
 	o.Logger, o.FS = cmp.Or(o.Logger, slog.New(slog.DiscardHandler)), cmp.Or(o.FS, vfs.Default)
-	s := &Store{revisionChanged: make(chan struct{}), closing: make(chan struct{}), recordCache: recordcache.New(cmp.Or(o.RecordCacheBytes, defaultRecordCacheBytes))}
+	s := &Store{
+		revisionChanged: make(chan struct{}),
+		closing:         make(chan struct{}),
+		recordCache:     recordcache.New(cmp.Or(o.RecordCacheBytes, defaultRecordCacheBytes)),
+	}
 	if err := s.open(o); err != nil {
 		return nil, fmt.Errorf("open the store in %s: %w", o.Dir, err)
 	}
@@ -145,7 +149,8 @@ func Open(o Options) (*Store, error) {
 	}
 	var left []*compaction
 	if s.db.Corruption.Salvaging {
-		o.Logger.Warn("salvaging a corrupt store: reads of corrupt blocks fail; stop cleatd, and save the data with cleatd salvage",
+		o.Logger.Warn("salvaging a corrupt store: reads of corrupt blocks fail; "+
+			"stop cleatd, and save the data with cleatd salvage",
 			"path", s.db.Path(SalvageFile))
 	} else if rev := s.Compacted(); rev >= 0 { // it may have been interrupted by a restart
 		left = append(left, newCompaction(rev, s.previousCompacted))
@@ -174,7 +179,11 @@ func (s *Store) open(o Options) error {
 		s.revision.Store(1)
 	}
 	if err == nil {
-		err = errors.Join(db.FS.RemoveAll(db.Path(restoreDir)), db.FS.RemoveAll(db.Path(ingestDir)), db.Corruption.RemoveObsolete())
+		err = errors.Join(
+			db.FS.RemoveAll(db.Path(restoreDir)),
+			db.FS.RemoveAll(db.Path(ingestDir)),
+			db.Corruption.RemoveObsolete(),
+		)
 	}
 	if err = cmp.Or(err, db.Halted()); err != nil { // a Pebble compaction may have halted it already
 		return errors.Join(err, db.UnlessHalted(db.Close))

@@ -176,7 +176,8 @@ func (b *Batch) reserve(changes int) {
 func (t *Txn) write(key []byte, record, replaced codec.Stored) {
 	b, deleted := t.batch, record == nil
 	if !t.mayRepeat(key) {
-		b.addChange(revision{t.base + 1, t.sub}, historyEntry{key: key, deleted: deleted, created: !deleted && replaced == nil}, record)
+		entry := historyEntry{key: key, deleted: deleted, created: !deleted && replaced == nil}
+		b.addChange(revision{t.base + 1, t.sub}, entry, record)
 		t.sub++
 		return
 	}

@@ -104,7 +104,8 @@ func (d *DB) FailRead(cause error) error {
 	switch {
 	case errors.Is(cause, ErrUnreadable):
 		return cause
-	case d.Corruption.Salvaging && (errors.Is(cause, corruption.ErrCorruptFile) || errors.Is(cause, compressed.ErrCorrupt)):
+	case d.Corruption.Salvaging &&
+		(errors.Is(cause, corruption.ErrCorruptFile) || errors.Is(cause, compressed.ErrCorrupt)):
 		return fmt.Errorf("%w: %w", ErrUnreadable, cause)
 	}
 	return d.Fail(cause)
@@ -148,7 +149,8 @@ func (d *DB) nameCorruptBlob(err error) error {
 		return err
 	}
 	if info := pebble.ExtractDataCorruptionInfo(err); info != nil {
-		return corruption.MarkFile(fmt.Errorf("corrupt file %s: %w", info.Path, info.Details)) // err's text ends with a placeholder for info
+		// The text of err ends with a placeholder for info.
+		return corruption.MarkFile(fmt.Errorf("corrupt file %s: %w", info.Path, info.Details))
 	}
 	corrupt := "a file in " + d.dir
 	if number := numberInError.FindStringSubmatch(err.Error()); number != nil {

@@ -44,18 +44,22 @@ func (d *DB) pebbleOptions(o Options) *pebble.Options {
 	memtable, cache := cmp.Or(o.MemtableBytes, min(2*table, 32<<20)), cmp.Or(o.CacheBytes, 64<<20)
 	d.Filters.maxBytes, d.Filters.keySpace = cache/4, o.KeySpace
 	p := &pebble.Options{
-		FS:                          d.FS,
-		Comparer:                    &cockroachkvs.Comparer,
-		KeySchema:                   cockroachkvs.KeySchema.Name,
-		KeySchemas:                  sstable.MakeKeySchemas(&cockroachkvs.KeySchema),
-		FormatMajorVersion:          pebbleFormat,
-		DisableWAL:                  true,               // the raft log is the write-ahead log
-		CacheSize:                   cache + 2*memtable, // Pebble subtracts all memtables, including the one that it keeps for reuse
+		FS:                 d.FS,
+		Comparer:           &cockroachkvs.Comparer,
+		KeySchema:          cockroachkvs.KeySchema.Name,
+		KeySchemas:         sstable.MakeKeySchemas(&cockroachkvs.KeySchema),
+		FormatMajorVersion: pebbleFormat,
+		DisableWAL:         true, // the raft log is the write-ahead log
+
+		// Pebble subtracts all memtables, including the one that it keeps for reuse.
+		CacheSize:                   cache + 2*memtable,
 		MemTableSize:                uint64(memtable),
 		MemTableStopWritesThreshold: 3,
-		L0CompactionThreshold:       2 * L0CompactionFiles,                                           // Pebble counts each file twice
-		L0StopWritesThreshold:       1000,                                                            // Throttle limits writers instead
-		CompactionConcurrencyRange:  func() (int, int) { return 1, max(1, runtime.GOMAXPROCS(0)/2) }, // more than one if compactions are behind
+		L0CompactionThreshold:       2 * L0CompactionFiles, // Pebble counts each file twice
+		L0StopWritesThreshold:       1000,                  // Throttle limits writers instead
+
+		// More than one compaction runs if compactions are behind.
+		CompactionConcurrencyRange:  func() (int, int) { return 1, max(1, runtime.GOMAXPROCS(0)/2) },
 		DisableAutomaticCompactions: d.Corruption.Salvaging,
 		DisableConsistencyCheck:     o.Overlay,
 		DisableTableStats:           o.Overlay,
@@ -133,7 +137,8 @@ func (d *DB) noteCompactionEnd(i pebble.CompactionInfo) {
 
 func (d *DB) pauseIfTooLarge(err error) {
 	if errors.Is(err, pebblefs.ErrCompactionTooLarge) {
-		d.log.Warn("the disk has no space for a Pebble compaction; free disk space, or delete keys and compact if the store takes it", "retry", d.Scheduler.Pause())
+		d.log.Warn("the disk has no space for a Pebble compaction; "+
+			"free disk space, or delete keys and compact if the store takes it", "retry", d.Scheduler.Pause())
 	}
 }
 

@@ -32,7 +32,10 @@ func (d *DB) LiveFiles() (files []ondisk.File, _ error) {
 	}
 	for _, name := range append(paths, desc.ManifestFilename, desc.OptionsFilename) {
 		if name != "" {
-			files = append(files, ondisk.File{Path: name, Verify: func(t ondisk.Throttle) error { return d.VerifyFile(name, t) }})
+			files = append(files, ondisk.File{
+				Path:   name,
+				Verify: func(t ondisk.Throttle) error { return d.VerifyFile(name, t) },
+			})
 		}
 	}
 	return files, nil

@@ -79,7 +79,12 @@ func (a *Arena) store(b block) block {
 		a.free = make(map[int][]int64)
 		a.file, a.err = a.create()
 	}
-	spilled := block{from: b.from, offset: a.allocate(slotSize(len(b.data))), length: int32(len(b.data)), crc: crc32.Checksum(b.data, castagnoli)}
+	spilled := block{
+		from:   b.from,
+		offset: a.allocate(slotSize(len(b.data))),
+		length: int32(len(b.data)),
+		crc:    crc32.Checksum(b.data, castagnoli),
+	}
 	if a.err == nil {
 		_, a.err = a.file.WriteAt(b.data, spilled.offset)
 	}

@@ -125,8 +125,13 @@ func (o *Overlay) listFiles() error {
 		return err
 	}
 	db, err := pebble.Open("", &pebble.Options{
-		ReadOnly: true, DisableConsistencyCheck: true, FS: memory, Logger: silent{pebble.DefaultLogger},
-		Comparer: &cockroachkvs.Comparer, KeySchema: cockroachkvs.KeySchema.Name, KeySchemas: sstable.MakeKeySchemas(&cockroachkvs.KeySchema),
+		ReadOnly:                true,
+		DisableConsistencyCheck: true,
+		FS:                      memory,
+		Logger:                  silent{pebble.DefaultLogger},
+		Comparer:                &cockroachkvs.Comparer,
+		KeySchema:               cockroachkvs.KeySchema.Name,
+		KeySchemas:              sstable.MakeKeySchemas(&cockroachkvs.KeySchema),
 	})
 	if err != nil {
 		return err

@@ -108,7 +108,8 @@ func (r *FS) check(name string) error {
 	}
 	_, err = blob.NewFileReader(context.Background(), file, blob.FileReaderOptions{})
 	if pebble.IsCorruptionError(err) {
-		err = corruption.MarkFile(fmt.Errorf("corrupt file %s: %v", name, err)) // not %w: Pebble panics over a corruption error
+		// Not %w: Pebble panics over a corruption error.
+		err = corruption.MarkFile(fmt.Errorf("corrupt file %s: %v", name, err))
 	}
 	return errors.Join(err, file.Close())
 }
