@@ -52,7 +52,8 @@ func (m *membership) freeAddress(ctx context.Context, member uint64, address str
 	}
 	conn, err := m.config.Network.Dial(ctx, member, address)
 	if err != nil {
-		return fmt.Errorf("%w: %s has the address %s, and %s is not reachable there: %v", ErrWrongMember, holder.ID, address, serverID(member), err)
+		return fmt.Errorf("%w: %s has the address %s, and %s is not reachable there: %v",
+			ErrWrongMember, holder.ID, address, serverID(member), err)
 	}
 	_ = conn.Close() // nothing was sent
 	if _, err := m.changeHere(ctx, displace, memberOf(holder.ID), address); err != nil {

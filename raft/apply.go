@@ -27,8 +27,10 @@ type applier struct {
 	// a checkpoint: it has applied the entries up to there.
 	skipTo atomic.Uint64
 
-	unawaited   func(command []byte) bool                // forwarder.unawaited; as a method value it would be allocated for each entry
-	awaitSynced func(first, last uint64) (uint64, error) // storage.Log.AwaitSynced, or a test's function
+	// unawaited is forwarder.unawaited. As a method value it would be allocated for each entry.
+	unawaited func(command []byte) bool
+	// awaitSynced is storage.Log.AwaitSynced, or a test's function.
+	awaitSynced func(first, last uint64) (uint64, error)
 
 	mu      sync.Mutex          // held while entries are applied; protects what follows
 	last    storage.Position    // of the last applied entry

@@ -56,7 +56,9 @@ const (
 // code is the position, counted from 1, and the first that matches counts.
 // ErrStopped arrives as ErrNoLeader: a stopping member has not carried out what
 // it refuses, and another one may.
-var wireErrors = []error{ErrUnknown, ErrNoLeader, ErrStopped, ErrTooLarge, ErrWrongMember, ErrLearnerNotReady, ErrQuorumLoss}
+var wireErrors = []error{
+	ErrUnknown, ErrNoLeader, ErrStopped, ErrTooLarge, ErrWrongMember, ErrLearnerNotReady, ErrQuorumLoss,
+}
 
 const (
 	codeOther     = 255

@@ -83,7 +83,8 @@ func (s *snapshotter) firstNeeded(trimming bool) uint64 {
 		case b.leadership != l || !listed || replicating && size <= trailing/2:
 			delete(s.backlogs.byMember, id)
 		case yields || replicating && size > b.limit:
-			s.config.Logger.Warn("member lags too far after its checkpoint, and may need another", "member", string(id), "bytes", size)
+			s.config.Logger.Warn("member lags too far after its checkpoint, and may need another",
+				"member", string(id), "bytes", size)
 			delete(s.backlogs.byMember, id)
 		default:
 			needed = append(needed, b.index)

@@ -63,7 +63,8 @@ func (s *snapshotter) receiveCheckpoint(from uint64, state io.Reader) error {
 	select {
 	case s.snapshotSlot <- struct{}{}:
 		s.store.Installation.Hold(p, func() { <-s.snapshotSlot })
-		s.config.Logger.Info("checkpoint received", "member", serverID(from), "index", p.Index(), "took", time.Since(start).Round(time.Millisecond))
+		s.config.Logger.Info("checkpoint received",
+			"member", serverID(from), "index", p.Index(), "took", time.Since(start).Round(time.Millisecond))
 		return nil
 	case <-s.stopping:
 		return errors.Join(s.stoppedError(), p.Close())

@@ -99,7 +99,9 @@ func (a *applier) checkpoint() (Checkpoint, *hraft.SnapshotMeta, error) {
 
 // sendCheckpoint sends a checkpoint to a member, which installs it when it gets
 // the token.
-func (s *snapshotter) sendCheckpoint(id hraft.ServerID, address string, term uint64, c *transport.OutgoingCheckpoint) error {
+func (s *snapshotter) sendCheckpoint(
+	id hraft.ServerID, address string, term uint64, c *transport.OutgoingCheckpoint,
+) error {
 	l, _ := s.leadership.current()
 	if l == nil {
 		return fmt.Errorf("%w: %s is no longer the leader", ErrNoLeader, s.id)
@@ -124,7 +126,8 @@ func (s *snapshotter) sendCheckpoint(id hraft.ServerID, address string, term uin
 		if cause := context.Cause(ctx); cause != nil && !errors.Is(err, cause) {
 			err = fmt.Errorf("%w: %w", cause, err)
 		}
-		s.config.Logger.Warn("checkpoint not delivered", "member", string(id), "index", c.Index, "bytes", watch.bytes, "cause", err)
+		s.config.Logger.Warn("checkpoint not delivered",
+			"member", string(id), "index", c.Index, "bytes", watch.bytes, "cause", err)
 		return err
 	}
 	s.keepBacklog(l, id, c)

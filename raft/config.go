@@ -176,8 +176,15 @@ func (c *Config) complete() error {
 
 func (c *Config) storageConfig() storage.Config {
 	return storage.Config{
-		Dir: c.Dir, Member: c.Member, LogStore: c.LogStore, Disk: c.Disk, SegmentBytes: c.SegmentBytes, Bootstrap: c.Bootstrap,
-		Logger: c.Logger, LibraryLogger: newHclog(c.Logger), WrapLog: c.faults.log,
+		Dir:           c.Dir,
+		Member:        c.Member,
+		LogStore:      c.LogStore,
+		Disk:          c.Disk,
+		SegmentBytes:  c.SegmentBytes,
+		Bootstrap:     c.Bootstrap,
+		Logger:        c.Logger,
+		LibraryLogger: newHclog(c.Logger),
+		WrapLog:       c.faults.log,
 	}
 }
 

@@ -132,19 +132,23 @@ func (d *digestChecks) compareDigests(atLeast uint64) error {
 		raise(&d.confirmed, atLeast)
 		return nil
 	case differing > voters/2:
-		d.fail(fmt.Errorf("%w: %d of %d voters have applied other entries up to entry %d", ErrDiverged, differing, voters, applied))
+		d.fail(fmt.Errorf("%w: %d of %d voters have applied other entries up to entry %d",
+			ErrDiverged, differing, voters, applied))
 		return d.stoppedError()
 	case differing > 0:
 		raise(&d.disputed, differsAt)
 		d.logDispute(differsAt, same, differing, voters)
 	}
-	return fmt.Errorf("%w: %d of %d voters confirm what %s has applied, and %d differ", ErrNoLeader, same, voters, d.id, differing)
+	return fmt.Errorf("%w: %d of %d voters confirm what %s has applied, and %d differ",
+		ErrNoLeader, same, voters, d.id, differing)
 }
 
 // askDigests asks the other voters for a digest between atLeast and this member's newest.
 // It returns the number of voters, how many of them are this member, and a channel with
 // one result for each of the others: a zero value if it gave none.
-func (d *digestChecks) askDigests(ctx context.Context, atLeast uint64, newest indexedDigest) (voters, self int, others <-chan indexedDigest) {
+func (d *digestChecks) askDigests(
+	ctx context.Context, atLeast uint64, newest indexedDigest,
+) (voters, self int, others <-chan indexedDigest) {
 	servers := d.voters()
 	results := make(chan indexedDigest, len(servers))
 	for _, s := range servers {
@@ -185,7 +189,8 @@ func (d *digestChecks) handleDigest(ctx context.Context, body []byte) ([]byte, e
 func (d *digestChecks) logDispute(index uint64, same, differing, voters int) {
 	now, last := time.Now().UnixNano(), d.logged.Load()
 	if time.Duration(now-last) >= time.Minute && d.logged.CompareAndSwap(last, now) {
-		d.config.Logger.Error("raft: members have applied different entries, and no majority decides; linearizable reads fail here; start the missing members, or stop the wrong one and restart the other",
+		d.config.Logger.Error("raft: members have applied different entries, and no majority decides; "+
+			"linearizable reads fail here; start the missing members, or stop the wrong one and restart the other",
 			"index", index, "same", same, "differing", differing, "voters", voters)
 	}
 }

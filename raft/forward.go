@@ -290,7 +290,8 @@ func appendOutcome(response []byte, out outcome, indexes bool, limit int) []byte
 		return codec.AppendUvarints(append(response, codeIndexOnly), out.index, uint64(out.position))
 	}
 	if size := len(response) + len(out.result); size > limit {
-		out.err = fmt.Errorf("%w: it was carried out, but its result of %d bytes is too large for a reply to this member's version",
+		out.err = fmt.Errorf("%w: it was carried out, "+
+			"but its result of %d bytes is too large for a reply to this member's version",
 			ErrUnknown, len(out.result))
 	}
 	response = append(response, encodeError(out.err))

@@ -59,7 +59,9 @@ func (c *core) lagTimeout() time.Duration { return transport.LagTimeouts * c.con
 // It is for steps that cannot be taken back, so it does not rely on the past: the voters
 // must respond to a call, and have this leader's whole log. It waits up to lagTimeout for
 // want of them. Only those for which eligible returns true count.
-func (c *core) ableVoters(ctx context.Context, want int, eligible func(hraft.ServerID) bool) (able []hraft.ServerID, responding int) {
+func (c *core) ableVoters(
+	ctx context.Context, want int, eligible func(hraft.ServerID) bool,
+) (able []hraft.ServerID, responding int) {
 	candidates := slices.DeleteFunc(c.respondingVoters(ctx), func(id hraft.ServerID) bool { return !eligible(id) })
 	if len(candidates) < max(want, 1) {
 		return nil, len(candidates)
@@ -75,6 +77,8 @@ func (c *core) ableVoters(ctx context.Context, want int, eligible func(hraft.Ser
 			able = append(able, id)
 		}
 	}
-	slices.SortFunc(able, func(a, b hraft.ServerID) int { return cmp.Or(cmp.Compare(match[b], match[a]), cmp.Compare(a, b)) })
+	slices.SortFunc(able, func(a, b hraft.ServerID) int {
+		return cmp.Or(cmp.Compare(match[b], match[a]), cmp.Compare(a, b))
+	})
 	return able, len(candidates)
 }

@@ -134,7 +134,9 @@ func (m *membership) endChange() { <-m.changeSlot }
 
 // submitChange checks a change and passes it to hraft. Without a future there
 // was nothing to change, or err says why it is refused.
-func (m *membership) submitChange(ctx context.Context, op changeKind, member uint64, address string) (f hraft.IndexFuture, index uint64, err error) {
+func (m *membership) submitChange(
+	ctx context.Context, op changeKind, member uint64, address string,
+) (f hraft.IndexFuture, index uint64, err error) {
 	if _, err := m.requireLeadership(ctx); err != nil {
 		return nil, 0, err
 	}
@@ -218,7 +220,9 @@ func (m *membership) checkAddressUnused(address string) error {
 	return nil
 }
 
-func (m *membership) changeAddress(ctx context.Context, s hraft.Server, known bool, address string, after uint64) (hraft.IndexFuture, uint64, error) {
+func (m *membership) changeAddress(
+	ctx context.Context, s hraft.Server, known bool, address string, after uint64,
+) (hraft.IndexFuture, uint64, error) {
 	if !known || address == "" {
 		return nil, 0, fmt.Errorf("%w: no such member, or no address", ErrWrongMember)
 	}
@@ -250,7 +254,8 @@ func (m *membership) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 		return fmt.Errorf("%w: %s does not respond: %v", ErrLearnerNotReady, s.ID, err)
 	}
 	own := m.status()
-	if last+promoteLag < own.Commit || last+1 < own.First || m.transport.AwaitReplicated(ctx, own.Term, own.Commit, 1, s.ID) != nil {
+	lags := last+promoteLag < own.Commit || last+1 < own.First
+	if lags || m.transport.AwaitReplicated(ctx, own.Term, own.Commit, 1, s.ID) != nil {
 		return fmt.Errorf("%w: %s is at entry %d of %d", ErrLearnerNotReady, s.ID, last, own.Commit)
 	}
 	return nil

@@ -32,19 +32,23 @@ type metrics struct {
 
 func newMetrics(gauges []prometheus.Collector) *metrics {
 	m := &metrics{
-		fsync:           histogram("etcd_disk_wal_fsync_duration_seconds", "Time of a write to the raft log, with its fsync.", 0.0001, 17),
+		fsync: histogram("etcd_disk_wal_fsync_duration_seconds",
+			"Time of a write to the raft log, with its fsync.", 0.0001, 17),
 		written:         counter("etcd_disk_wal_write_bytes_total", "Bytes written to the raft log."),
 		leaderChanges:   counter("etcd_server_leader_changes_seen_total", "Changes of the leader that this member has seen."),
 		proposalsFailed: counter("etcd_server_proposals_failed_total", "Proposals that failed."),
-		readsFailed:     counter("etcd_server_read_indexes_failed_total", "Linearizable reads that found no leader, or none in time."),
-		snapshots:       counter("cleat_raft_snapshots_total", "Snapshots taken, each of which truncates the raft log."),
-		labels:          counter("cleat_raft_labels_total", "Deprecated: use cleat_raft_snapshots_total."),
+		readsFailed: counter("etcd_server_read_indexes_failed_total",
+			"Linearizable reads that found no leader, or none in time."),
+		snapshots: counter("cleat_raft_snapshots_total", "Snapshots taken, each of which truncates the raft log."),
+		labels:    counter("cleat_raft_labels_total", "Deprecated: use cleat_raft_snapshots_total."),
 
-		hung:      counter("cleat_raft_log_hung_total", "Raft log writes that took longer than the election timeout, so that another member could lead."),
+		hung: counter("cleat_raft_log_hung_total",
+			"Raft log writes that took longer than the election timeout, so that another member could lead."),
 		evacuated: counter("cleat_raft_log_slow_total", "Leadership transfers to a member with a much faster disk."),
 
 		delivered: counter("cleat_raft_checkpoints_delivered_total", "Checkpoints sent to other members."),
-		installed: counter("cleat_raft_checkpoints_installed_total", "Checkpoints received from other members and installed."),
+		installed: counter("cleat_raft_checkpoints_installed_total",
+			"Checkpoints received from other members and installed."),
 
 		groups:  histogram("cleat_raft_group_commands", "Commands in one entry of the raft log.", 1, 12),
 		batches: histogram("cleat_raft_batch_commands", "Commands in one forwarding call to the leader.", 1, 12),
@@ -70,12 +74,14 @@ func (n *Node) gauges() []prometheus.Collector {
 			func() float64 { return float64(n.progress.applied.Load()) }),
 		gauge("etcd_server_proposals_pending", "Proposals in flight.",
 			func() float64 { return float64(n.queue.pending()) }),
-		gauge("cleat_raft_leader_uncommitted_seconds", "Time for which this member has led without committing an entry of its term; 0 otherwise.", func() float64 {
-			if l, _ := n.leadership.current(); l != nil && !l.isReady() {
-				return time.Since(l.began).Seconds()
-			}
-			return 0
-		}),
+		gauge("cleat_raft_leader_uncommitted_seconds",
+			"Time for which this member has led without committing an entry of its term; 0 otherwise.",
+			func() float64 {
+				if l, _ := n.leadership.current(); l != nil && !l.isReady() {
+					return time.Since(l.began).Seconds()
+				}
+				return 0
+			}),
 		gauge("cleat_raft_log_bytes", "Bytes written to the raft log since the last snapshot.",
 			func() float64 { return float64(n.store.Log.BytesSinceSnapshot()) }),
 		gauge("cleat_raft_log_write_seconds", "Duration so far of the current raft log write; 0 if there is none.",
@@ -89,7 +95,11 @@ func counter(name, help string) prometheus.Counter {
 
 // histogram returns one whose buckets double from the first on.
 func histogram(name, help string, first float64, buckets int) prometheus.Histogram {
-	return prometheus.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, Buckets: prometheus.ExponentialBuckets(first, 2, buckets)})
+	return prometheus.NewHistogram(prometheus.HistogramOpts{
+		Name:    name,
+		Help:    help,
+		Buckets: prometheus.ExponentialBuckets(first, 2, buckets),
+	})
 }
 
 func gauge(name, help string, value func() float64) prometheus.Collector {

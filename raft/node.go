@@ -36,8 +36,10 @@ type Node struct {
 	localProposals     inflight.Calls  // calls of Propose, if there is a network
 	forwardedProposals inflight.Calls  // calls of other members with their proposals
 
-	elections     <-chan bool            // from hraft, only its newest report: this member became the leader, or lost leadership
-	leaderChanges chan hraft.Observation // from hraft: the leader that this member knows has changed
+	// elections has hraft's newest report only: this member became the leader, or lost leadership.
+	elections <-chan bool
+	// leaderChanges has hraft's reports that the leader that this member knows has changed.
+	leaderChanges chan hraft.Observation
 
 	started      atomic.Pointer[hraft.Raft] // raft, for the transport, whose goroutines start earlier
 	asyncWrites  atomic.Bool                // storage.Log.WriteAsync runs

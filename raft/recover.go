@@ -149,7 +149,8 @@ func readWith(get func(uint64, *hraft.Log) error, index uint64) (Entry, error) {
 
 func applyOne(machine Machine, e Entry) error {
 	if results := machine.Apply([]Entry{e}); len(results) != len(e.Commands) {
-		return fmt.Errorf("raft: apply entry %d: the state machine returned %d results for %d commands", e.Index, len(results), len(e.Commands))
+		return fmt.Errorf("raft: apply entry %d: the state machine returned %d results for %d commands",
+			e.Index, len(results), len(e.Commands))
 	}
 	return nil
 }

@@ -35,8 +35,10 @@ func (n *Node) openForSalvage() error {
 	}
 	if err := applyLog(n.store.Log, n.machine, applied+1, end.Index); err != nil {
 		applied = n.machine.AppliedIndex()
-		n.config.Logger.Error("raft: the salvaged state is behind the log: later writes are missing", "applied", applied, "last", end.Index, "err", err)
-		n.fail(fmt.Errorf("%w, and its state is behind its log: it ends with entry %d of %d", ErrSalvaging, applied, end.Index))
+		n.config.Logger.Error("raft: the salvaged state is behind the log: later writes are missing",
+			"applied", applied, "last", end.Index, "err", err)
+		n.fail(fmt.Errorf("%w, and its state is behind its log: it ends with entry %d of %d",
+			ErrSalvaging, applied, end.Index))
 	} else {
 		n.config.Logger.Info("raft: this member is read-only, and has applied its whole log", "last", end.Index)
 		n.fail(fmt.Errorf("%w, and its state has the whole log", ErrSalvaging))

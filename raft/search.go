@@ -63,10 +63,12 @@ func (d *discovery) searchRegularly() {
 		case <-d.stopping:
 			return
 		}
-		switch leader := d.leader(); {
+		leader := d.leader()
+		due := ticks%leaderSearchFactor == 0
+		switch {
 		case leader == 0 && len(d.servers()) > 1:
 			d.search(nil)
-		case leader == d.config.Member && ticks%leaderSearchFactor == 0 && slices.ContainsFunc(d.servers(), d.transport.IsUnreachable):
+		case leader == d.config.Member && due && slices.ContainsFunc(d.servers(), d.transport.IsUnreachable):
 			d.search([]byte(locateAll))
 		}
 	}

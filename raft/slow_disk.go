@@ -101,7 +101,8 @@ func (n *Node) evacuate() {
 		}
 		n.metrics.evacuated.Inc()
 		n.config.Logger.Warn("raft: disk is slow, transferring leadership to a member with a faster one",
-			"log", n.store.Log.Path(), "write", own.Round(time.Microsecond), "member", string(id), "its_write", time.Duration(latency).Round(time.Microsecond))
+			"log", n.store.Log.Path(), "write", own.Round(time.Microsecond),
+			"member", string(id), "its_write", time.Duration(latency).Round(time.Microsecond))
 		if err := n.membership.transferHere(ctx, memberOf(id)); err != nil && n.callCtx.Err() == nil {
 			n.config.Logger.Warn("raft: leadership not transferred", "err", err)
 		}

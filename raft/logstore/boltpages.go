@@ -18,7 +18,8 @@ import (
 // order; sizes are in bytes:
 //
 //	page:   id 8 | kind 2 | count 2 | further pages 4 | elements | their keys and values, without gaps
-//	meta:   magic 4 | version 4 | page size 4 | flags 4 | root bucket 16 | freelist 8 | pages 8 | transaction 8 | FNV-1a 8
+//	meta:   magic 4 | version 4 | page size 4 | flags 4 | root bucket 16 | freelist 8 |
+//	        pages 8 | transaction 8 | FNV-1a 8
 //	branch: offset of the key 4 | key size 4 | page 8
 //	leaf:   is a bucket 4 | offset of the key 4 | key size 4 | value size 4
 //	bucket: root page 8 | sequence 8 | a leaf page, if the root page is 0
@@ -275,7 +276,10 @@ func parsePage(page []byte, keys keyRange, buckets bool) (elements []element, ok
 			return nil, false
 		}
 		e := element{page[next:][:keySize], page[next+keySize:][:valueSize], native.Uint64(page[at+8:])}
-		if order := bytes.Compare(e.key, keys.from); order < 0 || order == 0 && i > 0 || keys.to != nil && bytes.Compare(e.key, keys.to) >= 0 {
+		order := bytes.Compare(e.key, keys.from)
+		outOfOrder := order < 0 || (order == 0 && i > 0)
+		beyondRange := keys.to != nil && bytes.Compare(e.key, keys.to) >= 0
+		if outOfOrder || beyondRange {
 			return nil, false
 		}
 		elements, keys.from, next = append(elements, e), e.key, next+keySize+valueSize

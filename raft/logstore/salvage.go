@@ -63,7 +63,8 @@ func Salvage(kind, path string, from uint64, fn func(*hraft.Log)) (ends bool) {
 // only it knows those that were lost.
 func listSegments(dir string) []types.SegmentInfo {
 	var state types.PersistentState
-	if salvageBucket(filepath.Join(dir, metadb.FileName), metadb.MetaBucket, func(value []byte) { _ = json.Unmarshal(value, &state) }) != nil {
+	decode := func(value []byte) { _ = json.Unmarshal(value, &state) }
+	if salvageBucket(filepath.Join(dir, metadb.FileName), metadb.MetaBucket, decode) != nil {
 		state.Segments = nil
 	}
 	byID := map[uint64]types.SegmentInfo{}
@@ -161,12 +162,15 @@ func salvageBucket(path, bucket string, fn func(value []byte)) error {
 		p := &boltPages{file: file, pageSize: uint64(pageSize), pages: pages, used: make([]bool, pages)}
 		p.walk(root, nil, keyRange{}, true, func(b element) {
 			if string(b.key) == bucket && len(b.value) >= bucketHeaderBytes {
-				found = p.walk(native.Uint64(b.value), b.value[bucketHeaderBytes:], keyRange{}, false, func(e element) { fn(e.value) })
+				visit := func(e element) { fn(e.value) }
+				found = p.walk(native.Uint64(b.value), b.value[bucketHeaderBytes:], keyRange{}, false, visit)
 			}
 		})
 		current, err := sumPages(file, size, pageSize)
 		sum, _ := os.ReadFile(path + checksumSuffix) // an unreadable checksum lapses
-		if stored, intact := decodeChecksum(sum); !found || intact && stored.transaction >= current.transaction && stored != current {
+		stored, intact := decodeChecksum(sum)
+		mismatch := intact && stored.transaction >= current.transaction && stored != current
+		if !found || mismatch {
 			return errors.New("corrupt: its last entries do not match its checksum")
 		}
 		return err

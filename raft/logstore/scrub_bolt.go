@@ -71,7 +71,8 @@ func (f *boltFile) scrub(throttle ondisk.Throttle, check, confirm pageCheck) err
 func (f *boltFile) compareChecksum(file io.ReaderAt, size int64, pageSize int) error {
 	current, err := sumPages(file, size, pageSize)
 	data, _ := os.ReadFile(f.path + checksumSuffix) // an unreadable checksum lapses
-	if stored, intact := decodeChecksum(data); err == nil && intact && stored.transaction == current.transaction && stored != current {
+	stored, intact := decodeChecksum(data)
+	if err == nil && intact && stored.transaction == current.transaction && stored != current {
 		return errors.New("its content does not match its checksum")
 	}
 	return err
@@ -92,7 +93,9 @@ func (w *logWalk) leaves(limit int) pageCheck {
 			return err
 		}
 		buckets, err := p.sumToLastLeaf(new(uint32), native.Uint64(meta[16:]), true)
-		i := slices.IndexFunc(buckets, func(b element) bool { return string(b.key) == "logs" && len(b.value) == bucketHeaderBytes })
+		i := slices.IndexFunc(buckets, func(b element) bool {
+			return string(b.key) == "logs" && len(b.value) == bucketHeaderBytes
+		})
 		w.left = limit
 		if i >= 0 {
 			return w.visit(p, native.Uint64(buckets[i].value), keyRange{}, 0)

@@ -243,7 +243,8 @@ func (m metaStore) checkComplete(state types.PersistentState) error {
 			return err
 		}
 		if !empty {
-			return fmt.Errorf("%s has lost writes: it does not know the segment %s", filepath.Join(m.path, metadb.FileName), name)
+			return fmt.Errorf("%s has lost writes: it does not know the segment %s",
+				filepath.Join(m.path, metadb.FileName), name)
 		}
 	}
 	return nil

@@ -64,7 +64,8 @@ func checkLogKind(c *Config) error {
 	if !exists(c.Disk, other) {
 		return nil
 	}
-	return fmt.Errorf("raft: %s holds a log of kind %q, but the setting is %q; set it to %q", other, kind, c.LogStore, kind)
+	return fmt.Errorf("raft: %s holds a log of kind %q, but the setting is %q; set it to %q",
+		other, kind, c.LogStore, kind)
 }
 
 // checkFilesPresent refuses a directory with a missing file. It runs before the
@@ -131,18 +132,23 @@ func (t *storedState) check(c *Config, logPath string) error {
 	fresh := !c.Bootstrap && t.member == 0 && t.snapshot == 0 && t.applied == 0
 	switch {
 	case t.member != 0 && t.member != c.Member:
-		return fmt.Errorf("%w: %s belongs to member %s, not to %s", ErrWrongMember, stablePath(c), hexid.Padded(t.member), hexid.Padded(c.Member))
+		return fmt.Errorf("%w: %s belongs to member %s, not to %s",
+			ErrWrongMember, stablePath(c), hexid.Padded(t.member), hexid.Padded(c.Member))
 	case t.applied < t.snapshot:
-		return fmt.Errorf("raft: the state has applied entry %d, but the snapshot in %s is at entry %d: the entries between them are lost",
+		return fmt.Errorf("raft: the state has applied entry %d, but the snapshot in %s is at entry %d: "+
+			"the entries between them are lost",
 			t.applied, snapshotsPath(c), t.snapshot)
 	case t.applied > max(t.last, t.snapshot):
-		return fmt.Errorf("raft: the state has applied entry %d, but the log %s ends at entry %d: new entries would not be applied",
+		return fmt.Errorf("raft: the state has applied entry %d, but the log %s ends at entry %d: "+
+			"new entries would not be applied",
 			t.applied, logstore.FileOf(logPath, t.last), t.last)
 	case t.last > 0 && t.first > t.snapshot+1:
-		return fmt.Errorf("raft: the log %s begins at entry %d, but the snapshot in %s is at entry %d: the entries between them are lost",
+		return fmt.Errorf("raft: the log %s begins at entry %d, but the snapshot in %s is at entry %d: "+
+			"the entries between them are lost",
 			logPath, t.first, snapshotsPath(c), t.snapshot)
 	case t.last == 0 && (t.term > 1 || t.snapshot > 0) && !fresh && !t.installed:
-		return fmt.Errorf("raft: the log %s is empty, but this member has been in term %d and its state is at entry %d: the log is lost",
+		return fmt.Errorf("raft: the log %s is empty, but this member has been in term %d and its state is at entry %d: "+
+			"the log is lost",
 			logPath, t.term, t.applied)
 	}
 	return nil

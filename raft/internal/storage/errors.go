@@ -45,7 +45,8 @@ func AsCorrupt(err error) error {
 	var errno syscall.Errno
 	disk := errors.As(err, &errno) && errno != syscall.ENOENT
 	switch {
-	case err == nil, disk, errors.Is(err, bbolterrors.ErrTimeout), errors.Is(err, ErrWrongMember), errors.Is(err, ErrFormat):
+	case err == nil, disk,
+		errors.Is(err, bbolterrors.ErrTimeout), errors.Is(err, ErrWrongMember), errors.Is(err, ErrFormat):
 		return err
 	case errors.Is(err, bbolterrors.ErrVersionMismatch):
 		return newerFormat{err}

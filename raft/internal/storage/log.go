@@ -259,9 +259,11 @@ func (r *Log) isSnapshotted(index uint64) bool {
 func (r *Log) verify(index uint64, l *hraft.Log, sum []byte) error {
 	switch {
 	case len(sum) > 0 && sum[0] > checksumVersion:
-		return FormatError(fmt.Sprintf("raft log %s: entry %d", logstore.FileOf(r.path, index), index), sum[0], checksumVersion)
+		file := logstore.FileOf(r.path, index)
+		return FormatError(fmt.Sprintf("raft log %s: entry %d", file, index), sum[0], checksumVersion)
 	case len(sum) != checksumLen, l.Index != index, binary.LittleEndian.Uint32(sum[1:]) != checksum(l):
-		return fmt.Errorf("raft log %s is corrupt: entry %d does not match its checksum", logstore.FileOf(r.path, index), index)
+		return fmt.Errorf("raft log %s is corrupt: entry %d does not match its checksum",
+			logstore.FileOf(r.path, index), index)
 	}
 	return nil
 }
@@ -307,7 +309,8 @@ func (r *Log) countTrailing(first, last uint64) {
 	for ; first <= last; first += step {
 		end := min(first+step-1, last)
 		var l hraft.Log
-		if logstore.CatchPanic(func() error { return r.store.GetLog(first+rand.Uint64N(end-first+1), &l) }) == nil { // a corrupt sample does not matter
+		sample := func() error { return r.store.GetLog(first+rand.Uint64N(end-first+1), &l) }
+		if logstore.CatchPanic(sample) == nil { // a corrupt sample does not matter
 			r.sizes.addRange(first, end, int64(end-first+1)*(int64(len(l.Data))+EntryOverhead))
 		}
 	}

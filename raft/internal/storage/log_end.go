@@ -64,14 +64,16 @@ func endAfterInstallation(c *Config, log *Log, end Position) (Position, error) {
 		if err != nil {
 			return Position{}, fmt.Errorf("raft: %w", err)
 		}
+		self := hraft.ServerID(hexid.Padded(c.Member))
 		switch continued, err := continues(log, first, last, checkpoint); {
 		case err != nil:
 			return Position{}, fmt.Errorf("raft: %w", err)
 		case checkpoint == nil, continued:
-		case name == installingFile && IsSoleVoter(checkpoint.Configuration.Servers, hraft.ServerID(hexid.Padded(c.Member))): // of a recovery
+		case name == installingFile && IsSoleVoter(checkpoint.Configuration.Servers, self): // of a recovery
 		case name == installingFile:
-			return Position{}, fmt.Errorf("raft: the member stopped while a checkpoint at term %d, index %d was replacing its log; "+
-				"start it, and it completes or discards the installation", checkpoint.Term, checkpoint.Index)
+			return Position{}, fmt.Errorf(
+				"raft: the member stopped while a checkpoint at term %d, index %d was replacing its log; "+
+					"start it, and it completes or discards the installation", checkpoint.Term, checkpoint.Index)
 		default:
 			return Position{Term: checkpoint.Term, Index: checkpoint.Index}, nil
 		}

@@ -43,7 +43,8 @@ func (g *GuardedLog) StoreLogs(logs []*hraft.Log) error {
 	}
 	// DeleteRange takes a conflict at the start of the log for a truncation.
 	if len(logs) > 0 && logs[0].Term > previous.Term && logs[0].Index <= min(previous.Index, g.applied()) {
-		return g.FailWrite(fmt.Errorf("%w: the leader has entry %d in term %d, and this member has applied one of an earlier term",
+		return g.FailWrite(fmt.Errorf("%w: the leader has entry %d in term %d, "+
+			"and this member has applied one of an earlier term",
 			ErrDiverged, logs[0].Index, logs[0].Term))
 	}
 	for _, l := range logs {

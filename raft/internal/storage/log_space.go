@@ -127,7 +127,8 @@ func (r *Log) CheckRoom(request *hraft.AppendEntriesRequest) error {
 }
 
 // ErrCheckpointTooLarge is the error of a checkpoint that does not fit on the disk.
-var ErrCheckpointTooLarge = errors.New("raft: the member's disk has no space for a checkpoint beside its data: delete keys and compact, or free space there")
+var ErrCheckpointTooLarge = errors.New("raft: the member's disk has no space for a checkpoint beside its data: " +
+	"delete keys and compact, or free space there")
 
 // LimitCheckpoint returns a reader that fails with ErrCheckpointTooLarge when the
 // checkpoint no longer fits on the disk.

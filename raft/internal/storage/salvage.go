@@ -13,7 +13,9 @@ import (
 )
 
 // Salvage is raft.SalvageLog for entries that are not decoded yet.
-func Salvage(dir string, applied, committed uint64, fn func(l *hraft.Log, follows, committed bool)) (whole, alone bool) {
+func Salvage(
+	dir string, applied, committed uint64, fn func(l *hraft.Log, follows, committed bool),
+) (whole, alone bool) {
 	c := &Config{Dir: dir, Disk: new(logstore.OS), LogStore: logstore.WAL}
 	if exists(c.Disk, filepath.Join(dir, boltFile)) {
 		c.LogStore = logstore.BoltDB
@@ -43,7 +45,9 @@ func Salvage(dir string, applied, committed uint64, fn func(l *hraft.Log, follow
 			fn(l, follows, known)
 		}
 	})
-	return ends && follows && max(last.Index, applied) >= base.Index && max(last.Index, base.Index) >= applied, members == 1
+	reachesBase := max(last.Index, applied) >= base.Index
+	reachesApplied := max(last.Index, base.Index) >= applied
+	return ends && follows && reachesBase && reachesApplied, members == 1
 }
 
 // salvageSnapshot returns the newest snapshot or installed checkpoint, or zeros. Of corrupt

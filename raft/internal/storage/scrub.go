@@ -28,11 +28,15 @@ func (s *Store) LiveFiles() (files []ondisk.File) {
 		files = s.voteFiles.LiveFiles(nil)
 	}
 	if s.logFiles != nil {
-		files = append(files, s.logFiles.LiveFiles(func(index uint64, l *hraft.Log) error { return s.Log.verify(index, l, l.Extensions) })...)
+		verify := func(index uint64, l *hraft.Log) error { return s.Log.verify(index, l, l.Extensions) }
+		files = append(files, s.logFiles.LiveFiles(verify)...)
 	}
 	if p := s.Snapshots.Newest(); p.Index > 0 { // it changes before the previous file is removed
 		path := filepath.Join(s.Snapshots.dir, NewSnapshotMeta(p.Index, p.Term, hraft.Configuration{}, 0).ID+snapshotSuffix)
-		files = append(files, ondisk.File{Path: path, Verify: func(t ondisk.Throttle) error { return s.verifySnapshot(path, t) }})
+		files = append(files, ondisk.File{
+			Path:   path,
+			Verify: func(t ondisk.Throttle) error { return s.verifySnapshot(path, t) },
+		})
 	}
 	if path := s.Installation.donePath; exists(s.config.Disk, path) {
 		files = append(files, ondisk.File{Path: path, Verify: func(t ondisk.Throttle) error {

@@ -146,7 +146,9 @@ func (s *SnapshotStore) write(m *hraft.SnapshotMeta) error {
 }
 
 // NewSnapshotMeta returns the metadata of a snapshot. IDs sort by index.
-func NewSnapshotMeta(index, term uint64, configuration hraft.Configuration, configurationIndex uint64) *hraft.SnapshotMeta {
+func NewSnapshotMeta(
+	index, term uint64, configuration hraft.Configuration, configurationIndex uint64,
+) *hraft.SnapshotMeta {
 	return &hraft.SnapshotMeta{
 		Version: 1,
 		ID:      fmt.Sprintf("%016x-%016x", index, term),
@@ -229,7 +231,8 @@ const snapshotVersion = 1
 var errSnapshotCorrupt = errors.New("corrupt")
 
 func encodeSnapshot(m *hraft.SnapshotMeta) []byte {
-	data := codec.AppendUvarints([]byte{snapshotVersion}, m.Index, m.Term, m.ConfigurationIndex, uint64(len(m.Configuration.Servers)))
+	data := codec.AppendUvarints([]byte{snapshotVersion},
+		m.Index, m.Term, m.ConfigurationIndex, uint64(len(m.Configuration.Servers)))
 	for _, server := range m.Configuration.Servers {
 		data = codec.AppendUvarints(data, uint64(server.Suffrage))
 		data = codec.AppendText(data, string(server.ID))

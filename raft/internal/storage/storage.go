@@ -49,10 +49,14 @@ type Config struct {
 // Hooks connect the stores to a running member. Open calls only Fail. The zero value is
 // for a stopped member, whose stores hraft does not use.
 type Hooks struct {
-	Fail        func(error)                           // stops the member; the error is returned as well
-	Applied     func() uint64                         // the last applied index
-	WritesAsync func() bool                           // whether commands may be sent before they are fsynced (log_unsynced.go)
-	Wrote       func(took time.Duration, bytes int64) // called after each write to the log
+	// Fail stops the member. The error is returned as well.
+	Fail func(error)
+	// Applied returns the last applied index.
+	Applied func() uint64
+	// WritesAsync reports whether commands may be sent before they are fsynced (log_unsynced.go).
+	WritesAsync func() bool
+	// Wrote is called after each write to the log.
+	Wrote func(took time.Duration, bytes int64)
 	// OpenCheckpoint takes a checkpoint for another member.
 	OpenCheckpoint func() (*hraft.SnapshotMeta, io.ReadCloser, error)
 }

@@ -17,7 +17,9 @@ import (
 // member that becomes the leader has little to apply.
 
 // appendEntries passes a message other than a heartbeat to hraft. The caller holds logSlot.
-func (t *Transport) appendEntries(request *hraft.AppendEntriesRequest, responses chan hraft.RPCResponse) (*hraft.AppendEntriesResponse, error) {
+func (t *Transport) appendEntries(
+	request *hraft.AppendEntriesRequest, responses chan hraft.RPCResponse,
+) (*hraft.AppendEntriesResponse, error) {
 	commit := request.LeaderCommitIndex
 	index, term := lastEntry(request)
 	for {
@@ -34,7 +36,12 @@ func (t *Transport) appendEntries(request *hraft.AppendEntriesRequest, responses
 		if err != nil || !response.Success || limit >= min(commit, index) {
 			return response, err
 		}
-		request = &hraft.AppendEntriesRequest{RPCHeader: request.RPCHeader, Term: request.Term, PrevLogEntry: index, PrevLogTerm: term}
+		request = &hraft.AppendEntriesRequest{
+			RPCHeader:    request.RPCHeader,
+			Term:         request.Term,
+			PrevLogEntry: index,
+			PrevLogTerm:  term,
+		}
 	}
 }
 

@@ -110,7 +110,9 @@ func (t *Transport) FollowerWaits(id hraft.ServerID) (done func()) {
 }
 
 // noteReplicated records what a follower has after its response to a message.
-func (t *Transport) noteReplicated(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, accepted bool) {
+func (t *Transport) noteReplicated(
+	id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, accepted bool,
+) {
 	t.followersMu.Lock()
 	defer t.followersMu.Unlock()
 	f := t.followers[id]
@@ -185,7 +187,9 @@ func (t *Transport) MatchIndex(id hraft.ServerID, term uint64) uint64 {
 
 // AwaitReplicated returns when count of the followers have confirmed, in this
 // leader's term, that they have the entry at index.
-func (t *Transport) AwaitReplicated(ctx context.Context, term, index uint64, count int, followers ...hraft.ServerID) error {
+func (t *Transport) AwaitReplicated(
+	ctx context.Context, term, index uint64, count int, followers ...hraft.ServerID,
+) error {
 	for {
 		t.followersMu.Lock()
 		missing := count

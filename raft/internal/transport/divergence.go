@@ -41,7 +41,8 @@ func (t *Transport) checkHistory(request *hraft.AppendEntriesRequest) error {
 	for i := 0; ; i++ {
 		for _, own := range []storage.Position{snapshot, applied, t.unapplied(min(named.Index, commit), applied.Index)} {
 			if named.Contradicts(own) {
-				t.config.Fail(fmt.Errorf("%w: the leader has entry %d in term %d, and this member has committed another history, with entry %d in term %d",
+				t.config.Fail(fmt.Errorf("%w: the leader has entry %d in term %d, "+
+					"and this member has committed another history, with entry %d in term %d",
 					storage.ErrDiverged, named.Index, named.Term, own.Index, own.Term))
 			}
 		}
@@ -68,7 +69,13 @@ func (t *Transport) showHistory(target hraft.ServerAddress, c *hraft.InstallSnap
 	var response hraft.AppendEntriesResponse
 	show := func(index, term uint64) error {
 		t.awaitUnmuted()
-		return t.exchange(target, &hraft.AppendEntriesRequest{RPCHeader: c.RPCHeader, Term: c.Term, PrevLogEntry: index, PrevLogTerm: term}, &response, "")
+		request := &hraft.AppendEntriesRequest{
+			RPCHeader:    c.RPCHeader,
+			Term:         c.Term,
+			PrevLogEntry: index,
+			PrevLogTerm:  term,
+		}
+		return t.exchange(target, request, &response, "")
 	}
 	err := show(c.LastLogIndex, c.LastLogTerm)
 	index, end := t.config.Store.Log.CachedFirstIndex(), min(response.LastLog, c.LastLogIndex)

@@ -28,7 +28,12 @@ func isHeartbeat(a *hraft.AppendEntriesRequest) bool {
 	return a.PrevLogEntry == 0 && len(a.Entries) == 0 && a.LeaderCommitIndex == 0
 }
 
-func (t *Transport) sendHeartbeat(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
+func (t *Transport) sendHeartbeat(
+	id hraft.ServerID,
+	at hraft.ServerAddress,
+	args *hraft.AppendEntriesRequest,
+	resp *hraft.AppendEntriesResponse,
+) error {
 	t.awaitSilence(id, args.Term)
 	took, err := t.heartbeat(id, t.target(id, at), args, resp)
 	t.window(id, args.Term).Observe(took, err)
@@ -36,7 +41,12 @@ func (t *Transport) sendHeartbeat(id hraft.ServerID, at hraft.ServerAddress, arg
 }
 
 // heartbeat sends one at once, and returns its round trip.
-func (t *Transport) heartbeat(id hraft.ServerID, target hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) (time.Duration, error) {
+func (t *Transport) heartbeat(
+	id hraft.ServerID,
+	target hraft.ServerAddress,
+	args *hraft.AppendEntriesRequest,
+	resp *hraft.AppendEntriesResponse,
+) (time.Duration, error) {
 	t.awaitUnmuted()
 	took, err := t.timeExchange(target, args, resp, "")
 	if errors.Is(err, ErrDeposed) { // says nothing about the member
@@ -80,7 +90,9 @@ func (t *Transport) awaitSilence(id hraft.ServerID, term uint64) {
 }
 
 // handleHeartbeat does not wait for a busy hraft.
-func (t *Transport) handleHeartbeat(request *hraft.AppendEntriesRequest, responses chan hraft.RPCResponse) (*hraft.AppendEntriesResponse, error) {
+func (t *Transport) handleHeartbeat(
+	request *hraft.AppendEntriesRequest, responses chan hraft.RPCResponse,
+) (*hraft.AppendEntriesResponse, error) {
 	busy := time.NewTimer(t.config.LeaderTimeout / heartbeatWaitFraction)
 	defer busy.Stop()
 	for {

@@ -91,7 +91,12 @@ func (t *Transport) noteBusy(id hraft.ServerID, term uint64) {
 }
 
 // sendEntries sends a message other than a heartbeat.
-func (t *Transport) sendEntries(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
+func (t *Transport) sendEntries(
+	id hraft.ServerID,
+	at hraft.ServerAddress,
+	args *hraft.AppendEntriesRequest,
+	resp *hraft.AppendEntriesResponse,
+) error {
 	var limit int
 	t.links.with(id, args.Term, func(l *link) { limit = l.messageBytes })
 	bytes, err := trimRequest(args, limit, t.config.Store.Log.FirstUnsynced(), t.config.Store.Guarded.Complete)
@@ -130,7 +135,9 @@ func (t *Transport) lastIndex() uint64 {
 //
 // hraft's entries may lack their data. An entry stays in the message only after complete
 // has added it.
-func trimRequest(args *hraft.AppendEntriesRequest, limit int, firstUnsynced uint64, complete func(*hraft.Log) error) (bytes int, _ error) {
+func trimRequest(
+	args *hraft.AppendEntriesRequest, limit int, firstUnsynced uint64, complete func(*hraft.Log) error,
+) (bytes int, _ error) {
 	kept := 0
 	for ; kept < len(args.Entries) && bytes < limit; kept++ {
 		entry := args.Entries[kept]

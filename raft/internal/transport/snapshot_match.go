@@ -66,7 +66,9 @@ func (t *Transport) skipSnapshotted(request *hraft.AppendEntriesRequest) {
 
 // HandleInstallSnapshot passes an InstallSnapshot on to hraft, unless this member has the
 // checkpoint's last entry. Then the message says only that this entry is committed.
-func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest, data io.Reader) (*hraft.InstallSnapshotResponse, error) {
+func (t *Transport) HandleInstallSnapshot(
+	request *hraft.InstallSnapshotRequest, data io.Reader,
+) (*hraft.InstallSnapshotResponse, error) {
 	response := &hraft.InstallSnapshotResponse{RPCHeader: t.Header()}
 	token, err := io.ReadAll(io.LimitReader(data, TokenSize)) // here, so that hraft waits for no network
 	if err != nil {
@@ -122,7 +124,9 @@ func (t *Transport) lacks(entry storage.Position, last uint64) bool {
 // hraft's main loop runs between the steps, and a leader writes the log without logSlot.
 // So this member asks for no votes meanwhile. An earlier request cannot elect it, because
 // the former log lacks a committed entry. A sole voter needs no votes, but lacks no such entry.
-func (t *Transport) install(rpc hraft.RPC, checkpoint storage.Position, formerLast uint64) (*hraft.InstallSnapshotResponse, error) {
+func (t *Transport) install(
+	rpc hraft.RPC, checkpoint storage.Position, formerLast uint64,
+) (*hraft.InstallSnapshotResponse, error) {
 	t.installing.Store(true)
 	installed, err := ask[hraft.InstallSnapshotResponse](t, rpc)
 	if err == nil && installed.Success {
@@ -141,7 +145,8 @@ func (t *Transport) checkReplaceable(checkpoint storage.Position) error {
 	if r == nil || !storage.IsSoleVoter(r.GetConfiguration().Configuration().Servers, t.config.Self) {
 		return nil
 	}
-	err := fmt.Errorf("%w: it is the only voter, but gets a checkpoint with an entry %d that it lacks", storage.ErrDiverged, checkpoint.Index)
+	err := fmt.Errorf("%w: it is the only voter, but gets a checkpoint with an entry %d that it lacks",
+		storage.ErrDiverged, checkpoint.Index)
 	t.config.Fail(err)
 	return err
 }
@@ -162,7 +167,8 @@ func (t *Transport) checkInstalled(checkpoint storage.Position, formerLast uint6
 		err = fmt.Errorf("raft claims entry %d", r.LastIndex())
 	}
 	if err != nil {
-		return t.config.Store.Guarded.FailWrite(fmt.Errorf("after installing a checkpoint at entry %d: %w", checkpoint.Index, err))
+		cause := fmt.Errorf("after installing a checkpoint at entry %d: %w", checkpoint.Index, err)
+		return t.config.Store.Guarded.FailWrite(cause)
 	}
 	return nil
 }

@@ -262,7 +262,8 @@ func streamError(err error) error {
 // isBroken reports whether the other end has closed the stream. A member that was
 // never reached does not count.
 func isBroken(err error) bool {
-	for _, gone := range []error{io.EOF, io.ErrUnexpectedEOF, io.ErrClosedPipe, net.ErrClosed, syscall.ECONNRESET, syscall.EPIPE} {
+	causes := []error{io.EOF, io.ErrUnexpectedEOF, io.ErrClosedPipe, net.ErrClosed, syscall.ECONNRESET, syscall.EPIPE}
+	for _, gone := range causes {
 		if errors.Is(streamError(err), gone) {
 			return !errors.Is(err, ErrUnreachable)
 		}
@@ -273,13 +274,23 @@ func isBroken(err error) bool {
 // exchange sends a message and waits for the response. For hraft's own entries, follower names
 // the receiver: they may be throttled, are noted as sent, and do not time out while it is busy
 // with them.
-func (t *Transport) exchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, response *hraft.AppendEntriesResponse, follower hraft.ServerID) error {
+func (t *Transport) exchange(
+	target hraft.ServerAddress,
+	request *hraft.AppendEntriesRequest,
+	response *hraft.AppendEntriesResponse,
+	follower hraft.ServerID,
+) error {
 	_, err := t.timeExchange(target, request, response, follower)
 	return err
 }
 
 // timeExchange is exchange, and returns how long it took without opening a stream.
-func (t *Transport) timeExchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, response *hraft.AppendEntriesResponse, follower hraft.ServerID) (took time.Duration, err error) {
+func (t *Transport) timeExchange(
+	target hraft.ServerAddress,
+	request *hraft.AppendEntriesRequest,
+	response *hraft.AppendEntriesResponse,
+	follower hraft.ServerID,
+) (took time.Duration, err error) {
 	if err := t.checkTerm(request.Term); err != nil {
 		return 0, err
 	}
@@ -300,7 +311,12 @@ func (t *Transport) timeExchange(target hraft.ServerAddress, request *hraft.Appe
 	return took, err
 }
 
-func (t *Transport) roundTrip(s *entryStream, target hraft.ServerAddress, request *hraft.AppendEntriesRequest, follower hraft.ServerID) ([]byte, error) {
+func (t *Transport) roundTrip(
+	s *entryStream,
+	target hraft.ServerAddress,
+	request *hraft.AppendEntriesRequest,
+	follower hraft.ServerID,
+) ([]byte, error) {
 	extend := func() { _ = s.SetDeadline(time.Now().Add(t.timeout)) } // the next write or read reports a closed stream
 	extend()
 	if follower != "" {
@@ -356,7 +372,9 @@ func (t *Transport) serveEntries(c net.Conn) {
 }
 
 // HandleAppendEntries passes a request on to hraft, and returns its response.
-func (t *Transport) HandleAppendEntries(request *hraft.AppendEntriesRequest, responses chan hraft.RPCResponse) (*hraft.AppendEntriesResponse, error) {
+func (t *Transport) HandleAppendEntries(
+	request *hraft.AppendEntriesRequest, responses chan hraft.RPCResponse,
+) (*hraft.AppendEntriesResponse, error) {
 	if fromDeposedLeader(request) { // an older version may send it
 		return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, ErrDeposed
 	}

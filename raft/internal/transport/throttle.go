@@ -52,16 +52,21 @@ func (t *Transport) window(id hraft.ServerID, term uint64) (w *pace.Window) {
 // Throttle returns a writer for a checkpoint to the member at a resolved address. It keeps
 // the queues on the way short, until stop is closed. Its writes fail with [ErrDeposed] once
 // this member no longer leads in the term.
-func (t *Transport) Throttle(to io.Writer, id hraft.ServerID, address string, term uint64, stop <-chan struct{}) *pace.Writer {
+func (t *Transport) Throttle(
+	to io.Writer, id hraft.ServerID, address string, term uint64, stop <-chan struct{},
+) *pace.Writer {
 	w := t.throttle(to, id, targetAt(id, address), term, stop)
 	w.Path, _ = to.(pace.Path)
 	return w
 }
 
-func (t *Transport) throttle(to io.Writer, id hraft.ServerID, target hraft.ServerAddress, term uint64, stop <-chan struct{}) *pace.Writer {
+func (t *Transport) throttle(
+	to io.Writer, id hraft.ServerID, target hraft.ServerAddress, term uint64, stop <-chan struct{},
+) *pace.Writer {
 	probe := func(done func(time.Duration, error)) {
 		started := t.streams.start(func() {
-			done(t.heartbeat(id, target, &hraft.AppendEntriesRequest{RPCHeader: t.Header(), Term: term}, new(hraft.AppendEntriesResponse)))
+			request := &hraft.AppendEntriesRequest{RPCHeader: t.Header(), Term: term}
+			done(t.heartbeat(id, target, request, new(hraft.AppendEntriesResponse)))
 		})
 		if !started {
 			done(0, net.ErrClosed)

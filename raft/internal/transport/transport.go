@@ -301,7 +301,9 @@ func (t *Transport) isRemoved(id hraft.ServerID) bool {
 	if r == nil {
 		return false
 	}
-	return !slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s hraft.Server) bool { return s.ID == id })
+	return !slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s hraft.Server) bool {
+		return s.ID == id
+	})
 }
 
 func (t *Transport) RequestVote(id hraft.ServerID, a hraft.ServerAddress,
