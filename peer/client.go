@@ -88,7 +88,8 @@ func (t *Transport) dial(ctx context.Context, member uint64, address, protocol s
 	c := tlsconn.Client(raw, config)
 	if err := c.HandshakeContext(ctx); err != nil {
 		_ = raw.Close() // nothing was sent
-		return nil, fmt.Errorf("%w: TLS handshake with member %s at %s: %w", raft.ErrUnreachable, hexid.Padded(member), address, err)
+		return nil, fmt.Errorf("%w: TLS handshake with member %s at %s: %w",
+			raft.ErrUnreachable, hexid.Padded(member), address, err)
 	}
 	l.certificate, l.onOurCertificateRefused = c.ConnectionState().PeerCertificates[0], func() {}
 	if protocol != pki.RemovalProtocol {
@@ -103,7 +104,12 @@ func (t *Transport) dial(ctx context.Context, member uint64, address, protocol s
 }
 
 func dialTCP(ctx context.Context, address string) (net.Conn, error) {
-	dialer := net.Dialer{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: keepAliveIdle, Interval: time.Second, Count: 3}}
+	dialer := net.Dialer{KeepAliveConfig: net.KeepAliveConfig{
+		Enable:   true,
+		Idle:     keepAliveIdle,
+		Interval: time.Second,
+		Count:    3,
+	}}
 	return dialer.DialContext(ctx, "tcp", address)
 }
 
@@ -173,7 +179,8 @@ func (t *Transport) client(at peerAddress) (*client, error) {
 		return nil, err
 	}
 	c.calls.Add(1)
-	if at.member == 0 || t.removed != nil && t.removed(at.member) { // nothing would replace it, and it would redial a stale address forever
+	// Nothing would replace such a client, and it would redial a stale address forever.
+	if at.member == 0 || t.removed != nil && t.removed(at.member) {
 		t.releaseClient(at, c)
 		return c, nil
 	}
@@ -186,7 +193,11 @@ func (t *Transport) client(at peerAddress) (*client, error) {
 	return c, nil
 }
 
-var callKeepalive = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: keepAliveIdle, PermitWithoutStream: true}
+var callKeepalive = keepalive.ClientParameters{
+	Time:                10 * time.Second,
+	Timeout:             keepAliveIdle,
+	PermitWithoutStream: true,
+}
 
 func (t *Transport) connect(c *client, at peerAddress, options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+at.address, append(options,
@@ -204,7 +215,12 @@ func (t *Transport) connect(c *client, at peerAddress, options ...grpc.DialOptio
 		grpc.WithInitialWindowSize(flowControlWindow), grpc.WithInitialConnWindowSize(flowControlWindow),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			MinConnectTimeout: dialTimeout,
-			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+			Backoff: backoff.Config{
+				BaseDelay:  50 * time.Millisecond,
+				Multiplier: 1.6,
+				Jitter:     0.2,
+				MaxDelay:   time.Second,
+			},
 		}),
 		grpc.WithIdleTimeout(0), grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(),
 	)...)

@@ -32,7 +32,8 @@ func newMetrics(registry prometheus.Registerer, l *connSet) *metrics {
 		received:    counter("etcd_network_peer_received_bytes_total", "Bytes received from another member.", "From"),
 		unreachable: counter("etcd_network_peer_sent_failures_total", "Failed attempts to connect to another member.", "To"),
 		roundTrips: f.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "etcd_network_peer_round_trip_time_seconds", Help: "Round-trip time to another member, as the kernel measures it.",
+			Name:    "etcd_network_peer_round_trip_time_seconds",
+			Help:    "Round-trip time to another member, as the kernel measures it.",
 			Buckets: prometheus.ExponentialBuckets(0.0001, 2, 16),
 		}, []string{"To"}),
 	}

@@ -22,7 +22,9 @@ func (c *conn) RoundTrips() (shortest, recent time.Duration, known bool) {
 	}
 	_ = raw.Control(func(fd uintptr) { // it fails only if the connection is closed
 		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-			shortest, recent, known = time.Duration(info.Min_rtt)*time.Microsecond, time.Duration(info.Rtt)*time.Microsecond, true
+			shortest = time.Duration(info.Min_rtt) * time.Microsecond
+			recent = time.Duration(info.Rtt) * time.Microsecond
+			known = true
 		}
 	})
 	return shortest, recent, known

@@ -70,7 +70,10 @@ func newJoinServer(s Services) *grpc.Server {
 	server := grpc.NewServer(
 		grpc.Creds(acceptedCredentials{}), grpc.WaitForHandlers(true),
 		grpc.MaxRecvMsgSize(64<<10), grpc.MaxConcurrentStreams(1), grpc.ConnectionTimeout(handshakeTimeout),
-		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: 3 * handshakeTimeout, MaxConnectionAgeGrace: handshakeTimeout}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{
+			MaxConnectionAge:      3 * handshakeTimeout,
+			MaxConnectionAgeGrace: handshakeTimeout,
+		}),
 	)
 	s.RegisterJoin(server)
 	return server

@@ -320,7 +320,8 @@ func (t *Transport) CloseRevoked(revoked func(*x509.Certificate) bool) {
 // CloseRevoked may have run since the handshake.
 func (t *Transport) register(c *conn) error {
 	if c.member != 0 {
-		c.sent, c.received = t.metrics.sent.WithLabelValues(hexid.Short(c.member)), t.metrics.received.WithLabelValues(hexid.Short(c.member))
+		c.sent = t.metrics.sent.WithLabelValues(hexid.Short(c.member))
+		c.received = t.metrics.received.WithLabelValues(hexid.Short(c.member))
 	}
 	if err := t.conns.add(c); err != nil {
 		return err

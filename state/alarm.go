@@ -118,7 +118,8 @@ func (a *applier) alarmResponse(alarm *Alarm) (Reply, error) {
 		return reply, nil
 	}
 	var err error
-	reply.Payload, err = proto.Marshal(&pb.AlarmResponse{Alarms: []*pb.AlarmMember{{MemberID: alarm.Member, Alarm: alarm.Type}}})
+	alarms := []*pb.AlarmMember{{MemberID: alarm.Member, Alarm: alarm.Type}}
+	reply.Payload, err = proto.Marshal(&pb.AlarmResponse{Alarms: alarms})
 	return reply, err
 }
 

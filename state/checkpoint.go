@@ -56,7 +56,8 @@ func (m *Machine) PrepareRestore(from io.Reader) (*PreparedRestore, error) {
 		case bytes.Equal(key, metaFormat) && len(value) == 4 && binary.BigEndian.Uint32(value) > m.maxFormat:
 			return unsupportedFormat(binary.BigEndian.Uint32(value), m.maxFormat)
 		case bytes.Equal(key, metaCluster) && len(value) == 8 && cluster != 0 && binary.BigEndian.Uint64(value) != cluster:
-			return fmt.Errorf("%w: %016x, this member's cluster is %016x", ErrOtherCluster, binary.BigEndian.Uint64(value), cluster)
+			return fmt.Errorf("%w: %016x, this member's cluster is %016x",
+				ErrOtherCluster, binary.BigEndian.Uint64(value), cluster)
 		}
 		return nil
 	})

@@ -67,7 +67,9 @@ func Deletes(r *pb.TxnRequest) (deletes, ranges bool) {
 // branch would take in this member's state. It reads only ranges, and stops once the cost
 // exceeds limit. reserve is called as in Range, and may be nil. The cost is zero if the
 // caller lacks permission, which Apply decides.
-func (m *Machine) DeleteCost(id Identity, r *pb.TxnRequest, limit int64, reserve func(bytes int) error) (cost int64, err error) {
+func (m *Machine) DeleteCost(
+	id Identity, r *pb.TxnRequest, limit int64, reserve func(bytes int) error,
+) (cost int64, err error) {
 	if m.authorizer(m.currentRules(), id).txn(r) != nil {
 		return 0, nil
 	}

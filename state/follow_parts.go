@@ -35,7 +35,8 @@ func InParts(command []byte) (commands [][]byte) {
 		return append(b, sum[:]...)
 	}
 	for part := range slices.Chunk(command, partBytes) {
-		commands = append(commands, append(binary.BigEndian.AppendUint32(begin(kindStorePart), uint32(len(commands))), part...))
+		header := binary.BigEndian.AppendUint32(begin(kindStorePart), uint32(len(commands)))
+		commands = append(commands, append(header, part...))
 	}
 	return append(commands, begin(kindReplayParts))
 }

@@ -80,7 +80,9 @@ func (l Lineage) Decode(key, value []byte) bool {
 // LoadLineage records the lineage of a restored snapshot, under the conditions of [Machine.LoadLedger].
 func (m *Machine) LoadLineage(l Lineage) error {
 	return m.LoadLedger(func(add func(LedgerItem) error) error {
-		return l.Encode(func(key, value []byte) error { return add(LedgerItem{Bucket: lineageBucket, Key: key, Value: value}) })
+		return l.Encode(func(key, value []byte) error {
+			return add(LedgerItem{Bucket: lineageBucket, Key: key, Value: value})
+		})
 	})
 }
 

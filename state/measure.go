@@ -174,7 +174,9 @@ func (m *Machine) LimitsReads() bool { return m.Format() >= budgetFormat }
 func ReadsFewKeys(r *pb.TxnRequest) bool {
 	const few = 8
 	wide := func(op *pb.RequestOp) bool {
-		return op.GetRequestTxn() != nil || len(op.GetRequestRange().GetRangeEnd()) > 0 || len(op.GetRequestDeleteRange().GetRangeEnd()) > 0
+		return op.GetRequestTxn() != nil ||
+			len(op.GetRequestRange().GetRangeEnd()) > 0 ||
+			len(op.GetRequestDeleteRange().GetRangeEnd()) > 0
 	}
 	return len(r.Compare)+max(len(r.Success), len(r.Failure)) <= few &&
 		!slices.ContainsFunc(r.Compare, func(c *pb.Compare) bool { return len(c.GetRangeEnd()) > 0 }) &&

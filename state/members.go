@@ -394,7 +394,8 @@ func (c *cluster) displaceBy(m Member) []Member {
 		if id == m.ID || !slices.ContainsFunc(other.PeerURLs, func(u string) bool { return slices.Contains(m.PeerURLs, u) }) {
 			continue
 		}
-		other.PeerURLs, other.ClientURLs = slices.DeleteFunc(other.PeerURLs, claimed), slices.DeleteFunc(other.ClientURLs, claimed)
+		other.PeerURLs = slices.DeleteFunc(other.PeerURLs, claimed)
+		other.ClientURLs = slices.DeleteFunc(other.ClientURLs, claimed)
 		c.members[id] = other
 		displaced = append(displaced, other)
 	}

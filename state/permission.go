@@ -102,7 +102,13 @@ type authorizer struct {
 }
 
 func (a *applier) authorizer() authorizer {
-	return authorizer{rules: a.rules, caller: a.caller, leases: a.machine.leases, keys: leaseTable{a.batch}, writers: &a.machine.writers}
+	return authorizer{
+		rules:   a.rules,
+		caller:  a.caller,
+		leases:  a.machine.leases,
+		keys:    leaseTable{a.batch},
+		writers: &a.machine.writers,
+	}
 }
 
 func (m *Machine) authorizer(rules *activeRules, id Identity) authorizer {

@@ -111,7 +111,9 @@ func (p *plan) putsFrom(key []byte) []*pb.PutRequest {
 		}
 		slices.SortFunc(p.puts, func(a, b *pb.PutRequest) int { return bytes.Compare(a.Key, b.Key) })
 	}
-	i, _ := slices.BinarySearchFunc(p.puts, key, func(r *pb.PutRequest, key []byte) int { return bytes.Compare(r.Key, key) })
+	i, _ := slices.BinarySearchFunc(p.puts, key, func(r *pb.PutRequest, key []byte) int {
+		return bytes.Compare(r.Key, key)
+	})
 	return p.puts[i:]
 }
 

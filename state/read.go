@@ -146,7 +146,9 @@ func (m *Machine) readGuard(id Identity, key, end []byte) func() error {
 }
 
 // Stream is Range in chunks, all at one revision.
-func (m *Machine) Stream(id Identity, r *pb.RangeRequest, reserve func(bytes int) error, fn func(kv.Result) error) error {
+func (m *Machine) Stream(
+	id Identity, r *pb.RangeRequest, reserve func(bytes int) error, fn func(kv.Result) error,
+) error {
 	check := m.readGuard(id, r.Key, r.RangeEnd)
 	if err := check(); err != nil {
 		return err

@@ -65,19 +65,23 @@ func Writes(s *kv.Store, command []byte, fn func(kv.Range)) (other string) {
 			err = lease.ScanKeys(LeaseReader(s), id, func(_ int64, key []byte) error { fn(kv.Range{Key: key}); return nil })
 		}
 	}
-	switch put, del, txn, revoke := new(pb.PutRequest), new(pb.DeleteRangeRequest), new(pb.TxnRequest), new(pb.LeaseRevokeRequest); {
+	switch {
 	case k == kindPut:
+		put := new(pb.PutRequest)
 		err = proto.Unmarshal(body, put)
 		fn(kv.Range{Key: put.Key})
 	case k == kindDeleteRange:
+		del := new(pb.DeleteRangeRequest)
 		err = proto.Unmarshal(body, del)
 		fn(kv.Range{Key: del.Key, End: del.RangeEnd})
 	case k == kindTxn:
+		txn := new(pb.TxnRequest)
 		err = proto.Unmarshal(body, txn)
 		txnWrites(txn, fn)
 	case k == kindLeaseGrant:
 		other = partLeases
 	case k == kindLeaseRevoke:
+		revoke := new(pb.LeaseRevokeRequest)
 		err, other = proto.Unmarshal(body, revoke), partLeases
 		leased(revoke.ID)
 	case k == kindLeaseExpire:

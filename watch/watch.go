@@ -133,7 +133,14 @@ type limits struct {
 }
 
 func defaultLimits() limits {
-	return limits{events: 4096, bytes: MaxPendingBytes, total: MaxTotalPendingBytes, batch: MaxBatchBytes, scanRevisions: 10_000, attachDistance: 100}
+	return limits{
+		events:         4096,
+		bytes:          MaxPendingBytes,
+		total:          MaxTotalPendingBytes,
+		batch:          MaxBatchBytes,
+		scanRevisions:  10_000,
+		attachDistance: 100,
+	}
 }
 
 func (o Options) limits() limits {
@@ -141,5 +148,12 @@ func (o Options) limits() limits {
 	if n == 0 {
 		return defaultLimits()
 	}
-	return limits{events: 2 + n/512, bytes: n, total: 2 * n, batch: n / 2, scanRevisions: 2 + int64(n)/256, attachDistance: int64(n) / 512}
+	return limits{
+		events:         2 + n/512,
+		bytes:          n,
+		total:          2 * n,
+		batch:          n / 2,
+		scanRevisions:  2 + int64(n)/256,
+		attachDistance: int64(n) / 512,
+	}
 }
