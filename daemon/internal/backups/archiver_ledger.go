@@ -56,7 +56,8 @@ func (s *Service) recipientsKey(member uint64) []byte {
 }
 
 func (a *archiver) recordRecipients(ctx context.Context) error {
-	return a.writeLedger(ctx, state.Op{Key: a.recipientsKey(a.Self), Value: fmt.Appendf(nil, "%x %s", a.keys.Fingerprint(), a.target())})
+	value := fmt.Appendf(nil, "%x %s", a.keys.Fingerprint(), a.target())
+	return a.writeLedger(ctx, state.Op{Key: a.recipientsKey(a.Self), Value: value})
 }
 
 func (s *Service) clearRecipients(ctx context.Context) {

@@ -11,7 +11,11 @@ import (
 // OpenBucket returns the backups of a cluster, or of any if it is 0. It does not connect.
 func OpenBucket(c *settings.Config, at s3.Location, cluster uint64) (*s3.Bucket, error) {
 	server := s3.Server{
-		Endpoint: c.BackupS3Endpoint, Region: c.BackupS3Region, Addressing: c.BackupS3Addressing, CAFile: c.BackupS3CAFile, Credentials: c.BackupS3Credentials,
+		Endpoint:    c.BackupS3Endpoint,
+		Region:      c.BackupS3Region,
+		Addressing:  c.BackupS3Addressing,
+		CAFile:      c.BackupS3CAFile,
+		Credentials: c.BackupS3Credentials,
 	}
 	if server.Credentials == "" || server.Credentials == "keys" {
 		var err error

@@ -108,7 +108,12 @@ func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) er
 			s.clearRecipients(ctx)
 			return nil
 		}
-		a := &archiver{Service: s, config: c, keys: c.BackupRecipients, retry: backoff.Delay{Min: c.ContinuousBackupEvery, Max: backupRetry}}
+		a := &archiver{
+			Service: s,
+			config:  c,
+			keys:    c.BackupRecipients,
+			retry:   backoff.Delay{Min: c.ContinuousBackupEvery, Max: backupRetry},
+		}
 		a.run(ctx)
 		if run.Err() != nil {
 			a.stop(context.WithoutCancel(run))
@@ -120,7 +125,9 @@ func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) er
 func (s *Service) registerContinuous(r prometheus.Registerer) {
 	r.MustRegister(
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "cleat_backup_exposure_seconds", Help: "Upper bound of the age of the oldest change that the continuous backup lacks; 0 if it lacks none, -1 if it is off.",
+			Name: "cleat_backup_exposure_seconds",
+			// tools/manual finds a metric only if its help is one literal.
+			Help: "Upper bound of the age of the oldest change that the continuous backup lacks; 0 if it lacks none, -1 if it is off.",
 		}, func() float64 {
 			if status := s.ChainStatus(); status.To != "" {
 				return status.Exposure.Seconds()
@@ -128,10 +135,12 @@ func (s *Service) registerContinuous(r prometheus.Registerer) {
 			return -1
 		}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "cleat_backup_continuous_failing", Help: "1 if this member's last attempt to read or write the continuous backup has failed.",
+			Name: "cleat_backup_continuous_failing",
+			Help: "1 if this member's last attempt to read or write the continuous backup has failed.",
 		}, func() float64 { return float64(min(len(s.ChainStatus().Failure), 1)) }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "cleat_backup_gaps_total", Help: "Times that this member could not continue the continuous backup, and has begun again with a base.",
+			Name: "cleat_backup_gaps_total",
+			Help: "Times that this member could not continue the continuous backup, and has begun again with a base.",
 		}, func() float64 { return float64(s.continuous.gaps.Load()) }),
 	)
 }
@@ -148,7 +157,8 @@ func (a *archiver) publish() {
 		} else if failure == "" && was != "" {
 			a.log.Info("the continuous backup works again", "to", on.status.To)
 		}
-		if on.index == 0 && a.restorable != nil && a.restorable.Revision < a.Store.Revision() { // it may have been behind before the start
+		// The chain may have been behind before the start.
+		if on.index == 0 && a.restorable != nil && a.restorable.Revision < a.Store.Revision() {
 			on.covered = slices.MinFunc([]time.Time{on.covered, a.restorable.Time.Add(-time.Second)}, time.Time.Compare)
 		}
 		on.status.Failure, on.status.Newest, on.index = failure, chain.Moment{}, 0

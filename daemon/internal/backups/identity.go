@@ -58,14 +58,16 @@ func (s *Service) prove(ctx context.Context, ids []age.Identity) (proven bool, w
 		return false, ""
 	}
 	if !Fits(ids, recipients) {
-		return false, "the identity fits none of the present backup-recipients, and cannot decrypt new backups: run the command again with one that does"
+		return false, "the identity fits none of the present backup-recipients, and cannot decrypt new backups: " +
+			"run the command again with one that does"
 	}
 	if s.isUnproven(recipients) {
 		ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		defer cancel()
 		proof := state.Op{Bucket: proofBucket, Key: proofKey(recipients), Value: []byte{1}}
 		if _, err := cluster.Committed(s.Node.Propose(ctx, state.LedgerCommand(time.Now(), []state.Op{proof}))); err != nil {
-			return true, fmt.Sprintf("the identity fits, but the cluster did not record that (%v): run the command again when it accepts writes", err)
+			return true, fmt.Sprintf("the identity fits, but the cluster did not record that (%v): "+
+				"run the command again when it accepts writes", err)
 		}
 	}
 	return true, ""

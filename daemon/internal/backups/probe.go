@@ -27,7 +27,9 @@ func (v *verification) probeTargets(ctx context.Context) error {
 	c := v.settings.Config()
 	switch {
 	case len(v.ids) > 0 && len(c.BackupRecipients) == 0:
-		return status.Error(codes.FailedPrecondition, "cleat: this member has no backup-recipients, so its backups will not be encrypted: set them, then run systemctl reload cleatd")
+		return status.Error(codes.FailedPrecondition,
+			"cleat: this member has no backup-recipients, so its backups will not be encrypted: "+
+				"set them, then run systemctl reload cleatd")
 	case len(v.ids) > 0 && !v.result.IdentityProven:
 		return status.Errorf(codes.FailedPrecondition, "cleat: %s", v.result.Warning)
 	}
@@ -47,7 +49,8 @@ func (v *verification) probeTargets(ctx context.Context) error {
 // probe does to a small object what a backup does to its own. Its name is no backup's, so one
 // that stays is ignored.
 func probe(ctx context.Context, store objects.Store) error {
-	name, content := "cleat-probe-"+rand.Text(), []byte("cleatctl backup verify has written this to test the access. You may delete it.\n")
+	name := "cleat-probe-" + rand.Text()
+	content := []byte("cleatctl backup verify has written this to test the access. You may delete it.\n")
 	if _, err := store.List(ctx, "", ""); err != nil {
 		return fmt.Errorf("list: %w", err)
 	}

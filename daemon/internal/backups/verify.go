@@ -39,7 +39,9 @@ type verification struct {
 }
 
 // Verify verifies a chain or a snapshot.
-func (a *adminService) Verify(r *admin.VerifyBackupRequest, stream grpc.ServerStreamingServer[admin.BackupProgress]) (err error) {
+func (a *adminService) Verify(
+	r *admin.VerifyBackupRequest, stream grpc.ServerStreamingServer[admin.BackupProgress],
+) (err error) {
 	ctx, v := stream.Context(), &verification{ServerStreamingServer: stream, Service: a.service}
 	if len(r.GetIdentity()) > 0 {
 		v.ids, err = agefile.ParseIdentities(r.GetIdentity())
@@ -62,7 +64,8 @@ func (a *adminService) Verify(r *admin.VerifyBackupRequest, stream grpc.ServerSt
 		}
 		if slices.Contains(all, id) {
 			if !a.replaying.CompareAndSwap(false, true) {
-				return status.Error(codes.FailedPrecondition, "cleat: this member is already verifying a chain: try again when it has finished")
+				return status.Error(codes.FailedPrecondition,
+					"cleat: this member is already verifying a chain: try again when it has finished")
 			}
 			defer a.replaying.Store(false)
 			return adminserver.SendProgress(v, func(ctx context.Context, done, total *atomic.Int64) (*admin.SavedBackup, error) {
@@ -92,7 +95,8 @@ func (v *verification) explainNoBackup(notFound error) error {
 		return status.Errorf(codes.NotFound, "cleat: this cluster has no backup, and this member cannot save one: %s", why)
 	}
 	if now.To != "" {
-		return status.Errorf(codes.NotFound, "cleat: %s has no backup of this cluster yet: try again when cleatctl backup list shows the first base", now.To)
+		return status.Errorf(codes.NotFound, "cleat: %s has no backup of this cluster yet: "+
+			"try again when cleatctl backup list shows the first base", now.To)
 	}
 	return notFound
 }
@@ -104,12 +108,21 @@ func (v *verification) Send(p *admin.BackupProgress) error {
 	return v.ServerStreamingServer.Send(p)
 }
 
-func (v *verification) verifyChain(ctx context.Context, store objects.Store, id chain.ID, done, total *atomic.Int64) (*admin.SavedBackup, error) {
-	c, replayed, err := verifyListed(ctx, store, id, chain.Options{Dir: datadir.ScratchPath(v.dir), Identities: v.ids, Done: done, Total: total, Pause: v.pauseAboveReserve(ctx)})
+func (v *verification) verifyChain(
+	ctx context.Context, store objects.Store, id chain.ID, done, total *atomic.Int64,
+) (*admin.SavedBackup, error) {
+	c, replayed, err := verifyListed(ctx, store, id, chain.Options{
+		Dir:        datadir.ScratchPath(v.dir),
+		Identities: v.ids,
+		Done:       done,
+		Total:      total,
+		Pause:      v.pauseAboveReserve(ctx),
+	})
 	current := v.ChainStatus().Chain
 	isCurrent := id == current || current.Number == 0 && c != nil && c.Newest() != nil // the archiver has not seen it yet
 	if broken, ok := errors.AsType[*chain.BrokenError](err); ok && isCurrent {
-		if c.Newest() != nil && broken.Latest == c.End() && filepath.Base(broken.Object) != c.Tip().Name() { // two objects may have one moment
+		// Two objects may have one moment, so the name is compared too.
+		if c.Newest() != nil && broken.Latest == c.End() && filepath.Base(broken.Object) != c.Tip().Name() {
 			return nil, fmt.Errorf("%w; only earlier moments are affected, and continuous-backup-keep will expire them", err)
 		}
 		return nil, v.renewBase(ctx, err)
@@ -123,7 +136,12 @@ func (v *verification) verifyChain(ctx context.Context, store objects.Store, id 
 	if err != nil {
 		return nil, err
 	}
-	saved := &admin.SavedBackup{Name: id.String(), Time: timestamppb.New(c.End().Time), Revision: c.End().Revision, Encrypted: c.Tip().Encrypted || !replayed}
+	saved := &admin.SavedBackup{
+		Name:      id.String(),
+		Time:      timestamppb.New(c.End().Time),
+		Revision:  c.End().Revision,
+		Encrypted: c.Tip().Encrypted || !replayed,
+	}
 	for _, r := range c.Ranges() {
 		saved.Bytes += r.Bytes
 	}
@@ -139,20 +157,24 @@ func (v *verification) renewBase(ctx context.Context, broken error) error {
 	v.continuous.owesBase.Store(true)
 	if err != nil {
 		v.continuous.unmarked.Store(true)
-		return fmt.Errorf("%w; the cluster did not record that it needs a new base (%v): run the command again when it accepts writes", broken, err)
+		return fmt.Errorf("%w; the cluster did not record that it needs a new base (%v): "+
+			"run the command again when it accepts writes", broken, err)
 	}
 	return fmt.Errorf("%w; the cluster now writes a new base, from which later moments can be restored", broken)
 }
 
 // verifyListed starts again if a member has pruned the chain meanwhile.
-func verifyListed(ctx context.Context, store objects.Store, id chain.ID, o chain.Options) (c *chain.Chain, replayed bool, err error) {
+func verifyListed(
+	ctx context.Context, store objects.Store, id chain.ID, o chain.Options,
+) (c *chain.Chain, replayed bool, err error) {
 	c, err = chain.Open(ctx, store, id)
 	if err != nil {
 		return nil, false, err
 	}
 	replayed, err = c.Verify(ctx, o)
 	if err != nil && c.Newest() != nil {
-		if now, failed := chain.Open(ctx, store, id); failed == nil && now.Newest() != nil && now.Ranges()[0].First != c.Ranges()[0].First {
+		now, failed := chain.Open(ctx, store, id)
+		if failed == nil && now.Newest() != nil && now.Ranges()[0].First != c.Ranges()[0].First {
 			return verifyListed(ctx, store, id, o)
 		}
 	}
@@ -163,7 +185,8 @@ func verifyListed(ctx context.Context, store objects.Store, id chain.ID, o chain
 // without an identity.
 func (v *verification) fetchDecrypted(ctx context.Context, b archive.Backup, done *atomic.Int64) (*os.File, error) {
 	if b.Encrypted && len(v.ids) == 0 {
-		return nil, status.Errorf(codes.FailedPrecondition, "cleat: %s is encrypted, so nothing was checked: run the command again with --identity FILE", b.Name())
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"cleat: %s is encrypted, so nothing was checked: run the command again with --identity FILE", b.Name())
 	}
 	f, err := v.fetchBackup(ctx, b, done)
 	if err != nil || !b.Encrypted {
@@ -171,7 +194,8 @@ func (v *verification) fetchDecrypted(ctx context.Context, b archive.Backup, don
 	}
 	v.result.Decrypted = true
 	pause := v.pauseAboveReserve(ctx)
-	plain, err := objects.Detach(ctx, filepath.Dir(f.Name()), func(g objects.Gate) (*os.File, error) { // f may be on a file server
+	// f may be on a file server.
+	plain, err := objects.Detach(ctx, filepath.Dir(f.Name()), func(g objects.Gate) (*os.File, error) {
 		defer f.Close()
 		return agefile.DecryptToTemp(io.NewSectionReader(f, 0, b.Size), v.ids, v.dir, g.Call(pause))
 	})

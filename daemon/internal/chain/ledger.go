@@ -61,7 +61,9 @@ func (c *Chain) ReadLedger(ctx context.Context, o Options) (l Ledger, err error)
 			continue
 		}
 		if each.From.Index > from {
-			skipped, whole = cmp.Or[error](skipped, &BrokenError{Object: c.path(each.From.String() + "-*"), Err: errMissing}), false
+			missing := &BrokenError{Object: c.path(each.From.String() + "-*"), Err: errMissing}
+			skipped = cmp.Or[error](skipped, missing)
+			whole = false
 		}
 		// Pieces of two writers may overlap. They have the same committed entries.
 		l.Items.Apply(slices.DeleteFunc(p.Entries, func(e state.Entry) bool { return e.Index <= from }))

@@ -33,8 +33,14 @@ func (c *Chain) withScratch(ctx context.Context, dir string, use func(context.Co
 	defer cancel()
 	done, quiet := make(chan error, 2), slog.New(slog.DiscardHandler)
 	store, err := kv.Open(kv.Options{
-		Dir: dir, CacheBytes: 32 << 20, MemtableBytes: 16 << 20, RecordCacheBytes: 16 << 20, EventCacheBytes: 1 << 20, OpenFiles: 100,
-		Logger: quiet, Fatal: func(err error) { done <- fmt.Errorf("replay in %s: %w", dir, err) },
+		Dir:              dir,
+		CacheBytes:       32 << 20,
+		MemtableBytes:    16 << 20,
+		RecordCacheBytes: 16 << 20,
+		EventCacheBytes:  1 << 20,
+		OpenFiles:        100,
+		Logger:           quiet,
+		Fatal:            func(err error) { done <- fmt.Errorf("replay in %s: %w", dir, err) },
 	})
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(dir))
@@ -42,7 +48,12 @@ func (c *Chain) withScratch(ctx context.Context, dir string, use func(context.Co
 	go func() {
 		leases, err := lease.Load(state.LeaseReader(store), nil)
 		if s := (&scratch{chain: c}); err == nil {
-			s.Machine = state.New(state.Config{Store: store, Leases: leases, Logger: quiet, Fatal: func(err error) { s.failed = err }})
+			s.Machine = state.New(state.Config{
+				Store:  store,
+				Leases: leases,
+				Logger: quiet,
+				Fatal:  func(err error) { s.failed = err },
+			})
 			err = use(ctx, s)
 		}
 		done <- cmp.Or(err, store.Close())
@@ -67,7 +78,9 @@ func (s *scratch) load(ctx context.Context, base *Object, o Options) error {
 		return err
 	}
 	cluster, err := s.Cluster()
-	if head := s.Head(); err == nil && (cluster != s.chain.Cluster || head.Index != base.To.Index || head.Revision != base.Revision) {
+	head := s.Head()
+	matchesBase := cluster == s.chain.Cluster && head.Index == base.To.Index && head.Revision == base.Revision
+	if err == nil && !matchesBase {
 		return s.chain.broken(base, errMisplaced)
 	}
 	return err

@@ -41,7 +41,10 @@ func (k Keys) pack(o *Object, to io.Writer, content io.WriterTo) error {
 	if o.Base { // it is compressed while the store is read
 		goroutines = 2
 	}
-	compressed, err := zstd.NewWriter(to, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(windowBytes), zstd.WithEncoderConcurrency(goroutines))
+	compressed, err := zstd.NewWriter(to,
+		zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithWindowSize(windowBytes),
+		zstd.WithEncoderConcurrency(goroutines))
 	if err != nil {
 		return err
 	}

@@ -268,12 +268,14 @@ func (d *Dir) readMember() error {
 	}
 	decoder := json.NewDecoder(bytes.NewReader(raw))
 	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&d.member); err != nil && d.member.Format <= dirFormat { // a newer format may have more fields
-		return lifecycle.Corrupt.Errorf("%s is corrupt: %v; "+replaceAdvice, path, err)
+	decodeErr := decoder.Decode(&d.member)
+	if decodeErr != nil && d.member.Format <= dirFormat { // a newer format may have more fields
+		return lifecycle.Corrupt.Errorf("%s is corrupt: %v; "+replaceAdvice, path, decodeErr)
 	}
 	m := d.member
 	if m.Format > dirFormat {
-		return lifecycle.TooNew.Errorf("data directory %s has format %d, but this cleatd supports only %d: install a newer cleatd",
+		return lifecycle.TooNew.Errorf("data directory %s has format %d, but this cleatd supports only %d: "+
+			"install a newer cleatd",
 			d.path, m.Format, dirFormat)
 	}
 	for _, id := range []string{m.Cluster, m.Member} {
@@ -291,7 +293,8 @@ func (d *Dir) readMember() error {
 // start, if there was one.
 func (d *Dir) CheckRaftLog(raftLog string) error {
 	if d.member.RaftLog != "" && d.member.RaftLog != raftLog {
-		return fmt.Errorf("%w: raft-log: data directory %s was created with raft-log = %q, but the setting is %q: change the setting back",
+		return fmt.Errorf("%w: raft-log: data directory %s was created with raft-log = %q, but the setting is %q: "+
+			"change the setting back",
 			settings.ErrConfig, d.path, d.member.RaftLog, raftLog)
 	}
 	return nil
@@ -309,7 +312,12 @@ func (d *Dir) create(raftLog string) error {
 // newMember chooses the IDs of a new cluster and of its first member.
 func (d *Dir) newMember(raftLog string) {
 	d.created = true
-	d.member = memberFile{Format: dirFormat, Cluster: hexid.Padded(cluster.NewID()), Member: hexid.Padded(cluster.NewID()), RaftLog: raftLog}
+	d.member = memberFile{
+		Format:  dirFormat,
+		Cluster: hexid.Padded(cluster.NewID()),
+		Member:  hexid.Padded(cluster.NewID()),
+		RaftLog: raftLog,
+	}
 }
 
 func (d *Dir) writeMember() error { return d.member.write(d.path) }

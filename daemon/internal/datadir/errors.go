@@ -20,7 +20,8 @@ func IsDiskFull(err error) bool {
 // effect then, such as a rename whose directory could not be synced. ext4 and XFS report
 // corrupt metadata as EUCLEAN or EBADMSG.
 func IsDiskFailure(err error) bool {
-	return IsDiskFull(err) || errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.EUCLEAN) || errors.Is(err, syscall.EBADMSG)
+	return IsDiskFull(err) || errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS) ||
+		errors.Is(err, syscall.EUCLEAN) || errors.Is(err, syscall.EBADMSG)
 }
 
 // SettingError is the error of a file or an address that a setting names. It wraps

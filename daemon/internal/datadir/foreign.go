@@ -26,13 +26,15 @@ func CheckForeignFiles(c *settings.Config) error {
 	}
 	for _, dir := range []string{"snap", "wal"} {
 		if _, err := os.Stat(filepath.Join(c.DataDir, "member", dir)); err == nil {
-			return lifecycle.Foreign.Errorf("data directory %s holds etcd's data: choose an empty data-dir and restore a snapshot of etcd into it with cleatd restore (man cleatd-restore)",
+			return lifecycle.Foreign.Errorf("data directory %s holds etcd's data: "+
+				"choose an empty data-dir and restore a snapshot of etcd into it with cleatd restore (man cleatd-restore)",
 				c.DataDir)
 		}
 	}
 	for _, e := range entries {
 		if isForeign(c, e) {
-			return lifecycle.Foreign.Errorf("data directory %s has no member but holds %s: choose an empty data-dir; to restore a snapshot into it, run cleatd restore",
+			return lifecycle.Foreign.Errorf("data directory %s has no member but holds %s: "+
+				"choose an empty data-dir; to restore a snapshot into it, run cleatd restore",
 				c.DataDir, e.Name())
 		}
 	}
@@ -44,7 +46,10 @@ func CheckForeignFiles(c *settings.Config) error {
 // the home of the user cleat, and files that the settings name.
 func isForeign(c *settings.Config, e fs.DirEntry) bool {
 	name := e.Name()
-	if slices.Contains([]string{"LOCK", "state", "raft", "pki", joiningDir, restoringFile, restoredDir, agentDir, keptDir, "lost+found"}, name) || slices.Contains(notes, name) ||
+	own := []string{
+		"LOCK", "state", "raft", "pki", joiningDir, restoringFile, restoredDir, agentDir, keptDir, "lost+found",
+	}
+	if slices.Contains(own, name) || slices.Contains(notes, name) ||
 		slices.Contains([]string{".tmp", ".new", ".toml"}, filepath.Ext(name)) ||
 		strings.HasPrefix(name, ".") || e.Type() == fs.ModeSocket {
 		return false

@@ -19,7 +19,8 @@ func (d *Dir) makePrivate() {
 			if err != nil || entry.Type() == fs.ModeSymlink {
 				return nil // whoever needs the file has better advice
 			}
-			if info, err := entry.Info(); err == nil && info.Mode()&0o077 != 0 && int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid() {
+			info, err := entry.Info()
+			if err == nil && info.Mode()&0o077 != 0 && int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid() {
 				_ = os.Chmod(filepath.Join(d.path, name), info.Mode()&^0o077) // some file systems have no modes
 			}
 			return nil

@@ -58,7 +58,9 @@ func OpenToReplace(path string) (d *Dir, occupied bool, err error) {
 }
 
 func (d *Dir) isOccupied() bool {
-	return d.isAgent || slices.ContainsFunc(dataDirs, func(name string) bool { return exists(filepath.Join(d.path, name)) })
+	return d.isAgent || slices.ContainsFunc(dataDirs, func(name string) bool {
+		return exists(filepath.Join(d.path, name))
+	})
 }
 
 // BeginRestore returns an empty directory with new IDs, which must not be closed.

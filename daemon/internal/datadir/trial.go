@@ -34,7 +34,8 @@ func CheckTrial(path string) error {
 	if !HasRegularData(path) {
 		return nil
 	}
-	return fmt.Errorf("%w: data directory %s belongs to a regular member or agent, and is never served in plaintext: start it as cleatd, or choose an empty --data-dir",
+	return fmt.Errorf("%w: data directory %s belongs to a regular member or agent, and is never served in plaintext: "+
+		"start it as cleatd, or choose an empty --data-dir",
 		settings.ErrConfig, path)
 }
 

@@ -49,13 +49,16 @@ const (
 func (a Advisor) Refusal(f lifecycle.Facts) error {
 	switch s := f.State(); s {
 	case lifecycle.RemovedRecovering:
-		return a.ToFinishRecovery(s, fmt.Errorf("%w of a member that was removed", raft.ErrRecovering), "run cleatd join with the arguments that cleatctl invite prints there")
+		cause := fmt.Errorf("%w of a member that was removed", raft.ErrRecovering)
+		return a.ToFinishRecovery(s, cause, "run cleatd join with the arguments that cleatctl invite prints there")
 	case lifecycle.Removed:
 		return a.Dir.RemovedError()
 	case lifecycle.Outdated:
 		return s.Errorf("%s", f.WhyOutdated)
 	case lifecycle.LogMissing:
-		return a.toReplace(s, fmt.Errorf("%w: the log %s is missing, but the member has had one", raft.ErrDamaged, filepath.Join(a.Dir.Path(), "raft")))
+		logDir := filepath.Join(a.Dir.Path(), "raft")
+		cause := fmt.Errorf("%w: the log %s is missing, but the member has had one", raft.ErrDamaged, logDir)
+		return a.toReplace(s, cause)
 	}
 	return nil
 }
@@ -67,9 +70,11 @@ func (a Advisor) OnDisk(err error) error {
 	if errors.Is(err, settings.ErrConfig) {
 		return err
 	}
-	if errors.Is(err, fs.ErrNotExist) && a.Dir != nil && !a.Dir.IsAgent() && !raft.HasFiles(filepath.Join(a.Path, "raft")) {
-		return settings.Refusef("data directory %s was deleted, moved or unmounted (%w): a start without it may found an empty cluster, "+
-			"so stop cleatd.socket too, and put it back; if it is lost, %s", a.Path, err, a.replacementSteps())
+	memberLacksFile := errors.Is(err, fs.ErrNotExist) && a.Dir != nil && !a.Dir.IsAgent()
+	if memberLacksFile && !raft.HasFiles(filepath.Join(a.Path, "raft")) {
+		return settings.Refusef("data directory %s was deleted, moved or unmounted (%w): "+
+			"a start without it may found an empty cluster, so stop cleatd.socket too, and put it back; "+
+			"if it is lost, %s", a.Path, err, a.replacementSteps())
 	}
 	return a.OnFullDisk(a.OnBrokenDisk(err))
 }
@@ -120,12 +125,14 @@ func (a Advisor) toReplace(s lifecycle.State, cause error) error {
 
 // Unrepaired returns the error of a corrupt member that gives up its repair. advice may be empty.
 func (a Advisor) Unrepaired(cause, reason, advice string) error {
-	return lifecycle.Corrupt.Errorf("data directory %s: %s; it is not repaired: %s; %s", a.Path, cause, reason, cmp.Or(advice, a.nextStep()))
+	return lifecycle.Corrupt.Errorf("data directory %s: %s; it is not repaired: %s; %s",
+		a.Path, cause, reason, cmp.Or(advice, a.nextStep()))
 }
 
 // nextStep tells a corrupt member how to get its data back. Its files stay where they are.
 func (a Advisor) nextStep() string {
-	salvage := "save what is readable with " + a.SalvageCommand() + ", then restore that file or a backup with cleatd restore"
+	salvage := "save what is readable with " + a.SalvageCommand() +
+		", then restore that file or a backup with cleatd restore"
 	if a.standing() == Alone {
 		return salvage
 	}
@@ -138,7 +145,8 @@ func (a Advisor) SalvageCommand() string {
 }
 
 func (a Advisor) rejoinSteps() string {
-	return fmt.Sprintf("run cleatctl member remove %s and cleatctl invite on another member, and cleatd join with the printed arguments here",
+	return fmt.Sprintf("run cleatctl member remove %s and cleatctl invite on another member, "+
+		"and cleatd join with the printed arguments here",
 		hexid.Padded(a.Dir.MemberID()))
 }
 
@@ -187,7 +195,8 @@ func (a Advisor) OnFullDisk(err error) error {
 		return err
 	}
 	if a.Dir != nil && len(a.Dir.KeptNames()) > 0 {
-		err = fmt.Errorf("%w; %s has the data of former members, which cleatctl kept delete removes once cleatd runs", err, a.Dir.KeptPath(""))
+		err = fmt.Errorf("%w; %s has the data of former members, which cleatctl kept delete removes once cleatd runs",
+			err, a.Dir.KeptPath(""))
 	}
 	return fmt.Errorf("%w; free space on the disk of %s and restart cleatd: no acknowledged write is lost",
 		err, a.Path)
@@ -218,7 +227,8 @@ func OneLine(err error) string {
 // ToFinishRecovery adds advice to raft.ErrRecovering. No start can succeed
 // before one of the two steps.
 func (a Advisor) ToFinishRecovery(s lifecycle.State, err error, instead string) error {
-	return s.Errorf("data directory %s: %w; finish the recovery: run cleatd recover --force-new-cluster with this member's settings and user; "+
+	return s.Errorf("data directory %s: %w; finish the recovery: "+
+		"run cleatd recover --force-new-cluster with this member's settings and user; "+
 		"if the old cluster has its majority again, instead %s",
 		a.Path, err, instead)
 }

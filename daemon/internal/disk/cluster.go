@@ -64,7 +64,11 @@ func newDiskReport(status *admin.StatusResponse) diskReport {
 		short:      s.GetStalled() || !s.GetOk() && reserve > 0, // a member that cannot measure reports zeros
 		exhausted:  s.GetStalled() || !s.GetOk() && free < min(reserve/4*3, 4*maxBallast),
 		backlogged: s.GetStalled() && s.GetOk(),
-		free:       free, reserve: reserve, data: status.GetDatabase().GetSize(), applied: status.GetRaft().GetApplied(), status: status,
+		free:       free,
+		reserve:    reserve,
+		data:       status.GetDatabase().GetSize(),
+		applied:    status.GetRaft().GetApplied(),
+		status:     status,
 	}
 }
 
@@ -176,7 +180,9 @@ func (c *clusterDisks) update(blocking []uint64, log *slog.Logger) {
 	c.blockers.Store(&blocking)
 	switch {
 	case !blocked && len(blocking) > 0:
-		log.Warn("the voters with disk space are no majority: all members refuse writes; free disk space, or delete keys and compact if the store takes it", "short", hexid.Each(hexid.Padded, blocking))
+		log.Warn("the voters with disk space are no majority: all members refuse writes; "+
+			"free disk space, or delete keys and compact if the store takes it",
+			"short", hexid.Each(hexid.Padded, blocking))
 	case blocked && len(blocking) == 0:
 		log.Info("the voters with disk space are a majority again")
 	}
@@ -212,7 +218,9 @@ func (g *Guard) WatchDisks(ctx context.Context) error {
 		own := g.Node.Status()
 		leading := own.Leader == self
 		g.disks.record(self, newDiskReport(&admin.StatusResponse{
-			MemberId: self, Raft: &admin.Raft{Term: own.Term, LagReport: g.LagReport()}, Space: space.status(g.reserve.Enough(), g.Node.LacksSpace()),
+			MemberId: self,
+			Raft:     &admin.Raft{Term: own.Term, LagReport: g.LagReport()},
+			Space:    space.status(g.reserve.Enough(), g.Node.LacksSpace()),
 		}))
 		due := time.Since(polled) >= g.poll
 		for _, m := range members {
@@ -260,7 +268,8 @@ func (g *Guard) trimLog(space diskUsage, leading bool, members []raft.Member) {
 	switch {
 	case leading && g.disks.checkpointHelps(members, inUse, g.Node.Status().First):
 		g.Node.TrimLog(0)
-	case short && inUse < ballastBytes(space.reserve)/4: // any member has room for a checkpoint, and one old entry may pin a whole segment
+	case short && inUse < ballastBytes(space.reserve)/4:
+		// Any member has room for a checkpoint, and one old entry may pin a whole segment.
 		g.Node.TrimLog(0)
 	case short:
 		g.Node.TrimLog(shortTrailingBytes)

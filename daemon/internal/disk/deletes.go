@@ -211,7 +211,8 @@ func (g *Guard) AdmitExpiry(refs []lease.Ref) (admitted []lease.Ref, done func()
 		}
 		done, ok := g.deletes.Reserve(cost)
 		if !ok {
-			postponed = fmt.Errorf("the disks have no space to delete the keys of lease %016x: compact, delete its keys with cleatctl del --compact, or free disk space", r.ID)
+			postponed = fmt.Errorf("the disks have no space to delete the keys of lease %016x: "+
+				"compact, delete its keys with cleatctl del --compact, or free disk space", r.ID)
 			continue
 		}
 		admitted, reserved = append(admitted, r), append(reserved, done)

@@ -22,8 +22,9 @@ type Quota struct {
 	size  func() int64
 	log   *slog.Logger
 
-	used     atomic.Pointer[atomic.Int64] // size at the last refresh, and the writes since; each refresh replaces the counter
-	exceeded bool                         // used only by refresh, to log changes
+	// used is the size at the last refresh, and the writes since. Each refresh replaces the counter.
+	used     atomic.Pointer[atomic.Int64]
+	exceeded bool // used only by refresh, to log changes
 }
 
 // NewQuota returns a quota of limit bytes, or none if that is not positive, for a store
@@ -80,7 +81,8 @@ func (q *Quota) refresh() (exceeded, spare bool) {
 	exceeded, spare = size >= limit, q.hasSpare(size)
 	switch {
 	case exceeded && !q.exceeded:
-		q.log.Error("storage quota exceeded: delete keys and compact, or raise quota-backend-bytes", "size", size, "quota", limit)
+		q.log.Error("storage quota exceeded: delete keys and compact, or raise quota-backend-bytes",
+			"size", size, "quota", limit)
 		q.exceeded = true
 	case spare && q.exceeded:
 		q.log.Info("storage quota no longer exceeded", "size", size, "quota", limit)

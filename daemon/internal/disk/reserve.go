@@ -42,7 +42,9 @@ const (
 
 // OpenReserve releases most of the ballast if the disk is full, so that the member
 // can start. It keeps some, because this start may not be the last.
-func OpenReserve(path string, reserve int64, statfs func(string) (int64, int64, error), log *slog.Logger) (*Reserve, error) {
+func OpenReserve(
+	path string, reserve int64, statfs func(string) (int64, int64, error), log *slog.Logger,
+) (*Reserve, error) {
 	if statfs == nil {
 		statfs = diskspace.Measure
 	}
@@ -192,7 +194,8 @@ func (r *Reserve) resizeBallast(from, to int64) {
 	switch {
 	case err == nil || r.ballastFailed:
 	case errors.Is(err, errors.ErrUnsupported):
-		r.log.Info("the file system cannot allocate a ballast file: other programs can take all of reserve-bytes", "path", r.ballast)
+		r.log.Info("the file system cannot allocate a ballast file: other programs can take all of reserve-bytes",
+			"path", r.ballast)
 	default:
 		r.log.Warn("cannot resize the ballast file", "path", r.ballast, "bytes", to, "cause", err)
 	}
@@ -210,10 +213,12 @@ func (r *Reserve) update(free, reserve int64) {
 	switch {
 	case had && !enough:
 		r.shortSince = time.Now()
-		r.log.Error("free disk space is below reserve-bytes: writes are refused; free disk space, or delete keys and compact if the store takes it",
+		r.log.Error("free disk space is below reserve-bytes: writes are refused; "+
+			"free disk space, or delete keys and compact if the store takes it",
 			"path", r.path, "free", free, "reserve", reserve)
 	case !had && enough:
-		r.log.Info("free disk space is above reserve-bytes again: writes are accepted", "path", r.path, "free", free, "reserve", reserve)
+		r.log.Info("free disk space is above reserve-bytes again: writes are accepted",
+			"path", r.path, "free", free, "reserve", reserve)
 	}
 }
 

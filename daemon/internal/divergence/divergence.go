@@ -69,13 +69,15 @@ func New(v cluster.View, s *live.Settings, sliceCost int64, r prometheus.Registe
 	c := &Checker{
 		View: v, settings: s, sliceCost: cmp.Or(sliceCost, DefaultSliceCost), log: log,
 		checks: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "cleat_hash_comparisons_total", Help: "Complete comparisons of the data of all members that this member has made as the leader.",
+			Name: "cleat_hash_comparisons_total",
+			Help: "Complete comparisons of the data of all members that this member has made as the leader.",
 		}),
 		seconds: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "cleat_hash_seconds_total", Help: "Time this member has spent on hashing its data for corruption checks.",
 		}),
 		diverged: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "cleat_divergent_members", Help: "Members whose data differed from the majority's in the last corruption check of this member.",
+			Name: "cleat_divergent_members",
+			Help: "Members whose data differed from the majority's in the last corruption check of this member.",
 		}),
 	}
 	c.SetCompared(time.Now())
@@ -182,7 +184,8 @@ func (c *Comparison) Confirm(ctx context.Context, hash func() map[uint64]Hash) {
 	if !slices.ContainsFunc(suspects, func(id uint64) bool { return !slices.Contains(c.Divergent, id) }) {
 		return
 	}
-	c.log.Warn("data of members differs; checking again before raising an alarm", "members", hexid.Each(hexid.Padded, suspects))
+	c.log.Warn("data of members differs; checking again before raising an alarm",
+		"members", hexid.Each(hexid.Padded, suspects))
 	hashes := hash()
 	wrong := findDivergent(hashes)
 	if len(wrong) == 0 || ctx.Err() != nil {
@@ -195,7 +198,8 @@ func (c *Comparison) Confirm(ctx context.Context, hash func() map[uint64]Hash) {
 	c.Divergent = slices.Compact(slices.Sorted(slices.Values(append(c.Divergent, wrong...))))
 	c.diverged.Set(float64(len(c.Divergent)))
 	if c.majorityIsSuspect(wrong) {
-		c.log.Error("data corruption: an earlier CORRUPT alarm stands, so the majority may have copied corrupt data; find out which data is right before you remove a member",
+		c.log.Error("data corruption: an earlier CORRUPT alarm stands, "+
+			"so the majority may have copied corrupt data; find out which data is right before you remove a member",
 			"minority", hexid.Each(hexid.Padded, wrong), "hashes", formatHashes(hashes))
 		wrong = []uint64{0}
 	}
@@ -234,9 +238,12 @@ func (c *Comparison) raiseCorrupt(ctx context.Context, wrong []uint64, hashes ma
 		if slices.Contains(c.Machine.Alarms(), alarm) {
 			continue
 		}
-		message := "data corruption: a member's data differs from the majority's; writes are refused until you disarm the CORRUPT alarm; first replace that member, keep its data directory, and wait for a comparison without a difference"
+		message := "data corruption: a member's data differs from the majority's; " +
+			"writes are refused until you disarm the CORRUPT alarm; " +
+			"first replace that member, keep its data directory, and wait for a comparison without a difference"
 		if id == 0 {
-			message = "data corruption: the members' data differs, and no reliable majority decides; writes are refused until you disarm the CORRUPT alarm"
+			message = "data corruption: the members' data differs, and no reliable majority decides; " +
+				"writes are refused until you disarm the CORRUPT alarm"
 		}
 		c.log.Error(message, "member", hexid.Padded(id), "hashes", formatHashes(hashes))
 		_, err := cluster.Committed(c.Node.Propose(ctx, state.AlarmCommand(cluster.Root, alarm, true)))
@@ -256,7 +263,9 @@ func formatHashes(hashes map[uint64]Hash) []string {
 }
 
 // askMembers calls ask for all members concurrently.
-func askMembers[T any](members []uint64, ask func(member uint64) (T, error)) (results map[uint64]T, failed map[uint64]error) {
+func askMembers[T any](
+	members []uint64, ask func(member uint64) (T, error),
+) (results map[uint64]T, failed map[uint64]error) {
 	results, failed = make(map[uint64]T), make(map[uint64]error)
 	var mu sync.Mutex // guards results and failed
 	var asking sync.WaitGroup

@@ -109,7 +109,9 @@ func (c *Comparison) HashSlice(ctx context.Context, slice kv.Slice, retryTime ti
 // after the slice's revisions were chosen. A follower may apply a compaction
 // before the leader does.
 func (c *Comparison) overtaken(ctx context.Context, slice kv.Slice, failed map[uint64]error) bool {
-	compacted := slices.ContainsFunc(slices.Collect(maps.Values(failed)), func(err error) bool { return errors.Is(err, kv.ErrCompacted) })
+	compacted := slices.ContainsFunc(slices.Collect(maps.Values(failed)), func(err error) bool {
+		return errors.Is(err, kv.ErrCompacted)
+	})
 	return compacted && c.Node.AwaitReadIndex(ctx) == nil && c.Store.Compacted() > slice.Compacted
 }
 

@@ -59,7 +59,8 @@ func (j *Joiner) LogInFromCredential(ctx context.Context) error {
 	}
 	addresses, err := credential.JoinAddresses(j.settings.Config())
 	if err == nil && len(addresses) == 0 {
-		err = fmt.Errorf("%w: %s needs the setting join, or the credential join, with HOST:2381 of a member", settings.ErrConfig, path)
+		err = fmt.Errorf("%w: %s needs the setting join, or the credential join, with HOST:2381 of a member",
+			settings.ErrConfig, path)
 	}
 	if err != nil {
 		return err

@@ -31,12 +31,14 @@ import (
 // So a cluster is founded only once, even if the founder loses its data later: the
 // others have theirs, or do not respond.
 
-var errAwaiting = errors.New("this member has seen a cluster and serves no second one: if that one is gone for good, remove its members from join")
+var errAwaiting = errors.New("this member has seen a cluster and serves no second one: " +
+	"if that one is gone for good, remove its members from join")
 
 // joinOrFound joins the cluster of the members at the addresses, or founds it if this
 // one is the founder. With an empty founder it agrees to no new cluster.
 func (j *Joiner) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
-	if err := j.listeners.Apply(ctx, listen.Addresses{Peer: j.settings.Config().PeerAddress(j.settings.Config().Advertise)}, j.progress.SetWaiting); err != nil {
+	peerAddress := j.settings.Config().PeerAddress(j.settings.Config().Advertise)
+	if err := j.listeners.Apply(ctx, listen.Addresses{Peer: peerAddress}, j.progress.SetWaiting); err != nil {
 		return err
 	}
 	stop, err := adminserver.ServeNewcomer(t, founder, j.listeners.Borrow(listen.Peer)...)
@@ -45,12 +47,16 @@ func (j *Joiner) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses 
 	}
 	defer stop()
 	unclear := map[string]bool{}
-	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error { return j.discover(ctx, t, addresses, founder, unclear) })
+	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error {
+		return j.discover(ctx, t, addresses, founder, unclear)
+	})
 }
 
 // discover asks all members once. The error is Unavailable if this member has to ask
 // again. unclear has the addresses at which a call broke or timed out, until they respond.
-func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []string, founder string, unclear map[string]bool) error {
+func (j *Joiner) discover(
+	ctx context.Context, t pki.ClusterToken, addresses []string, founder string, unclear map[string]bool,
+) error {
 	own, name := j.listeners.PeerAddress(), j.settings.Config().Name
 	refusedName, _, err := j.dir.ReadNote(datadir.NamesakeNote)
 	if err != nil {
@@ -97,10 +103,13 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 	case len(problems) > 0:
 		return status.Error(codes.Unavailable, errors.Join(append(problems, refusals...)...).Error())
 	case founder == "":
-		return status.Error(codes.Unavailable, "no member is in a cluster; if the cluster is lost, this member may have the last copy of its data: "+
+		return status.Error(codes.Unavailable, "no member is in a cluster; "+
+			"if the cluster is lost, this member may have the last copy of its data: "+
 			"stop cleatd, and run cleatd recover --force-new-cluster, or cleatd restore with a newer backup")
 	case own != founder:
-		return status.Errorf(codes.Unavailable, "%s has not founded the cluster yet; it does when that is its advertised address, and all members in join are started", addresses[0])
+		return status.Errorf(codes.Unavailable, "%s has not founded the cluster yet; "+
+			"it does when that is its advertised address, and all members in join are started",
+			addresses[0])
 	case len(refusals) > 0:
 		j.log.Warn("cannot join another member; this one keeps its own cluster", "cause", errors.Join(refusals...))
 	default:
@@ -123,7 +132,10 @@ func (j *Joiner) forgetOtherClusters(addresses []string) error {
 // showsCluster reports whether the result of a discovery comes from a cluster with this
 // member's token. Older members show that only by an invitation, a newer format or a namesake.
 func showsCluster(err error) bool {
-	return err == nil || adminserver.FoundCluster(err) || status.Code(err) == codes.OutOfRange || status.Code(err) == codes.AlreadyExists
+	if err == nil || adminserver.FoundCluster(err) {
+		return true
+	}
+	return status.Code(err) == codes.OutOfRange || status.Code(err) == codes.AlreadyExists
 }
 
 // noteAwaited records a cluster's address, so that this member also waits for it after a
@@ -140,5 +152,6 @@ func (j *Joiner) noteAwaited(address string) error {
 // cannot tell. Any of them may then have that cluster's data.
 func (j *Joiner) awaitsOneOf(addresses []string) bool {
 	noted, _, err := j.dir.ReadNote(datadir.AwaitedNote)
-	return err != nil || slices.ContainsFunc(strings.Fields(noted), func(a string) bool { return slices.Contains(addresses, a) })
+	listed := func(a string) bool { return slices.Contains(addresses, a) }
+	return err != nil || slices.ContainsFunc(strings.Fields(noted), listed)
 }

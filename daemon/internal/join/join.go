@@ -47,8 +47,24 @@ type Joiner struct {
 }
 
 // New returns a joiner for a cleatd that reads data up to newestFormat.
-func New(dir *datadir.Dir, reserve *disk.Reserve, s *live.Settings, listeners *listen.Set, progress *systemd.StartProgress, newestFormat uint32, log *slog.Logger) *Joiner {
-	return &Joiner{dir: dir, reserve: reserve, settings: s, listeners: listeners, progress: progress, newestFormat: newestFormat, log: log}
+func New(
+	dir *datadir.Dir,
+	reserve *disk.Reserve,
+	s *live.Settings,
+	listeners *listen.Set,
+	progress *systemd.StartProgress,
+	newestFormat uint32,
+	log *slog.Logger,
+) *Joiner {
+	return &Joiner{
+		dir:          dir,
+		reserve:      reserve,
+		settings:     s,
+		listeners:    listeners,
+		progress:     progress,
+		newestFormat: newestFormat,
+		log:          log,
+	}
 }
 
 // admissionTimeout bounds the retries of a join request that a member can serve
@@ -69,7 +85,9 @@ func ParseToken(text string) (pki.Token, error) {
 
 // RequestAdmission asks the member at address for admission to its cluster, and
 // stores the new identity durably. Errors are gRPC statuses that say what to do.
-func (j *Joiner) RequestAdmission(ctx context.Context, token pki.Token, address, advertise string) (pki.Admission, error) {
+func (j *Joiner) RequestAdmission(
+	ctx context.Context, token pki.Token, address, advertise string,
+) (pki.Admission, error) {
 	pkiDir, err := j.dir.BeginJoin()
 	if err != nil {
 		return pki.Admission{}, err
@@ -111,20 +129,24 @@ func (j *Joiner) RequestAdmission(ctx context.Context, token pki.Token, address,
 	}
 	learner := m.Role == pki.RoleLearner
 	joined := datadir.JoinRecord{Address: address, Learner: learner}
-	if err := j.dir.WriteJoinedMember(m.ClusterID, m.MemberID, j.settings.Config().RaftLog, advertise, joined); err != nil {
+	raftLog := j.settings.Config().RaftLog
+	if err := j.dir.WriteJoinedMember(m.ClusterID, m.MemberID, raftLog, advertise, joined); err != nil {
 		return pki.Admission{}, err
 	}
 	if err := attempt.Accept(m); err != nil {
 		return pki.Admission{}, err
 	}
-	j.log.Info("admitted to the cluster", "cluster", hexid.Padded(m.ClusterID), "member", hexid.Padded(m.MemberID), "learner", learner, "by", address)
+	j.log.Info("admitted to the cluster",
+		"cluster", hexid.Padded(m.ClusterID), "member", hexid.Padded(m.MemberID), "learner", learner, "by", address)
 	return m, nil
 }
 
 // admit sends the join request, and repeats it while the cluster has no leader.
 // The cluster knows the machine by its key, so a repeated request does not add a
 // second member.
-func (j *Joiner) admit(ctx context.Context, conn *tls.Conn, attempt *pki.JoinAttempt, hosts []string) (pki.Admission, error) {
+func (j *Joiner) admit(
+	ctx context.Context, conn *tls.Conn, attempt *pki.JoinAttempt, hosts []string,
+) (pki.Admission, error) {
 	address := conn.RemoteAddr().String()
 	for end := time.Now().Add(admissionTimeout); ; {
 		request, err := attempt.Request(j.settings.Config().Name, hosts)

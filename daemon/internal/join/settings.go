@@ -58,7 +58,9 @@ func (j *Joiner) FromSettings(ctx context.Context) error {
 	if to.Cluster != nil {
 		return j.joinOrFound(ctx, *to.Cluster, to.Addresses, to.Addresses[0])
 	}
-	return j.repeatJoin(ctx, to.Addresses, func(ctx context.Context) error { return j.joinOneOf(ctx, to.Token, to.Addresses) })
+	return j.repeatJoin(ctx, to.Addresses, func(ctx context.Context) error {
+		return j.joinOneOf(ctx, to.Token, to.Addresses)
+	})
 }
 
 // rejoin makes a removed member a new one, if the settings say so. It also asks the
@@ -76,7 +78,8 @@ func (j *Joiner) rejoin(ctx context.Context, peers []string) error {
 		err = errors.New("join names no member")
 	}
 	if err != nil {
-		return fmt.Errorf("%w; on-removal = %q does that with join and a cluster token: %w", j.dir.RemovedError(), settings.RejoinOnRemoval, err)
+		return fmt.Errorf("%w; on-removal = %q does that with join and a cluster token: %w",
+			j.dir.RemovedError(), settings.RejoinOnRemoval, err)
 	}
 	if err := j.checkRoomForCopy(); err != nil {
 		return err
@@ -95,8 +98,11 @@ func (j *Joiner) checkRoomForCopy() error {
 	if err != nil || free >= need {
 		return nil
 	}
-	return lifecycle.Removed.Errorf("member %s was removed from its cluster, and its disk has no room to join again while it keeps the old data: %s is free, %s is needed; "+
-		"enlarge the disk, or if the cluster is healthy, run cleatd join with the arguments that cleatctl invite prints, start cleatd, and free the space with cleatctl kept delete",
+	return lifecycle.Removed.Errorf("member %s was removed from its cluster, "+
+		"and its disk has no room to join again while it keeps the old data: %s is free, %s is needed; "+
+		"enlarge the disk, or if the cluster is healthy, "+
+		"run cleatd join with the arguments that cleatctl invite prints, "+
+		"start cleatd, and free the space with cleatctl kept delete",
 		hexid.Padded(j.dir.MemberID()), humanize.Bytes(uint64(free)), humanize.Bytes(uint64(need)))
 }
 
@@ -108,7 +114,8 @@ func (j *Joiner) CanJoinOthers() bool {
 		awaited, _, err := j.dir.ReadNote(datadir.AwaitedNote)
 		return err != nil || awaited != ""
 	}
-	if j.dir.Joined() != nil || !slices.ContainsFunc(addresses, func(a string) bool { return a != j.listeners.PeerAddress() }) {
+	isOther := func(a string) bool { return a != j.listeners.PeerAddress() }
+	if j.dir.Joined() != nil || !slices.ContainsFunc(addresses, isOther) {
 		return false
 	}
 	if HasAgentToken() || j.awaitsOneOf(addresses) {
@@ -147,7 +154,8 @@ func (j *Joiner) repeatJoin(ctx context.Context, addresses []string, attempt fun
 			logged, loggedAt = err.Error(), time.Now()
 			j.log.Warn("cannot join the cluster; retrying every second", "join", members, "cause", err)
 		}
-		waiting := diagnosis.OneLine(fmt.Errorf("waiting for %s to admit this machine: %s", members, status.Convert(err).Message()))
+		cause := status.Convert(err).Message()
+		waiting := diagnosis.OneLine(fmt.Errorf("waiting for %s to admit this machine: %s", members, cause))
 		j.progress.SetWaiting(waiting)
 		select {
 		case <-ctx.Done():

@@ -60,8 +60,9 @@ var Table = [...]Row{
 	},
 	Orphaned: {
 		Name: "orphaned", mode: refuse, holds: func(f Facts) bool { return f.Orphan != "" },
-		When:   "`state/`, `raft/` or `pki/` exists without `member.json`.",
-		WayOut: "Run `cleatd join` or `cleatd restore`, which move the data to `kept/`. `cleatd salvage` saves it as a snapshot.",
+		When: "`state/`, `raft/` or `pki/` exists without `member.json`.",
+		WayOut: "Run `cleatd join` or `cleatd restore`, which move the data to `kept/`. " +
+			"`cleatd salvage` saves it as a snapshot.",
 	},
 	TooNew: {
 		Name: "too new", mode: refuse,
@@ -74,18 +75,26 @@ var Table = [...]Row{
 		WayOut: "Repeat `cleatd recover --force-new-cluster`, or run `cleatd join`.",
 	},
 	Repairing: {
-		Name: "repairing", mode: repair, status: "corrupt, waiting for its repair", holds: func(f Facts) bool { return f.Removed && f.RepairToken },
-		When:   "`removed` exists, and `repair` has a join token: the cluster has removed a corrupt member at its request. Before that, a member whose log is missing or that is corrupt runs in the same way while it asks, unless it has no other member, `repairs-per-day` is 0, or it is superseded, salvaging or recovering.",
+		Name:   "repairing",
+		mode:   repair,
+		status: "corrupt, waiting for its repair",
+		holds:  func(f Facts) bool { return f.Removed && f.RepairToken },
+		When: "`removed` exists, and `repair` has a join token: the cluster has removed a corrupt member at its request. " +
+			"Before that, a member whose log is missing or that is corrupt runs in the same way while it asks, " +
+			"unless it has no other member, `repairs-per-day` is 0, or it is superseded, salvaging or recovering.",
 		Serves: "metrics and `/livez`; `cleatctl status` says what it waits for",
 	},
 	Removed: {
 		Name: "removed", mode: refuse, holds: func(f Facts) bool { return f.Removed },
-		When:   "`removed` exists: the cluster has removed the member.",
-		WayOut: "Run `cleatd join` with the arguments that `cleatctl invite` prints on a member. A running member exits at its removal. With `on-removal = \"rejoin\"`, `join` and a cluster token, its next start joins by itself.",
+		When: "`removed` exists: the cluster has removed the member.",
+		WayOut: "Run `cleatd join` with the arguments that `cleatctl invite` prints on a member. " +
+			"A running member exits at its removal. " +
+			"With `on-removal = \"rejoin\"`, `join` and a cluster token, its next start joins by itself.",
 	},
 	Outdated: {
 		Name: "outdated", mode: refuse, holds: func(f Facts) bool { return f.Outdated && !f.Blank },
-		When:   "`outdated` exists: the directory is a clone or an old copy, or the member has applied another history than its cluster.",
+		When: "`outdated` exists: the directory is a clone or an old copy, " +
+			"or the member has applied another history than its cluster.",
 		WayOut: "Follow the message, which tells [these cases](../operate/recover.md) apart.",
 	},
 	LogMissing: {
@@ -95,12 +104,14 @@ var Table = [...]Row{
 	},
 	Corrupt: {
 		Name: "corrupt", mode: refuse,
-		When:   "`state/CORRUPT` exists without `state/SALVAGE`, or a file fails its check when it is opened.",
-		WayOut: "A member of a cluster [repairs itself](../operate/recover.md). Otherwise run `cleatd salvage`, then `cleatd restore`.",
+		When: "`state/CORRUPT` exists without `state/SALVAGE`, or a file fails its check when it is opened.",
+		WayOut: "A member of a cluster [repairs itself](../operate/recover.md). " +
+			"Otherwise run `cleatd salvage`, then `cleatd restore`.",
 	},
 	Recovering: {
 		Name: "recovering", mode: refuse,
-		When:   "A recovery was interrupted: `raft/recovering` exists without `state/SALVAGE`, or the store has another cluster ID than `member.json`.",
+		When: "A recovery was interrupted: `raft/recovering` exists without `state/SALVAGE`, " +
+			"or the store has another cluster ID than `member.json`.",
 		WayOut: "Repeat `cleatd recover --force-new-cluster`.",
 	},
 	SupersededAlone: {
@@ -109,22 +120,33 @@ var Table = [...]Row{
 		WayOut: "Run `cleatd join` with the arguments that `cleatctl invite` prints in the new cluster.",
 	},
 	Yielded: {
-		Name: "yielded", mode: salvage, status: "yielded to another restored member, see cleatctl status", holds: func(f Facts) bool { return f.Yielded },
+		Name:   "yielded",
+		mode:   salvage,
+		status: "yielded to another restored member, see cleatctl status",
+		holds:  func(f Facts) bool { return f.Yielded },
 		When:   "`superseded` says that a backup of the same cluster was also restored on another machine, which serves.",
 		Serves: "serializable reads and snapshots, on its Unix socket only",
-		WayOut: "Join that cluster with `--discard`. If this machine has the better backup, stop both, and repeat [the restore](../operate/restore.md) here.",
+		WayOut: "Join that cluster with `--discard`. " +
+			"If this machine has the better backup, stop both, and repeat [the restore](../operate/restore.md) here.",
 	},
 	SupersededSalvaging: {
-		Name: "superseded, salvaging", mode: salvage, status: supersededStatus, holds: func(f Facts) bool { return f.Superseded != "" && f.Salvage },
+		Name:   "superseded, salvaging",
+		mode:   salvage,
+		status: supersededStatus,
+		holds:  func(f Facts) bool { return f.Superseded != "" && f.Salvage },
 		When:   "Both `superseded` and `state/SALVAGE` exist.",
 		Serves: "serializable reads and snapshots",
 		WayOut: "Stop cleatd, save the data with `cleatd salvage`, and join the new cluster with `cleatd join`.",
 	},
 	Salvaging: {
-		Name: "salvaging", mode: salvage, status: "salvaging, only serializable reads and snapshots are served", holds: func(f Facts) bool { return f.Salvage },
+		Name:   "salvaging",
+		mode:   salvage,
+		status: "salvaging, only serializable reads and snapshots are served",
+		holds:  func(f Facts) bool { return f.Salvage },
 		When:   "`state/SALVAGE` exists.",
 		Serves: "serializable reads and snapshots",
-		WayOut: "Stop cleatd, [save the data](../operate/recover.md) with `cleatd salvage`, and run `cleatd restore` or `cleatd join`.",
+		WayOut: "Stop cleatd, [save the data](../operate/recover.md) with `cleatd salvage`, " +
+			"and run `cleatd restore` or `cleatd join`.",
 	},
 	Superseded: {
 		Name: "superseded", mode: isolate, status: supersededStatus, holds: func(f Facts) bool { return f.Superseded != "" },
@@ -133,10 +155,17 @@ var Table = [...]Row{
 		WayOut: "Join the new cluster with `--discard`, which keeps the data in `kept/`.",
 	},
 	Wiped: {
-		Name: "wiped", mode: isolate, status: "another cluster expects its member here, see cleatctl status", holds: func(f Facts) bool { return f.Wiped != "" },
-		When:   "`wiped` exists: the machine had just founded a cluster when [another one dialed it](../operate/members.md#a-machine-that-has-lost-its-data) for one of its members, or responded at an address in `join`.",
+		Name:   "wiped",
+		mode:   isolate,
+		status: "another cluster expects its member here, see cleatctl status",
+		holds:  func(f Facts) bool { return f.Wiped != "" },
+		When: "`wiped` exists: the machine had just founded a cluster when " +
+			"[another one dialed it](../operate/members.md#a-machine-that-has-lost-its-data) for one of its members, " +
+			"or responded at an address in `join`.",
 		Serves: "no data; status and the ways out on its Unix socket, and metrics",
-		WayOut: "[Join](../operate/recover.md#replace-a-member) that cluster, or [restore](../operate/restore.md) its backup. `cleatctl recover --force-new-cluster` keeps the new cluster instead.",
+		WayOut: "[Join](../operate/recover.md#replace-a-member) that cluster, " +
+			"or [restore](../operate/restore.md) its backup. " +
+			"`cleatctl recover --force-new-cluster` keeps the new cluster instead.",
 	},
 	New: {
 		Name: "new", mode: replicate, holds: func(f Facts) bool { return f.Blank },
@@ -145,8 +174,9 @@ var Table = [...]Row{
 	},
 	Active: {
 		Name: "active", mode: replicate, holds: func(Facts) bool { return true },
-		When:   "None of the above applies.",
-		Serves: "everything; without a quorum, no writes and no linearizable reads; after a crash or a join, no data until it has [caught up](consistency.md#after-a-crash-without-a-quorum)",
+		When: "None of the above applies.",
+		Serves: "everything; without a quorum, no writes and no linearizable reads; " +
+			"after a crash or a join, no data until it has [caught up](consistency.md#after-a-crash-without-a-quorum)",
 	},
 }
 
@@ -160,10 +190,20 @@ type Transition struct {
 // Transitions has the changes that cleatd makes, and those by hand that earlier manuals asked for.
 var Transitions = []Transition{
 	{"the first start founds a cluster", []State{New}, Active},
-	{"a cluster admits the machine", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Yielded, Wiped, Removed, Repairing, Agent, LoggedOut}, Joining},
+	{
+		"a cluster admits the machine",
+		[]State{
+			New, Active, Superseded, Salvaging, SupersededSalvaging, Yielded, Wiped, Removed, Repairing, Agent, LoggedOut,
+		},
+		Joining,
+	},
 	{"`cleatd join`", []State{Removed, Outdated, LogMissing, Corrupt, SupersededAlone}, Joining},
 	{"cleatd moves the new identity into place", []State{Joining}, Active},
-	{"`cleatctl login --agent`", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Yielded, Wiped, LoggedOut}, Agent},
+	{
+		"`cleatctl login --agent`",
+		[]State{New, Active, Superseded, Salvaging, SupersededSalvaging, Yielded, Wiped, LoggedOut},
+		Agent,
+	},
 	{"`cleatctl logout --agent`", []State{Agent}, LoggedOut},
 	{"`cleatctl logout --agent --new-cluster`", []State{Agent, LoggedOut}, New},
 	{"the cluster removes the member", []State{Active}, Removed},

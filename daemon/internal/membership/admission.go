@@ -101,7 +101,9 @@ func (a *Admission) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 		return nil, status.Errorf(codes.Unavailable, "the cluster cannot add a member now: %v", err)
 	}
 	if a.Machine.Removed(id) {
-		return nil, status.Errorf(codes.PermissionDenied, "member %s was removed from the cluster: stop it, and run cleatd join with the arguments that cleatctl invite prints", hexid.Padded(id))
+		return nil, status.Errorf(codes.PermissionDenied, "member %s was removed from the cluster: "+
+			"stop it, and run cleatd join with the arguments that cleatctl invite prints",
+			hexid.Padded(id))
 	}
 	if err := a.CheckAdmitted(ctx, id); err != nil {
 		return nil, err
@@ -112,10 +114,18 @@ func (a *Admission) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 	conn, err := a.Peers.Dial(ctx, id, address)
 	if err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"cannot connect to member %s at %s: %v; correct its advertise setting, or open the port in the firewall", hexid.Padded(id), address, err)
+			"cannot connect to member %s at %s: %v; correct its advertise setting, or open the port in the firewall",
+			hexid.Padded(id), address, err)
 	}
 	_ = conn.Close() // nothing was sent
-	m := state.Member{ID: id, Name: r.Name, PeerURLs: r.PeerUrls, ClientURLs: r.ClientUrls, Learner: r.Learner, Format: r.Format}
+	m := state.Member{
+		ID:         id,
+		Name:       r.Name,
+		PeerURLs:   r.PeerUrls,
+		ClientURLs: r.ClientUrls,
+		Learner:    r.Learner,
+		Format:     r.Format,
+	}
 	_, err = cluster.Committed(a.Node.Propose(ctx, a.claimCommand(m)))
 	switch {
 	case errors.Is(err, state.ErrTooManyLearners):
@@ -151,7 +161,8 @@ func (a *Admission) CheckAdmitted(ctx context.Context, id uint64) error {
 	case err != nil:
 		return status.Errorf(codes.Unavailable, "the cluster cannot add a member now: %v", err)
 	case len(issued) == 0:
-		return status.Errorf(codes.FailedPrecondition, "this cluster has no record of admitting member %s: it runs on old copies of its disks, or the admission has expired", hexid.Padded(id))
+		return status.Errorf(codes.FailedPrecondition, "this cluster has no record of admitting member %s: "+
+			"it runs on old copies of its disks, or the admission has expired", hexid.Padded(id))
 	}
 	return nil
 }
@@ -199,19 +210,24 @@ func (a *Admission) removeLost(ctx context.Context, m state.Member, namesake boo
 		address = s.Address // it may have announced a new one
 	}
 	if m.ID == a.Self || address != "" && a.reachableAt(ctx, m.ID, address) {
-		return status.Errorf(codes.AlreadyExists, "member %s runs at %s and has the name %q: "+rename, hexid.Padded(m.ID), address, m.Name)
+		return status.Errorf(codes.AlreadyExists, "member %s runs at %s and has the name %q: "+rename,
+			hexid.Padded(m.ID), address, m.Name)
 	}
 	if namesake {
 		return status.Errorf(codes.AlreadyExists, "member %[1]s has the name %[2]q, and ran when this machine asked before: "+
 			rename+", or run cleatctl member remove %[1]s if this machine replaces it", hexid.Padded(m.ID), m.Name)
 	}
-	if wait := LostAfter*a.Settings.Config().ElectionTimeout - a.incarnations.Silence(m.ID); wait > 0 && (address == "" || !newcomerAt(ctx, address)) {
-		return status.Errorf(codes.Unavailable, "member %s has the name %q and may be restarting; this machine replaces it if it stays away for another %v",
+	wait := LostAfter*a.Settings.Config().ElectionTimeout - a.incarnations.Silence(m.ID)
+	if wait > 0 && (address == "" || !newcomerAt(ctx, address)) {
+		return status.Errorf(codes.Unavailable, "member %s has the name %q and may be restarting; "+
+			"this machine replaces it if it stays away for another %v",
 			hexid.Padded(m.ID), m.Name, wait.Round(time.Second))
 	}
-	a.Logger.Warn("removing a member that a new machine with its name replaces", "member", hexid.Padded(m.ID), "name", m.Name)
+	a.Logger.Warn("removing a member that a new machine with its name replaces",
+		"member", hexid.Padded(m.ID), "name", m.Name)
 	if err := a.Remove(ctx, m.ID); err != nil {
-		return status.Errorf(codes.Unavailable, "cannot remove member %s, which the machine replaces: %v", hexid.Padded(m.ID), err)
+		return status.Errorf(codes.Unavailable, "cannot remove member %s, which the machine replaces: %v",
+			hexid.Padded(m.ID), err)
 	}
 	return nil
 }

@@ -95,7 +95,8 @@ func (s *Service) warnIfLastToUpgrade() {
 	record, known := s.Machine.Member(s.Self)
 	upgraded := known && !record.Unstarted && record.Format < s.NewestFormat
 	if f := s.DataFormat(); upgraded && f.Next != 0 && len(f.OlderMembers) == 0 {
-		s.Logger.Warn("the last member is upgraded, so the cluster upgrades its data format, and cannot be downgraded any more",
+		s.Logger.Warn("the last member is upgraded, so the cluster upgrades its data format, "+
+			"and cannot be downgraded any more",
 			"old", f.Current, "new", f.Next)
 	}
 }
@@ -103,7 +104,8 @@ func (s *Service) warnIfLastToUpgrade() {
 func (s *Service) checkFormat(newest uint32) error {
 	if format := s.Machine.Format(); format > newest {
 		return status.Errorf(codes.OutOfRange,
-			"the cluster uses data format %d, but that machine's cleatd supports only %d: install a newer cleatd there", format, newest)
+			"the cluster uses data format %d, but that machine's cleatd supports only %d: install a newer cleatd there",
+			format, newest)
 	}
 	return nil
 }

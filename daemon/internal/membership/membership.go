@@ -42,10 +42,14 @@ type Config struct {
 	Listeners    *listen.Set
 	NewestFormat uint32 // that this member reads
 	Departure    *Departure
-	Revoke       func(ctx context.Context, member uint64) error         // revokes a member's certificates
-	Retire       func(ctx context.Context, member uint64) (bool, error) // cancels a member's repair, if it has one
-	InRepair     func() []state.Member                                  // the members that are removed for a repair, and are to join again
 	Logger       *slog.Logger
+
+	// Revoke revokes a member's certificates.
+	Revoke func(ctx context.Context, member uint64) error
+	// Retire cancels a member's repair, if it has one.
+	Retire func(ctx context.Context, member uint64) (bool, error)
+	// InRepair returns the members that are removed for a repair, and are to join again.
+	InRepair func() []state.Member
 }
 
 // Service is one member's part in the changes of membership. It implements etcd's
@@ -226,7 +230,8 @@ func (s *Service) MoveLeader(ctx context.Context, to uint64) error {
 	}
 	err := s.Node.TransferLeadership(ctx, to)
 	if namesWrongMember(err) {
-		return status.Errorf(codes.FailedPrecondition, "cleat: member %s cannot become the leader, because it does not respond", hexid.Padded(to))
+		return status.Errorf(codes.FailedPrecondition,
+			"cleat: member %s cannot become the leader, because it does not respond", hexid.Padded(to))
 	}
 	return err
 }
@@ -234,5 +239,6 @@ func (s *Service) MoveLeader(ctx context.Context, to uint64) error {
 // namesWrongMember reports whether the leader has refused a request because of the member
 // that it names.
 func namesWrongMember(err error) bool {
-	return errors.Is(err, raft.ErrWrongMember) && !errors.Is(err, raft.ErrNotMember) && !errors.Is(err, raft.ErrUnreachable)
+	return errors.Is(err, raft.ErrWrongMember) &&
+		!errors.Is(err, raft.ErrNotMember) && !errors.Is(err, raft.ErrUnreachable)
 }

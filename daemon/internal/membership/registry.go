@@ -31,7 +31,13 @@ import (
 
 // OwnRecord returns this member's record as it should be.
 func (s *Service) OwnRecord() state.Member {
-	return state.Member{ID: s.Self, Name: s.Settings.Config().Name, PeerURLs: s.Listeners.PeerURLs(), ClientURLs: s.Listeners.ClientURLs(), Format: s.NewestFormat}
+	return state.Member{
+		ID:         s.Self,
+		Name:       s.Settings.Config().Name,
+		PeerURLs:   s.Listeners.PeerURLs(),
+		ClientURLs: s.Listeners.ClientURLs(),
+		Format:     s.NewestFormat,
+	}
 }
 
 // registeredWith reports whether this member's record is up to date, and has the
@@ -199,8 +205,10 @@ func (s *Service) finishRemovals(ctx context.Context) (done bool) {
 		if _, listed := cluster.FindMember(servers, record.ID); listed {
 			continue
 		}
-		if _, err := cluster.Committed(s.Node.Propose(ctx, state.MemberRemoveCommand(cluster.Root, record.ID))); err != nil && ctx.Err() == nil {
-			s.Logger.Warn("cannot delete the record of a removed member; retrying", "member", hexid.Padded(record.ID), "cause", err)
+		remove := state.MemberRemoveCommand(cluster.Root, record.ID)
+		if _, err := cluster.Committed(s.Node.Propose(ctx, remove)); err != nil && ctx.Err() == nil {
+			s.Logger.Warn("cannot delete the record of a removed member; retrying",
+				"member", hexid.Padded(record.ID), "cause", err)
 		}
 	}
 	return done
@@ -218,7 +226,8 @@ func (s *Service) evictRemoved(ctx context.Context) {
 		case err == nil:
 			s.Logger.Info("removed member evicted from raft's configuration", "member", hexid.Padded(m.ID))
 		case !errors.Is(err, raft.ErrQuorumLoss) && ctx.Err() == nil:
-			s.Logger.Warn("cannot evict a removed member from raft's configuration; retrying", "member", hexid.Padded(m.ID), "cause", err)
+			s.Logger.Warn("cannot evict a removed member from raft's configuration; retrying",
+				"member", hexid.Padded(m.ID), "cause", err)
 		}
 	}
 }
@@ -243,11 +252,17 @@ func (s *Service) RequestMembership(ctx context.Context) error {
 	pause := backoff.Delay{Min: 50 * time.Millisecond, Max: 2 * time.Second}
 	for failures := 0; !s.InMemberList(); {
 		others, _ := credential.JoinAddresses(s.Settings.Config()) // the member that admitted this one may be gone
-		others = slices.DeleteFunc(slices.Concat([]string{j.Address}, others), func(a string) bool { return a == s.Listeners.PeerAddress() && a != j.Address })
+		others = slices.DeleteFunc(slices.Concat([]string{j.Address}, others), func(a string) bool {
+			return a == s.Listeners.PeerAddress() && a != j.Address
+		})
 		address := others[failures%len(others)]
 		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
 		err := s.Peers.Invoke(attempt, 0, address, admin.Peer_Arrive_FullMethodName, &admin.ArriveRequest{
-			Name: s.Settings.Config().Name, PeerUrls: s.Listeners.PeerURLs(), ClientUrls: s.Listeners.ClientURLs(), Format: s.NewestFormat, Learner: j.Learner,
+			Name:       s.Settings.Config().Name,
+			PeerUrls:   s.Listeners.PeerURLs(),
+			ClientUrls: s.Listeners.ClientURLs(),
+			Format:     s.NewestFormat,
+			Learner:    j.Learner,
 		}, new(admin.ArriveResponse))
 		cancel()
 		switch status.Code(err) {

@@ -74,7 +74,8 @@ func (s *Service) Known() []*pb.Member {
 // of the round trip.
 func (s *Service) fetchMemberStatus(ctx context.Context, at raft.Member, metrics []string, entry *admin.MemberStatus) {
 	response, sent := new(admin.StatusResponse), time.Now()
-	err := s.Peers.Invoke(ctx, at.ID, at.Address, admin.Peer_Status_FullMethodName, &admin.StatusRequest{Metrics: metrics}, response)
+	request := &admin.StatusRequest{Metrics: metrics}
+	err := s.Peers.Invoke(ctx, at.ID, at.Address, admin.Peer_Status_FullMethodName, request, response)
 	roundTrip := time.Since(sent)
 	switch {
 	case status.Code(err) == codes.Unimplemented:

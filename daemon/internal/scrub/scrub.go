@@ -81,7 +81,9 @@ func New(v cluster.View, s *live.Settings, r prometheus.Registerer, log *slog.Lo
 	return scrubber
 }
 
-func newScrubber(list func() ([]ondisk.File, error), config *live.Settings, r prometheus.Registerer, log *slog.Logger) *Scrubber {
+func newScrubber(
+	list func() ([]ondisk.File, error), config *live.Settings, r prometheus.Registerer, log *slog.Logger,
+) *Scrubber {
 	s := &Scrubber{
 		list: list, settings: config, log: log, findings: map[string]error{}, requests: make(chan request),
 		failedReads: func() uint64 { return 0 },
@@ -89,14 +91,16 @@ func newScrubber(list func() ([]ondisk.File, error), config *live.Settings, r pr
 			Name: "cleat_scrub_bytes_total", Help: "Bytes that the scrub has read from the disk to verify them.",
 		}),
 		lastPass: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "cleat_scrub_last_pass_timestamp_seconds", Help: "When the scrub last completed a pass over all files; 0 before the first since this member started.",
+			Name: "cleat_scrub_last_pass_timestamp_seconds",
+			Help: "When the scrub last completed a pass over all files; 0 before the first since this member started.",
 		}),
 		corrupt: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "cleat_scrub_corrupt_files", Help: "Live files that the scrub has found corrupt or unreadable.",
 		}),
 	}
 	failing := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "cleat_scrub_failing", Help: "1 if the scrub's last two passes could not verify all files, or its pass has run for two days.",
+		Name: "cleat_scrub_failing",
+		Help: "1 if the scrub's last two passes could not verify all files, or its pass has run for two days.",
 	}, func() float64 {
 		if s.Failure() != nil {
 			return 1
@@ -159,7 +163,8 @@ func (s *Scrubber) Failure() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.began.IsZero() && time.Since(s.began) > maxPass {
-		return fmt.Errorf("the pass that began at %s has not finished: a read hangs, the disk is too slow, or the store is too large",
+		return fmt.Errorf("the pass that began at %s has not finished: "+
+			"a read hangs, the disk is too slow, or the store is too large",
 			s.began.UTC().Format(time.RFC3339))
 	}
 	return s.failure
@@ -272,7 +277,9 @@ func (s *Scrubber) liveFiles() (map[string]ondisk.File, error) {
 
 // pass verifies all files, or only those with a finding, and sleeps perKiB for what it reads.
 // Its error is for a file that is neither verified nor a finding.
-func (s *Scrubber) pass(ctx context.Context, whole bool, perKiB time.Duration, verified map[string]bool) (failure error) {
+func (s *Scrubber) pass(
+	ctx context.Context, whole bool, perKiB time.Duration, verified map[string]bool,
+) (failure error) {
 	findings := s.liveFindings()
 	if !whole && len(findings) == 0 {
 		return nil
