@@ -32,18 +32,9 @@ const slowCommit = 100 * time.Millisecond
 func newMetrics(r prometheus.Registerer, s *Store) *metrics {
 	f := promauto.With(r)
 	m := &metrics{
-		puts: f.NewCounter(prometheus.CounterOpts{
-			Name: "etcd_mvcc_put_total",
-			Help: "Keys put.",
-		}),
-		deletes: f.NewCounter(prometheus.CounterOpts{
-			Name: "etcd_mvcc_delete_total",
-			Help: "Keys deleted.",
-		}),
-		ranges: f.NewCounter(prometheus.CounterOpts{
-			Name: "etcd_mvcc_range_total",
-			Help: "Ranges read.",
-		}),
+		puts:    f.NewCounter(prometheus.CounterOpts{Name: "etcd_mvcc_put_total", Help: "Keys put."}),
+		deletes: f.NewCounter(prometheus.CounterOpts{Name: "etcd_mvcc_delete_total", Help: "Keys deleted."}),
+		ranges:  f.NewCounter(prometheus.CounterOpts{Name: "etcd_mvcc_range_total", Help: "Ranges read."}),
 		txns: f.NewCounter(prometheus.CounterOpts{
 			Name: "etcd_mvcc_txn_total",
 			Help: "Writing transactions of more than one change or range.",
@@ -99,6 +90,12 @@ func newMetrics(r prometheus.Registerer, s *Store) *metrics {
 		Buckets: prometheus.ExponentialBuckets(0.0001, 2, 20),
 	}, []string{"success"})
 	m.read, m.readFailed = reads.WithLabelValues("true"), reads.WithLabelValues("false")
+	registerStoreGauges(f, s)
+	return m
+}
+
+// registerStoreGauges registers the gauges that read their value from the store at each scrape.
+func registerStoreGauges(f promauto.Factory, s *Store) {
 	gauge := func(name, help string, value func() float64) {
 		f.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value)
 	}
@@ -120,7 +117,6 @@ func newMetrics(r prometheus.Registerer, s *Store) *metrics {
 	gauge("cleat_kv_durable_index", "The newest log index that a flush covers.", func() float64 {
 		return float64(s.DurableIndex())
 	})
-	return m
 }
 
 func (m *metrics) observeRead(start time.Time, err error) {

@@ -142,7 +142,7 @@ func (d *DB) failIfCompactionsAreStuck() {
 
 var numberInError = regexp.MustCompile(`pebble: file (\d+)`)
 
-// nameDamagedBlob turns Pebble's corruption error into an ErrCorruptFile. It adds
+// nameCorruptBlob turns Pebble's corruption error into an ErrCorruptFile. It adds
 // the path of a blob file, for which Pebble gives only the number.
 func (d *DB) nameCorruptBlob(err error) error {
 	if !pebble.IsCorruptionError(err) || errors.Is(err, corruption.ErrCorruptFile) {
