@@ -74,7 +74,7 @@ func (m *testMember) awaitSnapshot() {
 	}
 }
 
-// damage returns the offsets of the corrupt bytes in a file.
+// corruption returns the offsets of the corrupt bytes in a file.
 type corruption func(whole []byte) []int
 
 // byteAt damages one byte, at a percentage of the file without the zeros at its

@@ -22,7 +22,7 @@ type discovery struct {
 	searchAddresses atomic.Pointer[func(context.Context) []string] // set by SearchAt
 }
 
-// announceReply is the response to a member that announces its address.
+// announceResponse is the response to a member that announces its address.
 type announceResponse uint64
 
 const (

@@ -17,8 +17,8 @@ import (
 // Calls between members, beside hraft's own messages. Integers are uvarints,
 // and texts have their length before them.
 //
-//	request: version 1 | kind | body
-//	response:   version 1 | code | body, or the error's text if the code is not 0
+//	request:  version 1 | kind | body
+//	response: version 1 | code | body, or the error's text if the code is not 0
 //
 //	kind          request's body             response's body
 //	propose       a group (propose.go)       count × (code | index | result or error's text,
@@ -28,7 +28,7 @@ import (
 //	digest        lowest index | highest index | digest there
 //	                                         index, or 0 if it is not known | digest
 //	term          –                          member's term
-//	announce      caller's address           announceReply
+//	announce      caller's address           announceResponse
 //	last index    –                          index of the last entry in the log
 //	change        kind | member | address    index of the entry
 //	transfer      member, or 0               –

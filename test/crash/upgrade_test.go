@@ -104,7 +104,7 @@ func (c *cluster) checkTooOld(i int) {
 	}
 	lines := strings.Split(strings.TrimSpace(old.Log()), "\n")
 	last := lines[len(lines)-1]
-	if code := old.Wait(); code != 2 || !strings.Contains(last, "install a newer cleatd") || strings.Contains(last, "damage") {
+	if code := old.Wait(); code != 2 || !strings.Contains(last, "install a newer cleatd") || strings.Contains(last, "corrupt") {
 		c.t.Errorf("exit code %d, want 2; the last line is %q", code, last)
 	}
 }

@@ -47,7 +47,7 @@ import (
 // dirFormat is the version of the layout.
 const dirFormat = 1
 
-// dataFolders hold the data of a member.
+// dataDirs hold the data of a member.
 var dataDirs = []string{"state", "raft", "pki"}
 
 // Dir is a data directory that this process has locked. Reopen, SetUnused and SetCluster

@@ -33,11 +33,11 @@ import (
 //
 //  1. The leader's log has the entry at which the member's history ends (checkHistory).
 //
-//     That entry is the member's position. It is the last applied entry if the member runs, or ran
-//     until the corruption stopped it. Otherwise it is the last entry of the member's log. By raft's
-//     log matching property, a log that has an entry with the same index and term also has all
-//     earlier ones. A member that has only its log to go by, and finds that corrupt or missing, has
-//     no position. Its data always stays.
+//     That entry is the member's position. By raft's log matching property, a log that has an entry
+//     with the same index and term also has all earlier ones. There are three cases. If the member
+//     runs, or ran until the corruption stopped it, the position is its last applied entry. If it
+//     finds the corruption at its start, the position is the last entry of its log. If that log is
+//     itself corrupt or missing, the member has no position, and its data always stays.
 //
 //     Without it: A and C store W, and B lags. C stops. A is reset to an older image, and A and B
 //     elect a leader that lacks W. Only C's directory has W. (If the leader can tell that it may
@@ -52,9 +52,10 @@ import (
 //     log now has C's index and term, but not W.
 //
 //     A reset restarts the process, which forgets C. So a leader that remembers C has not been
-//     reset since the two ran together. Had it been reset before, their histories would have met:
-//     a member that sees its history contradicted stops as outdated, and is never repaired. The
-//     price is that the data also stays if the leader has merely restarted since C last ran.
+//     reset since the two ran together. If it was reset earlier, C has since run beside it, has seen
+//     its own history contradicted, and has stopped as outdated. Such a member is never repaired.
+//     The price is that the data also stays if the member that now leads has merely restarted since
+//     C last ran.
 //
 //  3. The process that asks runs at the member's address in raft's configuration (checkIdentity).
 //
@@ -77,7 +78,8 @@ import (
 //     that lacks W.
 //
 //  5. The cluster has removed the member, and no CORRUPT alarm has been raised since
-//     (membership.Service.VouchesFor).
+//     (membership.Service.VouchesFor). The leader stores a receipt in the ledger with each removal,
+//     and an alarm voids all receipts, so the condition is that the receipt exists.
 //
 //     The alarm says that the members' data differs, but not who is right. A majority can be wrong,
 //     because a member that is sent a checkpoint gets its sender's data. Without this condition: a
@@ -91,7 +93,7 @@ import (
 //  6. The cluster's copy of the data has been verified since the removal, in one of two ways.
 //
 //     Normally, the successor has caught up and has its final role, and a complete comparison of
-//     the members' data has included it (awaitVerifiedCopy). Without that, the directory in the
+//     the members' data has included it (isCopyVerified). Without that, the directory in the
 //     previous example would be gone before the comparison could raise the alarm.
 //
 //     A successor whose disk has no room for both copies cannot get that far. It asks the leader
@@ -158,7 +160,7 @@ func (s *Service) DeleteKept(ctx context.Context) error {
 
 // decideKept makes one attempt for each kept directory, and returns those that need another.
 func (s *Service) decideKept(ctx context.Context, names []string) (undecided []string) {
-	verified := s.awaitVerifiedCopy(ctx)
+	verified := s.isCopyVerified(ctx)
 	for _, name := range names {
 		member, token := s.Dir.KeptRepair(name)
 		switch {
@@ -184,9 +186,9 @@ func (s *Service) decideKept(ctx context.Context, names []string) (undecided []s
 	return undecided
 }
 
-// awaitVerifiedCopy reports whether condition 6 holds in the normal way. It waits only for a read
+// isCopyVerified reports whether condition 6 holds in the normal way. It waits only for a read
 // index, and that comes last: this member has then applied any alarm that the comparison raised.
-func (s *Service) awaitVerifiedCopy(ctx context.Context) bool {
+func (s *Service) isCopyVerified(ctx context.Context) bool {
 	comparisonsOff := s.Settings.Config().HashInterval == 0
 	awaitsComparison := !comparisonsOff && !s.Compared()
 	if awaitsComparison || !s.Members.HasRole(s.Self) {

@@ -70,7 +70,7 @@ func (r *restore) caOfChosenHistory(ctx context.Context, chosen *candidate) (*le
 	if r.isNamedAndAsSaved(chosen) {
 		return r.preferNewer(chosen.ledger, r.newestCompleteLedger(ctx, fromChosenOn)), nil
 	}
-	last := newest(fromChosenOn)
+	last := highestRevision(fromChosenOn)
 	if r.named == nil && last != chosen {
 		l := r.readLedger(ctx, last)
 		if l.isUnreadable() && errors.Is(l.err, agefile.ErrIdentity) {

@@ -241,7 +241,7 @@ func (r *restore) isOlderAndUnrelated(ctx context.Context, other history) bool {
 	if beganLater || r.isObsolete(other) {
 		return false
 	}
-	l := r.readLedger(ctx, newest(other.backups))
+	l := r.readLedger(ctx, highestRevision(other.backups))
 	if l.isUnreadable() {
 		return false
 	}
@@ -288,7 +288,7 @@ func (r *restore) refuseIfForked(ctx context.Context, h history) error {
 // then reports.
 func (r *restore) chooseInHistory(h history) *candidate {
 	if !r.hasMoment() {
-		return newest(h.backups)
+		return highestRevision(h.backups)
 	}
 	// A chain is better than a snapshot, because it also has the users, roles and leases of the
 	// moment. Step 4 has left at most one.
@@ -300,7 +300,7 @@ func (r *restore) chooseInHistory(h history) *candidate {
 	if c := firstSnapshotFrom(h, r.At); c != nil {
 		return c
 	}
-	return newest(h.backups)
+	return highestRevision(h.backups)
 }
 
 // firstSnapshotFrom returns the oldest snapshot after the last backup that ends before a moment,

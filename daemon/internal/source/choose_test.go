@@ -220,7 +220,7 @@ func TestMergeRevocations_ReadsEveryHistory(t *testing.T) {
 	r := restoreOf(Request{}, span{1, 10, 0, 100, nil}, span{2, 2e9, 120, 200, nil}, span{3, 5, 130, 140, nil},
 		span{4, 4e9, 0, 1, nil})
 	read := map[uint64]bool{}
-	for _, c := range r.backupsWithLastRevocations(t.Context(), newest(r.historyOf(&candidate{cluster: 2}).backups)) {
+	for _, c := range r.backupsWithLastRevocations(t.Context(), highestRevision(r.historyOf(&candidate{cluster: 2}).backups)) {
 		read[c.cluster] = true
 	}
 	if len(read) != 4 {

@@ -21,6 +21,7 @@
 //   - Two clusters are related if one is an ancestor of the other, or they have one in common.
 //   - A successor is a related cluster that began after the earlier one had stopped. A drill is a
 //     test restore that runs while production continues. Only the times tell the two apart.
+//   - The newest backup of a history is the one with the highest revision, whatever its time.
 //   - The ledger is the replicated table that has the CA, its certificates and its revocations.
 //
 // # Which backup is restored
@@ -36,20 +37,22 @@
 //     in the gap between the backups of a cluster and those of its parent, unless the revision is
 //     the same on both sides of the gap.
 //  3. Refuse if another history may be the one that the user wants (refuseIfContested):
-//     (a) It is outside the lineage, and closer to a moment that the chosen history lacks.
-//     (b) It is an ancestor that still ran when the chosen, youngest history began, which may
-//     therefore be a drill.
-//     (c) It is older than the lineage and unrelated to it, so the member may have lost its disk
-//     and founded an empty cluster.
-//     (d) It is outside the lineage and may have replaced the member's cluster: it began after
-//     that had stopped, or outlasted it by over an hour, or the member knows that it is superseded.
-//     Rules b and c lapse once the lineage has outlasted the other history by a week. Rule d does
-//     not apply to a moment that the chosen history reaches. For cleatctl undo, only rule a applies.
+//     (a) The chosen history lacks the moment, and one outside the lineage has it or ends nearer
+//     to it.
+//     (b) The chosen history is the youngest of the lineage, and began while an ancestor still ran,
+//     so it may be a drill. This rule lapses when the lineage has outlasted that ancestor by a week.
+//     (c) An unrelated history is older than the lineage, so the member may have lost its disk and
+//     founded an empty cluster. This rule lapses after a week, too.
+//     (d) A cluster outside the lineage may have replaced the member's. It began after the member's
+//     had stopped, or ran over an hour longer, or the member knows that it is superseded. This rule
+//     does not apply to a moment that the chosen history reaches.
+//     For cleatctl undo, only rule a applies.
 //  4. Refuse if the chosen history has forked (refuseIfForked): it has several chains, or diverged
 //     snapshots beside other backups, as after a start from an old disk image.
 //  5. Choose a backup of that history (chooseInHistory). Without a moment, take the one with the
 //     highest revision, snapshot or chain; the time only breaks ties. With a moment, take the chain
-//     if it covers the moment, or else the first snapshot at or after it, or else the newest backup.
+//     if it covers the moment, or else the first snapshot at or after it, or else the backup with
+//     the highest revision.
 //  6. Read the keys at the moment from that backup (readKeys). A time after its end gives its
 //     latest state, with a warning. Any other moment that it lacks is an error.
 //
@@ -63,8 +66,8 @@
 //     (chooseCA). The CA of a successor overrides it, and so does a rotation that only the member
 //     has. The earlier CA stays if the later one does not continue it, or if the cluster key at
 //     hand opens only the earlier one. The CA of a drill never overrides it.
-//     A later backup that is corrupt is skipped with a warning. If the newest of the later ones
-//     needs another identity, the restore fails, unless the user has named the backup to restore.
+//     A later backup that is corrupt is skipped with a warning. If the given age identities
+//     cannot decrypt the last one, the restore fails, unless the user has named the backup to restore.
 //     A snapshot that is named without a moment keeps its own CA if the cluster key opens only
 //     that, and always if it is written to a file.
 //  8. The revocations and the certificates are the union of all readable ledgers with that CA
@@ -94,6 +97,7 @@
 //	D       none   refused by rule 3d, too, and by rule 3b: A still ran when D began
 //	none    any    refused by step 2: the user must name a backup
 //
+// A machine whose cluster has never had keys, as after an installation, counts as having no member.
 // Each restore that succeeds has the revocations of A, B and D.
 //
 // # Limits and neighbours

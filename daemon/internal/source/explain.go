@@ -131,7 +131,7 @@ func (r *restore) warnOfOtherHistories(chosen history) {
 			continue
 		}
 		if !r.Member.hasInLineage(h.cluster) || r.hasRecentDiscardedWrites(h, chosen) {
-			others = append(others, fmt.Sprintf("%s (up to %s)", newest(h.backups).name, h.end()))
+			others = append(others, fmt.Sprintf("%s (up to %s)", highestRevision(h.backups).name, h.end()))
 		}
 	}
 	if len(others) > 0 {
@@ -186,7 +186,7 @@ func (r *restore) describeOtherMoments(chosen *candidate) string {
 	}
 	for _, h := range r.histories() {
 		if h.cluster != chosen.cluster && r.Member.hasInLineage(h.cluster) {
-			lineage += fmt.Sprintf("; %s, of the same lineage, ends at %s", newest(h.backups).name, h.end())
+			lineage += fmt.Sprintf("; %s, of the same lineage, ends at %s", highestRevision(h.backups).name, h.end())
 		}
 	}
 	return chains + earlierSnapshot + lineage

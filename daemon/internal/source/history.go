@@ -32,7 +32,7 @@ func (h history) start() Moment {
 }
 
 // end returns the moment of the backup with the highest revision.
-func (h history) end() Moment { return newest(h.backups).end }
+func (h history) end() Moment { return highestRevision(h.backups).end }
 
 // lastTime returns the latest time of any backup. It differs from that of end if the clock or the
 // revision of the cluster went back.
@@ -88,7 +88,7 @@ func (r *restore) learnAncestors(ctx context.Context) {
 	}
 	for _, h := range all {
 		if h.cluster == r.Member.Cluster {
-			r.Member.Ancestors = r.readLedger(ctx, newest(h.backups)).items.Ancestors()
+			r.Member.Ancestors = r.readLedger(ctx, highestRevision(h.backups)).items.Ancestors()
 		}
 	}
 }

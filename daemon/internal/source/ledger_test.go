@@ -135,8 +135,8 @@ func TestChooseCA_OnlyOfASuccessor(t *testing.T) {
 // A recovery from a lagging member lacks the last revocations of its parent.
 func TestMergeRevocations_WarnsOfAnUnreadableAncestor(t *testing.T) {
 	r := restoreOf(Request{}, span{1, 10, 0, 100, nil}, span{2, 2e9, 120, 200, state.Lineage{1: 15}})
-	parent := newest(r.historyOf(&candidate{cluster: 1}).backups)
-	chosen := newest(r.historyOf(&candidate{cluster: 2}).backups)
+	parent := highestRevision(r.historyOf(&candidate{cluster: 1}).backups)
+	chosen := highestRevision(r.historyOf(&candidate{cluster: 2}).backups)
 	parent.ledger.partial, parent.ledger.err = true, fs.ErrPermission
 	r.mergeRevocations(t.Context(), chosen.ledger, chosen)
 	if !strings.Contains(fmt.Sprint(r.warnings), parent.name) {

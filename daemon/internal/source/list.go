@@ -110,8 +110,8 @@ func insert(ordered []*candidate, c *candidate) []*candidate {
 	return slices.Insert(ordered, i, c)
 }
 
-// newest returns the last of ordered backups, which has the highest revision.
-func newest(ordered []*candidate) *candidate { return ordered[len(ordered)-1] }
+// highestRevision returns the last of ordered backups. Another one may have a later time.
+func highestRevision(ordered []*candidate) *candidate { return ordered[len(ordered)-1] }
 
 // latestDated returns the backup with the latest time.
 func latestDated(all []*candidate) *candidate {

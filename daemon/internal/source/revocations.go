@@ -123,9 +123,9 @@ func (r *restore) lastSnapshots(ctx context.Context, ordered []*candidate) []*ca
 	if len(ordered) == 0 {
 		return nil
 	}
-	last := []*candidate{newest(ordered), latestDated(ordered)}
+	last := []*candidate{highestRevision(ordered), latestDated(ordered)}
 	newestComplete := r.newestCompleteLedger(ctx, ordered)
-	if newestComplete == newest(ordered).ledger {
+	if newestComplete == highestRevision(ordered).ledger {
 		return last // the newest is readable, or it is the only one
 	}
 	readable := filter(ordered, func(c *candidate) bool { return c.ledger != nil && !c.ledger.partial })

@@ -178,7 +178,7 @@ func (r *restore) readKeys(ctx context.Context, chosen *candidate, result *Resul
 func (r *restore) warnIfTimeIsPastTheEnd(chosen *candidate, reached Moment) {
 	wantsTime := !r.At.Time.IsZero()
 	reachedEnd := reached.Revision >= chosen.end.Revision
-	endIsLatest := r.named != nil || chosen == newest(r.chosenHistory)
+	endIsLatest := r.named != nil || chosen == highestRevision(r.chosenHistory)
 	if wantsTime && reachedEnd && endIsLatest {
 		r.warn("the backup has no change after %s, so its latest state was restored", reached)
 	}

@@ -23,7 +23,7 @@ var (
 	ErrFormat      = errors.New("kv: unknown format")
 )
 
-// damagedError is an ErrCorrupt whose text is only the wrapped error's.
+// corruptError is an ErrCorrupt whose text is only the wrapped error's.
 type corruptError struct {
 	error
 	kind error // ErrCorrupt, or the more specific ErrCorruptFile

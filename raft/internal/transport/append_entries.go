@@ -19,11 +19,11 @@ import (
 // The encoding of a stream of entries. Integers are uvarints, and texts have
 // their length before them. Requests and responses alternate.
 //
-//	stream:  0xe1 | request, response, request, response, …
-//	request: length, 4 bytes big endian | header | term | previous index | previous term | commit |
-//	         count | count × (index | term | type | time of appending, ns | data)
-//	response:   length, 4 bytes big endian | header | term | last index | flags | error's text
-//	header:  hraft's protocol version | member's id | member's address
+//	stream:   0xe1 | request, response, request, response, …
+//	request:  length, 4 bytes big endian | header | term | previous index | previous term | commit |
+//	          count | count × (index | term | type | time of appending, ns | data)
+//	response: length, 4 bytes big endian | header | term | last index | flags | error's text
+//	header:   hraft's protocol version | member's id | member's address
 //
 // The first byte is the format's version behind a mark with which hraft's own
 // messages do not begin; those have streams of their own. hraft would encode
@@ -102,7 +102,7 @@ func decodeEntries(message []byte) (*hraft.AppendEntriesRequest, error) {
 	return a, nil
 }
 
-// encodeEntriesReply appends a response with its length in front.
+// encodeEntriesResponse appends a response with its length in front.
 func encodeEntriesResponse(to []byte, a *hraft.AppendEntriesResponse, cause error) []byte {
 	at := len(to)
 	to = appendHeader(append(to, 0, 0, 0, 0), a.RPCHeader)
@@ -120,7 +120,7 @@ func encodeEntriesResponse(to []byte, a *hraft.AppendEntriesResponse, cause erro
 	return putLength(codec.AppendText(append(to, flags), text), at)
 }
 
-// decodeEntriesReply fills in a response, and returns the error of the other
+// decodeEntriesResponse fills in a response, and returns the error of the other
 // member.
 func decodeEntriesResponse(message []byte, a *hraft.AppendEntriesResponse) error {
 	r := codec.Decoder{Rest: message}
