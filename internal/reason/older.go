@@ -14,7 +14,7 @@ import (
 // The phrases record what programs that are already installed write. They are literals on
 // purpose: do not change one when you reword a message, and add none for a new reason.
 
-// olderPhrases has, for each reason, the phrases of which its message contained one.
+// olderPhrases maps each reason to the phrases that identify it. Any one of them is a match.
 var olderPhrases = map[Reason][]string{
 	TokenMalformed:      {"not a join token"},
 	TokenOfOtherCluster: {"the token is not for this cluster"},

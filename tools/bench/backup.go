@@ -123,7 +123,7 @@ func (m *member) backupObjects(pattern string) []string {
 
 func (m *member) awaitObject(ctx context.Context, pattern string) error {
 	return m.retry(ctx, func() error {
-		time.Sleep(joinInterval)
+		time.Sleep(joinInterval) // polls the target
 		if len(m.backupObjects(pattern)) == 0 {
 			return fmt.Errorf("the backup has no %s", pattern)
 		}

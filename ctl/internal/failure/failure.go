@@ -245,12 +245,14 @@ func messageSizeHint(err error) string {
 	return ""
 }
 
-// isInvalidUTF8 reports whether protobuf has refused a string of a message.
+// isInvalidUTF8 reports whether protobuf has refused a string of a message. gRPC passes on
+// only the text of that error.
 func isInvalidUTF8(err error) bool { return strings.Contains(err.Error(), "invalid UTF-8") }
 
 // serverHasResponded reports whether an error with the code Unavailable comes from a member, an
 // agent or etcd, and not from a failure to connect.
 func serverHasResponded(err error) bool {
+	// etcd's errors have no reason, and this prefix is a part of its protocol.
 	isEtcdError := strings.Contains(err.Error(), "etcdserver: ")
 	return isEtcdError || reason.Is(err, reason.NotServing) || reason.Is(err, reason.AgentNeedsLogin)
 }

@@ -199,7 +199,7 @@ func (r *replay) run(ctx context.Context, s *scratch, path []*Object, use func(*
 	return r.finish(last, use)
 }
 
-// leavesStateIntact reports whether an error is about a piece of which nothing was applied.
+// leavesStateIntact reports whether a piece failed before any of its entries was applied.
 func leavesStateIntact(err error) bool {
 	broken, isBroken := errors.AsType[*BrokenError](err)
 	wasRejected := isBroken && broken.Err != errDiffers // which is found after applying it

@@ -214,7 +214,8 @@ func (d *Dir) syncNames() error {
 		})
 	}
 	for _, name := range slices.Backward(dirs) { // the contents of a directory before its name
-		// Whoever needs a missing or forbidden directory has better advice, and no start needs keptDir.
+		// A missing or inaccessible directory is reported later, with better advice, by the code that
+		// opens it. A start does not need keptDir.
 		if err := durable.SyncDir(filepath.Join(d.path, name)); IsDiskFailure(err) && name != keptDir {
 			return dataDirError(err)
 		}

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package partial registers gRPC services of which a role serves only a part, so that the other
-// methods say why they fail. An agent, a wiped member, a trial and the stand-in of a corrupt member
-// use it.
+// Package partial registers gRPC services that a role implements only in part. The remaining
+// methods return an error that explains the refusal. An agent, a wiped member, a trial and the
+// stand-in of a corrupt member use it.
 package partial
 
 import (

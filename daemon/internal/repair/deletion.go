@@ -25,7 +25,7 @@ import (
 // Raft seems to prove the claim already, because every acknowledged write is on a majority, and
 // so on another member. But raft assumes that disks neither forget nor change what they have
 // stored. A repair runs when one disk has done so, and machines are also reset to old disk images.
-// The corrupt directory, most of which is usually readable, can then be the last copy of a write.
+// The corrupt directory can then hold the last copy of a write, and most of it is usually readable.
 // The examples have the members A and B, the corrupt member C, and an acknowledged write W.
 //
 // The leader checks conditions 1 to 3 just before it removes the member (type proof), because only

@@ -54,6 +54,6 @@
 //     unless it replaces a permanent learner. Package divergence compares it with the others.
 //  9. The successor deletes the kept directory, or leaves it to an administrator (deletion.go).
 //
-// The messages are in protocol.go, and their gRPC service in rpc.go. What operators see is in
-// status.go. A leader that cannot read its own files steps down (stepdown.go).
+// The messages are in protocol.go, and their gRPC service in rpc.go. status.go reports a repair
+// to operators. A leader that cannot read its own files steps down (stepdown.go).
 package repair

@@ -22,9 +22,9 @@ import (
 // The CA must not come from a drill either. If a drill rotates its copy of the CA, production's
 // clients never learn of it, and a cluster with that CA could reject them all.
 //
-// So there are three sources, of which each overrides the one before if preferNewer agrees: the
-// chosen history, its successors, and the replaced member. The returned ledger is partial or
-// unreadable only if no complete one qualifies.
+// So there are three sources: the chosen history, its successors, and the replaced member. Each
+// overrides the one before it if preferNewer agrees. The returned ledger is partial or unreadable
+// only if no complete one qualifies.
 func (r *restore) chooseCA(ctx context.Context, chosen *candidate) (*ledger, error) {
 	clusterKeyIsUnknown := r.Opens == nil
 	if r.isNamedAndAsSaved(chosen) && clusterKeyIsUnknown {

@@ -22,7 +22,7 @@ func (a *aftermath) awaitAgents() {
 	for _, m := range a.agents() {
 		a.insist(ruleOneHistory, fmt.Sprint("the clients of ", m), func(context.Context) error {
 			header, err := a.put(m, 0)
-			time.Sleep(5 * time.Millisecond)
+			time.Sleep(5 * time.Millisecond) // on the simulated clock
 			if err == nil && (header.ClusterId != a.current.id || !a.watches(m, a.current, header.Revision)) {
 				err = fmt.Errorf("cluster %x responds, and no watcher has revision %d of %s", header.ClusterId, header.Revision, a.current)
 			}

@@ -357,7 +357,7 @@ func (f *forking) meet() {
 		m.start()
 	}
 	for range 300 {
-		time.Sleep(10 * time.Millisecond)
+		time.Sleep(10 * time.Millisecond) // on the simulated clock
 		if f.images == ofOne {
 			f.checkAddresses()
 		}

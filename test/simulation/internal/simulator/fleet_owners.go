@@ -118,7 +118,7 @@ func (a *applicant) logInAfterFailures() {
 		logIn()
 		heal()
 	}
-	time.Sleep(100 * time.Millisecond)
+	time.Sleep(100 * time.Millisecond) // on the simulated clock
 	if a.has("data/agent") && a.serves() && former.acknowledgesPut() {
 		a.cluster.failf(ruleReplacedStops, "%s has the identity of an agent, and member %x goes on", a.machine, former.id)
 	}

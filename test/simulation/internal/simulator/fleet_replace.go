@@ -313,7 +313,7 @@ func (j *job) rejoin(cluster uint64) {
 	}
 	j.awaitHealth(cluster)
 	j.settings["join"] = j.joinList()
-	time.Sleep(2 * j.cluster.plan.timeout)
+	time.Sleep(2 * j.cluster.plan.timeout) // on the simulated clock
 	if !j.holdsData(old) {
 		j.cluster.reach(stateRejoined)
 	}
