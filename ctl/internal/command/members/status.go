@@ -123,6 +123,7 @@ func printMemberTable(p *output.Printer, s *admin.StatusResponse, width int) {
 		}
 		rows = append(rows, row)
 	}
+	slices.SortStableFunc(rows[1:], func(a, b []string) int { return strings.Compare(a[0], b[0]) })
 	p.Lines(layout.Table(rows, width, false))
 	p.Linef("")
 }
