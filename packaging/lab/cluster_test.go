@@ -31,7 +31,7 @@ func TestThreeMachines_FormAClusterAndSurviveFailures(t *testing.T) {
 		members[i].copyIn(debPackage(t, newestPackages))
 	}
 	client := newMachineOn(t, trixie, "client", n.addPort())
-	s := newTranscript(t)
+	s := newRecording(t)
 	formCluster(s, members)
 	readFromOtherMachine(s, members, client)
 	s.save()
@@ -102,7 +102,7 @@ func TestThreeMachines_FormAClusterAndSurviveFailures(t *testing.T) {
 }
 
 // formCluster forms a cluster of machines that have only the package file.
-func formCluster(s *transcript, members []*machine) {
+func formCluster(s *recording, members []*machine) {
 	s.t.Helper()
 	for _, m := range members {
 		m.run("dpkg", "-i", filepath.Base(debPackage(s.t, newestPackages)))
@@ -120,7 +120,7 @@ func formCluster(s *transcript, members []*machine) {
 
 // readFromOtherMachine copies a client's three certificate files to another
 // machine and reads from the cluster there.
-func readFromOtherMachine(s *transcript, members []*machine, client *machine) {
+func readFromOtherMachine(s *recording, members []*machine, client *machine) {
 	s.t.Helper()
 	s.run(members[0], "cleatctl cert issue app --out app")
 	for _, name := range []string{"ca.crt", "app.crt", "app.key"} {
@@ -191,18 +191,18 @@ func findLeader(t *testing.T, members []*machine) *machine {
 	return leader
 }
 
-// transcript is the commands of an administrator with their output, for the
+// recording is the commands of an administrator with their output, for the
 // README.
-type transcript struct {
+type recording struct {
 	t     *testing.T
 	began time.Time
 	text  strings.Builder
 }
 
-func newTranscript(t *testing.T) *transcript { return &transcript{t: t, began: time.Now()} }
+func newRecording(t *testing.T) *recording { return &recording{t: t, began: time.Now()} }
 
 // run runs a shell command on a machine and records it with its output.
-func (s *transcript) run(m *machine, line string) string {
+func (s *recording) run(m *machine, line string) string {
 	s.t.Helper()
 	fmt.Fprintf(&s.text, "%s# %s\n", m.name, line)
 	r := m.exec("sh", "-c", line)
@@ -222,7 +222,7 @@ func (s *transcript) run(m *machine, line string) string {
 var tokenPattern = regexp.MustCompile(`cleat1\.\S*`)
 
 // save logs the transcript and writes it to the file of -session.
-func (s *transcript) save() {
+func (s *recording) save() {
 	s.t.Helper()
 	fmt.Fprintf(&s.text, "\n%.1f seconds from the first line to the last.\n", time.Since(s.began).Seconds())
 	text := tokenPattern.ReplaceAllString(s.text.String(), "cleat1.…")

@@ -34,6 +34,9 @@ var (
 	trixie   = &release{"trixie", commonPackages + ",rpm,dnf,createrepo-c", nil}
 	bookworm = &release{"bookworm", commonPackages, nil}
 	database = &release{"database", "postgresql patroni python3-etcd haproxy", trixie}
+
+	// withUserTools has the other programs that the manual's commands use.
+	withUserTools = &release{"manual", "sudo age jq openssl openssh-server openssh-client etcd-server prometheus", trixie}
 )
 
 // cacheDir returns the directory that keeps tools and root file systems between

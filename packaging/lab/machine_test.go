@@ -25,6 +25,7 @@ type machine struct {
 	dir         string // directory with its disk, mount point and console log
 	baseRoot    string // lower directory of its overlay
 	networkPort *port  // nil: it has only a loopback interface
+	shared      string // directory of the host that it mounts at /mnt/shared, or ""
 
 	process *exec.Cmd     // systemd-nspawn of the last start
 	exited  chan struct{} // closed when the process has exited
@@ -38,6 +39,18 @@ func newMachine(t *testing.T, r *release, name string) *machine { return newMach
 // newMachineOn creates a machine on a port of a network and starts it.
 func newMachineOn(t *testing.T, r *release, name string, at *port) *machine {
 	t.Helper()
+	m := newDisk(t, r, name, at)
+	t.Cleanup(m.remove)
+	m.start()
+	if state := m.exec("systemctl", "is-system-running").stdout; state != "running" {
+		t.Fatalf("a new machine is %s:\n%s", state, m.exec("systemctl", "--failed", "--no-pager").stdout)
+	}
+	return m
+}
+
+// newDisk creates a machine that is off. The caller removes it.
+func newDisk(t *testing.T, r *release, name string, at *port) *machine {
+	t.Helper()
 	needMachines(t)
 	m := &machine{t: t, name: name, dir: filepath.Join(workDir(), name), baseRoot: r.unpackedRoot(t), networkPort: at}
 	for _, dir := range []string{"disk", "work", "root"} {
@@ -48,11 +61,6 @@ func newMachineOn(t *testing.T, r *release, name string, at *port) *machine {
 	how := fmt.Sprintf("lowerdir=%s,upperdir=%s/disk,workdir=%s/work", m.baseRoot, m.dir, m.dir)
 	if err := syscall.Mount(namePrefix, m.root(), "overlay", 0, how); err != nil {
 		t.Fatalf("mount an overlay on %s: %v", m.root(), err)
-	}
-	t.Cleanup(m.remove)
-	m.start()
-	if state := m.exec("systemctl", "is-system-running").stdout; state != "running" {
-		t.Fatalf("a new machine is %s:\n%s", state, m.exec("systemctl", "--failed", "--no-pager").stdout)
 	}
 	return m
 }
@@ -111,6 +119,9 @@ func (m *machine) launch() {
 		filepath.Join(tools, "usr/bin/systemd-nspawn"), "--quiet", "--boot", "--directory="+m.root(), "--machine="+namePrefix+"-"+m.name,
 		"--hostname="+m.name, "--register=no", "--keep-unit", "--link-journal=no", "--resolv-conf=off", "--timezone=off", "--console=read-only",
 		"--capability=CAP_BPF,CAP_PERFMON,CAP_NET_ADMIN,CAP_IPC_LOCK", "--system-call-filter=bpf", network)
+	if m.shared != "" {
+		c.Args = append(c.Args, "--bind="+m.shared+":/mnt/shared")
+	}
 	c.Env = append(os.Environ(), "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1", "LD_LIBRARY_PATH="+libraries[0]+"/systemd:"+libraries[0],
 		"GROUPS_OF_IT="+strings.Join(m.cgroups(), " "))
 	c.Stdout, c.Stderr = console, console
@@ -230,6 +241,10 @@ func (m *machine) remove() {
 	if m.running() {
 		m.cutPower()
 	}
+	m.deleteDisk()
+}
+
+func (m *machine) deleteDisk() {
 	if err := unmount(m.root()); err != nil {
 		m.t.Error(err)
 	}
