@@ -74,7 +74,8 @@ rest_programs() {
 	run ./test/session ./test/crash ./test/ui $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|ui|simulation|model|released|mutants)$') || code=1
 	go test -C packaging/tools -vet=off ./... || code=1
 	# The test of memory overloads the machine by itself, so only make lab runs it.
-	[ "$(id -u)" != 0 ] || sh packaging/dev/lab.sh "$tags" -skip '^TestMemory_' || code=1
+	# Following all pages of the manual takes too long here, too.
+	[ "$(id -u)" != 0 ] || sh packaging/dev/lab.sh "$tags" -skip '^TestMemory_|^TestManual_OtherPages$' || code=1
 	return $code
 }
 

@@ -28,6 +28,7 @@
 //	file=PATH      the block is the content of this file
 //	append=PATH    the block is added to this file
 //
+// A block with the language console has both: commands after the prompt $, and their output.
 // A block with the language lab holds events, one a line, such as "cut-power db3".
 //
 // # Options of an output

@@ -135,7 +135,24 @@ func (b block) step() (Step, error) {
 	if len(s.On) == 0 && s.Language != "lab" {
 		return Step{}, errors.New("the step names no machine")
 	}
+	if s.Language == "console" {
+		commands, printed := splitSession(b.text)
+		s.Text = commands
+		s.Outputs = []Output{{Line: b.line, Text: printed}}
+	}
 	return s, nil
+}
+
+// splitSession separates the lines that begin with a prompt from the others.
+func splitSession(session string) (commands, printed string) {
+	for line := range strings.Lines(session) {
+		if command, ok := strings.CutPrefix(line, "$ "); ok {
+			commands += command
+		} else {
+			printed += line
+		}
+	}
+	return commands, printed
 }
 
 func (b block) output() (Output, error) {

@@ -50,7 +50,7 @@ func TestStatus_ListsMembersAndFailsOnAFault(t *testing.T) {
 	for _, want := range []string{
 		"MEMBER  ID  ROLE    REACHED   VERSION  BEHIND  DATABASE  DISK FREE\n",
 		"one     1   leader  this one  1.2.3    0       20 kB     5.0 GB\n",
-		"three   3   voter   yes       1.2.3    0       20 kB     5.0 GB\n",
+		"three   3   voter   yes       1.2.3    0       20 kB     5.0 GB\ntwo ", // sorted by name, not by ID
 		"alarms        none\n", "backups       not reported by this version", "\nNo problems found.\n",
 	} {
 		if !strings.Contains(stdout, want) {
