@@ -143,20 +143,20 @@ func TestContainer_KeepsDataAndServesTheHost(t *testing.T) {
 	e := newEngine(t)
 	start := commandsOf(t, "One member")
 	e.sh(start)
-	wantContains(t, e.sh(commandsOf(t, "Connect an application")), "bar")
+	wantContains(t, e.sh(commandsOf(t, "Connect an application")), "8080")
 	wantContains(t, e.sh("docker exec cleat cleatctl endpoint health"), "is healthy")
 	if user := e.sh("docker top cleat huser"); strings.Contains(user, "root") {
 		t.Errorf("it runs as\n%s", user)
 	}
 	e.sh("docker restart cleat")
-	wantContains(t, e.sh("docker exec cleat cleatctl get foo"), "bar")
-	e.sh("docker rm -f cleat; " + regexp.MustCompile("(?m)^docker run .*").FindString(start))
-	wantContains(t, e.sh("docker exec cleat cleatctl get foo"), "bar")
+	wantContains(t, e.sh("docker exec cleat cleatctl get /app/port"), "8080")
+	e.sh("docker rm -f cleat; " + regexp.MustCompile("docker run .*").FindString(start))
+	wantContains(t, e.sh("docker exec cleat cleatctl get /app/port"), "8080")
 }
 
 func TestContainers_FormAClusterOnce(t *testing.T) {
 	e := newEngine(t)
-	wantContains(t, e.sh(commandsOf(t, "Three members")), "bar")
+	wantContains(t, e.sh(commandsOf(t, "Three members")), "8080")
 	awaitVoters := func(want int) (ids string) {
 		eventually(t, "all members vote", func() error {
 			list := e.exec("docker compose exec -T two cleatctl member list")
@@ -171,7 +171,7 @@ func TestContainers_FormAClusterOnce(t *testing.T) {
 	before := awaitVoters(3)
 	e.sh("docker rm -f engine_one_1; docker volume rm engine_one; docker compose up -d")
 	eventually(t, "the founder has joined again, without its volume", func() error {
-		if got := e.exec("docker compose exec -T one cleatctl get foo"); !strings.Contains(got.stdout, "bar") {
+		if got := e.exec("docker compose exec -T one cleatctl get /app/port"); !strings.Contains(got.stdout, "8080") {
 			return fmt.Errorf("%v", got)
 		}
 		return nil

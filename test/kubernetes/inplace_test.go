@@ -23,11 +23,13 @@ import (
 	etcdutil "k8s.io/kubernetes/cmd/kubeadm/app/util/etcd"
 )
 
-// cleat replaces kubeadm's three etcd members under a running apiserver. The numbered steps,
-// with their settings and the commands that follow etcd, are those of the manual.
+// cleat replaces kubeadm's three etcd members under a running apiserver. The settings and the
+// command that follows etcd are those of the manual, and the switch is the one by hand.
 func TestAPIServer_KeepsRunningWhileCleatReplacesEtcd(t *testing.T) {
 	const page = "start/migrate-from-etcd.md"
-	settings, follow := fromManual(t, page, "(?s)```toml\n(.*?)```", 2), fromManual(t, page, "one# cleatctl (follow .*)", 2)
+	settings := strings.Join(fromManual(t, page, "(?s)```toml[^\n]*\n(.*?)```", 2), "")
+	moved := fromManual(t, page, `sed -i 's/\^listen-client = \.\*/(.*)/'`, 1)[0]
+	follow := fromManual(t, page, "cleatctl (follow .*healthcheck-client.*)", 1)[0]
 	c, machines := startControlPlane(t)
 	one := machines[0]
 	a := startAPIServer(t, c.dir, one.store())
@@ -36,10 +38,10 @@ func TestAPIServer_KeepsRunningWhileCleatReplacesEtcd(t *testing.T) {
 	writers := startWriters(t, objects)
 	writers.await(t, 100)
 
-	for _, m := range machines { // 1
-		m.install(t, settings[0])
+	for _, m := range machines {
+		m.install(t, settings)
 	}
-	follower := start(t, filepath.Join(c.dir, "follow.log"), program(t, "bin/cleatctl", "build"), one.followArgs(follow[0])...) // 2
+	follower := start(t, filepath.Join(c.dir, "follow.log"), program(t, "bin/cleatctl", "build"), one.followArgs(follow)...)
 	eventually(t, "the first member has the objects", func(ctx context.Context) error {
 		got, err := one.client.Get(ctx, "/registry/namespaces/"+namespace)
 		if err == nil && got.Count == 0 {
@@ -47,19 +49,19 @@ func TestAPIServer_KeepsRunningWhileCleatReplacesEtcd(t *testing.T) {
 		}
 		return errors.Join(err, follower.running())
 	})
-	for _, m := range machines[1:] { // 3
+	for _, m := range machines[1:] {
 		m.ctl(t, strings.Fields(one.ctl(t, "invite"))[1:]...)
 	}
 	c.awaitHealthy(t)
 	writers.await(t, 100)
 
-	follower.end(syscall.SIGINT) // 4
-	run(t, program(t, "bin/cleatctl", "build"), one.followArgs(follow[1])...)
-	for _, m := range machines { // 5
+	follower.end(syscall.SIGINT)
+	run(t, program(t, "bin/cleatctl", "build"), one.followArgs(follow+" --take-over --fence")...)
+	for _, m := range machines {
 		m.etcd.end(syscall.SIGKILL)
 	}
-	for _, m := range machines { // 6
-		m.configure(t, regexp.MustCompile("listen-client = .*").ReplaceAllString(settings[0], settings[1]))
+	for _, m := range machines {
+		m.configure(t, regexp.MustCompile("listen-client = .*").ReplaceAllString(settings, moved))
 		run(t, program(t, "bin/cleatd", "build"), append([]string{"reload"}, m.args...)...)
 	}
 	writers.await(t, 300)
