@@ -94,7 +94,7 @@ func (t *terminal) Write(p []byte) (int, error) {
 
 // start types the commands, after it has interrupted those that are still running.
 func (t *terminal) start(ctx context.Context, commands string) error {
-	if t.busy {
+	if _, code := t.read(); t.busy && code == "" {
 		if _, err := io.WriteString(t.keyboard, "\x03"); err != nil {
 			return err
 		}
