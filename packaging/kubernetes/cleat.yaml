@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 1db9847a12e5f48fe6ff2c8e090408f726314239ed577e03a61528dc4cc082fa
+# 7474b461a52ce9c6724e300eeccaf10d20dcacff1984caf0962d8b8f7434d426
 
 ---
 # Source: cleat/templates/service.yaml

@@ -23,6 +23,8 @@ func TestChart_RendersValues(t *testing.T) {
 		{[]string{`--set-json=settings={"quota-backend-bytes":8e9}`}, `value: "8000000000"`, "e+09"},
 		{[]string{"--set=serverSecret=s,settings.reserve-bytes=0"}, `value: "0"`, "<no value>"},
 		{[]string{"--set=trustedCAs=null,clientCRL=null,serverSecret=null,settings=null"}, "CLEATD_JOIN", "CLEATD_TRUSTED"},
+		{[]string{"--set=settings.join=cleat-3:2380"}, `value: "cleat-3:2380"`, "cleat-0.cleat"},
+		{[]string{"--set=settings.on-removal=exit"}, `value: "exit"`, "value: rejoin"},
 		{[]string{"--set=restore=null,backupClaim=null,scratchVolume=null"}, "emptyDir: {}", "kind: Job"},
 		{[]string{`--set-json=scratchVolume={"ephemeral":{}}`}, "ephemeral: {}", "emptyDir: {}"},
 		{[]string{"--set=replicas=0", `--set-json=restore={"from":"/b","at":6e12}`}, `"--at=6000000000000"`, "--identity"},

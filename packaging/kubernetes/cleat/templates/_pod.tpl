@@ -41,18 +41,30 @@ spec.template.spec, so each part has its final indentation.
 {{- if and $projected (ne $credentials "web-identity") }}
 {{- fail "backupWebIdentity has no effect: set settings.backup-s3-credentials to web-identity" }}
 {{- end }}
+{{- /* A setting replaces the chart's own value: a server-side apply refuses a variable that is listed twice. */}}
+{{- $settings := merge $outside.settings (.Values.settings | default dict) }}
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            {{- if not (hasKey $settings "advertise") }}
             - name: CLEATD_ADVERTISE
               value: {{ include "cleat.host" (dict "root" . "member" "$(CLEATD_NAME)") }}
+            {{- end }}
+            {{- if not (hasKey $settings "join") }}
             - name: CLEATD_JOIN # the first founds the cluster when the others are new, too
               value: {{ range $i := until (min .Values.replicas 3 | default 3 | int) }}{{ if $i }},{{ end }}{{ include "cleat.host" (dict "root" $ "member" (printf "%s-%d" $.Release.Name $i)) }}:2380{{ end }}
+            {{- end }}
+            {{- if not (hasKey $settings "cluster-token-file") }}
             - name: CLEATD_CLUSTER_TOKEN_FILE
               value: /run/secrets/cleat/token
+            {{- end }}
+            {{- if not (hasKey $settings "on-removal") }}
             - name: CLEATD_ON_REMOVAL # its volume is used again when the set is scaled up
               value: rejoin
+            {{- end }}
+            {{- if not (hasKey $settings "listen-metrics") }}
             - name: CLEATD_LISTEN_METRICS
               value: ":2382"
+            {{- end }}
             {{- with .Values.backupSecret }}
             {{- if eq $credentials "keys" }}
             - name: AWS_ACCESS_KEY_ID
@@ -73,7 +85,7 @@ spec.template.spec, so each part has its final indentation.
               value: {{ quote $value }}
             {{- end }}
             {{- end }}
-            {{- range $name, $value := merge $outside.settings (.Values.settings | default dict) }}
+            {{- range $name, $value := $settings }}
             - name: CLEATD_{{ $name | upper | replace "-" "_" }}
               value: {{ include "cleat.setting" $value | quote }}
             {{- end }}
