@@ -171,7 +171,8 @@ func (r *Rotation) Blockers() []string {
 	for _, m := range r.Members {
 		switch {
 		case !m.TrustsBoth:
-			add("member %s has not confirmed that it trusts both generations: start it, upgrade it if it is older than the others, or remove it (cleatctl member remove)", hexid.Padded(m.ID))
+			add("member %s has not confirmed yet that it trusts both generations; if this lasts, start it, "+
+				"upgrade it if it is older than the others, or remove it (cleatctl member remove)", hexid.Padded(m.ID))
 		case r.Step == StepIssuing && !m.Renewed && !m.MayRenew:
 			add("member %s is waiting to renew its certificate after the others", hexid.Padded(m.ID))
 		case r.Step == StepIssuing && !m.Renewed:

@@ -16,10 +16,10 @@ import (
 )
 
 var errNoPeerListener = errors.New("this member has no peer listener that others can reach: " +
-	"start it with --advertise HOST, then invite")
+	"set advertise (--advertise HOST) and restart it")
 
 var errNoCAListener = errors.New("this member has no CA listener: " +
-	"start it with --advertise HOST or --listen-ca, then create the token")
+	"set advertise (--advertise HOST) or listen-ca, and restart it")
 
 // statusCodes maps errors to gRPC codes. Unavailable means that nothing has
 // happened, so that a client can safely retry.

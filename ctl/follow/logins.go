@@ -77,7 +77,7 @@ func (f *Follower) compareLogins(ctx context.Context, found *admin.FollowInvento
 	if difference := loginDifference(use, name, here); difference != "" {
 		f.warn("%s", difference)
 	} else if use != admissionOnly && here.User != "" && name != "root" && found != nil && !slices.ContainsFunc(found.TrustedCaUsers, namesRoot) {
-		f.Report("This member does not take a certificate named root for that user: if a client has one, %s", nameRoot)
+		f.Report("If a client logs in as root with a certificate from the source's CA, %s", nameRoot)
 	}
 	return nil
 }

@@ -267,7 +267,7 @@ func logOut(c *cli.Context) error {
 	}
 	if removed.Fault == "" && time.Now().Before(removed.NotAfter) {
 		terminal.Note(c, "its certificate, serial %s of user %s, stays valid until %s "+
-			"for anyone who has a copy of the key", removed.Serial, removed.User, removed.expiry())
+			"for anyone who has a copy of the key, unless it is revoked", removed.Serial, removed.User, removed.expiry())
 	}
 	return out.PrintOutcome(removed, "Deleted context %s", name)
 }
