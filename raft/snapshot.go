@@ -47,8 +47,11 @@ func (s *snapshotter) requestSnapshot() {
 	}
 }
 
-// takeSnapshots takes a snapshot each time the log has grown by SnapshotBytes.
-// hraft's own trigger, which counts entries, is off.
+// leftoverTimeouts is the number of election timeouts between two calls of hasLeftover.
+const leftoverTimeouts = 10
+
+// takeSnapshots takes a snapshot each time the log has grown by SnapshotBytes, and when the
+// last one has left too much of it. hraft's own trigger, which counts entries, is off.
 func (s *snapshotter) takeSnapshots() {
 	// hraft takes no snapshot before it has applied an entry since the start. A
 	// request before that would be lost, and a member that is restarted often
@@ -58,14 +61,36 @@ func (s *snapshotter) takeSnapshots() {
 	case <-s.stopping:
 		return
 	}
+	tick := time.NewTicker(leftoverTimeouts * s.config.ElectionTimeout)
+	defer tick.Stop()
 	for {
 		select {
 		case <-s.snapshotDue:
 			s.takeSnapshot()
+		case <-tick.C:
+			if s.hasLeftover() {
+				s.takeSnapshot()
+			}
 		case <-s.stopping:
 			return
 		}
 	}
+}
+
+// hasLeftover reports whether the log exceeds its limit, and a snapshot would now truncate more
+// than SnapshotBytes of it. The last snapshot may have been skipped or refused, and it has kept
+// the last entry, the unapplied ones and those that other members needed. An idle member would
+// keep all that, because only writes request the next snapshot.
+func (s *snapshotter) hasLeftover() bool {
+	log := s.store.Log
+	if log.Bytes() <= s.config.TrailingBytes+s.config.SnapshotBytes {
+		return false
+	}
+	firstKept := min(s.progress.applied.Load()+1, s.raft.LastIndex())
+	if needed := s.firstNeeded(false); needed > 0 {
+		firstKept = min(firstKept, needed)
+	}
+	return log.Bytes()-log.BytesAfter(firstKept-1) > s.config.SnapshotBytes
 }
 
 // takeSnapshot makes hraft take a snapshot and truncate the log. A failed write

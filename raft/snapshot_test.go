@@ -141,6 +141,59 @@ func TestSnapshot_KeepsAtLeastOneEntry(t *testing.T) {
 	}
 }
 
+// A snapshot keeps the last entry, however large. The writes after it are too few for another.
+func TestSnapshot_TruncatesWhatTheLastOneHadToKeep(t *testing.T) {
+	m := open(t, t.TempDir(), withSmallLog)
+	m.write(t, "small")
+	m.write(t, strings.Repeat("x", 1<<20))
+	large := m.Status().Last
+	m.awaitFirstAfter(t, 1)
+	if m.snapshots.hasLeftover() {
+		t.Error("a snapshot is due that could truncate nothing")
+	}
+	m.write(t, "small")
+	m.awaitFirstAfter(t, large)
+}
+
+func TestSnapshot_TruncatesAnIdleLogWhenACheckpointIsClosed(t *testing.T) {
+	m := open(t, t.TempDir(), withSmallLog)
+	m.write(t, "small")
+	_, checkpoint, err := m.snapshots.openCheckpoint()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 8 {
+		m.write(t, strings.Repeat("x", 256<<10))
+	}
+	if m.snapshots.hasLeftover() {
+		t.Error("a snapshot is due that could truncate nothing")
+	}
+	eventually(t, func() error {
+		if len(m.snapshots.snapshotDue) > 0 {
+			return errors.New("the writes' request for a snapshot is pending")
+		}
+		return nil
+	})
+	if err := checkpoint.Close(); err != nil {
+		t.Fatal(err)
+	}
+	m.awaitFirstAfter(t, m.Status().Last-2)
+}
+
+func withSmallLog(c *Config) {
+	c.SnapshotBytes, c.TrailingBytes, c.ElectionTimeout = 64<<10, 64<<10, 20*time.Millisecond
+}
+
+func (m *member) awaitFirstAfter(t *testing.T, index uint64) {
+	t.Helper()
+	eventually(t, func() error {
+		if first := m.Status().First; first <= index {
+			return fmt.Errorf("the log begins at entry %d, want one after %d", first, index)
+		}
+		return nil
+	})
+}
+
 // Other members that are a little behind need the trailing log; a sole voter
 // does not.
 func TestSnapshot_KeepsTrailingLogForOthersOnly(t *testing.T) {

@@ -8,7 +8,8 @@ import (
 )
 
 // entrySizes tells how many of the newest entries fit into a number of bytes.
-// It does not store the size of every entry, but a mark every markBytes.
+// It does not store the size of every entry, but a mark every markBytes. An entry of that size has
+// a mark of its own, because the entries before the first mark are not counted.
 type entrySizes struct {
 	total int64 // bytes of all entries ever added
 	last  uint64
@@ -18,7 +19,7 @@ type entrySizes struct {
 func (s *entrySizes) add(index uint64, bytes int64) { s.addRange(index, index, bytes) }
 
 func (s *entrySizes) addRange(first, last uint64, bytes int64) {
-	if n := len(s.marks); n == 0 || s.total-s.marks[n-1].total >= markBytes {
+	if n := len(s.marks); n == 0 || s.total-s.marks[n-1].total >= markBytes || bytes >= markBytes {
 		s.marks = append(s.marks, mark{first - 1, s.total})
 	}
 	s.total += bytes
