@@ -125,7 +125,14 @@ func (a *archiver) isDue() bool {
 	if time.Since(a.looked) < interval-time.Second/2 { // ticks are not exact
 		return a.writes && a.failure == nil && a.hasBacklog()
 	}
-	return a.isBehind() || a.failure != nil || time.Since(a.listed) > relistInterval || a.mayNeedJob()
+	return a.isBehind() || a.failure != nil || a.isListingStale() || a.mayNeedJob()
+}
+
+// isListingStale reports whether an idle member must look at the target. A copy of this cluster may
+// have continued the chain after a gap, and prunes what precedes that gap when it leaves the window.
+// This member must have begun another chain by then.
+func (a *archiver) isListingStale() bool {
+	return time.Since(a.listed) > relistInterval || time.Since(a.looked) > a.config.ContinuousBackupKeep/2
 }
 
 // mayNeedJob reports whether a step may find a job to start, although the chain lacks no change.

@@ -59,6 +59,11 @@ func drawChains(p *plan, b *backups) *chains {
 	if d.oneIn(2) && !p.keepsLog && !p.space.tight() && p.fleet.fork == nil && p.focus.name != "endurance" { // a tiny log leaves more gaps than pieces
 		p.sizes.trailing = 4 << 20
 	}
+	// A short window makes idle members look at the target, which would hide a change that they miss.
+	// A fork needs that look, because one side may continue the other's chain after a gap.
+	if p.fleet.fork == nil && newDice(p.seed, 74).oneIn(3) {
+		c.keep = 24 * time.Hour
+	}
 	must(os.Mkdir(chainServer, 0o700))
 	return c
 }
@@ -79,7 +84,7 @@ func (m *machine) chainTarget() string {
 	return "of-" + m.Name // its bare name would count as its disk
 }
 
-// archiveLog sets a shorter window than the settings allow.
+// archiveLog may set a shorter window than the settings allow.
 func (m *machine) archiveLog(c *settings.Config) {
 	if s := m.cluster.chains; s != nil && m.role != agent && m != m.cluster.spare && !m.atSite && !m.fleet.newcomer {
 		c.ContinuousBackupTo, c.ContinuousBackupEvery, c.ContinuousBackupKeep = filepath.Join(chainServer, m.chainTarget()), s.every, s.keep
