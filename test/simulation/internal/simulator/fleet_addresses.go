@@ -36,10 +36,13 @@ func move(i *injection) func() {
 }
 
 // readdress stops a group of members, beginning with first, and changes their addresses.
-// An agent needs one member that stays.
+// An agent needs one member that stays, and must know its address.
 func (i *injection) readdress(first *machine, count int, swap bool) (restart func()) {
 	c := i.cluster
 	if c.fleet.namesakes > 0 { // it replaces a member at whose address a new machine responds
+		return nothing
+	}
+	if !c.agentsKnow(c.machines[0]) {
 		return nothing
 	}
 	group := slices.DeleteFunc(slices.Concat([]*machine{first}, allBut(shuffled(i.dice, c.machines), first)), func(m *machine) bool {

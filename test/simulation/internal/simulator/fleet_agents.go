@@ -4,6 +4,9 @@ package main
 
 import (
 	"context"
+	"os"
+	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/cleatd/cleat/test/simulation/internal/host"
@@ -21,6 +24,21 @@ const agentRedial = 5 * time.Second
 
 // agentRefresh is when every agent has read the list of members for the second time.
 const agentRefresh = 30 * time.Second
+
+// agentsKnow reports whether every agent has a member's address among its endpoints. One that has
+// read the list of members while that member was removed lacks it until it reads the list again.
+func (c *cluster) agentsKnow(m *machine) bool {
+	for _, a := range allBut(c.machines, c.members()...) {
+		bundles, _ := filepath.Glob(a.path("data/agent/users/*/bundle.json")) // the pattern is valid
+		for _, path := range bundles {
+			text, err := os.ReadFile(path)
+			if err != nil || !strings.Contains(string(text), "https://"+m.address(clientPort)) {
+				return false
+			}
+		}
+	}
+	return true
+}
 
 // checkAgentFailover leaves an agent one useful member, then only the others, and then the
 // first one again. It needs an agent that knows all addresses.
