@@ -126,7 +126,7 @@ func (w *Window) delayLocked(roundTrip time.Duration) time.Duration {
 // round is the part of a transfer between two probes.
 type round struct {
 	bytes int
-	took  time.Duration // to write them
+	took  time.Duration // to write them and to await its own probe, during which the queue drains
 }
 
 // adjustLocked sets the size from the round trip of the probe that followed a round.
@@ -163,8 +163,8 @@ func (w *Window) adjustLocked(r round, roundTrip time.Duration) {
 		w.size = max(min(w.size, fitting(roundTrip)), minWindow)
 		return
 	}
-	// A round that took longer than its probe was limited by its source or by TCP, and
-	// has not shown that the link takes more. The constant evens out competing windows.
+	// A round that took longer than this probe was limited by its source, by TCP or by the probe
+	// before, and has not shown that the link takes more. The constant evens out competing windows.
 	w.size, w.onTarget = max(w.size/2, fitting(max(roundTrip, r.took))+minWindow/2, minWindow), now
 }
 
@@ -256,15 +256,15 @@ func (x *Writer) awaitPart() int {
 // nextRound waits for the probe in flight, and starts another.
 func (x *Writer) nextRound() {
 	w, u := x.window, x.window.uplink
-	var last round
-	if !x.began.IsZero() {
-		last = round{x.sent, time.Since(x.began)}
-	}
 	u.mu.Lock()
 	probing, limit := w.probing, w.base+u.timeout
 	u.mu.Unlock()
-	if probing != nil && last.bytes > 0 {
-		x.wait(limit, probing)
+	var last round
+	if !x.began.IsZero() {
+		if probing != nil && x.sent > 0 {
+			x.wait(limit, probing)
+		}
+		last = round{x.sent, time.Since(x.began)}
 	}
 	x.began, x.sent = time.Now(), 0
 	if finished := w.beginProbe(last); finished != nil {

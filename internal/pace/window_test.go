@@ -5,6 +5,7 @@ package pace
 import (
 	"errors"
 	"io"
+	"math/rand/v2"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -108,6 +109,26 @@ func TestWindow_GrowsSlowlyAfterAQueue(t *testing.T) {
 			t.Errorf("%d bytes follow %d on an idle link", size, sent)
 		}
 	})
+}
+
+// A probe is sent by another goroutine, and at times ends up behind its own window. The queue is then
+// empty when it returns, which the next probe must not take for a faster link.
+func TestWindow_DoesNotOvershootAfterAnOvertakenProbe(t *testing.T) {
+	for seed := range uint64(8) {
+		synctest.Test(t, func(t *testing.T) {
+			q, random := &queue{rate: 125e3, roundTrip: 15 * time.Millisecond}, rand.New(rand.NewPCG(seed, 0))
+			probe := func(done func(time.Duration, error)) {
+				if random.IntN(10) > 0 {
+					q.probe(done)
+					return
+				}
+				time.AfterFunc(time.Microsecond, func() { q.probe(done) })
+			}
+			to := NewUplink(testTimeout).NewWindow().NewWriter(q, probe, nil)
+			_, _ = to.Write(make([]byte, 8<<20)) // a queue does not fail
+			q.check(t)
+		})
+	}
 }
 
 // Each must not take the queue of the others for that of foreign traffic, and add its own.
