@@ -12,8 +12,8 @@ import (
 // names that it has deleted. The window begins when the cluster had the uptime since, and reaches to
 // the chain's end. The listing must be from Open, because Refresh misses earlier changes.
 //
-// The anchor is the last base on a path that is older than the window. Prune deletes what precedes
-// the anchor, and nothing but orphans if there is none:
+// The anchor is the last base on a path that is older than the window, and can replace the objects
+// before it. Prune deletes what precedes the anchor, and nothing but orphans if there is none:
 //
 //	                                    window
 //	                              ┌───────────────────────────┐
@@ -32,6 +32,8 @@ import (
 //     If that fails, it deletes nothing, and the error wraps a [BrokenError].
 //   - Two members have written at once. A base on a dead end is on no path, and so is never the
 //     anchor; see link.go. Nor is a base that lies within a later range; see Chain.anchor.
+//   - Members differ in their recipients. A restore passes over a base that it cannot decrypt, and
+//     begins at an older one. Such a base is never the anchor; see Object.replacesItsPast.
 //   - Two members prune at once, with different anchors. Each deletes only what precedes its own.
 //     The later anchor stays, with all that follows it, and its member has checked it. The shorter
 //     window thus wins.
@@ -44,9 +46,6 @@ import (
 //     the anchor may be for any recipients. Old recipients can restore their moments until those leave
 //     the window. After that their last base is deleted, even if nobody can decrypt the later ones.
 //     Only [Chain.Verify] with an identity shows that somebody can.
-//   - Members differ in their recipients. The anchor may then be for other recipients than the pieces
-//     that follow it. Nobody can restore those pieces once their own base is deleted, although they
-//     may be inside the window.
 //   - The anchor's writer has underestimated the uptime; see Chain.anchor. The anchor may then be
 //     inside the window, which is shortened by that error.
 //   - A piece after the anchor is corrupt. Prune does not read pieces. The moments from that piece up
@@ -70,7 +69,8 @@ func (c *Chain) Prune(ctx context.Context, since time.Duration, pause func() err
 	return deleted, nil
 }
 
-// anchor returns the last base on a path whose uptime is before since, or nil.
+// anchor returns the last base on a path that replaces its past and whose uptime is before since,
+// or nil.
 //
 // Where two ranges overlap, a base of the earlier range may follow the first base of the later one.
 // As the anchor, it would cause the deletion of that first base, without which the later range
@@ -85,12 +85,29 @@ func (c *Chain) anchor(since time.Duration) (anchor *Object) {
 			if overlapsNext {
 				break
 			}
-			if o.Base && o.Uptime < since {
+			if o.Base && o.replacesItsPast() && o.Uptime < since {
 				anchor = o
 			}
 		}
 	}
 	return anchor
+}
+
+// replacesItsPast reports whether everybody who can reach a base from an older one can also read it.
+//
+// Every such restore reads the piece that ends at the base, whose recipients are part of the
+// position. So it is enough that the base is for those recipients. The pieces that follow do not
+// matter, which is why the result also holds for those that are not written yet:
+//
+//	base for A ─ piece for A ─ base for B ─ piece for A     A needs the first base
+//	base for A ─ piece for B ─ base for B ─ piece for A     A cannot pass the piece for B anyway
+//
+// A member usually writes a piece just before its base, so few bases fail this test. An encrypted
+// one fails it after a piece of an earlier version, which names no recipients. Pruning then waits
+// for a later base.
+func (o *Object) replacesItsPast() bool {
+	beginsRange := o.previous == nil
+	return beginsRange || o.IsFor(o.To.Keys)
 }
 
 // namesBefore returns the names of the objects that the anchor makes unnecessary, the oldest first.

@@ -68,3 +68,56 @@ func TestPrune_KeepsTheBaseOfAnOverlappingRange(t *testing.T) {
 	must(t, err)
 	s.wantRanges(6, 16)
 }
+
+// A member with other recipients has written a base, and no piece leads to it or from it. The
+// usual recipients pass over that base, and so still need the one before it.
+func TestPrune_KeepsTheBaseThatTheRecipientsOfThePiecesNeed(t *testing.T) {
+	s := newSource(t)
+	ours := s.encrypt()
+	usual := s.keys
+	s.base()
+	s.piece(1)
+	s.encrypt()
+	s.base() // at revision 2
+	s.keys = usual
+	prune := func(since time.Duration) {
+		t.Helper()
+		_, err := s.open().Prune(t.Context(), since, nil)
+		must(t, err)
+	}
+
+	prune(3 * time.Second) // the next piece may still be in flight
+	s.piece(5)
+	s.wantReplay(Moment{}, 7, ours)
+
+	s.base() // at revision 7
+	s.piece(1)
+	prune(3 * time.Second)
+	s.wantReplay(Moment{Revision: 5}, 5, ours)
+
+	prune(8 * time.Second)
+	s.wantRanges(7, 8)
+}
+
+func TestPrune_ContinuesAfterAChangeOfRecipients(t *testing.T) {
+	for name, hasGap := range map[string]bool{"the chain continues": false, "the chain has a gap": true} {
+		t.Run(name, func(t *testing.T) {
+			s := newSource(t)
+			s.encrypt()
+			s.base()
+			s.piece(1)
+			current := s.encrypt()
+			if hasGap {
+				s.put(1)
+			} else {
+				s.piece(1)
+			}
+			s.base()
+			s.piece(1)
+			_, err := s.open().Prune(t.Context(), time.Hour, nil)
+			must(t, err)
+			s.wantRanges(3, 4)
+			s.wantReplay(Moment{}, 4, current)
+		})
+	}
+}
