@@ -19,14 +19,12 @@ import (
 // therefore begins another chain, and never prunes the one that has the lost writes. The chains of
 // other clusters, including those from before a restore or a recovery, are never pruned either.
 //
-// A member prunes once an hour or after a failed job, and only after a read index; see startJob.
+// A member prunes once an hour or after a failed job. Each pruning takes a read index of its own.
 // Without the read index, a member that is left over from a lost cluster would keep advancing the
 // window on its own, and would delete the past of the chain from which that cluster must be restored.
 //
-// The exception is the pruning that follows a failed base, because the target may be full. It takes
-// no read index of its own, and a stopping member may have begun that base without one. The uptime
-// of such a member includes its time without a quorum, so the window may have advanced by that much.
-// The newest base and all that follows it still stay, and a stopping member prunes at most once.
+// The read index of a base would not do for the pruning that follows its failure. A base may take an
+// hour, and a stopping member begins one without a quorum.
 //
 // These cases are not covered:
 //
@@ -44,11 +42,15 @@ import (
 // By the time of day, a clock that jumps a year ahead would put all bases outside the window, and so
 // would an outage longer than the window, just when the operator needs the moments before it.
 func (a *archiver) prune(ctx context.Context, id chain.ID) error {
+	windowStart := a.Machine.Uptime() - a.config.ContinuousBackupKeep // first, so that a quorum confirms it
+	current := a.catchUp(ctx)
+	if !current {
+		return errNoQuorum
+	}
 	c, err := chain.Open(ctx, a.store, id)
 	if err != nil {
 		return err
 	}
-	windowStart := a.Machine.Uptime() - a.config.ContinuousBackupKeep
 	_, err = c.Prune(ctx, windowStart, a.newPause(ctx))
 	if _, isBroken := errors.AsType[*chain.BrokenError](err); isBroken {
 		return fmt.Errorf("%w; delete that base", err) // the one before it then becomes the anchor
