@@ -6,6 +6,7 @@ package daemon
 
 import (
 	"errors"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -110,6 +111,43 @@ func TestKept_JoinKeepsEverythingButAnUnusedMember(t *testing.T) {
 		must(t, c.use(m))
 		m.join(one.invite(&admin.InviteRequest{}))
 		m.awaitKept(c.kept)
+	}
+}
+
+func TestKept_JoinKeepsAMemberThatIsUsedDuringItsAdmission(t *testing.T) {
+	one := startMember(t, advertisedOptions(t, "one"))
+	for name, use := range map[string]func(*testMember){
+		"certificate": func(m *testMember) { m.issue() },
+		"token":       func(m *testMember) { m.invite(&admin.InviteRequest{}) },
+		"key":         func(m *testMember) { m.mustPut("k", "v") },
+	} {
+		m := startMember(t, advertisedOptions(t, name))
+		invitation := one.invite(&admin.InviteRequest{})
+		connected, used := make(chan struct{}), make(chan struct{})
+		proxy := forwardWith(t, invitation.Address, func(number int, _, _ net.Conn) bool {
+			if number == 0 {
+				close(connected)
+				<-used
+			}
+			return false
+		})
+		request := &admin.JoinRequest{Token: invitation.Token, Address: proxy.Addr().String()}
+		calls, ctx, joined := m.adminClient(), testContext(t), make(chan error, 1)
+		go func() { joined <- second(calls.Join(ctx, request)) }()
+		select {
+		case <-connected:
+		case err := <-joined:
+			t.Fatalf("%s: the join has returned early, with %v", name, err)
+		}
+		use(m)
+		close(used)
+		must(t, <-joined)
+		m.awaitStatus(func(s *admin.StatusResponse) error {
+			return want(s.ClusterId, one.d.process.Dir.ClusterID())
+		})
+		if kept := m.d.process.Dir.KeptNames(); len(kept) != 1 {
+			t.Errorf("%s: it keeps %v", name, kept)
+		}
 	}
 }
 

@@ -16,7 +16,8 @@
 // For a cleatd that is stopped, [Replacement] locks the directory, and a person takes step 2.
 //
 // The invariant: a handover deletes the data of the old member only if no key was ever written to
-// it, and it has no lease, user or role; see [Member.IsUnused]. Other data moves to kept/.
+// it, it has no lease, user or role, and its CA has served nobody else; see [Member.IsUnused]. That
+// must hold from step 2 until the member has stopped. Other data moves to kept/.
 //
 // Package join talks to the cluster, and package datadir moves the files.
 package handover

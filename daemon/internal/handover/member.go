@@ -81,8 +81,9 @@ func (m Member) leave(ctx context.Context, r leaveRequest) (prepare func() error
 		}
 		return nil, refusal
 	}
+	caWasUsed := m.Authority.ObserveUse() // before IsUnused reads the ledger, so that no change is missed
 	if m.IsUnused(ctx) {
-		return m.reopenDeletingIfEmpty, nil
+		return func() error { return m.reopenDeletingIfEmpty(caWasUsed) }, nil
 	}
 	return m.ReopenKeepingData, nil
 }
@@ -155,9 +156,9 @@ func (m Member) ReopenKeepingData() error {
 //
 // The member has served clients since step 2, for as long as the admission took. So the state is
 // tested again, now that it can no longer change. Otherwise a write that was acknowledged in that
-// time would be deleted. The ledger cannot be read any more, so a certificate or a token that was
-// issued in that time does not keep the data.
-func (m Member) reopenDeletingIfEmpty() error {
-	m.Dir.SetUnused(m.stateIsEmpty())
+// time would be deleted, and so would the key on which a new certificate depends. The ledger cannot
+// be read any more, so any change of the CA's records keeps the data, even this member's own renewal.
+func (m Member) reopenDeletingIfEmpty(caWasUsed func() bool) error {
+	m.Dir.SetUnused(m.stateIsEmpty() && !caWasUsed())
 	return m.Dir.Reopen(m.Config().RaftLog)
 }

@@ -26,20 +26,17 @@ func (m Member) IsUnused(ctx context.Context) bool {
 	if err := m.Node.AwaitReadIndex(ctx); err != nil {
 		return false
 	}
-	if !m.stateIsEmpty() {
-		return false
-	}
+	return m.stateIsEmpty() && m.describeData(ctx) == "" && m.caIsUnused(ctx)
+}
+
+// stateIsEmpty reports whether no key was ever written, and there is no lease, user, role, other
+// member or followed cluster. It reads only memory, so it also works after the member has stopped.
+func (m Member) stateIsEmpty() bool {
 	knowsOtherMembers := len(m.Machine.Members()) > 1
 	followsCluster := m.Machine.Source() != 0
 	if knowsOtherMembers || followsCluster {
 		return false
 	}
-	return m.describeData(ctx) == "" && m.caIsUnused(ctx)
-}
-
-// stateIsEmpty reports whether no key was ever written, and there is no lease, user or role. It
-// reads only memory, so it also works after the member has stopped.
-func (m Member) stateIsEmpty() bool {
 	rules := m.Machine.Rules()
 	hasUsersOrRoles := len(rules.Users()) > 0 || len(rules.Roles()) > 0
 	return m.Store.Revision() == emptyRevision && m.Machine.Leases().Len() == 0 && !hasUsersOrRoles
