@@ -184,7 +184,8 @@ func (m *member) assemble() {
 		Revoke: func(ctx context.Context, id uint64) error { return m.pki.RevokeMember(ctx, id) },
 		Retire: func(ctx context.Context, id uint64) (bool, error) { return m.repairs.Retire(ctx, id) },
 
-		InRepair: func() []state.Member { return repair.Absent(m.machine) },
+		InRepair:        func() []state.Member { return repair.Absent(m.machine) },
+		CopiesAreIntact: func(ctx context.Context) bool { return m.repairs.CopiesAreIntact(ctx) },
 	})
 	m.exchange = incarnation.NewExchange(v, m.incarnations, m.Dir, m.Fail, m.Log)
 	m.detector = splitbrain.New(v, splitbrain.Config{
@@ -233,7 +234,6 @@ func (m *member) startClusterTasks(run context.Context) error {
 		return compaction.Run(ctx, m.view, m.Settings, m.Log)
 	})
 	m.Supervise(run, "join", m.members.RequestMembership)
-	m.Supervise(run, "kept data", m.members.DeleteReplaced)
 	m.Supervise(run, "removal receipts", m.members.VoidReceipts)
 	m.Supervise(run, "token expiry", m.machine.Tokens().Run)
 	m.Supervise(run, "member registration", m.members.KeepRegistered)
@@ -294,6 +294,7 @@ func (m *member) startOutwardTasks(run context.Context) error {
 		})
 		m.Supervise(run, "repair", m.repairs.Run)
 		m.Supervise(run, "addresses for a repair", m.repairs.KeepPeersNoted)
+		m.Supervise(run, "kept data", m.members.DeleteReplaced) // it needs m.repairs
 		m.Supervise(run, "data kept by a repair", m.repairs.DeleteKept)
 	}
 	return nil

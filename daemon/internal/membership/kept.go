@@ -24,7 +24,7 @@ import (
 //
 //	it never stored anything                     deleted at once, by package datadir
 //	it was corrupt, and this member repairs it   see deletion.go in package repair
-//	it followed this cluster until its removal   deleted when this member has caught up, see below
+//	it followed this cluster until its removal   deleted when this member has caught up; see below
 //	otherwise                                    kept until an administrator deletes it
 //
 // The third case rests on a receipt. That is a random value which the leader commits to the ledger
@@ -61,9 +61,16 @@ import (
 //     Without this condition: the only member with the right value of W is removed as the odd one
 //     out, joins again, copies the wrong value, and deletes the right one.
 //
+//  5. This member and every voter respond, and know of no corrupt file (Config.CopiesAreIntact).
+//     The deletion waits for that.
+//
+//     Without it: the block with W is corrupt on the other members, whose scrubs have reported it,
+//     and on this one's failing disk. The kept directory has the only readable copy.
+//
 // What is not covered:
 //
-//   - A difference that no comparison has found yet, because this deletion does not wait for one.
+//   - A difference that no comparison has found yet, or a corrupt file that no scrub has, because
+//     this deletion waits for neither.
 //   - An alarm that is disarmed before any member could commit the voiding.
 //   - A removal for which the leader fails to store a receipt, after an earlier one was refused.
 //     The earlier receipt still counts, but proves the history only up to that attempt.
@@ -94,17 +101,29 @@ func (s *Service) DeleteReplaced(ctx context.Context) error {
 	return nil
 }
 
-// awaitProof reports whether conditions 1 to 4 hold for a kept directory. If it has a receipt,
-// awaitProof waits until this member has caught up, and returns false if ctx is done first.
+// awaitProof reports whether conditions 1 to 5 hold for a kept directory. If it has a receipt,
+// awaitProof waits for conditions 2 and 5, and returns false if ctx is done first.
 func (s *Service) awaitProof(ctx context.Context, name string) bool {
 	member, receipt := s.Dir.KeptReceipt(name)
 	if receipt == nil {
 		return false
 	}
-	if err := s.awaitCaughtUp(ctx); err != nil {
-		return false
+	pause := backoff.Delay{Min: 100 * time.Millisecond, Max: 5 * time.Second}
+	for {
+		if err := s.awaitCaughtUp(ctx); err != nil {
+			return false
+		}
+		intact := s.CopiesAreIntact(ctx) // it may take seconds, so the receipt is read afterwards
+		if !hasReceipt(s.Machine, member, receipt) {
+			return false
+		}
+		if intact {
+			return true
+		}
+		if err := pause.Wait(ctx); err != nil {
+			return false
+		}
 	}
-	return hasReceipt(s.Machine, member, receipt)
 }
 
 // awaitCaughtUp waits until this member has its role and everything that is committed. It fails
@@ -166,10 +185,12 @@ func hasReceipt(machine *state.Machine, member uint64, receipt []byte) bool {
 }
 
 // VouchesFor reports whether a member was removed, and no CORRUPT alarm has been raised since: the
-// ledger still has a receipt for it. Which receipt does not matter to package repair, whose join
-// token identifies the history. A member that cannot run never learns its receipt.
-func (s *Service) VouchesFor(member uint64) bool {
-	receipt := receiptOf(s.Machine, member)
+// ledger still has the member's receipt. A member that cannot run never learns its receipt. For nil,
+// any receipt therefore counts, and only the join token of package repair identifies the history.
+func (s *Service) VouchesFor(member uint64, receipt []byte) bool {
+	if receipt == nil {
+		receipt = receiptOf(s.Machine, member)
+	}
 	return receipt != nil && hasReceipt(s.Machine, member, receipt)
 }
 

@@ -50,6 +50,8 @@ type Config struct {
 	Retire func(ctx context.Context, member uint64) (bool, error)
 	// InRepair returns the members that are removed for a repair, and are to join again.
 	InRepair func() []state.Member
+	// CopiesAreIntact reports whether this member and every voter respond, and know of no corrupt file.
+	CopiesAreIntact func(ctx context.Context) bool
 }
 
 // Service is one member's part in the changes of membership. It implements etcd's

@@ -29,7 +29,8 @@ import (
 // The examples have the members A and B, the corrupt member C, and an acknowledged write W.
 //
 // The leader checks conditions 1 to 3 just before it removes the member (type proof), because only
-// then can it compare the member with its log. It stores the result as record.Proven.
+// then can it compare the member with its log. It stores the result as record.Proven, with the
+// removal and not with the invitation, after which the member may still apply entries.
 //
 //  1. The leader's log has the entry at which the member's history ends (checkHistory).
 //
@@ -68,14 +69,17 @@ import (
 // state after a read index. If its disk is full, the leader checks them instead (release).
 //
 //  4. The proof is about this very directory: the directory has the join token that is recorded
-//     with the proof. It also belongs to the successor's cluster, and no recovery has begun on it
-//     (datadir.Dir.KeptRepair).
+//     with the proof, and if it has the receipt of a removal, the ledger has the same one. It also
+//     belongs to the successor's cluster, and no recovery has begun on it (datadir.Dir.KeptRepair).
 //
 //     A member ID does not identify a history, but the token is random. Without this condition:
 //     C is removed for its repair, and its machine stays off. The cluster is reset to images from
 //     before W, including one of C on another machine. That C is repaired too, with a valid proof.
 //     An operator then joins the first machine again. It finds a proof for its old ID, in a cluster
 //     that lacks W.
+//
+//     Images from after the invitation do have the token, and C may have applied W after they were
+//     made. But each removal has its own receipt, which C learns if it runs until then.
 //
 //  5. The cluster has removed the member, and no CORRUPT alarm has been raised since
 //     (membership.Service.VouchesFor). The leader stores a receipt in the ledger with each removal,
@@ -96,6 +100,11 @@ import (
 //     the members' data has included it (isCopyVerified). Without that, the directory in the
 //     previous example would be gone before the comparison could raise the alarm.
 //
+//     In addition, the successor and every voter respond and know of no corrupt file
+//     (CopiesAreIntact). A comparison may be hours old, and reads neither the log nor the users and
+//     leases. Without that: the scrubs of A and of the successor have found corrupt files since, and
+//     the successor deletes a mostly readable copy when only B's is left.
+//
 //     A successor whose disk has no room for both copies cannot get that far. It asks the leader
 //     to release the directory, and the leader requires that every voter has verified all its
 //     files since the removal (release). Without that: the block with W has meanwhile become
@@ -108,8 +117,9 @@ import (
 //     corruption stopped it. They rely on raft alone.
 //   - A reset that conditions 2 to 4 cannot see. Examples are a machine that is resumed with its
 //     memory, a member that ran with a reset majority too briefly to notice, two copies of the
-//     member that take turns at one address, and images from between the invitation and the
-//     removal, which have the recorded token.
+//     member that take turns at one address, and an image of the member from after its invitation
+//     that is repaired in turn, if the original has stopped too early to learn its receipt.
+//   - A corrupt file that no scrub and no read has found yet, unless a release precedes the deletion.
 //   - Wrong data with valid checksums, if no comparison precedes the deletion: after a release, or
 //     with hash-interval = 0, which turns comparisons off. No comparison finds an error that all
 //     members share, or one outside the keys and their history, such as in users or leases.
@@ -136,10 +146,17 @@ func (rec record) provesHistory(keptToken string) bool {
 	return rec.Proven && rec.Token == keptToken
 }
 
-// clusterHasHistory reports whether conditions 1 to 5 hold for the kept directory of a member. It
-// reads this member's state, so a caller that deletes must have awaited a read index.
-func (s *Service) clusterHasHistory(member uint64, keptToken string) bool {
-	return s.recordOf(member).provesHistory(keptToken) && s.Members.VouchesFor(member)
+// releaseRequest describes a kept directory. Its Member is 0 if the directory is gone or must stay.
+func (s *Service) releaseRequest(name string) Request {
+	member, token := s.Dir.KeptRepair(name)
+	_, receipt := s.Dir.KeptReceipt(name)
+	return Request{Release: true, Member: member, Token: tokenID(token), Receipt: receipt}
+}
+
+// clusterHasHistory reports whether conditions 1 to 5 hold for the kept directory that a request
+// describes. It reads this member's state, so a caller that deletes must have awaited a read index.
+func (s *Service) clusterHasHistory(kept Request) bool {
+	return s.recordOf(kept.Member).provesHistory(kept.Token) && s.Members.VouchesFor(kept.Member, kept.Receipt)
 }
 
 // DeleteKept deletes the kept directories of the corrupt members that this one replaces, if the
@@ -162,17 +179,17 @@ func (s *Service) DeleteKept(ctx context.Context) error {
 func (s *Service) decideKept(ctx context.Context, names []string) (undecided []string) {
 	verified := s.isCopyVerified(ctx)
 	for _, name := range names {
-		member, token := s.Dir.KeptRepair(name)
+		kept := s.releaseRequest(name)
 		switch {
-		case token == "":
+		case kept.Member == 0:
 			// An administrator has deleted it.
-		case verified && s.clusterHasHistory(member, tokenID(token)):
+		case verified && s.clusterHasHistory(kept):
 			s.deleteKeptDirectory(name)
 		case verified:
 			s.Logger.Warn("the data of a corrupt member is kept: the cluster has no proof that it has all of it",
 				"path", s.Dir.KeptPath(name))
 		case s.LacksSpace():
-			response := s.askLeader(ctx, Request{Member: member, Token: tokenID(token), Release: true})
+			response := s.askLeader(ctx, kept)
 			if response.Verdict == Done {
 				s.deleteKeptDirectory(name)
 				continue
@@ -186,8 +203,8 @@ func (s *Service) decideKept(ctx context.Context, names []string) (undecided []s
 	return undecided
 }
 
-// isCopyVerified reports whether condition 6 holds in the normal way. It waits only for a read
-// index, and that comes last: this member has then applied any alarm that the comparison raised.
+// isCopyVerified reports whether condition 6 holds in the normal way. The read index follows the
+// comparison, so this member has then applied any alarm that it raised.
 func (s *Service) isCopyVerified(ctx context.Context) bool {
 	comparisonsOff := s.Settings.Config().HashInterval == 0
 	awaitsComparison := !comparisonsOff && !s.Compared()
@@ -195,7 +212,7 @@ func (s *Service) isCopyVerified(ctx context.Context) bool {
 		return false
 	}
 	err := s.Node.AwaitReadIndex(ctx)
-	return err == nil
+	return err == nil && s.CopiesAreIntact(ctx)
 }
 
 // release decides, as the leader, whether a successor with a full disk may delete a kept directory
@@ -217,7 +234,7 @@ func (s *Service) release(ctx context.Context, r Request) (Response, error) {
 		if err := s.Node.AwaitReadIndex(ctx); err != nil {
 			return Response{}, err
 		}
-		if !s.clusterHasHistory(r.Member, r.Token) {
+		if !s.clusterHasHistory(r) {
 			return waitf("the cluster has no proof that it has all of that data"), nil
 		}
 	}

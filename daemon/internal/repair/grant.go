@@ -25,19 +25,21 @@ const (
 // grant records the repair of a member whose request has passed all checks. It removes a member
 // that has stored the recorded token, and invites any other with a new one.
 //
-// Both steps overwrite the recorded proof, so the one that counts is that of the last request.
+// Only the removal records the proof. An invited member keeps running, so a proof in the invitation
+// would lack what the member applies afterwards, and disk images from that time would preserve it.
 func (s *Service) grant(ctx context.Context, r Request, m raft.Member, p proof) (Response, error) {
 	rec := s.recordOf(r.Member)
 	registered, _ := s.Machine.Member(m.ID) // without an entry in the registry, it counts as a voter
 	rec.Member = m.ID
 	rec.Name = s.MemberName(m.ID)
 	rec.Cause = r.Cause
-	rec.Proven = p.holds()
 	rec.Uptime = s.Machine.Uptime()
 	rec.Format = registered.Format
 	if rec.permitsRemoval(r.Token, time.Now()) {
+		rec.Proven = p.holds()
 		return s.removeCorrupt(ctx, rec, m)
 	}
+	rec.Proven = false
 	role := pki.RoleMember
 	if registered.Learner {
 		role = pki.RoleLearner

@@ -45,8 +45,11 @@ type Request struct {
 
 	// Release makes this a request of the successor, whose disk has no room for both copies of
 	// the data. It asks whether it may delete the kept directory of Member now. Of the other
-	// fields, only Token is set.
+	// fields, only Token and Receipt are set.
 	Release bool `json:"release,omitempty"`
+
+	// Receipt is the receipt in that kept directory, if it has one. Older leaders ignore it.
+	Receipt []byte `json:"receipt,omitempty"`
 }
 
 // Verdict is the leader's decision. The values are part of the protocol.
@@ -84,7 +87,7 @@ func waitf(format string, args ...any) Response {
 	return Response{Verdict: Wait, Reason: fmt.Sprintf(format, args...), Advice: AskOthers}
 }
 
-// Probe is the leader's request for a member's Health.
+// Probe is a request for a member's Health, by the leader or by a member with a kept directory.
 type Probe struct {
 	// Pass, unless it is zero, asks the member to verify all its files before it responds, and
 	// is the ID of that pass of the scrub. A pass may outlast a probe. Probes with the same ID

@@ -26,7 +26,7 @@ func (s *Service) CompleteStatus(own *admin.StatusResponse) {
 		}
 		// A successor that has not applied the removal yet cannot tell, and expects the usual case.
 		catchingUp := !s.Machine.Removed(member)
-		kept.Temporary = catchingUp || s.clusterHasHistory(member, tokenID(token))
+		kept.Temporary = catchingUp || s.clusterHasHistory(s.releaseRequest(kept.Name))
 	}
 	if own.GetRaft().GetLeader() == s.Self {
 		own.Notices = append(own.Notices, s.clusterNotices()...)

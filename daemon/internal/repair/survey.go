@@ -13,7 +13,7 @@ import (
 	"github.com/cleatd/cleat/raft"
 )
 
-// survey is one round in which the leader probes several members for their health.
+// survey is one round in which a member, usually the leader, probes several members for their health.
 type survey struct {
 	// pass, unless it is zero, makes each member verify all its files first; see Probe.Pass.
 	pass uint64
@@ -33,6 +33,14 @@ func passBeforeRemoval(member uint64) uint64 { return member }
 // with the result of that earlier pass. The bitwise complement of the member's ID never equals that
 // ID. Since member IDs are random, it is in practice neither zero nor the ID of another member.
 func passBeforeRelease(member uint64) uint64 { return ^member }
+
+// CopiesAreIntact reports whether this member and every voter respond, and know of no corrupt file.
+// It reads no files. A voter that does not respond may have exited because of corruption. One whose
+// version has no repairs cannot tell, and counts as intact.
+func (s *Service) CopiesAreIntact(ctx context.Context) bool {
+	unhealthy := s.runSurvey(ctx, survey{trustsOlderVersions: true}, votersOf(s.Node.Members()))
+	return len(unhealthy) == 0 && !s.IsCorrupt() // this member may be a learner
+}
 
 // runSurvey probes the members concurrently. It returns one phrase, such as "two is corrupt", for
 // each member that is not healthy.
