@@ -6680,7 +6680,11 @@ type Incarnation struct {
 	// knows are the other incarnations of the member that it has heard of.
 	Knows []uint64 `protobuf:"fixed64,8,rep,packed,name=knows,proto3" json:"knows,omitempty"`
 	// refused says why it may not run and ends: "duplicate" or "outdated".
-	Refused       string `protobuf:"bytes,9,opt,name=refused,proto3" json:"refused,omitempty"`
+	Refused string `protobuf:"bytes,9,opt,name=refused,proto3" json:"refused,omitempty"`
+	// silence is for how many nanoseconds the sender has had no report of it, by the
+	// sender's monotonic clock. It is 0 in an incarnation's own report, and from
+	// older versions.
+	Silence       int64 `protobuf:"varint,10,opt,name=silence,proto3" json:"silence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6776,6 +6780,13 @@ func (x *Incarnation) GetRefused() string {
 		return x.Refused
 	}
 	return ""
+}
+
+func (x *Incarnation) GetSilence() int64 {
+	if x != nil {
+		return x.Silence
+	}
+	return 0
 }
 
 type IdentifyRequest struct {
@@ -7908,7 +7919,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x04want\x18\x01 \x01(\tR\x04want\x12\x12\n" +
 	"\x04have\x18\x02 \x03(\tR\x04have\",\n" +
 	"\x12ClusterKeyResponse\x12\x16\n" +
-	"\x06sealed\x18\x01 \x01(\fR\x06sealed\"\xef\x01\n" +
+	"\x06sealed\x18\x01 \x01(\fR\x06sealed\"\x89\x02\n" +
 	"\vIncarnation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
 	"\astarted\x18\x02 \x01(\x03R\astarted\x12\x18\n" +
@@ -7920,7 +7931,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x04term\x18\x06 \x01(\x04R\x04term\x12\x18\n" +
 	"\aapplied\x18\a \x01(\x04R\aapplied\x12\x14\n" +
 	"\x05knows\x18\b \x03(\x06R\x05knows\x12\x18\n" +
-	"\arefused\x18\t \x01(\tR\arefused\"{\n" +
+	"\arefused\x18\t \x01(\tR\arefused\x12\x18\n" +
+	"\asilence\x18\n" +
+	" \x01(\x03R\asilence\"{\n" +
 	"\x0fIdentifyRequest\x123\n" +
 	"\x06caller\x18\x01 \x01(\v2\x1b.cleat.admin.v1.IncarnationR\x06caller\x123\n" +
 	"\x06called\x18\x02 \x03(\v2\x1b.cleat.admin.v1.IncarnationR\x06called\"|\n" +

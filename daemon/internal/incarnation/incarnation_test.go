@@ -216,7 +216,7 @@ func TestFindConflict_AppliesEachRule(t *testing.T) {
 			&admin.Incarnation{Id: 1, Started: 10, Term: 6, Knows: heardOfOwn}, Duplicate,
 		},
 	} {
-		got, _ := findConflict(own, now, []*admin.Incarnation{c.known})
+		got, _ := findConflict(own, now, time.Second, []*admin.Incarnation{c.known})
 		if got != c.want {
 			t.Errorf("%s: the reason is %q, want %q", name, got, c.want)
 		}
@@ -302,4 +302,63 @@ func TestIncarnations_RememberCalls(t *testing.T) {
 		i.refuse(Outdated) // the others must learn why it stops
 		check(true)
 	})
+}
+
+// The first exchange is with a member that has restarted, and so knows no earlier incarnation.
+func TestIncarnations_FindOutdatedDataWithAClockThatIsBehind(t *testing.T) {
+	for restored, want := range map[disk]string{{5, 100}: "", {5, 89}: Outdated, {4, 100}: Outdated} {
+		synctest.Test(t, func(t *testing.T) {
+			other := NewTable("")
+			before := newRun(disk{5, 100}, 1000)
+			before.applied = 90
+			before.hear(nil)
+			other.remember(1, before.Describe(before.status()))
+			time.Sleep(time.Minute)
+
+			after := newRun(restored, 1)
+			time.Sleep(Interval)
+			after.hear(nil)
+			other.remember(1, after.Describe(after.status()))
+			time.Sleep(Interval)
+			after.hear(other.Of(1))
+			if after.reason != want {
+				t.Errorf("with %v the reason is %q, want %q", restored, after.reason, want)
+			}
+		})
+	}
+}
+
+// A copy has run briefly with later data, and was killed before it could learn of its original.
+func TestIncarnations_ASilentCopyNeverStopsItsOriginal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		other, original := NewTable(""), newRun(disk{5, 10}, 1)
+		original.hear(nil)
+		time.Sleep(Interval)
+		copied := newRun(disk{5, 100}, 2)
+		copied.applied = 100
+		copied.hear(nil)
+		other.remember(1, copied.Describe(copied.status()))
+		time.Sleep(24 * time.Hour)
+
+		known := other.Of(1)
+		known[0].Silence += known[0].Silence / 2 // the other member's clock is fast
+		original.hear(known)
+		if original.reason != "" {
+			t.Errorf("the original is refused as %s", original.reason)
+		}
+	})
+}
+
+// The monotonic clock of a suspended machine stands still, while the others count its silence.
+func TestIncarnations_ASuspendedOneContinues(t *testing.T) {
+	other, r := NewTable(""), newRun(disk{5, 10}, 1)
+	r.hear(nil)
+	r.disk, r.applied = disk{6, 100}, 100
+	other.remember(1, r.Describe(r.status()))
+	known := other.Of(1)
+	known[0].Silence = int64(24 * time.Hour)
+	r.hear(known)
+	if r.reason != "" {
+		t.Errorf("it is refused as %s", r.reason)
+	}
 }

@@ -4,6 +4,7 @@ package incarnation
 
 import (
 	"slices"
+	"time"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/raft"
@@ -36,6 +37,11 @@ import (
 //     stands for election and gets A's vote, which A's real log would have refused. C becomes the
 //     leader without W, and overwrites it on B.
 //
+//     The order is wrong if the clock is behind, and the first exchange is with a member that has
+//     forgotten the earlier incarnation. So for this rule, an incarnation also counts as older if its
+//     last report precedes this one's start (reportedBefore). That compares two durations, and reads
+//     no time of day.
+//
 // A verdict would come too late after such a vote. So a new incarnation neither votes nor stands
 // for election until a majority of the voters, counting itself, has told it what they know
 // (Table.confirm). It does receive entries.
@@ -59,8 +65,11 @@ import (
 //     is a valid cluster. Exchange.CheckStrangers finds some of these cases, and so does package
 //     splitbrain.
 //   - A clock that is behind the older incarnation's start, if the first exchange is with a member
-//     that does not know that incarnation. The order is then reversed: an outdated incarnation
-//     continues, and of two duplicates the original stops.
+//     that does not know that incarnation. The order is then reversed, and of two duplicates the
+//     original stops. An outdated incarnation still stops, unless it learns of the older one only
+//     after it has run for longer than the member was down, or from a version that reports no silence.
+//   - A machine that was suspended for longer than it had run. Its uptime is then too short, so a
+//     copy that ran meanwhile may count as older, and stop it by rule 2.
 //   - Terms and entries that an incarnation got after its last exchange, and entries that it had
 //     stored but not applied.
 //   - A directory with a later term than the older incarnation's. Its log is not compared.
@@ -87,7 +96,7 @@ func (t *Table) judge(known []*admin.Incarnation, now raft.Status) (reason strin
 	}
 	t.takePlaceLocked(known)
 	t.noteOthersLocked(known)
-	reason, witness = findConflict(t.own, now, known)
+	reason, witness = findConflict(t.own, now, time.Since(t.opened), known)
 	t.stopping = reason != ""
 	return reason, witness
 }
@@ -114,10 +123,11 @@ func (t *Table) noteOthersLocked(known []*admin.Incarnation) {
 	}
 }
 
-// findConflict applies both rules to own, whose raft status is now. The reason is "" if own may
-// continue. Rule 1 comes first, because a duplicate has usually also started behind its original.
+// findConflict applies both rules to own, whose raft status is now, and which has run for uptime.
+// The reason is "" if own may continue. Rule 1 comes first, because a duplicate has usually also
+// started behind its original.
 func findConflict(
-	own *admin.Incarnation, now raft.Status, known []*admin.Incarnation,
+	own *admin.Incarnation, now raft.Status, uptime time.Duration, known []*admin.Incarnation,
 ) (reason string, witness *admin.Incarnation) {
 	for _, k := range known {
 		if olderThan(k, own) && ranAfterStartOf(k, own) {
@@ -125,10 +135,12 @@ func findConflict(
 		}
 	}
 	for _, k := range known {
-		if olderThan(k, own) && startedBehind(own, k) {
+		isOwn := k.Id == own.Id // after a suspension, its own report may seem to precede its start
+		isEarlier := !isOwn && (olderThan(k, own) || reportedBefore(k, uptime))
+		if isEarlier && startedBehind(own, k) {
 			return Outdated, k
 		}
-		if k.Id == own.Id && wentBack(now, k) {
+		if isOwn && wentBack(now, k) {
 			return Outdated, k
 		}
 	}
@@ -145,6 +157,15 @@ func olderThan(a, b *admin.Incarnation) bool {
 		return a.Id < b.Id
 	}
 	return a.Started < b.Started
+}
+
+// reportedBefore reports whether k's last report precedes the start of an incarnation that has run
+// for uptime. The two durations are from the monotonic clocks of two machines. Without the factor,
+// the slightest drift would in time let a dead copy precede its original. A late message only
+// shortens the silence or lengthens the uptime, and so stops nobody.
+func reportedBefore(k *admin.Incarnation, uptime time.Duration) bool {
+	const maxDrift = 2
+	return time.Duration(k.Silence) > maxDrift*uptime
 }
 
 // ranAfterStartOf reports whether a has heard of b, which it can only have after b's start.

@@ -38,10 +38,16 @@ type Table struct {
 	confirmedBy map[uint64]bool    // the members whose knowledge has not stopped it
 
 	// About the other members, by their IDs.
-	known     map[uint64][]*admin.Incarnation // the one heard from last is at the end
-	lastCall  map[uint64]time.Time            // when the member last called this one
-	lastHeard map[uint64]time.Time            // when it last called or responded
-	refused   []*admin.RefusedIncarnation     // of all members, oldest first
+	known     map[uint64][]heard          // the one heard from last is at the end
+	lastCall  map[uint64]time.Time        // when the member last called this one
+	lastHeard map[uint64]time.Time        // when it last called or responded
+	refused   []*admin.RefusedIncarnation // of all members, oldest first
+}
+
+// heard is the latest report of another member's incarnation.
+type heard struct {
+	report *admin.Incarnation
+	at     time.Time
 }
 
 // NewTable begins an incarnation that others reach at address.
@@ -53,7 +59,7 @@ func NewTable(address string) *Table {
 		clock:       now.UnixNano(),
 		own:         &admin.Incarnation{Id: cluster.NewID(), Address: address},
 		confirmedBy: map[uint64]bool{},
-		known:       map[uint64][]*admin.Incarnation{},
+		known:       map[uint64][]heard{},
 		lastCall:    map[uint64]time.Time{},
 		lastHeard:   map[uint64]time.Time{},
 	}
@@ -82,11 +88,16 @@ func (t *Table) Describe(now raft.Status) *admin.Incarnation {
 }
 
 // Of returns the incarnations of another member that this one has heard from itself, except those
-// that were refused. The caller must not change them.
-func (t *Table) Of(member uint64) []*admin.Incarnation {
+// that were refused, each with the time since its last report.
+func (t *Table) Of(member uint64) (known []*admin.Incarnation) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return slices.Clone(t.known[member])
+	for _, h := range t.known[member] {
+		k := proto.CloneOf(h.report)
+		k.Silence = int64(time.Since(h.at))
+		known = append(known, k)
+	}
+	return known
 }
 
 // remember replaces what is known of another member's incarnation by its latest report. It returns
@@ -95,10 +106,10 @@ func (t *Table) remember(member uint64, report *admin.Incarnation) (newlyRefused
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.lastHeard[member] = time.Now()
-	var known []*admin.Incarnation
-	for _, k := range t.known[member] {
-		if k.Id != report.Id {
-			known = append(known, k)
+	var known []heard
+	for _, h := range t.known[member] {
+		if h.report.Id != report.Id {
+			known = append(known, h)
 		}
 	}
 	if report.Refused != "" {
@@ -107,7 +118,7 @@ func (t *Table) remember(member uint64, report *admin.Incarnation) (newlyRefused
 		t.known[member] = known
 		return t.noteRefusalLocked(member, report)
 	}
-	known = append(known, report)
+	known = append(known, heard{report, time.Now()})
 	excess := max(0, len(known)-maxIncarnations)
 	t.known[member] = known[excess:]
 	return false
@@ -161,8 +172,8 @@ func (t *Table) mustCall(member uint64) bool {
 func (t *Table) HeardWithin(member uint64, interval time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	last, heard := t.lastHeard[member]
-	return heard && time.Since(last) < interval
+	last, hasHeard := t.lastHeard[member]
+	return hasHeard && time.Since(last) < interval
 }
 
 // Silence returns for how long this incarnation has not heard from a member. If it never has, that
@@ -170,7 +181,7 @@ func (t *Table) HeardWithin(member uint64, interval time.Duration) bool {
 func (t *Table) Silence(member uint64) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if last, heard := t.lastHeard[member]; heard {
+	if last, hasHeard := t.lastHeard[member]; hasHeard {
 		return time.Since(last)
 	}
 	return time.Since(t.opened)
