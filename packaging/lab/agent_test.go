@@ -88,13 +88,39 @@ func TestAgent_ServesAMachineWithThePackageAndATokenOnly(t *testing.T) {
 	}
 }
 
+const patroniPage = "operate/postgresql.md"
+
+// webBackend lets HAProxy also forward to the instances that cleatctl register publishes.
+const webBackend = `
+listen web
+  mode http
+  bind 127.0.0.1:8000
+{{- range gets "/skydns/local/skydns/web/*"}}
+  server {{base .Key | word}} {{with json .Value}}{{word .host}}:{{word .port}}{{end}}
+{{- end}}
+`
+
+// setUpPatroni takes the steps of patroniPage on an agent whose user is web1, and whose
+// image already has the packages.
+func setUpPatroni(m *machine) {
+	m.t.Helper()
+	local := strings.NewReplacer("app@", "web1@", "10.0.0.5", m.networkPort.address)
+	block := func(part string) string { return local.Replace(documented(m.t, patroniPage, part)) }
+	for _, part := range []string{"pg_dropcluster", "listen-agent", "dcs.yml", "pg_createconfig_patroni", "mkdir"} {
+		m.sh(block(part))
+	}
+	m.writeFile("/etc/cleat/render.d/haproxy.tmpl", block("listen postgresql")+webBackend)
+	m.writeFile("/etc/cleat/render.d/haproxy.toml", block("source = "))
+	m.sh(block("cleatctl-render"))
+}
+
 // TestAgent_RunsPatroniAndHAProxyWithoutCertificates types the example of docs/operate/postgresql.md on
 // a machine that has only packages and a token.
 func TestAgent_RunsPatroniAndHAProxyWithoutCertificates(t *testing.T) {
 	n := newNetwork(t)
 	one, web := newMachineOn(t, trixie, "one", n.addPort()), newMachineOn(t, database, "web1", n.addPort())
 	formAgent(one, web)
-	web.follow("operate/postgresql.md", "pg_dropcluster")
+	setUpPatroni(web)
 	awaitOutput := func(want, command string) {
 		t.Helper()
 		eventually(t, command, func() error {
@@ -107,12 +133,14 @@ func TestAgent_RunsPatroniAndHAProxyWithoutCertificates(t *testing.T) {
 	awaitOutput("CREATE ROLE", `runuser -u postgres -- psql -c "create role app login password 'local'"`)
 	const primary = "PGPASSWORD=local psql -h 127.0.0.1 -p 5000 -U app -Atc 'select not pg_is_in_recovery()' postgres"
 	awaitOutput("t", primary)
-	awaitOutput("web1", "etcdctl --endpoints unix:///run/cleat/cleat.sock get /postgresql-common/17-main/leader --print-value-only")
+	awaitOutput("/postgresql-common/17-main/leader\nweb1", documented(t, patroniPage, "cleatctl get"))
+	awaitOutput("127.0.0.1:5000 - accepting connections", documented(t, patroniPage, "pg_isready"))
 
 	web.sh(one.run("cleatctl", "token", "create", "--client", "web") + " --agent --for www-data")
 	web.writeFile("/etc/systemd/system/web.service", "[Service]\nExecStart=python3 -m http.server 8080 -d /usr/share/doc/cleat\n[Install]\nWantedBy=multi-user.target\n")
-	web.writeFile("/etc/systemd/system/web-register.service", strings.NewReplacer("10.0.0.1", "10.0.0.2", "[Service]", "[Service]\nUser=www-data").
-		Replace(documented(t, "operate/service-discovery.md", "BindsTo=web.service")))
+	web.writeFile("/etc/systemd/system/web-register.service", strings.NewReplacer(
+		"10.0.0.5", "10.0.0.2", "/health", "/", "[Service]", "[Service]\nUser=www-data",
+	).Replace(documented(t, "operate/service-discovery.md", "BindsTo=web.service")))
 	web.run("systemctl", "enable", "--now", "web", "web-register")
 	const status = `curl -s -o /dev/null -w '%{http_code}' http://127.0.0.1:8000`
 	awaitOutput("200", status)
