@@ -183,7 +183,7 @@ func TestHAProxy_BalancesClientsDuringARollingRestart(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("only root has a network of its own, in which the ports are free")
 	}
-	dir, names := testprocess.TempDir(t), []string{"one", "two", "three"}
+	dir, names := testprocess.TempDir(t), []string{"db1", "db2", "db3"}
 	var members testcluster.Cluster
 	for i, name := range names {
 		host := fmt.Sprint("127.0.0.", i+1)
