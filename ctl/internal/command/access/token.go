@@ -198,9 +198,10 @@ func loginTokenRequest(c *cli.Context) (*admin.CreateTokenRequest, error) {
 }
 
 // ensureUserWithRole creates the user if necessary and grants the role. It
-// checks first that the role exists.
+// checks first that the role exists. The role root is built in, and can be granted although
+// RoleGet does not find it.
 func ensureUserWithRole(ctx context.Context, s *connect.Session, name, role string) error {
-	if _, err := s.RoleGet(ctx, role); err != nil {
+	if _, err := s.RoleGet(ctx, role); err != nil && role != "root" {
 		return fmt.Errorf("no token was created: role %s: %w", role, err)
 	}
 	_, err := s.UserAddWithOptions(ctx, name, "", &clientv3.UserAddOptions{NoPassword: true})

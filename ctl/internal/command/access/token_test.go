@@ -109,6 +109,7 @@ func TestTokenCreate_AddsTheUserWithItsRoleFirst(t *testing.T) {
 	}{
 		{"--client new --role reader", failure.ExitOK, "user new,new is reader,token", "authentication is disabled, so new has full access: enable it with cleatctl auth enable"},
 		{"--client old --role reader", failure.ExitOK, "old is reader,token", "authentication is disabled"},
+		{"--client old --role root", failure.ExitOK, "old is root,token", "authentication is disabled"},
 		{"--client new2 --role writer", failure.ExitFailed, "", "no token was created: role writer: "},
 	} {
 		d.steps = nil
