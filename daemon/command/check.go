@@ -15,6 +15,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/packaged"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/etcdflags"
 )
@@ -100,6 +101,9 @@ func warnings(config settings.Config, environ []string, host string) (list []str
 
 func printValid(c *cli.Context, config settings.Config) error {
 	if !c.Bool(jsonFlag) {
+		if file := packaged.ConfigFile(); file != "" && c.String("config") == "" {
+			fmt.Fprintf(os.Stderr, "cleatd: no file was read; to check the service's settings, add --config %s\n", file)
+		}
 		_, err := fmt.Fprintln(c.App.Writer, "The configuration is valid.")
 		return err
 	}

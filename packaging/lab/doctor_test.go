@@ -54,6 +54,7 @@ func TestDoctor_FindsFaultsAndItsAdviceHelps(t *testing.T) {
 		if found := m.serviceFindings(); len(found) > 0 {
 			t.Fatalf("findings after the export of the cluster key: %v", found)
 		}
+		wantContains(t, m.exec("cleatd", "check").stderr, "add --config /etc/cleat/cleatd.toml")
 		const dropIn = "/run/systemd/system/cleatd.service.d/lab.conf"
 		for _, c := range []struct {
 			harm, check, what string
