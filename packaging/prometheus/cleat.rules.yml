@@ -4,11 +4,9 @@
 #
 #   scrape_configs:
 #     - job_name: cleat
-#       scheme: https
-#       tls_config: {ca_file: prom/ca.crt, cert_file: prom/prom.crt, key_file: prom/prom.key}
-#       static_configs: [{targets: ["db1:2379", "db2:2379", "db3:2379"]}]
+#       static_configs: [{targets: ["db1:2382", "db2:2382", "db3:2382"]}]
 #
-# `cleatctl cert issue prom --out prom` makes the certificate.
+# The setting listen-metrics opens that port; see docs/operate/monitoring.md.
 # Every fault that `cleatctl status` reports raises one of these alerts.
 # The runbooks are also installed as /usr/share/doc/cleat/docs/operate/alerts.md.
 # Test the rules with `promtool test rules cleat.rules_test.yml`.

@@ -121,7 +121,7 @@ func (l Layout) checkListener(ctx context.Context, n Network, name, bound string
 
 // misdirected returns the notice of a listener that is not at its advertised address.
 func (l Layout) misdirected(name, advertised, bound string) *admin.Notice {
-	check, sends := "advertise", "invitations and the member list send other members"
+	check, sends := "advertise", "cleatctl invite and the member list send other members"
 	switch name {
 	case Client:
 		check, sends = "advertise-client", "the member list sends clients"

@@ -224,7 +224,7 @@ func printCaughtUp(s *connect.Session, r *admin.JoinResponse, caughtUp, votes bo
 
 func joinRequest(c *cli.Context) (*admin.JoinRequest, error) {
 	if c.NArg() != 1 {
-		return nil, cmdline.Errorf("join needs HOST, the member that created the invitation: " +
+		return nil, cmdline.Errorf("join needs HOST, the member that created the token: " +
 			"run the command that cleatctl invite printed there")
 	}
 	address, err := cmdline.MemberAddress(c.Args().First(), cmdline.PeerPort)
@@ -266,7 +266,7 @@ var joinHints = []struct {
 	{reason.TokenMalformed, "run the whole command that cleatctl invite printed"},
 	{reason.TokenOfOtherKind, "login tokens are for cleatctl login; " + newTokenHint},
 	{reason.TokenOfOtherCluster,
-		"check HOST in the command that cleatctl invite printed, or create a new invitation there"},
+		"check HOST in the command that cleatctl invite printed, or create a new token there"},
 	{reason.TokenUnknown, newTokenHint},
 	{reason.TokenExpired, newTokenHint},
 	{reason.TokenUsedUp, newTokenHint + "; with --uses N several machines can join"},
