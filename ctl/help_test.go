@@ -41,3 +41,15 @@ func TestHelp_IsAnArgumentOfACommand(t *testing.T) {
 		}
 	}
 }
+
+// cleat refuses these commands, which must not read as if it could not be downgraded.
+func TestHelp_OfDowngradeSaysHowCleatIsDowngraded(t *testing.T) {
+	for _, page := range []string{"downgrade", "downgrade validate", "downgrade enable"} {
+		var stdout bytes.Buffer
+		Main(strings.Fields("cleatctl "+page+" --help"), strings.NewReader(""), &stdout, io.Discard)
+		summary, rest, _ := strings.Cut(stdout.String(), "\n")
+		if !strings.Contains(summary, "etcd") || !strings.Contains(rest, "install the older") {
+			t.Errorf("help of %s:\n%s", page, &stdout)
+		}
+	}
+}

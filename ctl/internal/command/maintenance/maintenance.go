@@ -225,11 +225,11 @@ version must support the cluster's data format, which "cleatctl status" shows.
 Example:
   cleatctl downgrade validate 3.6`,
 		Subcommands: []*cli.Command{
-			downgradeTo("validate", "Check whether the cluster can be downgraded to a version", clientv3.DowngradeValidate),
-			downgradeTo("enable", "Start a downgrade to a version", clientv3.DowngradeEnable),
+			downgradeTo("validate", "Check whether etcd can be downgraded to a version", clientv3.DowngradeValidate),
+			downgradeTo("enable", "Start a downgrade of etcd to a version", clientv3.DowngradeEnable),
 			{
 				Name:  "cancel",
-				Usage: "Cancel a downgrade",
+				Usage: "Cancel a downgrade of etcd",
 				Description: `Example:
   cleatctl downgrade cancel`,
 				Action: cmdline.WithoutArguments(func(c *cli.Context) error { return downgrade(c, clientv3.DowngradeCancel, "") }),
@@ -243,7 +243,10 @@ func downgradeTo(name, usage string, action clientv3.DowngradeAction) *cli.Comma
 		Name:      name,
 		Usage:     usage,
 		ArgsUsage: "VERSION",
-		Description: `Example:
+		Description: `For etcd only. To downgrade cleat, install the older version on one machine after the
+other; "cleatctl downgrade --help" says when that is possible.
+
+Example:
   cleatctl downgrade ` + name + ` 3.6`,
 		Action: func(c *cli.Context) error {
 			if c.NArg() != 1 || c.Args().First() == "" {
