@@ -139,7 +139,7 @@ func TestChangelog_BeginsWithTheRelease(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := "# Changelog\n\n## " + strings.TrimSpace(string(release)) + " ("; !strings.HasPrefix(string(changelog), want) {
+	if want := "# Changelog\n\n## " + strings.TrimSpace(string(release)) + "\n"; !strings.HasPrefix(string(changelog), want) {
 		t.Errorf("CHANGELOG.md does not begin with %q: VERSION names the release", want)
 	}
 }
