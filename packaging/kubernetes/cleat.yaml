@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 7474b461a52ce9c6724e300eeccaf10d20dcacff1984caf0962d8b8f7434d426
+# fb9cac8c0a68590121058dc3b7ac5ae99061612eee60cd6a4f13e36f0a20abb5
 
 ---
 # Source: cleat/templates/service.yaml
@@ -124,7 +124,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: cleatd
-          image: cleat:0.1.0
+          image: ghcr.io/cleatd/cleat:0.1.0
           env:
             - name: CLEATD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }

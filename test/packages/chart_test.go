@@ -54,8 +54,8 @@ func TestChart_IsRenderedAndVersioned(t *testing.T) {
 	}
 	release := strings.TrimSpace(string(version))
 	for path, line := range map[string]string{
-		"packaging/kubernetes/cleat/Chart.yaml":  "\nappVersion: " + release + "\n",
-		"packaging/kubernetes/cleat/values.yaml": "\nimage: cleat:" + release + "\n",
+		"packaging/kubernetes/cleat/Chart.yaml":  "\nversion: " + release + "\nappVersion: " + release + "\n",
+		"packaging/kubernetes/cleat/values.yaml": "\nimage: ghcr.io/cleatd/cleat:" + release + "\n",
 		"packaging/compose.yaml":                 "image: cleat:" + release + "\n",
 		"docs/start/containers.md":               " cleat:" + release + "\n",
 		"docs/start/helm.md":                     "/cleat:" + release + "\n",

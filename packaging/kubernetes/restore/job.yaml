@@ -5,7 +5,7 @@
 # volumes with which your members reach their backups.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 7474b461a52ce9c6724e300eeccaf10d20dcacff1984caf0962d8b8f7434d426
+# fb9cac8c0a68590121058dc3b7ac5ae99061612eee60cd6a4f13e36f0a20abb5
 
 ---
 # Source: cleat/templates/restore.yaml
@@ -38,7 +38,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: restore
-          image: cleat:0.1.0
+          image: ghcr.io/cleatd/cleat:0.1.0
           command:
             - cleatd
             - restore
