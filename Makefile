@@ -226,6 +226,15 @@ image: stage ## build dist/cleat_VERSION_image.tar, the container image for ARCH
 dist: packaging-tools ## build dist/*.tar.gz and *.zip: cleatctl for Linux, macOS and Windows, with SHA256SUMS
 	@sh packaging/dist.sh
 
+# The tag is checked before anything is built. A release has the same architectures whatever ARCHES says.
+.PHONY: release
+release: setup ## build and check dist/release from the tagged commit; publishes nothing
+	@sh packaging/release.sh tag
+	@$(MAKE) --no-print-directory ARCHES='amd64 arm64' deb rpm image dist helm lint-packages
+	@$(GO_TEST) ./test/packages
+	@sh packaging/release.sh collect
+	@sh packaging/release.sh verify
+
 # URL and KEY are checked before anything is built.
 .PHONY: repository
 repository: toolchain ## build dist/repository for apt and dnf: URL=https://packages.example.org KEY=releases@example.org
@@ -238,7 +247,7 @@ reproducible: build packaging-tools ## build packages and archives in two other 
 	@sh packaging/reproducible.sh $(ARCHES)
 
 .PHONY: lint-packages
-lint-packages: setup deb rpm ## lintian, rpmlint, mandoc and systemd-analyze on the packages
+lint-packages: setup deb rpm ## lintian and rpmlint on the packages, shellcheck on their scripts
 	@sh packaging/dev/lint.sh
 
 # Minimization gets one try, because with large seeds it takes nearly all of the time.

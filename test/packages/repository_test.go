@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -169,7 +170,7 @@ func TestSBOM_ListsTheModules(t *testing.T) {
 	for _, m := range regexp.MustCompile(`(?m)^\tdep\t(\S+)\t(\S+)`).FindAllStringSubmatch(modules, -1) {
 		want = append(want, m[1]+" "+m[2])
 	}
-	found, err := filepath.Glob(filepath.Join(dist, "cleatd_*.cdx.json"))
+	found, err := filepath.Glob(filepath.Join(dist, "cleatd_*_"+runtime.GOARCH+".cdx.json"))
 	if err != nil || len(found) != 1 {
 		t.Fatalf("%q %v: make packages", found, err)
 	}
