@@ -294,6 +294,7 @@ check_resume() {
 # finish keeps the record while a machine of it has been left out.
 finish() {
 	left=
+	# shellcheck disable=SC2013 # the line is a list of words
 	for machine in $(sed -n 's/^machines//p' "$record"); do
 		case "$machines " in
 		*" $machine "*) ;;
