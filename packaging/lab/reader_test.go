@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -110,11 +111,13 @@ func (r *reader) takeOn(name string, step transcript.Step, outputs []transcript.
 	return nil
 }
 
+var firstAddress = regexp.MustCompile(`\b10\.0\.0\.1\b`)
+
 // commandsOf returns what the reader types for a step on a machine.
 func (r *reader) commandsOf(step transcript.Step, m *machine) string {
 	text := r.values.Fill(step.Text)
 	if step.OwnAddress {
-		text = strings.ReplaceAll(text, "10.0.0.1", m.networkPort.address)
+		text = firstAddress.ReplaceAllString(text, m.networkPort.address)
 	}
 	if step.File == "" && step.Append == "" {
 		return text
