@@ -19,6 +19,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/repair"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 )
@@ -128,17 +129,37 @@ func requestRepair(members []*testMember, tokenID string, verdict repair.Verdict
 	return response
 }
 
+// recordProof marks the repair of a member as proven, although the member is not removed. An older
+// leader does so with the invitation, and any leader before a removal that raft then refuses.
+func (m *testMember) recordProof(member uint64) {
+	m.t.Helper()
+	records := ledger{m.member()}
+	op := pki.Op{Bucket: "members/repairs", Key: []byte(hexid.Padded(member))}
+	testprocess.Eventually(m.t, "the proof", func() error {
+		stored, err := records.Get(testContext(m.t), op.Bucket, op.Key)
+		if err != nil {
+			return err
+		}
+		op.Value = append([]byte(`{"proven":true,`), stored[1:]...)
+		return second(records.Commit(testContext(m.t), []pki.Op{op}))
+	})
+}
+
 // The images have the repair's token, but not what the corrupt member has applied since.
 func TestRepair_KeepsTheOldDataInAClusterFromImagesAfterTheInvitation(t *testing.T) {
-	for name, imageIsRepaired := range map[string]bool{
-		"an administrator removes the member": false,
-		"the member's image is repaired":      true,
+	for name, test := range map[string]struct{ hasEarlyProof, imageIsRepaired bool }{
+		"an administrator removes the member": {},
+		"the images have an early proof":      {hasEarlyProof: true},
+		"the member's image is repaired":      {imageIsRepaired: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := startRepairCluster(t, func(*Options) {})
 			old := c.members[2].d.process.Dir.MemberID()
 			token, err := pki.ParseToken(requestRepair(c.members, "", repair.Invited).Token)
 			must(t, err)
+			if test.hasEarlyProof {
+				c.members[0].recordProof(old)
+			}
 			stopAll(c.members)
 			images := slices.Clone(c.options)
 			for i := range images {
@@ -154,7 +175,7 @@ func TestRepair_KeepsTheOldDataInAClusterFromImagesAfterTheInvitation(t *testing
 			c.withDir(2, func(d *datadir.Dir) error { return d.NoteRepair(datadir.Repair{Token: token.Text()}) })
 
 			var back []*testMember
-			if imageIsRepaired {
+			if test.imageIsRepaired {
 				back = startTogether(t, images)
 				requestRepair(back, token.ID(), repair.Done)
 				back[2].wantRefusal()

@@ -32,6 +32,10 @@ import (
 // then can it compare the member with its log. It stores the result as record.Proven, with the
 // removal and not with the invitation, after which the member may still apply entries.
 //
+// A record can still have a proof while its member runs: raft may refuse the removal, and older
+// leaders store the proof with the invitation. The repair's next attempt replaces that proof. An
+// administrator's removal does not, but it closes the record, and a closed record proves nothing.
+//
 //  1. The leader's log has the entry at which the member's history ends (checkHistory).
 //
 //     That entry is the member's position. By raft's log matching property, a log that has an entry
@@ -79,7 +83,8 @@ import (
 //     that lacks W.
 //
 //     Images from after the invitation do have the token, and C may have applied W after they were
-//     made. But each removal has its own receipt, which C learns if it runs until then.
+//     made. But each removal has its own receipt, which C learns if it runs until then. The price
+//     is that the data also stays if C has the receipt of a failed attempt, and misses the next one.
 //
 //  5. The cluster has removed the member, and no CORRUPT alarm has been raised since
 //     (membership.Service.VouchesFor). The leader stores a receipt in the ledger with each removal,
@@ -143,7 +148,7 @@ func (p proof) holds() bool { return p.logHasPosition && p.ranTogether && p.atOw
 // provesHistory reports whether conditions 1 to 4 hold for the kept directory that has the join
 // token with the given ID.
 func (rec record) provesHistory(keptToken string) bool {
-	return rec.Proven && rec.Token == keptToken
+	return rec.Proven && !rec.Closed && rec.Token == keptToken
 }
 
 // releaseRequest describes a kept directory. Its Member is 0 if the directory is gone or must stay.

@@ -31,6 +31,7 @@ func TestRecord_ProvesOnlyTheHistoryOfItsOwnDirectory(t *testing.T) {
 		"the directory has the token":     {record{Proven: true, Token: "a"}, "a", true},
 		"the directory has another token": {record{Proven: true, Token: "a"}, "b", false},
 		"the leader had no proof":         {record{Token: "a"}, "a", false},
+		"the repair was canceled":         {record{Proven: true, Token: "a", Closed: true}, "a", false},
 		"there is no record and no token": {record{}, "", false},
 	} {
 		if got := c.record.provesHistory(c.keptToken); got != c.want {
