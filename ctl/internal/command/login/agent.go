@@ -74,7 +74,7 @@ func logOutAgent(c *cli.Context) error {
 		}
 		if users := response.GetUsers(); len(users) > 0 {
 			terminal.Note(c, "the certificates of %s stay valid until they expire "+
-				"for anyone who has a copy of the keys", strings.Join(users, ", "))
+				"for anyone who has a copy of the keys, unless they are revoked", strings.Join(users, ", "))
 		}
 		left, err := awaitRestart(ctx, s.Admin(), "logout", func(a *admin.Agent) bool {
 			return a == nil || len(a.GetUsers()) == 0 && !c.Bool("new-cluster")

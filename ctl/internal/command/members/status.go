@@ -166,7 +166,7 @@ func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time)
 	for _, k := range s.GetKept() {
 		until := "until cleatctl kept delete " + k.GetName()
 		if k.GetTemporary() {
-			until = "until this member has caught up"
+			until = "until this member has caught up and all voters are healthy"
 		}
 		p.Linef("kept          %s, %s of a former member, %s", k.GetPath(), humanize.Bytes(uint64(k.GetBytes())), until)
 	}
