@@ -378,7 +378,7 @@ func adviseAgent(a *admin.Agent, now time.Time) Findings {
 		case reason.Is(problem, reason.AgentNeedsLogin): // it has named the next step
 			f.add(Fault, "agent", "", "%s", u.GetProblem())
 		case !u.GetConnected():
-			f.add(Fault, "agent", "check that the members run and that this machine can connect to them",
+			f.add(Fault, "agent", "run cleatctl status on a member; if the cluster is healthy, check the network to it",
 				"user %s is not connected: %s", u.GetName(), u.GetProblem())
 		}
 		if u.GetRenewal() != "" && now.Before(end) {

@@ -51,7 +51,7 @@ func (e *examination) configuration(ctx context.Context) {
 		if n := len(problems) - 1; n > 0 {
 			more = fmt.Sprintf(" (and %d more, which %s lists)", n, check)
 		}
-		e.add(Fault, "configuration", "correct the setting, then verify it with "+check, "cleatd rejects its settings (%s): %s%s", from, problems[0], more)
+		e.add(Fault, "configuration", "fix that, then verify it with "+check, "cleatd rejects its settings (%s): %s%s", from, problems[0], more)
 		return
 	}
 	if err == nil {

@@ -27,7 +27,7 @@ func TestConfiguration_ReportsWhatCleatdCheckPrints(t *testing.T) {
 		"warning configuration: unknown variable CLEATD_NMAE is ignored: cleatd --help lists all settings", "ok configuration: the settings are valid")
 	p = examineSettings(t, `echo "cleatd: warning: x; y" >&2; echo "cleatd: a: b" >&2; echo "cleatd: configuration: c: d" >&2; exit 2`)
 	p.expect(t, "invalid", "warning configuration: x: y", "cleatd rejects its settings (/none): a: b (and 1 more, which cleatd check --config /none lists)"+
-		": correct the setting, then verify it with cleatd check --config /none")
+		": fix that, then verify it with cleatd check --config /none")
 	p = examineSettings(t, `exit 2`)
 	p.expect(t, "without a reason", "cleatd rejects its settings (/none): exit status 2")
 }

@@ -54,7 +54,7 @@ echo '{"data-dir":"/nowhere"}'
 		}
 	}
 	ctltest.WriteFile(t, filepath.Join(programs, "cleatd"), "#!/bin/sh\necho 'cleatd: configuration: name: too long' >&2; exit 2\n", 0o700)
-	if _, stdout, _ := ctltest.Run(t, "doctor", "--socket", "/nonexistent", "--config", file); !strings.Contains(stdout, "cleatd rejects its settings ("+file+"): configuration: name: too long: correct the setting") {
+	if _, stdout, _ := ctltest.Run(t, "doctor", "--socket", "/nonexistent", "--config", file); !strings.Contains(stdout, "cleatd rejects its settings ("+file+"): configuration: name: too long: fix that") {
 		t.Error(stdout)
 	}
 }
