@@ -136,6 +136,11 @@ fleet: setup build ## run SEQUENCES of random operator and fleet events (300) an
 	@$(GO_TEST) ./test/fleet -run Fleet_ -seed 1 -sequences $(or $(SEQUENCES),300) -at-once 16
 	@$(GO_TEST) ./test/fleet -run Backups_ -seed 1 -sequences $(or $(SEQUENCES),100)
 
+.PHONY: life
+life: build versions kube-apiserver ## run one cluster with all features through random events, for FOR (30m); SEED repeats the events
+	@sh packaging/dev/setup.sh life
+	@$(GO_TEST) -v -timeout 0 ./test/life -for $(or $(FOR),30m) -seed $(or $(SEED),0)
+
 # Without this, the simulator skips itself on a Go that its runtime patch does not fit.
 simulate reach mutants: export CLEAT_REQUIRE_SIMULATOR := 1
 
@@ -170,7 +175,7 @@ compare-memory: build peers ## raise loads on etcd and cleat in the same memory 
 
 .PHONY: long
 long: ARCHES = $(shell go env GOHOSTARCH)
-long: setup build peers kube-apiserver helm image minio fleet dapr vitess compare-memory ## long comparisons with etcd, also of memory, fleet events, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
+long: setup build peers kube-apiserver helm image minio fleet life dapr vitess compare-memory ## long comparisons with etcd, also of memory, fleet events, a cluster's life, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
 	@$(GO_TEST) ./test/session -long-leases -all-forms -renewals 100
 	@$(GO_TEST) ./backup/s3 -run Bucket -minio
 	@$(GO_TEST) ./test/session -run Bucket -minio

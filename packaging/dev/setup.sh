@@ -7,6 +7,7 @@
 #   setup.sh install   the tools of make test-all
 #   setup.sh podman    podman, which the lab starts the container image with
 #   setup.sh lint      the tools of make lint-packages
+#   setup.sh life      Prometheus, which evaluates the alerts in make life
 #   setup.sh race      print -race if the race detector can be built
 #   setup.sh missing   list the missing packages
 # shellcheck disable=SC2046,SC2086 # lists of words
@@ -168,6 +169,17 @@ lint)
 	[ $# = 0 ] || as_root || exit 1
 	install_packages "$@"
 	;;
+life)
+	mkdir -p .build
+	if [ -x .build/prometheus ]; then
+		exit
+	elif has prometheus; then
+		ln -sf "$(command -v prometheus)" .build/prometheus
+	else
+		echo "Unpacking test tools below .build: prometheus"
+		extract prometheus prometheus .build/prometheus
+	fi
+	;;
 race)
 	if has cc && [ -e /usr/include/stdio.h ]; then echo -race; fi
 	;;
@@ -180,7 +192,7 @@ missing)
 	fi
 	;;
 *)
-	sed -n '4,11s/^# *//p' "$0"
+	sed -n '4,12s/^# *//p' "$0"
 	exit 2
 	;;
 esac

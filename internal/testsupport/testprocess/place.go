@@ -14,7 +14,10 @@ import (
 )
 
 // makeTarget builds the programs of a directory.
-var makeTarget = map[string]string{"bin": "build", ".build/peers": "peers", ".build/tools": "tools", ".build/minio": "minio", ".build/kubernetes": "kube-apiserver"}
+var makeTarget = map[string]string{
+	"bin": "build", ".build": "life", ".build/peers": "peers", ".build/tools": "tools", ".build/minio": "minio",
+	".build/kubernetes": "kube-apiserver", ".build/versions": "versions",
+}
 
 // Program returns the absolute path of a built program, which is given relative to
 // the root of the checkout.

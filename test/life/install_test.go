@@ -1,0 +1,132 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package life
+
+import (
+	"crypto/rand"
+	"encoding/base64"
+	"os"
+	"time"
+
+	"filippo.io/age"
+
+	"github.com/cleatd/cleat/internal/testsupport/testca"
+)
+
+var oneYear = testca.Valid(-time.Hour, 365*24*time.Hour)
+
+// install sets everything up on the previous version, by the manual.
+func (l *life) install() {
+	l.createSecrets()
+	for _, name := range []string{"alpha", "bravo", "charlie"} {
+		l.members = append(l.members, l.newMachine(name, l.previous()))
+	}
+	for _, m := range l.members {
+		m.configureMember(hashInterval)
+		m.start()
+	}
+	first := l.members[0]
+	l.oldestFormat = first.awaitStatus("three voters run", checkVoters).GetDataFormat().GetCurrent()
+	l.enableAuthentication()
+	first.ctl("ca", "key", "export", l.path("cluster-key.age"), "--passphrase-file", l.path("passphrase"))
+
+	l.agent = l.newMachine("agent", l.previous())
+	l.agent.configure("")
+	l.agent.start()
+	l.agent.awaitLeader()
+	l.logAgentIn()
+
+	l.site, l.follow = l.newMachine("site", l.previous()), l.newService("follow", 1)
+	l.login("follow", "source", "--client", "follower", "--role", "root")
+	l.startSecondSite()
+
+	l.prometheus = l.startPrometheus()
+	l.kubernetes = l.newKubernetes()
+	l.publishAddresses()
+	l.startClients()
+	l.kubernetes.start()
+	l.startIntruders()
+	l.awaitBackup()
+	l.testIdentity()
+}
+
+func (l *life) createSecrets() {
+	l.corp = testca.Root(l.t, "Corp CA", testca.Valid(-time.Hour, 10*365*24*time.Hour))
+	l.writeFile("corp.crt", string(testca.PEM(l.corp)))
+	l.writeFile("cluster-token", base64.StdEncoding.EncodeToString(randomBytes(32)))
+	l.writeFile("passphrase", rand.Text())
+	identity, err := age.GenerateX25519Identity()
+	l.must(err)
+	l.writeFile("identity.txt", identity.String()+"\n")
+	l.recipient = identity.Recipient().String()
+	l.must(os.Mkdir(l.path("backups"), 0o700))
+}
+
+func randomBytes(n int) []byte {
+	b := make([]byte, n)
+	_, _ = rand.Read(b) // it never fails
+	return b
+}
+
+// enableAuthentication gives mallory the rights of an application, so that only the revocation of
+// her certificates stops her. kube-apiserver needs the role root, because it compacts the history.
+func (l *life) enableAuthentication() {
+	m := l.members[0]
+	m.ctl("user", "add", "root", "--no-password")
+	for _, role := range []string{"root", "app", "guest"} {
+		m.ctl("role", "add", role)
+	}
+	m.ctl("role", "grant-permission", "app", "readwrite", "app/", "--prefix")
+	m.ctl("role", "grant-permission", "guest", "read", "public/", "--prefix")
+	roles := map[string]string{"apiserver": "root", "app-corp": "app", "mallory": "app", "guest": "guest"}
+	for user, role := range roles {
+		m.ctl("user", "add", user, "--no-password")
+		m.ctl("user", "grant-role", user, role)
+	}
+	m.ctl("auth", "enable")
+}
+
+// login creates a token with the flags, and saves a context in a home directory.
+func (l *life) login(home, context string, tokenFlags ...string) {
+	token := l.members[0].printed(append([]string{"token", "create"}, tokenFlags...)...)
+	l.run(home, l.cleatctl(), append([]string{"login", "--context", context}, token...)...)
+}
+
+func (l *life) logAgentIn() {
+	token := l.members[0].printed("token", "create", "--client", "web", "--role", "app")
+	l.agent.ctl(append([]string{"login", "--agent"}, token...)...)
+}
+
+// startSecondSite lets an empty member follow. It trusts the outside CA only after its first load:
+// before that it has no users and no revocations, and would let any client of that CA write.
+func (l *life) startSecondSite() {
+	l.site.configure("")
+	l.site.start()
+	l.site.awaitLeader()
+	l.startFollow()
+	l.site.awaitStatus("it follows", checkFollows)
+	l.site.configure(l.site.outsideSettings())
+	l.site.cleatd("reload")
+}
+
+// startFollow runs the command of cleatctl-follow.service.
+func (l *life) startFollow() {
+	l.follow.start(l.cleatctl(), "--socket", l.site.socket(), "follow", "--retry", "--context", "source")
+}
+
+// publishAddresses tells the members' addresses to those who have them in their configuration.
+// The agent and follow must find them by themselves.
+func (l *life) publishAddresses() {
+	endpoints := l.addresses(clientPort)
+	l.endpoints.Store(&endpoints)
+	l.prometheus.setTargets(endpoints)
+	for _, client := range l.clients.direct {
+		client.SetEndpoints(endpoints...)
+	}
+}
+
+func (l *life) testIdentity() {
+	l.members[0].ctl("backup", "verify", "--identity", l.path("identity.txt"))
+}

@@ -1,0 +1,265 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package life
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+)
+
+const (
+	apiPort    = "21443"
+	namespaces = "/api/v1/namespaces"
+
+	// compactionInterval is that of kube-apiserver, which keeps between one and two of them.
+	compactionInterval = time.Minute
+)
+
+var errNotFound, errConflict = errors.New("not found"), errors.New("conflict")
+
+// kubernetes is a control plane without nodes. Its apiserver has a certificate of the outside CA.
+type kubernetes struct {
+	life                   *life
+	host, token            string
+	apiserver, controllers *service
+	client                 *http.Client
+}
+
+func (l *life) newKubernetes() *kubernetes {
+	k := &kubernetes{life: l, host: l.newHost(), token: rand.Text()}
+	k.apiserver, k.controllers = l.newService("kube-apiserver", 0), l.newService("kube-controller-manager", 0)
+	k.controllers.mayExit.Store(true) // when it cannot renew its lease
+	address := func(c *testca.Cert) { c.IPAddresses = []net.IP{net.ParseIP(k.host)} }
+	server := l.corp.Server(l.t, "kubernetes", address, oneYear)
+	l.writeFile("kubernetes.pem", string(server.WithKey(l.t)))
+	l.writeFile("apiserver.pem", string(l.corp.Client(l.t, "apiserver", oneYear).WithKey(l.t)))
+	key, err := x509.MarshalPKCS8PrivateKey(server.Key)
+	l.must(err)
+	l.writeFile("accounts.key", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})))
+	l.writeFile("tokens.csv", k.token+",administrator,1,system:masters\n")
+	l.writeFile("kubeconfig", fmt.Sprintf(`{"apiVersion": "v1", "kind": "Config", "current-context": "life",
+		"clusters": [{"name": "life", "cluster": {"server": %q, "certificate-authority": "corp.crt"}}],
+		"users": [{"name": "life", "user": {"token": %q}}],
+		"contexts": [{"name": "life", "context": {"cluster": "life", "user": "life"}}]}`, k.url(), k.token))
+	roots := x509.NewCertPool()
+	roots.AddCert(l.corp.Certificate)
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}
+	k.client = &http.Client{Timeout: requestTimeout, Transport: transport}
+	return k
+}
+
+func (k *kubernetes) url() string { return "https://" + net.JoinHostPort(k.host, apiPort) }
+
+func (k *kubernetes) start() {
+	k.restartAPIServer()
+	k.startControllers()
+	k.create(deployments("default"), deployment)
+	k.startWriter()
+	k.startChurn()
+}
+
+func (k *kubernetes) restartAPIServer() {
+	l := k.life
+	k.apiserver.kill() // a graceful stop waits a minute for the watches of the controllers
+	k.apiserver.start(testprocess.Program(l.t, ".build/kubernetes/kube-apiserver"),
+		"--etcd-servers", "https://"+strings.Join(l.addresses(clientPort), ",https://"),
+		"--etcd-cafile", l.path("corp.crt"),
+		"--etcd-certfile", l.path("apiserver.pem"), "--etcd-keyfile", l.path("apiserver.pem"),
+		"--etcd-compaction-interval", compactionInterval.String(),
+		"--bind-address", k.host, "--secure-port", apiPort, "--advertise-address", k.host,
+		"--tls-cert-file", l.path("kubernetes.pem"), "--tls-private-key-file", l.path("kubernetes.pem"),
+		"--token-auth-file", l.path("tokens.csv"),
+		"--service-account-issuer", k.url(), "--service-account-key-file", l.path("kubernetes.pem"),
+		"--service-account-signing-key-file", l.path("accounts.key"),
+		"--service-cluster-ip-range", "10.0.0.0/24", "--endpoint-reconciler-type", "none")
+	l.await("kube-apiserver is ready", func() error {
+		return errors.Join(k.call("GET", "/readyz", "", nil), k.call("GET", namespaces+"/default", "", nil))
+	})
+}
+
+func (k *kubernetes) startControllers() {
+	k.controllers.start(testprocess.Program(k.life.t, ".build/kubernetes/kube-controller-manager"),
+		"--kubeconfig", k.life.path("kubeconfig"), "--secure-port", "0", "--controllers",
+		"deployment-controller,replicaset-controller,namespace-controller,garbage-collector-controller,"+
+			"serviceaccount-controller")
+}
+
+// object has the fields that the test reads, of any kind and of lists.
+type object struct {
+	Metadata struct {
+		Name, UID, ResourceVersion, DeletionTimestamp string
+		Generation                                    int64
+	}
+	Data   map[string]string
+	Status struct{ ObservedGeneration, Replicas int64 }
+	Items  []object
+}
+
+// call sends a request once, and decodes the response into result unless that is nil.
+func (k *kubernetes) call(method, path, body string, result *object) error {
+	request, err := http.NewRequestWithContext(k.life.t.Context(), method, k.url()+path, strings.NewReader(body))
+	if err != nil {
+		return err
+	}
+	request.Header.Set("Authorization", "Bearer "+k.token)
+	request.Header.Set("Content-Type", "application/json")
+	if method == "PATCH" {
+		request.Header.Set("Content-Type", "application/merge-patch+json")
+	}
+	response, err := k.client.Do(request)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	switch {
+	case response.StatusCode == http.StatusNotFound:
+		return fmt.Errorf("%s: %w", path, errNotFound)
+	case response.StatusCode == http.StatusConflict:
+		return fmt.Errorf("%s: %w", path, errConflict)
+	case response.StatusCode >= 300:
+		return fmt.Errorf("%s %s: %s: %s", method, path, response.Status, bytes.TrimSpace(text))
+	case err != nil || result == nil:
+		return err
+	}
+	return json.Unmarshal(text, result)
+}
+
+// create repeats its request until the object exists.
+func (k *kubernetes) create(collection, body string) {
+	k.life.await("an object is created in "+collection, func() error {
+		if err := k.call("POST", collection, body, nil); !errors.Is(err, errConflict) {
+			return err
+		}
+		return nil
+	})
+}
+
+func deployments(namespace string) string {
+	return "/apis/apps/v1/namespaces/" + namespace + "/deployments"
+}
+
+const deployment = `{"metadata": {"name": "web"}, "spec": {"replicas": 2, "selector": {"matchLabels": {"app": "web"}},
+	"template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "web", "image": "web"}]}}}}`
+
+// startWriter increments a counter in a ConfigMap, whose resource version is a revision of cleat.
+func (k *kubernetes) startWriter() {
+	const collection = namespaces + "/default/configmaps"
+	const body = `{"metadata": {"name": "counter", "resourceVersion": %q}, "data": {"count": "%d"}}`
+	l, known := k.life, &k.life.clients.kubernetes
+	k.create(collection, fmt.Sprintf(body, "", 1))
+	observe := func(o object) {
+		count, _ := strconv.ParseInt(o.Data["count"], 10, 64) // 0 counts as a loss
+		revision, _ := strconv.ParseInt(o.Metadata.ResourceVersion, 10, 64)
+		l.violated("writer kube-apiserver", known.observe(count, revision))
+	}
+	acknowledged := l.expectProgress("writes acknowledged: kube-apiserver")
+	l.repeat(time.Second, func(context.Context) {
+		var read, written object
+		if k.call("GET", collection+"/counter", "", &read) != nil {
+			return
+		}
+		observe(read)
+		next := fmt.Sprintf(body, read.Metadata.ResourceVersion, known.last().count+1)
+		if k.call("PUT", collection+"/counter", next, &written) == nil {
+			observe(written)
+			acknowledged()
+		}
+	})
+}
+
+// startChurn replaces a namespace with a Deployment again and again. The controllers create its
+// ReplicaSet and its Pods, and delete them with the namespace.
+func (k *kubernetes) startChurn() {
+	k.life.repeat(15*time.Second, func(context.Context) {
+		var existing, created object
+		if k.call("GET", namespaces+"?labelSelector=churn", "", &existing) != nil {
+			return
+		}
+		// Errors are expected during faults, and the next step deletes what this one leaves.
+		for _, namespace := range existing.Items {
+			_ = k.call("DELETE", namespaces+"/"+namespace.Metadata.Name, "", nil)
+		}
+		const body = `{"metadata": {"generateName": "churn-", "labels": {"churn": ""}}}`
+		if len(existing.Items) > 2 || k.call("POST", namespaces, body, &created) != nil {
+			return
+		}
+		if k.call("POST", deployments(created.Metadata.Name), deployment, nil) == nil {
+			k.life.count("namespaces with a Deployment", 1)
+		}
+	})
+}
+
+// awaitControllers scales a Deployment, and waits until it has its Pods. That needs the watches of
+// the apiserver and of the controllers.
+func (k *kubernetes) awaitControllers() {
+	path := deployments("default") + "/web"
+	var web object
+	k.life.await("the Deployment is read", func() error { return k.call("GET", path, "", &web) })
+	replicas := web.Status.Replicas%3 + 1
+	k.life.await("the Deployment is scaled", func() error {
+		return k.call("PATCH", path, fmt.Sprintf(`{"spec": {"replicas": %d}}`, replicas), nil)
+	})
+	k.life.await("the controllers have scaled the Deployment", func() error {
+		err := k.call("GET", path, "", &web)
+		done := web.Status.Replicas == replicas && web.Status.ObservedGeneration == web.Metadata.Generation
+		return errors.Join(err, require(done, "it is %+v, want %d replicas", web, replicas))
+	})
+}
+
+// createShop creates the namespace shop, and returns its objects once the controllers have added theirs.
+func (k *kubernetes) createShop() (objects map[string]string) {
+	k.create(namespaces, `{"metadata": {"name": "shop"}}`)
+	k.create(namespaces+"/shop/configmaps", `{"metadata": {"name": "web"}, "data": {"color": "`+rand.Text()+`"}}`)
+	k.create(deployments("shop"), deployment)
+	k.life.await("the namespace is complete", func() (err error) {
+		objects, err = k.shopObjects()
+		// These are the ConfigMap, the Deployment, its ReplicaSet, two Pods and the ServiceAccount.
+		return errors.Join(err, require(len(objects) == 6, "it has %v", objects))
+	})
+	return objects
+}
+
+// shopObjects returns the UID and the data of each object. A controller that created an object anew
+// would give it another UID.
+func (k *kubernetes) shopObjects() (map[string]string, error) {
+	objects := map[string]string{}
+	for _, collection := range []string{
+		namespaces + "/shop/configmaps", namespaces + "/shop/pods", namespaces + "/shop/serviceaccounts",
+		deployments("shop"), "/apis/apps/v1/namespaces/shop/replicasets",
+	} {
+		var list object
+		if err := k.call("GET", collection, "", &list); err != nil {
+			return nil, err
+		}
+		for _, o := range list.Items {
+			objects[collection+"/"+o.Metadata.Name] = fmt.Sprint(o.Metadata.UID, o.Metadata.DeletionTimestamp, o.Data)
+		}
+	}
+	return objects, nil
+}
+
+func (k *kubernetes) deleteShop() {
+	k.life.await("the namespace is deleted", func() error {
+		err := k.call("DELETE", namespaces+"/shop", "", nil)
+		return require(errors.Is(err, errNotFound), "it still exists: %v", err)
+	})
+}
