@@ -53,6 +53,20 @@ var callOptions = []grpc.CallOption{
 	grpc.ForceCodecV2(codec{}), grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32),
 }
 
+var errInterrupted = status.Error(codes.Unavailable,
+	"cleat: the agent's connection to the member was closed; a write may still take effect")
+
+// handle serves a call, and reports Canceled only if the client has canceled it. gRPC also returns
+// that code when the agent closes its connection to a member, which may have executed the request.
+// etcd's Go client retries any unary call after Canceled, so it would write twice.
+func (p *Proxy) handle(_ any, stream grpc.ServerStream) error {
+	err := p.forward(stream)
+	if status.Code(err) == codes.Canceled && stream.Context().Err() == nil {
+		return errInterrupted
+	}
+	return err
+}
+
 func (p *Proxy) forward(stream grpc.ServerStream) error {
 	down := stream.Context().Value(callKey{}).(*call)
 	down.ServerStream = stream

@@ -9,12 +9,14 @@ import (
 	"io"
 	"net"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -278,4 +280,57 @@ func FuzzCodec_PassesEveryMessage(f *testing.F) {
 			t.Fatalf("got %q, %v", sent.Materialize(), err)
 		}
 	})
+}
+
+// replacedConn sends each request over the current connection, as an agent does.
+type replacedConn struct {
+	grpc.ClientConnInterface
+	current atomic.Pointer[grpc.ClientConn]
+}
+
+func (c *replacedConn) Invoke(ctx context.Context, method string, request, response any, o ...grpc.CallOption) error {
+	return c.current.Load().Invoke(ctx, method, request, response, o...)
+}
+
+// The agent leaves a member that has received a write. etcd's client must not send it again.
+func TestForward_ClosedConnectionRepeatsNoWrite(t *testing.T) {
+	var puts atomic.Int64
+	next := startFake(t, &fakeMember{put: func(context.Context, *pb.PutRequest) (*pb.PutResponse, error) {
+		puts.Add(1)
+		return new(pb.PutResponse), nil
+	}})
+	member := new(replacedConn)
+	member.current.Store(startFake(t, &fakeMember{put: func(context.Context, *pb.PutRequest) (*pb.PutResponse, error) {
+		puts.Add(1)
+		return new(pb.PutResponse), member.current.Swap(next).Close()
+	}}))
+	agent := startProxy(t, member, Options{})
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{agent.Target()}, Logger: zap.NewNop()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	if _, err := client.Put(t.Context(), "k", "v"); status.Code(err) != codes.Unavailable || puts.Load() != 1 {
+		t.Errorf("got %v after %d puts, want Unavailable after one", err, puts.Load())
+	}
+}
+
+// etcd's client gives up a stream that fails with Canceled, and resumes one after Unavailable.
+func TestForward_ClosedConnectionMakesAStreamUnavailable(t *testing.T) {
+	member := startFake(t, &fakeMember{snapshot: func(stream pb.Maintenance_SnapshotServer) error {
+		err := stream.Send(new(pb.SnapshotResponse))
+		<-stream.Context().Done()
+		return err
+	}})
+	agent := startProxy(t, member, Options{})
+	stream, err := pb.NewMaintenanceClient(agent).Snapshot(t.Context(), new(pb.SnapshotRequest))
+	if err == nil {
+		_, err = stream.Recv()
+	}
+	if err := errors.Join(err, member.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable {
+		t.Errorf("got %v, want Unavailable", err)
+	}
 }

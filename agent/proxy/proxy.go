@@ -98,7 +98,7 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 	p.opening = accept.NewHandshakes()
 	p.server = grpc.NewServer(
 		grpc.ForceServerCodecV2(codec{}),
-		grpc.UnknownServiceHandler(func(_ any, down grpc.ServerStream) error { return p.forward(down) }),
+		grpc.UnknownServiceHandler(p.handle),
 		grpc.InTapHandle(p.admitCall), grpc.ReadBufferSize(0), // see readBufferBytes
 		grpc.MaxRecvMsgSize(maxRequestBytes), grpc.MaxHeaderListSize(maxMetadataBytes),
 		//lint:ignore SA1019 its replacement is global, and would change the member too
