@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -38,9 +39,10 @@ type clients struct {
 	kubernetes tally
 	active     []string // the figures of the summary that rise while the cluster is healthy
 
-	// restoring is held for reading during each step of a client, and for writing while a restore
-	// takes writes back. So no step begins in the old cluster and continues in the new one.
+	// restoring is held for reading while a client writes and judges the result, and for writing while
+	// a restore takes writes back. So no such step begins in the old cluster and continues in the new.
 	restoring sync.RWMutex
+	restores  atomic.Int64
 }
 
 // startClients starts a writer, a lock holder and a watcher on each way into the cluster.
@@ -104,12 +106,15 @@ func (l *life) awaitClients() {
 	})
 }
 
-// startWriter increments a counter, if it has the last value that the writer knows of.
+// startWriter increments a counter, if it has the last value that the writer knows of. It can
+// have another one only after a write with an unknown outcome.
 func (l *life) startWriter(name string, c *clientv3.Client) {
 	known, key := new(tally), counterPrefix+name
 	l.clients.writers[name] = known
-	acknowledged := l.expectProgress("writes acknowledged: " + name)
+	acknowledged, uncertain := l.expectProgress("writes acknowledged: "+name), false
 	l.repeat(400*time.Millisecond, func(ctx context.Context) {
+		l.clients.restoring.RLock()
+		defer l.clients.restoring.RUnlock()
 		last := known.last()
 		next := strconv.FormatInt(last.count+1, 10)
 		slot := fmt.Sprint(ringPrefix, name, "/", (last.count+1)%ringSize)
@@ -124,7 +129,9 @@ func (l *life) startWriter(name string, c *clientv3.Client) {
 		default:
 			found := append(response.Responses[0].GetResponseRange().GetKvs(), nil)[0] // nil if the key is lost
 			l.violated("writer "+name, known.observe(number(found), found.GetModRevision()))
+			l.violated("writer "+name, require(uncertain, "%w: count %s was sent twice", errInvented, next))
 		}
+		uncertain = err != nil
 	})
 }
 
@@ -151,6 +158,7 @@ func (l *life) startBulkWriter(c *clientv3.Client) {
 func (l *life) startLockHolder(name string, c *clientv3.Client) {
 	completed := l.expectProgress("turns at the lock: " + name)
 	l.repeat(2*time.Second, func(ctx context.Context) {
+		restores := l.clients.restores.Load()
 		session, err := concurrency.NewSession(c, concurrency.WithTTL(5), concurrency.WithContext(ctx))
 		if err != nil {
 			return
@@ -159,6 +167,11 @@ func (l *life) startLockHolder(name string, c *clientv3.Client) {
 		lock := concurrency.NewMutex(session, "app/lock")
 		if lock.Lock(ctx) != nil {
 			return
+		}
+		l.clients.restoring.RLock() // only now, because a Lock that fails waits for the cluster to return
+		defer l.clients.restoring.RUnlock()
+		if l.clients.restores.Load() != restores {
+			return // the restore may have brought back the key of an earlier holder
 		}
 		held, err := c.Get(ctx, lock.Key())
 		if err != nil || len(held.Kvs) == 0 {
@@ -250,6 +263,7 @@ func (c *clients) lastRevision(holds func(write) bool) int64 {
 func (c *clients) rewind(revision int64) int64 {
 	c.restoring.Lock()
 	defer c.restoring.Unlock()
+	c.restores.Add(1)
 	lost := c.kubernetes.rewind(revision)
 	for _, known := range c.writers {
 		lost += known.rewind(revision)

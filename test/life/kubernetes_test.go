@@ -173,6 +173,8 @@ func (k *kubernetes) startWriter() {
 	}
 	acknowledged := l.expectProgress("writes acknowledged: kube-apiserver")
 	l.repeat(time.Second, func(context.Context) {
+		l.clients.restoring.RLock()
+		defer l.clients.restoring.RUnlock()
 		var read, written object
 		if k.call("GET", collection+"/counter", "", &read) != nil {
 			return

@@ -201,11 +201,9 @@ func (l *life) repeat(interval time.Duration, step func(context.Context)) {
 		pace := time.NewTicker(interval)
 		defer pace.Stop()
 		for ; l.t.Context().Err() == nil && !l.t.Failed(); <-pace.C {
-			l.clients.restoring.RLock()
 			ctx, cancel := context.WithTimeout(l.t.Context(), requestTimeout)
 			step(ctx)
 			cancel()
-			l.clients.restoring.RUnlock()
 		}
 	})
 }

@@ -21,12 +21,12 @@ func (l *life) upgrade() {
 		l.installOnMembers(l.previous())
 		l.count("downgrades", 1)
 	}
-	l.installOnMembers(l.cleatd())
-	for _, m := range []*machine{l.site, l.agent} {
+	for _, m := range []*machine{l.agent, l.site} {
 		if m.program != l.cleatd() {
 			m.reinstall(l.cleatd())
 		}
 	}
+	l.installOnMembers(l.cleatd())
 }
 
 func (l *life) installOnMembers(program string) {

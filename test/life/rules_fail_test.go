@@ -72,6 +72,7 @@ func TestCursor_NoticesGapsAndDisorder(t *testing.T) {
 func TestFence_NoticesASecondHolder(t *testing.T) {
 	expect(t, "after an earlier holder", checkFence(20, 10, true), nil)
 	expect(t, "after its own write", checkFence(20, 20, false), nil)
+	expect(t, "applied twice", checkFence(20, 20, true), errInvented)
 	expect(t, "after a later holder", checkFence(20, 30, true), errExclusion)
 	expect(t, "an earlier holder writes in between", checkFence(20, 10, false), errExclusion)
 }

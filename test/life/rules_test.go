@@ -132,7 +132,10 @@ func (c *cursor) advance(key string, count, revision int64) error {
 // token, and returns the token before it. The first of a turn must follow an earlier holder's, and
 // any other must follow the holder's own.
 func checkFence(token, before int64, first bool) error {
-	if first && before >= token || !first && before != token {
+	if first && before == token {
+		return fmt.Errorf("%w: the first write with token %d was applied twice", errInvented, token)
+	}
+	if first && before > token || !first && before != token {
 		return fmt.Errorf("%w: the holder of token %d wrote after that of %d", errExclusion, token, before)
 	}
 	return nil
