@@ -19,7 +19,7 @@ import (
 )
 
 // backupWindow is continuous-backup-keep. It is short, so that members delete from the chain.
-const backupWindow = 3 * time.Minute
+const backupWindow = 2 * time.Minute
 
 // revision returns one that is not behind any write that was acknowledged before the call.
 func (l *life) revision() (revision int64) {
@@ -52,12 +52,44 @@ func (l *life) promisedRevision() int64 {
 	return max(c.GetRevision(), l.clients.lastRevision(func(w write) bool { return w.seen.Before(safe) }))
 }
 
+// restorable is a range of moments in the continuous backup.
+type restorable struct {
+	Chain string
+	First int64 `json:"first_revision"`
+}
+
 // chain returns the path of the cluster's current chain.
-func (l *life) chain() string {
-	var list struct{ Ranges []struct{ Chain string } }
+func (l *life) chain() string { return l.path("backups", l.restorable().Chain) }
+
+func (l *life) restorable() restorable {
+	var list struct{ Ranges []restorable }
 	l.must(json.Unmarshal([]byte(l.members[0].ctl("backup", "list", "--json")), &list))
 	l.must(require(len(list.Ranges) == 1, "the backup has the ranges %v, want one without a gap", list.Ranges))
-	return l.path("backups", list.Ranges[0].Chain)
+	return list.Ranges[0]
+}
+
+// checkPruning restarts the members, because they prune only at their start and then once an hour.
+// The chain must then begin with the last base before the window, and each window has a base.
+func (l *life) checkPruning() {
+	expired := time.Now().Add(-3 * backupWindow)
+	revision := l.clients.lastRevision(func(w write) bool { return w.seen.Before(expired) })
+	before := diskKiB(l.chain())
+	l.installOnMembers(l.cleatd())
+	l.await("the chain is pruned", func() error {
+		first := l.restorable().First
+		return require(first > revision, "it begins at revision %d, want more than %d", first, revision)
+	})
+	l.logf("the chain was pruned from %d to %d KiB", before, diskKiB(l.chain()))
+	l.drill()
+}
+
+// sourceForNewMachine returns what a machine without data restores from. It cannot choose among
+// the histories that restores leave in the target, so it then has to name the chain.
+func (l *life) sourceForNewMachine() string {
+	if l.clients.restores.Load() == 0 {
+		return l.path("backups")
+	}
+	return l.chain()
 }
 
 // restoredRevision checks the result of cleatd restore, and returns the backup's last revision.
@@ -76,11 +108,11 @@ func (l *life) clusterKeyFlags() []string {
 	return []string{"--cluster-key", l.path("cluster-key.age"), "--passphrase-file", l.path("passphrase")}
 }
 
-// drill follows "Drills". A new directory has no history in the target, so it names the chain.
+// drill follows "Drills".
 func (l *life) drill() {
 	spare := &machine{service: l.newService("drill", 2)}
 	own := []string{"--config", os.DevNull, "--data-dir", spare.dataDir()}
-	restore := []string{"restore", l.chain(), "--identity", l.path("identity.txt"), "--json"}
+	restore := []string{"restore", l.sourceForNewMachine(), "--identity", l.path("identity.txt"), "--json"}
 	promised := l.promisedRevision()
 	output := l.run("drill", l.cleatd(), slices.Concat(restore, l.clusterKeyFlags(), own)...)
 	revision := l.restoredRevision(output, promised)
@@ -182,7 +214,7 @@ func (l *life) stopMembers() {
 func (l *life) restoreAfterDisaster() {
 	l.revokeCertificates()
 	l.awaitBackup()
-	chain, promised := l.chain(), l.promisedRevision()
+	chain, source, promised := l.chain(), l.sourceForNewMachine(), l.promisedRevision()
 	for _, m := range l.members {
 		m.kill()
 	}
@@ -190,7 +222,7 @@ func (l *life) restoreAfterDisaster() {
 		m.wipe()
 	}
 	l.awaitOutageReported()
-	l.restore(chain, promised, append([]string{chain}, l.clusterKeyFlags()...)...)
+	l.restore(chain, promised, append([]string{source}, l.clusterKeyFlags()...)...)
 }
 
 // restore follows "Restore a backup" from its second step, and what the pages on Kubernetes and on

@@ -54,6 +54,7 @@ func TestLife_KeepsAllRules(t *testing.T) {
 		l.live(calm.draw())
 	}
 	l.checkLevels()
+	l.checkPruning()
 }
 
 // life is the installation. Its fields belong to the test's goroutine, unless they say otherwise.

@@ -39,7 +39,7 @@ var allowances = map[string]int64{
 	heapKiB:     8 << 10,
 	residentKiB: 32 << 10,
 	goroutines:  50,
-	descriptors: 20,
+	descriptors: 10,
 }
 
 // ceilings are for resources that grow by design until the member reclaims them.
@@ -50,8 +50,6 @@ var ceilings = map[string]int64{
 	// The trailing log, the log since the last snapshot, and a partly used segment at each end.
 	logKiB:   (256 + 32 + 2*64) << 10,
 	otherKiB: 1 << 10,
-	// The window, the pieces back to the base before it, and three bases.
-	chainKiB: (45 + 64 + 3*32) << 10,
 }
 
 // usage has the measurements of the healthy cluster.
@@ -86,8 +84,12 @@ func (l *life) measure() {
 
 func (s *service) processFigures() map[string]int64 {
 	dir := fmt.Sprint("/proc/", s.pid.Load())
-	open, err := os.ReadDir(dir + "/fd")
-	s.life.must(err)
+	open, _ := filepath.Glob(dir + "/fd/*") // the pattern is valid
+	// The store caches up to 1,000 open files, whose number follows the data. Deleted ones do count.
+	open = slices.DeleteFunc(open, func(link string) bool {
+		target, _ := os.Readlink(link) // it may be closed by now
+		return strings.HasSuffix(target, ".sst") || strings.HasSuffix(target, ".blob")
+	})
 	status, err := os.ReadFile(dir + "/status")
 	s.life.must(err)
 	// The rest of the resident memory is the program's file, which all processes share.
