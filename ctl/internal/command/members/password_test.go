@@ -58,7 +58,7 @@ func TestPassword_IsTypedOnceAndWithoutADeadline(t *testing.T) {
 	for _, line := range []string{"endpoint status", "endpoint status --cluster", "defrag --cluster", "move-leader a2"} {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()
-			terminal, program := pty(t)
+			terminal, program := ctltest.OpenTerminal(t)
 			ctx, cancel := context.WithTimeout(t.Context(), 10*timeout) // a second prompt waits forever
 			defer cancel()
 			run := exec.CommandContext(ctx, self, append(strings.Fields(line), twoEndpoints(t), "--user=bob", "--dial-timeout=20s", "--command-timeout="+timeout.String())...)

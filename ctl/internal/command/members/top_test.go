@@ -137,30 +137,6 @@ func TestTop_ShowsTheRatesOfAnInterval(t *testing.T) {
 	}
 }
 
-// pty returns both ends of a terminal.
-func pty(t *testing.T) (terminal, program *os.File) {
-	t.Helper()
-	terminal, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
-	if err != nil {
-		t.Skipf("no terminal is available: %v", err)
-	}
-	t.Cleanup(func() { _ = terminal.Close() })
-	fd := int(terminal.Fd())
-	n, err := unix.IoctlGetInt(fd, unix.TIOCGPTN)
-	if err == nil {
-		err = unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0)
-	}
-	if err != nil {
-		t.Skipf("no terminal is available: %v", err)
-	}
-	program, err = os.OpenFile(fmt.Sprintf("/dev/pts/%d", n), os.O_RDWR|unix.O_NOCTTY, 0)
-	if err != nil {
-		t.Skipf("no terminal is available: %v", err)
-	}
-	t.Cleanup(func() { _ = program.Close() })
-	return terminal, program
-}
-
 func TestTop_RestoresTheTerminal(t *testing.T) {
 	b := &busyMember{}
 	socket := ctltest.Serve(t, b)
@@ -171,7 +147,7 @@ func TestTop_RestoresTheTerminal(t *testing.T) {
 		"SIGHUP":  func(_ *os.File, run *os.Process) error { return run.Signal(unix.SIGHUP) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			terminal, program := pty(t)
+			terminal, program := ctltest.OpenTerminal(t)
 			was, err := term.GetState(int(program.Fd()))
 			if err != nil {
 				t.Fatal(err)
@@ -249,7 +225,7 @@ func TestTop_HasAColumnOfIssuersOnlyIfThereAreAny(t *testing.T) {
 func TestTop_KeysSwitchTheView(t *testing.T) {
 	b := &busyMember{}
 	socket := ctltest.Serve(t, b, func(r grpc.ServiceRegistrar) { admin.RegisterActivityServer(r, crowdedMember{}) })
-	terminal, program := pty(t)
+	terminal, program := ctltest.OpenTerminal(t)
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
