@@ -9,6 +9,7 @@ package timeline
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"time"
@@ -97,6 +98,21 @@ func FormatTime(t time.Time) string { return duration.FormatMoment(t.Local()) }
 // CompactedError means that a point is before the history that the cluster keeps.
 type CompactedError struct{ error }
 
+// beforeAllError means that a time is before a history of which nothing is compacted.
+type beforeAllError struct{ error }
+
+func (e beforeAllError) Unwrap() error { return e.error }
+
+// FirstAfter returns the first revision after a point that has a time. If the time is before
+// the history and nothing is compacted, that is 0, which stands for all revisions.
+func FirstAfter(ctx context.Context, s *connect.Session, p *Point) (int64, error) {
+	at, err := Locate(ctx, s, p)
+	if errors.As(err, new(beforeAllError)) {
+		return 0, nil
+	}
+	return at.Revision + 1, err
+}
+
 // Locate returns the revision that was current at a point in time. Members that
 // do not know times, such as those of etcd, only take revisions. A nil point has the zero
 // moment.
@@ -130,9 +146,16 @@ func Locate(ctx context.Context, s *connect.Session, p *Point) (Moment, error) {
 	case p.Revision != 0:
 		return Moment{}, CompactedError{fmt.Errorf("revision %d is no longer kept: the history begins at %v", p.Revision, oldest)}
 	case response.GetTimed() == nil:
-		return Moment{}, fmt.Errorf("the cluster has no times of its revisions yet: use a revision from %d to %d", oldest.Revision, newest.Revision)
+		err = fmt.Errorf("the cluster has no times of its revisions yet: use a revision from %d to %d",
+			oldest.Revision, newest.Revision)
+	default:
+		err = CompactedError{fmt.Errorf("%s is before the history, which has times since %v",
+			FormatTime(p.Time), MomentOf(response.GetTimed()))}
 	}
-	return Moment{}, CompactedError{fmt.Errorf("%s is before the history, which has times since %v", FormatTime(p.Time), MomentOf(response.GetTimed()))}
+	if oldest.Revision <= 1 {
+		return Moment{}, beforeAllError{err}
+	}
+	return Moment{}, err
 }
 
 // locateBackup returns the revision of a backup, unless that number means something else here.

@@ -87,7 +87,7 @@ func noteNoChanges(s *connect.Session, keys selection, since int64) {
 }
 
 // firstSince returns the first revision after a time or a backup, or the given one. It
-// returns 0 for a nil point.
+// returns 0 for the whole history.
 func firstSince(ctx context.Context, s *connect.Session, p *timeline.Point) (int64, error) {
 	if p == nil {
 		return 0, nil
@@ -95,8 +95,7 @@ func firstSince(ctx context.Context, s *connect.Session, p *timeline.Point) (int
 	if p.Time.IsZero() {
 		return p.Revision, nil
 	}
-	at, err := timeline.Locate(ctx, s, p)
-	return at.Revision + 1, err
+	return timeline.FirstAfter(ctx, s, p)
 }
 
 // lastChangeBefore explains why an existing key has no history.
@@ -116,13 +115,18 @@ func lastChangeBefore(ctx context.Context, s *connect.Session, key, end string, 
 // printHistory prints the changes as they arrive. It returns their number and the
 // oldest revision that the cluster keeps.
 func printHistory(ctx context.Context, s *connect.Session, r *admin.ChangesRequest) (shown int64, oldest timeline.Moment, err error) {
-	s.Out.SetHeading(fmt.Sprintf(changeColumns, "REVISION", "TIME", "USER", "CHANGE", "SIZE", "KEY"))
+	width := len("REVISION")
 	err = connect.ReceiveAll(ctx, admin.NewHistoryClient(s.ActiveConnection()).Changes, r, func(response *admin.ChangesResponse) error {
 		if response.GetOldest() != nil {
 			oldest = timeline.MomentOf(response.GetOldest())
 		}
-		shown += int64(len(response.GetChanges()))
-		return output.PrintEach(s.Out, output.Map(response.GetChanges(), changeOf), func(k keyChange) string { return k.text(s.Out.Hex, r.Values) })
+		changes := output.Map(response.GetChanges(), changeOf)
+		if shown == 0 && len(changes) > 0 && s.Out.ForPerson() {
+			width = max(width, len(fmt.Sprint(changes[0].Revision))) // the first is the highest
+			s.Out.SetHeading(fmt.Sprintf(changeColumns, width, "REVISION", "TIME", "USER", "CHANGE", "SIZE", "KEY"))
+		}
+		shown += int64(len(changes))
+		return output.PrintEach(s.Out, changes, func(k keyChange) string { return k.text(width, s.Out.Hex, r.Values) })
 	})
 	return shown, oldest, err
 }
@@ -154,9 +158,9 @@ func changeOf(c *admin.Change) keyChange {
 	}
 }
 
-const changeColumns = "%-8s %-19s %-12s %-6s %8s  %s"
+const changeColumns = "%-*s %-19s %-12s %-6s %8s  %s"
 
-func (k keyChange) text(hex, values bool) string {
+func (k keyChange) text(revisionWidth int, hex, values bool) string {
 	when, user, size := "-", "-", "-"
 	if !k.Time.IsZero() {
 		when = timeline.FormatTime(k.Time)
@@ -171,7 +175,7 @@ func (k keyChange) text(hex, values bool) string {
 	if hex {
 		format = func(b []byte) string { return fmt.Sprintf("%x", b) }
 	}
-	line := fmt.Sprintf(changeColumns, fmt.Sprint(k.Revision), when, user, k.Change, size, format(k.Key))
+	line := fmt.Sprintf(changeColumns, revisionWidth, fmt.Sprint(k.Revision), when, user, k.Change, size, format(k.Key))
 	if values && k.Change == "put" {
 		line += " = " + format(k.Value)
 	}

@@ -3,6 +3,7 @@
 package keys
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -21,6 +22,11 @@ type fakeHistory struct {
 	admin.UnimplementedHistoryServer
 	changes []*admin.Change
 	asked   *admin.ChangesRequest
+	located *admin.LocateResponse
+}
+
+func (f *fakeHistory) Locate(context.Context, *admin.LocateRequest) (*admin.LocateResponse, error) {
+	return f.located, nil
 }
 
 func (f *fakeHistory) Changes(r *admin.ChangesRequest, out grpc.ServerStreamingServer[admin.ChangesResponse]) error {
@@ -65,6 +71,28 @@ func TestHistory_PrintsALinePerChange(t *testing.T) {
 	want := `{"revision":9,"time":"2026-05-01T08:00:00Z","change":"expire","key":"YQpi","size":0}` + "\n"
 	if !strings.HasPrefix(stdout, want+want) || strings.Count(stdout, "\n") != 6 || !strings.Contains(stdout, `"user":"app","issuer":"A\nCA"`) {
 		t.Errorf("got\n%s\nwant\n%s", stdout, want)
+	}
+}
+
+func TestHistory_SinceMayPrecedeAHistoryThatIsComplete(t *testing.T) {
+	timed := &admin.Moment{Revision: 2, Time: timestamppb.Now()}
+	for name, c := range map[string]struct {
+		oldest int64
+		timed  *admin.Moment
+		code   int
+	}{
+		"a young cluster":     {1, timed, failure.ExitOK},
+		"no time is recorded": {1, nil, failure.ExitOK},
+		"changes are missing": {2, timed, failure.ExitFailed},
+	} {
+		f := &fakeHistory{
+			changes: []*admin.Change{{Key: []byte("a"), At: timed}},
+			located: &admin.LocateResponse{Oldest: &admin.Moment{Revision: c.oldest}, Newest: timed, Timed: c.timed},
+		}
+		code, stdout, stderr := ctltest.Run(t, "history", "a", "--since", "2 hours ago", "--socket", f.serve(t))
+		if code != c.code || (stdout != "") != (c.code == failure.ExitOK) || f.asked.GetSince() != 0 {
+			t.Errorf("%s: exit code %d, %s%s", name, code, stdout, stderr)
+		}
 	}
 }
 
