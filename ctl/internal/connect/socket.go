@@ -85,7 +85,7 @@ func TryConnect(ctx context.Context, path string) error {
 }
 
 // failedStart says why systemd could not start the packaged member, with what to
-// do. It returns "" if that is unknown, or if path is another member's socket.
+// do. It returns "" unless the service has failed, or if path is another member's socket.
 func failedStart(path string) string {
 	if path != cmdline.SocketPaths()[0] {
 		return ""
@@ -93,12 +93,17 @@ func failedStart(path string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
 	text, err := exec.CommandContext(ctx, "systemctl", "show", "--property=ActiveState,StatusText", "cleatd.service").Output()
-	_, reason, told := strings.Cut(string(text), "StatusText=")
+	_, reason, _ := strings.Cut(string(text), "StatusText=")
 	reason, _, _ = strings.Cut(reason, "\n")
-	if err != nil || !told || reason == "" || !strings.Contains(string(text), "ActiveState=failed") {
+	if err != nil || !strings.Contains(string(text), "ActiveState=failed") {
 		return ""
 	}
-	return fmt.Sprintf("the member cannot start: %s; then run: systemctl reset-failed cleatd.service cleatd.socket && systemctl start cleatd (journalctl -u cleatd shows its log)", reason)
+	// Each connection to the socket has started the member again, so systemd may refuse another start.
+	const start = "then run: systemctl reset-failed cleatd.service cleatd.socket && systemctl start cleatd"
+	if reason == "" { // cleatd reports none if it cannot read its settings, or is killed
+		return "cleatd.service has failed: correct the cause, which journalctl -u cleatd shows; " + start
+	}
+	return fmt.Sprintf("the member cannot start: %s; %s (journalctl -u cleatd shows its log)", reason, start)
 }
 
 // maxSocketPath is what the kernel allows, in bytes.

@@ -139,7 +139,7 @@ func TestSocket_FailedStartIsExplained(t *testing.T) {
 	for name, c := range map[string]struct{ path, says, want string }{
 		"a failed start":    {packaged, "ActiveState=failed\nStatusText=" + removed, "the member cannot start: " + removed + "; then run: systemctl reset-failed"},
 		"a running member":  {packaged, "ActiveState=active\nStatusText=leader", "does not exist"},
-		"no reason":         {packaged, "ActiveState=failed\nStatusText=", "does not exist"},
+		"no reason":         {packaged, "ActiveState=failed\nStatusText=", "then run: systemctl reset-failed"},
 		"another member":    {"/nowhere/cleat.sock", "ActiveState=failed\nStatusText=" + removed, "does not exist"},
 		"without a systemd": {packaged, "", "does not exist"},
 	} {
