@@ -132,8 +132,9 @@ func (h *history) judge(c certificate.Connection, now time.Time) (validity, reme
 	case own.short() && scheduled.to.After(own.to):
 		return scheduled, renew
 	}
-	for _, other := range []validity{last.validity, scheduled, h.manual[c.Name]} {
-		if other.to.After(own.to) && !other.due(now) {
+	issuedAt := cmp.Or(h.issuedAt[c.Serial], own.from)
+	for _, other := range append([]validity{last.validity, scheduled}, h.manual[c.Name]...) {
+		if !other.from.Before(issuedAt) && other.to.After(own.to) && !other.due(now) {
 			return own, restart
 		}
 	}

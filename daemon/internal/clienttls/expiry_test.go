@@ -136,6 +136,14 @@ func TestExpiry_ReportsOnlyClientsThatNeedAStep(t *testing.T) {
 		"an earlier one is revoked":     {connected(80*day, life, reloads), events{revoked(issuance("2", "1", 9*day, life)), issuance("3", "2", day, life)}, ""},
 		"another machine has renewed":   {connected(80*day, life, reloads), events{issuance("8", "7", day, life), login}, issue},
 
+		"an older one lasts longer": {connected(80*day, life), events{issuance("2", "", 81*day, 9*life)}, issue},
+		"older by a moment": {connected(80*day, life), events{
+			issuance("2", "", 80*day-time.Second/4, 9*life), issuance("1", "", 80*day-time.Second/2, life),
+		}, issue},
+		"an older and a newer one": {connected(80*day, life), events{
+			issuance("2", "", 81*day, 9*life), issuance("3", "", day, life),
+		}, restart},
+
 		"short, new despite backdating":   {connected(time.Second, 20*time.Second), nil, ""},
 		"short, awaits an hourly timer":   {connected(21*hour, day), nil, ""},
 		"short, not replaced":             {connected(23*hour, day), nil, issue},

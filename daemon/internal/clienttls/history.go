@@ -4,6 +4,7 @@ package clienttls
 
 import (
 	"slices"
+	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki"
@@ -16,8 +17,10 @@ type history struct {
 	successor map[string]issued // by the serial number that its holder has renewed
 	revoked   map[string]bool   // serial numbers
 
-	// The last certificates of each name from cleatctl cert issue and cleatctl cert secret.
-	manual, scheduled map[string]validity
+	issuedAt map[string]time.Time // by serial number; a certificate has only whole seconds
+
+	manual    map[string][]validity // the certificates of each name from cleatctl cert issue
+	scheduled map[string]validity   // the last certificate of each name from cleatctl cert secret
 }
 
 type issued struct {
@@ -39,7 +42,7 @@ func (m *Monitor) loadHistory(watched []certificate.Connection) *history {
 	}
 	h := &history{
 		outdated: m.authority.EventsChanged(), successor: map[string]issued{}, revoked: map[string]bool{},
-		manual: map[string]validity{}, scheduled: map[string]validity{},
+		issuedAt: map[string]time.Time{}, manual: map[string][]validity{}, scheduled: map[string]validity{},
 	}
 	all, err := m.authority.Issuances()
 	if err != nil {
@@ -68,17 +71,19 @@ func isClosed(c <-chan struct{}) bool {
 }
 
 func (h *history) add(i pki.Issuance) {
-	v, last := validity{i.Time, i.NotAfter}, h.manual
-	if i.Scheduled {
-		last = h.scheduled
-	}
+	v := validity{i.Time, i.NotAfter}
+	h.issuedAt[i.Serial] = i.Time
 	if i.Revoked {
 		h.revoked[i.Serial] = true
 	}
-	if i.Replaces != "" {
+	switch {
+	case i.Replaces != "":
 		h.link(i.Replaces, issued{v, i.Serial})
-	} else if i.ByAdministrator() && !i.Revoked && v.to.After(last[i.Name].to) {
-		last[i.Name] = v
+	case !i.ByAdministrator() || i.Revoked: // no client of that name is meant to switch to it
+	case !i.Scheduled:
+		h.manual[i.Name] = append(h.manual[i.Name], v)
+	case v.to.After(h.scheduled[i.Name].to):
+		h.scheduled[i.Name] = v
 	}
 }
 
