@@ -122,6 +122,7 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 		{listening, d.process.OpenListeners},               // early: clients wait instead of being refused
 		{"log in as an agent", func() error { return d.process.Joiner.LogInFromCredential(ctx) }},
 		{"check the settings", d.checkSettings}, // before a join uses up its token
+		{"check the data directory", func() error { return d.process.Joiner.CheckState() }},
 		{"join a cluster", func() error { return d.process.Joiner.AtStart(ctx) }},
 	})
 	if err == nil {

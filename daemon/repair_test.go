@@ -400,7 +400,7 @@ func TestRepair_RefusesWhatItMustNotReplace(t *testing.T) {
 	c.options[2].Config.RepairsPerDay = 0
 	wantNoStart("cleatd salvage")
 	useCopy(func(d *datadir.Dir) error { return d.WriteNote(datadir.OutdatedNote, "it has diverged") })
-	wantNoStart("it has diverged")
+	wantNoStart("check the data directory: it has diverged")
 	useCopy(func(d *datadir.Dir) error { return d.WriteNote(datadir.SupersededNote, "by another") })
 	wantNoStart("bit rot")
 	useCopy(func(d *datadir.Dir) error {

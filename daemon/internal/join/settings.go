@@ -30,16 +30,28 @@ import (
 // has run alone and stored nothing, and a removed member with on-removal = "rejoin".
 // Their data stays in place until a cluster has admitted them.
 
+// CheckState refuses a member that may neither join nor run, before the start waits for an address.
+func (j *Joiner) CheckState() error {
+	f, err := j.dir.ReadFacts()
+	if err != nil {
+		return err
+	}
+	s := f.State()
+	staysRemoved := s == lifecycle.Removed && j.settings.Config().OnRemoval != settings.RejoinOnRemoval
+	if staysRemoved || s == lifecycle.RemovedRecovering || s == lifecycle.Outdated {
+		return j.advisor().Refusal(f)
+	}
+	return nil
+}
+
 // AtStart joins a cluster if the member is new or was removed, or the agent is logged out.
-// It refuses a member that may neither join nor run, before the start waits for an address.
+// CheckState must have accepted the member.
 func (j *Joiner) AtStart(ctx context.Context) error {
 	f, err := j.dir.ReadFacts()
 	if err != nil {
 		return err
 	}
 	switch s := f.State(); {
-	case s == lifecycle.RemovedRecovering, s == lifecycle.Outdated:
-		return j.advisor().Refusal(f)
 	case s == lifecycle.Removed:
 		return j.rejoin(ctx, f.Peers)
 	case f.Blank, s == lifecycle.LoggedOut && j.CanJoinOthers():
