@@ -57,6 +57,18 @@ func TestRestore_ReplacesAMemberOnlyIfItSucceeds(t *testing.T) {
 	checkClientAccess(t, check("saved", 2), alice, true)
 }
 
+func TestRestore_CountsVotersThatJoinedAfterTheBackup(t *testing.T) {
+	o := advertisedOptions(t, "one")
+	one, two := startMember(t, o), startMember(t, advertisedOptions(t, "two"))
+	file := one.backup()
+	two.join(one.invite(&admin.InviteRequest{}))
+	two.awaitVoter()
+	must(t, one.shutdown(), two.shutdown())
+	if r, err := Restore(o, RestoreOptions{File: file, Confirm: agree}); err != nil || r.Voters != 2 {
+		t.Errorf("%+v, %v", r, err)
+	}
+}
+
 func TestRestore_DoesNotBlameTheDiskForAForbiddenFile(t *testing.T) {
 	file, o := startMember(t, testOptions(t, shortDir(t))).backup(), testOptions(t, shortDir(t))
 	o.faults.state = failingFS(".sst", syscall.EACCES)

@@ -46,7 +46,7 @@ type Progress struct{ Done, Total atomic.Int64 }
 type Result struct {
 	File            string // the snapshot
 	DatedLater      string // a backup that was passed over although its name has a later time
-	Voters          int    // of the old cluster
+	Voters          int    // in the snapshot, or of the old member's cluster if that has more
 	Cluster, Member uint64 // IDs of the new cluster and of its only member
 	Revision        int64
 	Changes, Leases int

@@ -57,6 +57,7 @@ type restorer struct {
 	lock   func() error          // sets target at its first call; later calls repeat the result
 	target *handover.Replacement // nil until the directory is locked
 
+	replaced source.Member   // step 2; zero without an old member
 	snapshot *source.Result  // step 2
 	contents backup.Contents // step 3
 	bump     int64           // step 3; what is added to the revision
@@ -145,10 +146,11 @@ func (r *restorer) openSource(replaced *datadir.Dir) (_ *source.Result, err erro
 		}
 	}
 	if replaced != nil {
-		request.Member, err = source.ReadMember(context.Background(), replaced)
+		r.replaced, err = source.ReadMember(context.Background(), replaced)
 		if err != nil {
 			return nil, err
 		}
+		request.Member = r.replaced
 	}
 	return source.Open(context.Background(), request)
 }
@@ -212,10 +214,13 @@ func (r *restorer) caveats() (text string) {
 }
 
 func (r *restorer) result(revision int64) Result {
+	// The snapshot lacks the machines that joined after its moment. The old member lacks the others
+	// if it is new, or the result of an earlier attempt.
+	voters := max(countVoters(r.snapshot.Reader), r.replaced.Voters)
 	return Result{
 		File:               r.snapshot.Name,
 		DatedLater:         r.snapshot.DatedLater,
-		Voters:             countVoters(r.snapshot.Reader),
+		Voters:             voters,
 		Cluster:            r.process.Dir.ClusterID(),
 		Member:             r.process.Dir.MemberID(),
 		Revision:           revision,

@@ -18,6 +18,7 @@ type Summary struct {
 	Revision int64
 	Changed  time.Time // of the last revision that has a time; may be zero
 	Ledger   state.LedgerCopy
+	Voters   int // zero if the members cannot be read
 }
 
 // Inspect applies the log to a directory's store as [Run] does, but does not check the keys. The
@@ -95,10 +96,24 @@ func (s *Summary) add(store *kv.Store) error {
 		s.Changed = changed
 	}
 	view := state.View{View: keys}
-	return view.Ledger(func(key, value []byte) error {
+	err = view.Ledger(func(key, value []byte) error {
 		if s.Ledger[string(key)] != nil {
 			return nil
 		}
 		return s.Ledger.Put(key, value)
 	})
+	if err == nil && s.Voters == 0 {
+		s.Voters = countVoters(view)
+	}
+	return err
+}
+
+func countVoters(view state.View) (n int) {
+	membership, _ := view.Membership() // the count is only advice
+	for _, m := range membership.Members {
+		if !m.Learner {
+			n++
+		}
+	}
+	return n
 }

@@ -26,6 +26,7 @@ type Member struct {
 	Superseded bool          // it knows that another cluster has replaced its own
 
 	// These are only known of a replaced directory.
+	Voters   int // of its cluster
 	revision int64
 	began    time.Time // the cluster existed by then; may be zero
 	changed  time.Time // of its last revision; may be zero
@@ -67,6 +68,7 @@ func (m *Member) readStore(ctx context.Context, path string) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
+	m.Voters = summary.Voters
 	m.revision = summary.Revision
 	m.changed = summary.Changed
 	m.active = later(summary.Changed, summary.Ledger.Clock())
