@@ -116,11 +116,16 @@ func (m offline) invite(w io.Writer, cluster uint64, machines int) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	member := admin.NewAdminClient(conn)
-	if s, err := member.Status(ctx, new(admin.StatusRequest)); err == nil && s.ClusterId != cluster {
+	s, err := member.Status(ctx, new(admin.StatusRequest))
+	if err == nil && s.ClusterId != cluster {
 		return fmt.Errorf("cleatd.service runs cluster %016x instead of the one in %s; systemctl cat cleatd shows its settings", s.ClusterId, m.config.DataDir)
 	}
 	if machines < 1 {
 		fmt.Fprintln(w, "The member runs. To add machines, run cleatctl invite.")
+		return nil
+	}
+	if err == nil && s.GetDoors().GetPeer() == "" { // as it should be in a drill
+		fmt.Fprintln(w, "The member runs. To add machines, set advertise, restart the member, and run cleatctl invite.")
 		return nil
 	}
 	made, err := member.Invite(ctx, &admin.InviteRequest{Uses: int32(machines), TtlSeconds: int64(time.Hour / time.Second)})

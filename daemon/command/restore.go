@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
 	"golang.org/x/term"
 
@@ -297,8 +298,8 @@ func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
 			"ca_kept": r.CAKept, "certificate_holders": append([]string{}, r.CertificateHolders...), "source_revision": r.SourceRevision,
 		}, "source_time", r.SourceTime)
 	}
-	fmt.Fprintf(c.App.Writer, "Restored %d changes, %d leases, %d users and %d roles in %s: member %016x of the new cluster %016x, at revision %d. %s\n",
-		r.Changes, r.Leases, r.Users, r.Roles, m.config.DataDir, r.Member, r.Cluster, r.Revision, m.nextStep())
+	fmt.Fprintf(c.App.Writer, "Restored %s in %s: member %016x of the new cluster %016x, at revision %d. %s\n",
+		describeContents(r), m.config.DataDir, r.Member, r.Cluster, r.Revision, m.nextStep())
 	if c.IsSet(atFlag) || !r.SourceTime.IsZero() {
 		fmt.Fprintf(c.App.Writer, "The keys are those of %s in %s.\n", source.Describe(source.Moment{Revision: r.SourceRevision, Time: r.SourceTime}), r.File)
 	} else if r.File != c.Args().First() {
@@ -309,6 +310,13 @@ func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
 	}
 	fmt.Fprintln(c.App.Writer, describeCA(r))
 	return nil
+}
+
+func describeContents(r daemon.RestoreResult) string {
+	return english.WordSeries([]string{
+		english.Plural(r.Changes, "key version", ""), english.Plural(r.Leases, "lease", ""),
+		english.Plural(r.Users, "user", ""), english.Plural(r.Roles, "role", ""),
+	}, "and")
 }
 
 const (
