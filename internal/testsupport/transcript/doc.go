@@ -28,6 +28,9 @@
 //	file=PATH      the block is the content of this file
 //	append=PATH    the block is added to this file
 //
+// A failure counts where it would stop a script with "set -e -o pipefail", but not in the middle
+// of a function or a subshell. Put a command with && on the last line, whose status always counts.
+//
 // A block with the language console has both: commands after the prompt $, and their output.
 // A block with the language lab holds events, one a line, such as "cut-power db3".
 //
@@ -35,7 +38,8 @@
 //
 //	output         this is all that the previous step prints, on its last machine
 //	from=db1:2     it is what the running command in that terminal has printed so far
-//	numbers-vary   any number matches any other
+//	numbers-vary   any number matches any other, except a server's port and a number alone
+//	               on its line, such as the value of a key
 //	leader-varies  "leader" and "voter" match each other
 //
 // # Comparison

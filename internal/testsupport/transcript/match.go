@@ -13,8 +13,7 @@ import (
 // Kinds of text that differ between two runs of a command.
 const (
 	ellipsis = `…`
-	version  = `\b\d+\.\d+\.\d+(?:[~+]dev[\w.]*\w)?(?:-\d+)?\b`
-	address  = `\b\d+\.\d+\.\d+\.\d+\b` // does not vary, but contains what looks like a version
+	version  = `\b\d+\.\d+\.\d+(?:[~+]dev(?:\.\w+)*|\.dirty)?(?:-\d+)?\b`
 	date     = `\b\d{4}-\d\d-\d\d(?:T\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d)?)?|\b\d{8}T\d{6}(?:\.\d+)?Z`
 	clock    = `\b\d\d:\d\d(?::\d\d(?:\.\d+)?)?\b`
 	size     = `\b\d+(?:\.\d+)? ?(?:[kKMGT]i?)?B\b`
@@ -22,6 +21,11 @@ const (
 	id       = `\b[0-9a-f]{12,}\b`
 	number   = `\b\d+(?:[.,]\d+)*\b`
 	role     = `\b(?:leader|voter)\b`
+
+	// These do not vary, but contain what looks like a version or a number. A port with five
+	// digits is a client's, and does vary. A number alone on its line is the value of a key.
+	address = `\b\d+\.\d+\.\d+\.\d+(?::\d{1,4})?\b`
+	value   = `^\d{1,11}\n`
 
 	// abbreviated is a word whose end the page leaves out, such as a token.
 	abbreviated = `[\w.-]+…`
@@ -42,7 +46,7 @@ func (v Values) Fill(text string) string {
 
 // Match reports whether a terminal shows this output, and returns the values that it has.
 func (o Output) Match(printed string) (Values, bool) {
-	kinds := []string{abbreviated, ellipsis, address, version, date, clock, size, duration, id}
+	kinds := []string{abbreviated, ellipsis, address, value, version, date, clock, size, duration, id}
 	if o.NumbersVary {
 		kinds = append(kinds, number)
 	}
@@ -101,7 +105,7 @@ func (p *pattern) addWord(word, kind string) {
 		p.words = append(p.words, word)
 	case ellipsis:
 		p.expression += `.*`
-	case address:
+	case address, value:
 		p.expression += regexp.QuoteMeta(word)
 	default:
 		p.expression += "(?:" + kind + ")"

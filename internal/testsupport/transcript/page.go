@@ -47,6 +47,8 @@ func Parse(page string) ([]Step, error) {
 	followsStep := false
 	for _, b := range blocks {
 		switch {
+		case b.language == "output":
+			return nil, fmt.Errorf("line %d: an output needs a language, as in \"text output\"", b.line)
 		case len(b.options) > 0 && b.options[0] == "output":
 			if !followsStep {
 				return nil, fmt.Errorf("line %d: the commands of this output are not run", b.line)
@@ -63,7 +65,7 @@ func Parse(page string) ([]Step, error) {
 				return nil, fmt.Errorf("line %d: %w", b.line, err)
 			}
 			steps = append(steps, step)
-			followsStep = true
+			followsStep = b.language != "lab" // events print nothing
 		default:
 			followsStep = false
 		}
@@ -134,6 +136,9 @@ func (b block) step() (Step, error) {
 	}
 	if len(s.On) == 0 && s.Language != "lab" {
 		return Step{}, errors.New("the step names no machine")
+	}
+	if s.Running && (s.Fails || len(s.Type) > 0) {
+		return Step{}, errors.New("nothing waits for a running step, so it cannot have fails or type")
 	}
 	if s.Language == "console" {
 		commands, printed := splitSession(b.text)

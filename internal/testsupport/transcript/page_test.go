@@ -57,6 +57,10 @@ func TestParse_RefusesWhatWouldNotBeChecked(t *testing.T) {
 	for name, page := range map[string]string{
 		"an output without a step":         "~~~text output\nok\n~~~\n",
 		"the output of an untested block":  "~~~sh on=a\nx\n~~~\n~~~sh\ny\n~~~\n~~~text output\nok\n~~~\n",
+		"the output of events":             "~~~lab\nboot a\n~~~\n~~~text output\nok\n~~~\n",
+		"an output without a language":     "~~~sh on=a\nx\n~~~\n~~~output\nok\n~~~\n",
+		"a running step that fails":        "~~~sh on=a running fails\nx\n~~~\n",
+		"a running step that asks":         "~~~sh on=a running type=yes\nx\n~~~\n",
 		"a misspelled output":              "~~~sh on=a\nx\n~~~\n~~~text ouput\nok\n~~~\n",
 		"a misspelled option of an output": "~~~sh on=a\nx\n~~~\n~~~text output vary\nok\n~~~\n",
 		"a step without a machine":         "~~~sh retry\nx\n~~~\n",
