@@ -213,7 +213,7 @@ writes until 5 % of it is free again.`,
 the collector's certificate is verified with the system's certificate authorities.`,
 	"distributed-tracing-sampling-rate": `Requests whose caller traces them are always traced and do not count.`,
 	"auto-compaction-mode":              `As in etcd: periodic keeps the history of a duration, revision keeps a number of revisions.`,
-	"access-log": `For example "/var/log/cleat/audit.log". Each line is a call with its user, keys and outcome, never with values. If the log
+	"access-log": `For example "/var/log/cleat/access.log". Each line is a call with its user, keys and outcome, never with values. If the log
 falls behind, requests continue, and it reports how many entries are lost.`,
 	"access-log-rules": `For example ["none@prom", "writes", "reads:secret/"].`,
 	"audit-log":        `It still works. Giving both names different values in the same source is an error.`,
