@@ -27,6 +27,8 @@ published=$(gh api --paginate "repos/$repository/releases" --jq '.[] | select(.d
 if echo "$published" | grep -qxF "v$version"; then
 	fail "v$version is already published: raise VERSION for another release"
 fi
+[ "$(gh api "repos/$repository/commits/v$version" --jq .sha)" = "$(git rev-parse HEAD)" ] ||
+	fail "the tag v$version on GitHub is not the commit that was built"
 
 skopeo copy --all --preserve-digests "oci-archive:$files/cleat_${version}_image.tar" "docker://$image"
 helm push "$files/cleat-$version.tgz" "oci://${image%/*}/charts"

@@ -108,17 +108,20 @@ func TestReleaseNotes_AreOneSectionWithAbsoluteLinks(t *testing.T) {
 	}
 }
 
-// fakePublisher stands in for gh, skopeo and helm. It records its call, fails if FAIL names it, and
-// lists the releases in PUBLISHED.
+// fakePublisher stands in for gh, skopeo and helm. It records its call, fails if FAIL names it,
+// lists the releases in PUBLISHED, and says that the tag names the commit TAGGED, or the current one.
 const fakePublisher = `#!/bin/sh
 call="${0##*/} $1"
 echo "${0##*/} $*" >>calls
 [ "$call" != "${FAIL:-}" ] || exit 1
-[ "$call" != "gh api" ] || echo "${PUBLISHED:-}"
+case $* in
+*/commits/*) echo "${TAGGED:-$(git rev-parse HEAD)}" ;;
+api*) echo "${PUBLISHED:-}" ;;
+esac
 `
 
 func TestPublish_AnnouncesLastAndReplacesNothing(t *testing.T) {
-	all := []string{"gh api", "skopeo copy", "helm push", "gh release"}
+	all := []string{"gh api", "gh api", "skopeo copy", "helm push", "gh release"}
 	for _, tc := range []struct {
 		name, before string
 		calls        []string
@@ -126,8 +129,9 @@ func TestPublish_AnnouncesLastAndReplacesNothing(t *testing.T) {
 		{"a new release", "export PUBLISHED=v0.0.1", all},
 		{"a published release", "export PUBLISHED=v$(cat VERSION)", all[:1]},
 		{"unknown whether it is published", "export FAIL='gh api'", all[:1]},
-		{"the image is refused", "export FAIL='skopeo copy'", all[:2]},
-		{"the chart is refused", "export FAIL='helm push'", all[:3]},
+		{"the tag has moved", "export TAGGED=another", all[:2]},
+		{"the image is refused", "export FAIL='skopeo copy'", all[:3]},
+		{"the chart is refused", "export FAIL='helm push'", all[:4]},
 		{"a changed file", "echo >>dist/release/files/cleat.deb", nil},
 		{"a missing file", "rm dist/release/files/cleat.deb", nil},
 		{"an unlisted file", "touch dist/release/files/stray", nil},
