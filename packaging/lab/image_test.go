@@ -75,7 +75,7 @@ var mountWorkDir = sync.OnceValue(func() error {
 	if availableMemory() < 8<<30 {
 		return nil
 	}
-	if err := syscall.Mount(namePrefix, workDir(), "tmpfs", 0, "size=4g,mode=755"); err != nil {
+	if err := syscall.Mount(namePrefix, workDir(), "tmpfs", 0, "size=6g,mode=755"); err != nil {
 		return fmt.Errorf("mount a tmpfs on %s: %w", workDir(), err)
 	}
 	return nil
