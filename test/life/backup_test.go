@@ -201,7 +201,8 @@ func (l *life) restoreEarlier() {
 	l.revokeCertificates()
 	chain := l.chain()
 	l.stopMembers()
-	l.restore(chain, revision, l.path("backups"), "--at", strconv.FormatInt(revision, 10))
+	restored := l.restore(chain, revision, l.path("backups"), "--at", strconv.FormatInt(revision, 10))
+	l.must(require(restored == revision, "--at %d has restored revision %d", revision, restored))
 }
 
 func (l *life) stopMembers() {
@@ -226,12 +227,13 @@ func (l *life) restoreAfterDisaster() {
 }
 
 // restore follows "Restore a backup" from its second step, and what the pages on Kubernetes and on
-// the second site add. The stopped cluster has written the chain.
-func (l *life) restore(chain string, promised int64, args ...string) {
+// the second site add. The stopped cluster has written the chain. It returns the restored revision.
+func (l *life) restore(chain string, promised int64, args ...string) int64 {
 	first, second, third := l.shuffled()
 	l.logf("    %s restores", first.name)
 	output := first.cleatd("restore", append(args, "--identity", l.path("identity.txt"), "--discard", "--json")...)
-	l.count("writes that restores took back", l.clients.rewind(l.restoredRevision(output, promised)))
+	restored := l.restoredRevision(output, promised)
+	l.count("writes that restores took back", l.clients.rewind(restored))
 	l.follow.mayExit.Store(true)
 	first.start()
 	first.awaitLeader()
@@ -249,6 +251,7 @@ func (l *life) restore(chain string, promised int64, args ...string) {
 	l.awaitBackup()
 	l.testIdentity()
 	l.deleteChainsBut(chain, l.chain())
+	return restored
 }
 
 // deleteChainsBut deletes obsolete histories, which members never do.
