@@ -37,7 +37,6 @@ func (l *life) awaitHealthy() {
 		}
 		return l.checkStatus()
 	})
-	l.healthySince = time.Now()
 	l.logf("    healthy after %v", time.Since(began).Round(time.Second))
 }
 

@@ -114,10 +114,10 @@ func (l *life) live(e event) {
 	l.events = append(l.events, e.name)
 	e.run(l)
 	l.count("events: "+e.name, 1)
-	if e.harmless {
-		l.checkNoAlertFired()
-	}
 	l.awaitHealthy()
+	if !e.harmless { // otherwise observe also finds the alerts that fired during the event and the wait
+		l.healthySince = time.Now()
+	}
 	l.observe()
 }
 
