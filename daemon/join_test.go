@@ -61,7 +61,8 @@ func TestJoin_FromCredentials(t *testing.T) {
 	t.Setenv("CREDENTIALS_DIRECTORY", credentials)
 	o := advertisedOptions(t, "two")
 	o.Config.Join = []string{invitation.Address}
-	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), filepath.Join(credentials, "join-token")) {
+	_, err := Open(t.Context(), o)
+	if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "the systemd credential join-token") {
 		t.Errorf("without the credential: %v", err)
 	}
 	if err := os.WriteFile(filepath.Join(credentials, "join-token"), []byte(invitation.Token), 0o400); err != nil {
