@@ -125,16 +125,17 @@ func (h *history) judge(c certificate.Connection, now time.Time) (validity, reme
 	if h.revoked[last.serial] {
 		last, renewed = issued{}, false
 	}
+	issuedAt := cmp.Or(h.issuedAt[c.Serial], own.from)
+	replaces := func(other validity) bool { return !other.from.Before(issuedAt) && other.to.After(own.to) }
 	scheduled := h.scheduled[c.Name]
 	switch {
 	case renewed && (c.Reloads || own.short()):
 		return last.validity, renew
-	case own.short() && scheduled.to.After(own.to):
+	case own.short() && replaces(scheduled):
 		return scheduled, renew
 	}
-	issuedAt := cmp.Or(h.issuedAt[c.Serial], own.from)
 	for _, other := range append([]validity{last.validity, scheduled}, h.manual[c.Name]...) {
-		if !other.from.Before(issuedAt) && other.to.After(own.to) && !other.due(now) {
+		if replaces(other) && !other.due(now) {
 			return own, restart
 		}
 	}

@@ -113,6 +113,8 @@ func TestExpiry_ReportsOnlyClientsThatNeedAStep(t *testing.T) {
 		i.Scheduled = true
 		return i
 	}
+	beforeShorterTTL := issuance("8", "", 31*day, life)
+	beforeShorterTTL.Scheduled = true
 	for name, c := range map[string]struct {
 		connection certificate.Connection
 		log        events
@@ -153,6 +155,11 @@ func TestExpiry_ReportsOnlyClientsThatNeedAStep(t *testing.T) {
 		"short, in a Secret":              {connected(30*day, 7*day), events{scheduled(hour)}, ""},
 		"short, in a stale Secret":        {connected(30*day, 7*day), events{scheduled(8 * day)}, issue},
 		"short, replaced with a long one": {connected(2*hour, hour), events{issuance("2", "", hour, life)}, restart},
+
+		"short, a Secret had a long one": {connected(30*day, 7*day), events{beforeShorterTTL}, issue},
+		"short, a stale Secret had a long one": {connected(32*day, 7*day), events{
+			beforeShorterTTL, scheduled(8 * day),
+		}, issue},
 	} {
 		m, _ := monitorOf(c.log, c.connection)
 		if got := report(m); !strings.Contains(got, c.want) || (got == "") != (c.want == "") || strings.Contains(got, "\x1b") {

@@ -82,7 +82,7 @@ func (h *history) add(i pki.Issuance) {
 	case !i.ByAdministrator() || i.Revoked: // no client of that name is meant to switch to it
 	case !i.Scheduled:
 		h.manual[i.Name] = append(h.manual[i.Name], v)
-	case v.to.After(h.scheduled[i.Name].to):
+	case v.from.After(h.scheduled[i.Name].from):
 		h.scheduled[i.Name] = v
 	}
 }
