@@ -45,11 +45,14 @@ type offline struct {
 	config settings.Config
 	sudo   bool // root runs the command for the packaged member
 	starts bool // and systemd runs that member
+
+	forPerson bool // standard output is a terminal; scripts rely on the released words
 }
 
 // loadOffline reads the packaged settings, unless the caller has chosen a member or is
 // cleatctl snapshot restore, which promises to read none. Even then root leaves no files of its own to the service.
 func loadOffline(c *cli.Context) (m offline, err error) {
+	m.forPerson = term.IsTerminal(int(os.Stdout.Fd()))
 	path := packaged.ConfigFile()
 	if c.IsSet(outputFlag) && unix.Access(path, unix.R_OK) != nil { // it needs at most the settings of a bucket
 		path = ""
@@ -124,7 +127,7 @@ func (m offline) invite(w io.Writer, cluster uint64, machines int) error {
 		fmt.Fprintln(w, "The member runs. To add machines, run cleatctl invite.")
 		return nil
 	}
-	if err == nil && s.GetDoors().GetPeer() == "" { // as it should be in a drill
+	if m.forPerson && err == nil && s.GetDoors().GetPeer() == "" { // as it should be in a drill
 		fmt.Fprintln(w, "The member runs. To add machines, set advertise, restart the member, and run cleatctl invite.")
 		return nil
 	}

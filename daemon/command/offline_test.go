@@ -32,23 +32,28 @@ func (m startedMember) Invite(ctx context.Context, r *admin.InviteRequest) (*adm
 }
 
 func TestInvite_NeedsAPeerListener(t *testing.T) {
-	for peer, want := range map[string]string{
-		"":         "The member runs. To add machines, set advertise",
-		"db1:2380": "sudo cleatd join --token TOKEN 'db1:2380'",
+	for _, c := range []struct {
+		peer      string
+		forPerson bool
+		want      string
+	}{
+		{"", true, "The member runs. To add machines, set advertise"},
+		{"", false, "The member runs, but cannot invite the other machines: "},
+		{"db1:2380", true, "sudo cleatd join --token TOKEN 'db1:2380'"},
 	} {
-		m := offline{starts: true}
+		m := offline{starts: true, forPerson: c.forPerson}
 		m.config.Socket = filepath.Join(t.TempDir(), "s")
 		listener, err := net.Listen("unix", m.config.Socket)
 		if err != nil {
 			t.Fatal(err)
 		}
 		server := grpc.NewServer()
-		admin.RegisterAdminServer(server, startedMember{peer: peer})
+		admin.RegisterAdminServer(server, startedMember{peer: c.peer})
 		go server.Serve(listener)
 		t.Cleanup(server.Stop)
 		var output strings.Builder
-		if err := m.invite(&output, 7, 2); err != nil || !strings.Contains(output.String(), want) {
-			t.Errorf("with the peer listener %q: %v, %s", peer, err, &output)
+		if err := m.invite(&output, 7, 2); err != nil || !strings.Contains(output.String(), c.want) {
+			t.Errorf("with the peer listener %q: %v, %s", c.peer, err, &output)
 		}
 	}
 }

@@ -299,7 +299,7 @@ func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
 		}, "source_time", r.SourceTime)
 	}
 	fmt.Fprintf(c.App.Writer, "Restored %s in %s: member %016x of the new cluster %016x, at revision %d. %s\n",
-		describeContents(r), m.config.DataDir, r.Member, r.Cluster, r.Revision, m.nextStep())
+		m.describeContents(r), m.config.DataDir, r.Member, r.Cluster, r.Revision, m.nextStep())
 	if c.IsSet(atFlag) || !r.SourceTime.IsZero() {
 		fmt.Fprintf(c.App.Writer, "The keys are those of %s in %s.\n", source.Describe(source.Moment{Revision: r.SourceRevision, Time: r.SourceTime}), r.File)
 	} else if r.File != c.Args().First() {
@@ -312,7 +312,10 @@ func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
 	return nil
 }
 
-func describeContents(r daemon.RestoreResult) string {
+func (m offline) describeContents(r daemon.RestoreResult) string {
+	if !m.forPerson {
+		return fmt.Sprintf("%d changes, %d leases, %d users and %d roles", r.Changes, r.Leases, r.Users, r.Roles)
+	}
 	return english.WordSeries([]string{
 		english.Plural(r.Changes, "key version", ""), english.Plural(r.Leases, "lease", ""),
 		english.Plural(r.Users, "user", ""), english.Plural(r.Roles, "role", ""),

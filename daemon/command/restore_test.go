@@ -3,11 +3,16 @@
 package command
 
 import (
+	"flag"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/cleatd/cleat/daemon"
 )
 
 func TestParseAt(t *testing.T) {
@@ -53,5 +58,19 @@ func TestRestore_ListsEachHistoryOnALine(t *testing.T) {
 	code := Build{}.Main([]string{"cleatd", "restore", "--data-dir", filepath.Join(t.TempDir(), "data"), dir}, &stderr)
 	if lines := strings.Split(stderr.String(), "\n"); code != 2 || len(lines) != 4 || !strings.HasPrefix(lines[1], "  "+latest) || !strings.HasPrefix(lines[2], "  "+drill) {
 		t.Errorf("it exits with %d: %s", code, &stderr)
+	}
+}
+
+func TestPrintRestored_KeepsTheReleasedWordsInAPipe(t *testing.T) {
+	for forPerson, want := range map[bool]string{
+		false: "Restored 1 changes, 1 leases, 2 users and 0 roles in ",
+		true:  "Restored 1 key version, 1 lease, 2 users and 0 roles in ",
+	} {
+		var output strings.Builder
+		c := cli.NewContext(&cli.App{Writer: &output}, new(flag.FlagSet), nil)
+		err := printRestored(c, offline{forPerson: forPerson}, daemon.RestoreResult{Changes: 1, Leases: 1, Users: 2})
+		if err != nil || !strings.HasPrefix(output.String(), want) {
+			t.Errorf("%v: %s, want %q", err, &output, want)
+		}
 	}
 }

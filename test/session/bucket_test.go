@@ -68,7 +68,7 @@ func TestBucket_RestoresALostCluster(t *testing.T) {
 		{bucket, empty, bucket + " has those of 2 clusters; append the name of one"},
 		{bucket + "/none", empty, bucket + "/none has none"},
 		{bucket + "/none.db", empty, "(NoSuchKey)"},
-		{bucket + "/" + newest, empty, "Restored 1 key version, 0 leases"},
+		{bucket + "/" + newest, empty, "Restored 1 changes, 0 leases"},
 	} {
 		if out := restore(c.url, c.dir); !strings.Contains(out, c.want) {
 			t.Errorf("restore %s printed %s, want %q", c.url, out, c.want)
