@@ -8,6 +8,7 @@
 package timeline
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -99,18 +100,22 @@ func FormatTime(t time.Time) string { return duration.FormatMoment(t.Local()) }
 type CompactedError struct{ error }
 
 // beforeAllError means that a time is before a history of which nothing is compacted.
-type beforeAllError struct{ error }
+type beforeAllError struct {
+	error
+	lastUntimed int64 // the changes up to this revision have no time
+}
 
 func (e beforeAllError) Unwrap() error { return e.error }
 
 // FirstAfter returns the first revision after a point that has a time. If the time is before
-// the history and nothing is compacted, that is 0, which stands for all revisions.
-func FirstAfter(ctx context.Context, s *connect.Session, p *Point) (int64, error) {
+// the history and nothing is compacted, that is 0, which stands for all revisions. Those up
+// to lastUntimed may then be older than the point.
+func FirstAfter(ctx context.Context, s *connect.Session, p *Point) (first, lastUntimed int64, err error) {
 	at, err := Locate(ctx, s, p)
-	if errors.As(err, new(beforeAllError)) {
-		return 0, nil
+	if before := new(beforeAllError); errors.As(err, before) {
+		return 0, before.lastUntimed, nil
 	}
-	return at.Revision + 1, err
+	return at.Revision + 1, 0, err
 }
 
 // Locate returns the revision that was current at a point in time. Members that
@@ -153,7 +158,7 @@ func Locate(ctx context.Context, s *connect.Session, p *Point) (Moment, error) {
 			FormatTime(p.Time), MomentOf(response.GetTimed()))}
 	}
 	if oldest.Revision <= 1 {
-		return Moment{}, beforeAllError{err}
+		return Moment{}, beforeAllError{err, cmp.Or(response.GetTimed().GetRevision(), newest.Revision)}
 	}
 	return Moment{}, err
 }

@@ -95,7 +95,12 @@ func firstSince(ctx context.Context, s *connect.Session, p *timeline.Point) (int
 	if p.Time.IsZero() {
 		return p.Revision, nil
 	}
-	return timeline.FirstAfter(ctx, s, p)
+	first, lastUntimed, err := timeline.FirstAfter(ctx, s, p)
+	if lastUntimed > 1 { // revision 1 is the empty store
+		terminal.Note(s.CLI, "the changes up to revision %d have no time, and may be older than %s: "+
+			"to omit them, use --since %d", lastUntimed, timeline.FormatTime(p.Time), lastUntimed+1)
+	}
+	return first, err
 }
 
 // lastChangeBefore explains why an existing key has no history.

@@ -96,6 +96,29 @@ func TestHistory_SinceMayPrecedeAHistoryThatIsComplete(t *testing.T) {
 	}
 }
 
+// A cluster that was restored from a snapshot of etcd has old changes without times.
+func TestHistory_SinceSaysThatUntimedChangesMayBeOlder(t *testing.T) {
+	for name, c := range map[string]struct {
+		timed *admin.Moment
+		want  string
+	}{
+		"times began later":   {&admin.Moment{Revision: 500}, "the changes up to revision 500 have no time"},
+		"no time is recorded": {nil, "the changes up to revision 600 have no time"},
+		"all have a time":     {&admin.Moment{Revision: 1}, ""},
+	} {
+		f := &fakeHistory{
+			changes: []*admin.Change{{Key: []byte("a"), At: &admin.Moment{Revision: 7}}},
+			located: &admin.LocateResponse{
+				Oldest: &admin.Moment{Revision: 1}, Newest: &admin.Moment{Revision: 600}, Timed: c.timed,
+			},
+		}
+		_, _, stderr := ctltest.Run(t, "history", "a", "--since", "2 hours ago", "--socket", f.serve(t))
+		if !strings.Contains(stderr, c.want) || strings.Contains(stderr, "no time") != (c.want != "") {
+			t.Errorf("%s: %s", name, stderr)
+		}
+	}
+}
+
 func TestHistoryAndUndo_RejectInvalidArguments(t *testing.T) {
 	for line, want := range map[string]string{
 		"history":                           "needs KEY",
