@@ -53,9 +53,10 @@ func Check(s *file.Reader, bump int64) (Contents, error) {
 	}
 	err := eachChange(s, func(c kv.Change) error {
 		f.Revision = max(f.Revision, c.Main)
-		f.Changes++
-		if len(c.Key) == 0 {
+		if len(c.Key) == 0 { // the mark that a raised revision leaves
 			f.Bumped = c.Main
+		} else {
+			f.Changes++
 		}
 		return nil
 	})

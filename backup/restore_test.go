@@ -227,6 +227,15 @@ func TestRestore_RaisesTheRevision(t *testing.T) {
 	}
 }
 
+func TestCheck_CountsNoChangeForARaisedRevision(t *testing.T) {
+	s := newTestState(t)
+	s.put("k", "v", 0)
+	found, err := checkOnly(t, restored(t, s.save(), 1000).save(), 0)
+	if err != nil || found.Changes != 1 {
+		t.Errorf("%d changes, %v; want 1", found.Changes, err)
+	}
+}
+
 // checkOnly calls Check without verifying the checksum.
 func checkOnly(t *testing.T, path string, bump int64) (Contents, error) {
 	t.Helper()
