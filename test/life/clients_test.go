@@ -281,7 +281,8 @@ func (l *life) audit(m *machine, upTo int64) {
 	}
 	var response *etcdserverpb.RangeResponse
 	l.awaitRequest(m.name+" serves the ledger", func(ctx context.Context) (err error) {
-		if response, err = m.read(ctx, ledgerPrefix); err != nil || m != l.site {
+		response, err = m.read(ctx, ledgerPrefix)
+		if err != nil || m != l.site {
 			return err
 		}
 		reached := response.Header.Revision

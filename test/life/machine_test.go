@@ -181,7 +181,8 @@ func (m *machine) status() (report, error) {
 func (m *machine) awaitStatus(what string, check func(report) error) (r report) {
 	m.life.t.Helper()
 	m.life.await(m.name+": "+what, func() (err error) {
-		if r, err = m.status(); err != nil {
+		r, err = m.status()
+		if err != nil {
 			return err
 		}
 		return check(r)
