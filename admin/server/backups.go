@@ -47,7 +47,8 @@ type Backups struct {
 // Register adds the service to the gRPC server of the Unix socket.
 func (b *Backups) Register(r grpc.ServiceRegistrar) { admin.RegisterBackupServer(r, b) }
 
-var errNoBackups = status.Error(codes.FailedPrecondition, "cleat: this member makes no backups: set backup-to or continuous-backup-to in /etc/cleat/cleatd.toml, then run systemctl reload cleatd")
+var errNoBackups = status.Error(codes.FailedPrecondition, "cleat: this member makes no backups: "+
+	"set backup-to or continuous-backup-to in /etc/cleat/cleatd.toml; docs/operate/backup.md has the steps")
 
 // settings fails if the member makes no backups.
 func (b *Backups) settings() (BackupSettings, error) {
