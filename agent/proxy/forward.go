@@ -9,6 +9,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -56,13 +57,21 @@ var callOptions = []grpc.CallOption{
 var errInterrupted = status.Error(codes.Unavailable,
 	"cleat: the agent's connection to the member was closed; a write may still take effect")
 
-// handle serves a call, and reports Canceled only if the client has canceled it. gRPC also returns
-// that code when the agent closes its connection to a member, which may have executed the request.
-// etcd's Go client retries any unary call after Canceled, so it would write twice.
+// handle serves a call, and reports Canceled or DeadlineExceeded only if that is true of the client's
+// context. gRPC also returns the former when the agent closes its connection to a member, and a member
+// whose clock runs faster returns the latter early. The member may have executed the request, and
+// etcd's Go client retries any unary call after these codes, so it would write twice.
 func (p *Proxy) handle(_ any, stream grpc.ServerStream) error {
 	err := p.forward(stream)
-	if status.Code(err) == codes.Canceled && stream.Context().Err() == nil {
-		return errInterrupted
+	switch ctx := stream.Context(); status.Code(err) {
+	case codes.Canceled:
+		if ctx.Err() == nil {
+			return errInterrupted
+		}
+	case codes.DeadlineExceeded: // the context's timer may fire late, so the clock decides
+		if deadline, has := ctx.Deadline(); !has || time.Now().Before(deadline) {
+			return rpctypes.ErrGRPCTimeout
+		}
 	}
 	return err
 }

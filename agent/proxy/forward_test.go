@@ -334,3 +334,25 @@ func TestForward_ClosedConnectionMakesAStreamUnavailable(t *testing.T) {
 		t.Errorf("got %v, want Unavailable", err)
 	}
 }
+
+// A member whose clock runs faster reaches the deadline first. etcd's client must not send the write again.
+func TestForward_EarlyDeadlineRepeatsNoWrite(t *testing.T) {
+	var puts atomic.Int64
+	member := startFake(t, &fakeMember{put: func(context.Context, *pb.PutRequest) (*pb.PutResponse, error) {
+		if puts.Add(1) == 1 {
+			return nil, rpctypes.ErrGRPCDeadlineExceeded
+		}
+		return new(pb.PutResponse), nil
+	}})
+	agent := startProxy(t, member, Options{})
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{agent.Target()}, Logger: zap.NewNop()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+	defer cancel()
+	if _, err := client.Put(ctx, "k", "v"); !errors.Is(err, rpctypes.ErrTimeout) || puts.Load() != 1 {
+		t.Errorf("got %v after %d puts, want a timeout after one", err, puts.Load())
+	}
+}
