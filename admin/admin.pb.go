@@ -4190,7 +4190,7 @@ type AgentUser struct {
 	Certificate *Certificate `protobuf:"bytes,7,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// renewal says why the certificate could not be renewed, or is empty.
 	Renewal string `protobuf:"bytes,8,opt,name=renewal,proto3" json:"renewal,omitempty"`
-	// problem says why there is no connection, or is empty.
+	// problem says why the user's requests fail, or is empty.
 	Problem string `protobuf:"bytes,9,opt,name=problem,proto3" json:"problem,omitempty"`
 	// problem_reason is problem for programs: AGENT_NEEDS_LOGIN if the problem
 	// advises a new login. Older agents leave it empty.

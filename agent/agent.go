@@ -304,7 +304,7 @@ type UserStatus struct {
 	Endpoints           []string
 	NotBefore, NotAfter time.Time // of the certificate
 	Serial              string
-	Problem             string // why it is not connected, "" if it is
+	Problem             string // why it cannot serve requests, "" if it can
 	ProblemReason       string // the same for programs, such as AGENT_NEEDS_LOGIN
 	Renewal             string // why the last renewal has failed, "" if it has not
 }

@@ -34,13 +34,7 @@ func (i *identity) followCluster(ctx context.Context) {
 	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
 	for timeout := checkTimeout; ; {
-		list, err := memberList(ctx, router{i.upstream, i.agent.admin}, timeout)
-		switch {
-		case err == nil:
-			i.noteMembers(list)
-		case !hasQuorum(err) && i.upstream.leave(ctx):
-			i.agent.log.Warn("left a member without a quorum", "user", i.user, "cause", err)
-		}
+		i.checkMember(ctx, timeout)
 		select {
 		case <-ctx.Done():
 			return
@@ -51,6 +45,26 @@ func (i *identity) followCluster(ctx context.Context) {
 		}
 	}
 }
+
+func (i *identity) checkMember(ctx context.Context, timeout time.Duration) {
+	list, err := memberList(ctx, router{i.upstream, i.agent.admin}, timeout)
+	_, connected := i.upstream.current()
+	switch {
+	case err == nil:
+		i.noteMembers(list)
+	case hasQuorum(err):
+	case i.upstream.leave(ctx):
+		i.agent.log.Warn("left a member without a quorum", "user", i.user, "cause", err)
+	case connected:
+		i.checksWithoutQuorum.Add(1)
+		return
+	}
+	i.checksWithoutQuorum.Store(0)
+}
+
+// lacksQuorum reports whether the last checks have found no member with a quorum. One check is
+// not enough, because it may fall into an election.
+func (i *identity) lacksQuorum() bool { return i.checksWithoutQuorum.Load() >= 2 }
 
 // stall has followCluster check the member now.
 func (i *identity) stall() {

@@ -5,6 +5,7 @@ package agent
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -68,5 +69,20 @@ func TestUpstream_RefusesClustersThatEachWrite(t *testing.T) {
 	testprocess.Eventually(t, "a request", func() error { return get(t, u) })
 	if m, _ := u.current(); m.Cluster != c.id {
 		t.Errorf("it uses %+v", m)
+	}
+}
+
+func TestIdentity_ReportsAClusterWithoutQuorum(t *testing.T) {
+	c := newFakeCluster(t)
+	member := c.startMember("0000000000000001")
+	u := c.connect(member.endpoint)
+	a := &Agent{dir: t.TempDir(), log: slog.New(slog.DiscardHandler)}
+	i := &identity{agent: a, bundle: u.bundle, upstream: u}
+	for n, check := range []struct{ alone, reported bool }{{true, false}, {true, true}, {false, false}, {true, false}} {
+		member.alone.Store(check.alone)
+		i.checkMember(t.Context(), testprocess.Timeout)
+		if s := i.status(); !s.Connected || (s.Problem != "") != check.reported {
+			t.Errorf("after check %d: connected %v, problem %q", n+1, s.Connected, s.Problem)
+		}
 	}
 }

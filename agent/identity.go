@@ -16,6 +16,7 @@ import (
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/handoff"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // identity is a user of the cluster as which programs of this machine may act.
@@ -28,6 +29,8 @@ type identity struct {
 	renewal  atomic.Pointer[string] // why the last renewal has failed; nil: it has not
 	stalled  chan struct{}          // full while a check of the member is due
 	cached   prometheus.Counter     // reads that needed no member
+
+	checksWithoutQuorum atomic.Int64 // in a row, while connected
 
 	stop    context.CancelFunc
 	writers sync.WaitGroup // of the bundle's files; stop ends them
@@ -154,6 +157,9 @@ func (i *identity) status() UserStatus {
 	}
 	s.Member, s.Connected = i.upstream.current()
 	problem, typed := i.upstream.problem()
+	if problem == "" && i.lacksQuorum() {
+		problem, typed = "no member that the agent reaches has a quorum", reason.NotServing
+	}
 	s.Problem = problem
 	s.ProblemReason = string(typed)
 	if why := i.renewal.Load(); why != nil {

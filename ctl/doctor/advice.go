@@ -380,6 +380,9 @@ func adviseAgent(a *admin.Agent, now time.Time) Findings {
 		case !u.GetConnected():
 			f.add(Fault, "agent", "run cleatctl status on a member; if the cluster is healthy, check the network to it",
 				"user %s is not connected: %s", u.GetName(), u.GetProblem())
+		case u.GetProblem() != "":
+			f.add(Fault, "agent", "run cleatctl status on a member",
+				"the requests of user %s fail: %s", u.GetName(), u.GetProblem())
 		}
 		if u.GetRenewal() != "" && now.Before(end) {
 			f.add(Warning, "agent", "cleatd tries again; if the certificate was revoked, "+logInAgain,

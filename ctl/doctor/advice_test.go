@@ -196,6 +196,7 @@ func TestAdvise_JudgesAnAgentByItsConnections(t *testing.T) {
 		{"a connected user", user(time.Hour, true, "", ""), "", ""},
 		{"no connection", user(time.Hour, false, "the agent reaches no member at https://db:2379: no response yet", ""), Fault, "reaches no member at https://db:2379"},
 		{"a revoked certificate", user(time.Hour, false, "the certificate was refused: run cleatctl login --agent again", ""), Fault, "run cleatctl login --agent again"},
+		{"no quorum", user(time.Hour, true, "no quorum", ""), Fault, "the requests of user web fail: no quorum"},
 		{"an expired certificate", user(-time.Hour, true, "", ""), Fault, "the certificate of user web expired on "},
 		{"a failed renewal", user(time.Hour, true, "", "nobody answers"), Warning, "cannot be renewed: nobody answers"},
 	} {

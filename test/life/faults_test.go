@@ -60,6 +60,7 @@ func (l *life) killMajority() {
 	first.kill()
 	second.kill()
 	survivor.awaitFinding(isFault)
+	l.agent.awaitFinding(isFault)
 	l.prometheus.awaitAlert("CleatNoLeader", firstSite)
 	first.start()
 	second.start()
