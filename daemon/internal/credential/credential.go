@@ -217,7 +217,7 @@ func JoinToken(c *settings.Config, addresses []string) (pki.Token, error) {
 	}
 	if path == "" {
 		return pki.Token{}, fmt.Errorf("%w: this machine has no token to join the cluster at %s, and is not a member "+
-			"of it; if it has lost its data, replace its member (docs/operate/recover.md); if it is new, run sudo cleatd "+
+			"of it; if it has lost its data, follow docs/operate/recover.md; if it is new, run sudo cleatd "+
 			"join, or give it cluster-token-file, token-file, or the systemd credential %s",
 			settings.ErrConfig, strings.Join(addresses, ","), tokenCredential)
 	}
