@@ -45,6 +45,7 @@ func TestAlerts_FireForEveryFault(t *testing.T) {
 		"outside CA":      alertOnOutsideCA,
 		"second site":     alertOnSecondSite,
 		"agent":           alertOnAgent,
+		"agent's quorum":  alertOnAgentWithoutQuorum,
 		"second clusters": alertOnSecondCluster,
 	}
 	seen, ran := map[faultAlert]bool{}, 0
@@ -267,6 +268,16 @@ func alertOnAgent(t *testing.T, p *monitoring) {
 
 	agent.logOutAgent()
 	p.expect("is logged out", "CleatAgentFault")
+}
+
+func alertOnAgentWithoutQuorum(t *testing.T, p *monitoring) {
+	voters, agent := startThreeWith(t, withMetricsListener(t)), startMember(t, monitoredOptions(t, "app"))
+	agent.becomeAgent(voters[0], "app")
+	p.targets = append(slices.Clone(voters), agent)
+	must(t, voters[2].shutdown())
+	_ = voters[1].shutdown() // it may find no successor
+	p.expect("the agent reaches has a quorum",
+		"CleatAgentFault", "CleatMemberDown", "CleatQuorumAtRisk", "CleatNoLeader")
 }
 
 func TestAlerts_ReportNoMemberAsReachableBeforeAskingIt(t *testing.T) {

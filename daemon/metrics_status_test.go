@@ -52,6 +52,7 @@ var faultAlerts = []faultAlert{
 	{"caCertificates", 1, "certificate expired on", "CleatCertificateExpires"},
 	{"adviseAgent", 1, "is logged out", "CleatAgentFault"},
 	{"adviseAgent", 1, "is not connected", "CleatAgentFault"},
+	{"adviseAgent", 1, "the agent reaches has a quorum", "CleatAgentFault"},
 	{"adviseAgent", 2, "certificate for user", "CleatAgentFault"}, // it has expired or is refused
 }
 
