@@ -39,7 +39,7 @@ func TestFollow_WarnsIfACertificateWouldGetOtherRights(t *testing.T) {
 	p := newOutsidePKI(t)
 	trust := "--trusted-ca-file=" + p.bundle
 	open, tickets, logins := startEtcdWithPassword(t, p), startEtcdWithPassword(t, p, trust), startEtcdWithPassword(t, p, trust, "--client-cert-auth")
-	const aboutRoot = "a certificate named root"
+	const aboutRoot = "logs in as root with a certificate"
 	for _, c := range []struct {
 		name, source, users, client string
 		warning, note               string
