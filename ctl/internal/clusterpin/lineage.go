@@ -44,6 +44,7 @@ const (
 // cancels work, and calls it again for that cluster if the rule allows it. Otherwise it returns
 // a [ChangedError].
 func (p *Pin) Run(ctx context.Context, conn grpc.ClientConnInterface, rule Rule, work func(context.Context) error) error {
+	var accepted error // the last change that the rule has allowed
 	for {
 		working, stop := context.WithCancel(ctx)
 		var result error
@@ -55,6 +56,11 @@ func (p *Pin) Run(ctx context.Context, conn grpc.ClientConnInterface, rule Rule,
 		change, changed := p.await(done)
 		stop()
 		<-done
+		if !changed && accepted != nil && errors.Is(result, accepted) {
+			// etcd's client gives a new watch the error of a stream that it is still closing.
+			accepted = nil
+			continue
+		}
 		if !changed || ctx.Err() != nil {
 			return result
 		}
@@ -66,6 +72,7 @@ func (p *Pin) Run(ctx context.Context, conn grpc.ClientConnInterface, rule Rule,
 			return err
 		}
 		p.cluster.Store(change.To)
+		accepted = change
 	}
 }
 
