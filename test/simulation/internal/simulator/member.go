@@ -37,7 +37,8 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 	c.UnappliedBytes = cmp.Or(int64(s.unapplied), c.UnappliedBytes)
 	m := &member{Machine: machine, id: c.Member, machine: p.machine, process: host.Current(), state: state, logger: c.Logger}
 	start := consensus.Start{
-		Name: p.Name, ID: c.Member, Disk: p.raftFiles(), Go: m.process.Go, Intercept: p.intercept, KeepsLog: p.cluster.plan.keepsLog,
+		Name: p.Name, ID: c.Member, Disk: p.raftFiles(), Go: m.process.Go, Intercept: p.intercept,
+		KeepsLog: p.cluster.plan.keepsLog && !p.cluster.plan.leavesOneMember(),
 		Emit: func(e consensus.Event) { p.cluster.emit(p.machine, event(e)) },
 	}
 	host.Outside(func() { start.Cluster = p.clusterID() })

@@ -184,6 +184,12 @@ func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 	return p
 }
 
+// leavesOneMember reports whether a repair may remove one of two members. The other one then keeps
+// only a short log.
+func (p *plan) leavesOneMember() bool {
+	return p.voters+p.learners == 2 && slices.Contains(p.kinds, repairFault)
+}
+
 // drawKinds adds a few of some kinds of faults, and all that the run must have.
 func (p *plan) drawKinds(d dice, among []*kind) {
 	for before := len(p.kinds); len(p.kinds) < before+2; {
