@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -91,7 +92,9 @@ func (m *machine) isCorrupted() bool {
 // corruptForRepair flips bits in the log and the store of a member. Many are unused, so it
 // loses a file in the end unless its repair has begun.
 func corruptForRepair(i *injection) func() {
-	m := i.victim((*machine).expendable)
+	// By chance alone, hardly any run would corrupt one machine that often.
+	isAtLimit := func(m *machine) bool { return m.fleet.repairs == i.cluster.plan.repairsPerDay && m.expendable() }
+	m := cmp.Or(i.victim(isAtLimit), i.victim((*machine).expendable))
 	if m == nil {
 		return nothing
 	}
