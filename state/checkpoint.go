@@ -87,6 +87,7 @@ func (p *PreparedRestore) Install() error {
 	if errors.Is(err, kv.ErrOldCheckpoint) {
 		return err
 	}
+	m.replacements++
 	m.tokens.Clear() // the skipped entries may have revoked some of them
 	if err == nil {
 		err = m.leases.Reload(LeaseReader(m.store))
@@ -99,4 +100,12 @@ func (p *PreparedRestore) Install() error {
 	}
 	m.ledgerWaiters.notifyAll()
 	return nil
+}
+
+// Replacements returns how many checkpoints have replaced the state since the start. It waits for
+// one that is being installed.
+func (m *Machine) Replacements() uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.replacements
 }

@@ -66,6 +66,7 @@ type Machine struct {
 	until      int64 // see ApplyUntil; zero: no limit
 
 	forgottenTerm, forgottenIndex uint64 // see ForgetLogins; guarded by mu
+	replacements                  uint64 // see Replacements; guarded by mu
 
 	lastChange atomic.Uint64 // see LastChange
 	changed    chan struct{} // has a value after lastChange has grown; see AwaitUntimed

@@ -41,6 +41,7 @@ type archiver struct {
 	newest     *chain.Object // that a base and pieces lead to; may be nil
 	restorable *chain.Object // the newest that this member's recipients can restore; may be nil
 	lost       string        // why newest is nil, unless this is the cluster's first base
+	compared   uint64        // Machine.Replacements when the last successful look began
 
 	stopping  bool           // this is the last step
 	unused    bool           // see errUnused

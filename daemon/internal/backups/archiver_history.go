@@ -25,6 +25,10 @@ import (
 // writes. If the cluster continued that chain, its own bases would push those writes out of the
 // window, and pruning would delete them. So the archiver compares the chain's end with its own
 // history, and leaves a chain that contradicts it untouched.
+//
+// A comparison holds only for the state that it was made with. A leader that started from an old
+// disk image can replace the state of a running member with a checkpoint. So after any checkpoint
+// the archiver compares again, and starts no job until it has.
 
 // relation says how the end of a chain relates to this member's history.
 type relation int
@@ -54,10 +58,15 @@ func (a *archiver) look(ctx context.Context) (err error) {
 	if err := a.loadSalt(ctx); err != nil {
 		return err
 	}
+	replacements := a.Machine.Replacements()
+	if replacements != a.compared {
+		a.tip = nil
+	}
 	related, err := a.keepOrChooseChain(ctx)
 	if err != nil {
 		return err
 	}
+	a.compared = replacements
 	a.checkVanished(ctx)
 
 	a.tip = a.chain.Tip()
@@ -89,11 +98,19 @@ func (a *archiver) keepOrChooseChain(ctx context.Context) (relation, error) {
 	if err != nil {
 		return 0, err
 	}
-	if related == foreign { // a copy of this cluster has appended to it
+	// A chain becomes foreign when a copy of this cluster appends to it. And the leader that has sent
+	// a checkpoint may have left a chain that this member can no longer compare.
+	mayBeLeft := related == earlier && a.chain.Tip() != nil && a.stateWasReplaced()
+	if related == foreign || mayBeLeft {
 		return a.chooseChain(ctx)
 	}
 	return related, nil
 }
+
+var errStateReplaced = errors.New("this member has received the leader's state, and must read the backup again")
+
+// stateWasReplaced reports whether a checkpoint has arrived since the last comparison.
+func (a *archiver) stateWasReplaced() bool { return a.Machine.Replacements() != a.compared }
 
 // hasSettledOnChain is false while the archiver has no chain, or only the empty first one. That
 // choice is repeated, because the target may have been a disk that was not mounted yet.
@@ -225,7 +242,8 @@ func (a *archiver) relate(ctx context.Context, end *chain.Object) (relation, err
 		return ours, nil
 	}
 	if a.isAhead(end) {
-		if a.stopping { // the chain has all that this member could add
+		hasAllChanges := end.To.Index >= a.Machine.LastChange()
+		if a.stopping && hasAllChanges {
 			return 0, errChainAhead
 		}
 		current := a.catchUp(ctx)

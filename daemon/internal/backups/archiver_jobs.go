@@ -59,6 +59,9 @@ func (a *archiver) startJob(ctx context.Context) error {
 		a.runJob(ctx, writeBase)
 		return nil
 	}
+	if a.stateWasReplaced() {
+		return errStateReplaced
+	}
 	id := a.chain.ID // the job must not read a.chain, which the next step may replace
 	a.pruned = time.Now()
 	a.runJob(ctx, func(ctx context.Context) error { return a.prune(ctx, id) })
@@ -106,25 +109,18 @@ func (a *archiver) finishJob(err error) {
 	a.jobFailure = err
 }
 
-var errBehindChain = errors.New("the cluster lacks changes that its continuous backup has, and will begin another chain")
-
 // prepareBase takes a checkpoint, and returns the job that writes it as a base.
 //
 // It first writes the pieces up to the checkpoint, so that one of them ends exactly there. That
 // links the base into the chain's path. Otherwise the next pieces would build either on the base or
 // on the earlier pieces, but not on both.
-//
-// It refuses a checkpoint with a lower revision than the chain's end. A leader that started from an
-// old disk image may have replaced this member's state since the archiver compared the two. The chain
-// then has the last copy of the lost writes, which would be pruned once this base left the window.
 func (a *archiver) prepareBase(ctx context.Context) (job, error) {
 	checkpoint, head, err := a.Machine.HeadCheckpoint()
 	if err != nil {
 		return nil, err
 	}
-	if a.newest != nil && head.Revision < a.newest.Revision {
-		a.tip = nil // the next look compares them again
-		return nil, errors.Join(errBehindChain, checkpoint.Close())
+	if a.stateWasReplaced() {
+		return nil, errors.Join(errStateReplaced, checkpoint.Close())
 	}
 	o := chain.Object{Moment: chain.Moment{Revision: head.Revision, Time: a.now()}, Uptime: a.Machine.Uptime()}
 	if err := a.writePiecesTo(ctx, head, o.Time); err != nil {

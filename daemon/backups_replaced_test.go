@@ -1,0 +1,228 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/backup/archive"
+	"github.com/cleatd/cleat/daemon/internal/chain"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/raft"
+)
+
+// cuttable is a network that opens nothing while it is cut.
+type cuttable struct {
+	raft.Network
+	cut *atomic.Bool
+}
+
+func (n cuttable) Dial(ctx context.Context, member uint64, address string) (net.Conn, error) {
+	if n.cut.Load() {
+		return nil, raft.ErrUnreachable
+	}
+	return n.Network.Dial(ctx, member, address)
+}
+
+func (n cuttable) Call(ctx context.Context, member uint64, address string, request []byte) ([]byte, error) {
+	if n.cut.Load() {
+		return nil, raft.ErrUnreachable
+	}
+	return n.Network.Call(ctx, member, address, request)
+}
+
+func (n cuttable) SendCheckpoint(ctx context.Context, member uint64, address string, state io.WriterTo) error {
+	if n.cut.Load() {
+		return raft.ErrUnreachable
+	}
+	return n.Network.SendCheckpoint(ctx, member, address, state)
+}
+
+// replacement is a sole voter that returns from an old disk image, and a learner that keeps running.
+type replacement struct {
+	t         *testing.T
+	cut       atomic.Bool
+	to, image string
+	voter     Options
+	leader    *testMember
+	learner   *reloadableMember
+	lost      int64 // the last revision of the lost history
+}
+
+func (r *replacement) options(name string) Options {
+	o := withShortLog(advertisedOptions(r.t, name))
+	shorten := o.faults.raft
+	o.faults.raft = func(c *raft.Config) {
+		if name == "one" {
+			shorten(c)
+		}
+		c.Network = cuttable{c.Network, &r.cut}
+	}
+	return o
+}
+
+// beginReplacement takes the image, and archives the writes that will be lost.
+func beginReplacement(t *testing.T) *replacement {
+	r := &replacement{t: t, to: t.TempDir(), image: filepath.Join(shortDir(t), "image")}
+	r.voter = r.options("one")
+	r.leader = startMember(t, r.voter)
+	o := r.options("two")
+	continuously(&o, r.to)
+	r.learner = beginReloading(t, o)
+	r.learner.join(r.leader.invite(&admin.InviteRequest{Learner: true}))
+	r.learner.awaitArchived()
+	must(t, r.learner.shutdown(), r.leader.shutdown(), os.CopyFS(r.image, os.DirFS(r.voter.Config.DataDir)))
+	// The exchange of incarnations stops a voter that returns without a later term.
+	fromImage := r.voter
+	fromImage.Config.DataDir = r.image
+	for range 3 {
+		must(t, startMember(t, fromImage).shutdown())
+	}
+	r.leader = startMember(t, r.voter)
+	r.learner = beginReloading(t, o)
+	for range 10 {
+		r.leader.mustPut("lost", "write")
+	}
+	r.lost = r.learner.awaitArchived().Newest.Revision
+	return r
+}
+
+// rollBack starts the voter from its image, in a later term and cut off from the learner.
+func (r *replacement) rollBack() {
+	r.cut.Store(true)
+	must(r.t, r.leader.shutdown(), os.RemoveAll(r.voter.Config.DataDir), os.Rename(r.image, r.voter.Config.DataDir))
+	r.leader = startMember(r.t, r.voter)
+}
+
+// replace truncates the leader's log without a new revision, and lets it send a checkpoint.
+func (r *replacement) replace() {
+	past := r.learner.member().node.Status().Last + 20
+	for r.leader.member().node.Status().First <= past {
+		_, err := r.leader.client.Delete(testContext(r.t), strings.Repeat("absent", 150))
+		must(r.t, err)
+	}
+	r.cut.Store(false)
+	testprocess.Eventually(r.t, "the learner has the leader's state", func() error {
+		if applied := r.learner.member().node.Status().Applied; applied <= past {
+			return fmt.Errorf("it has applied entry %d", applied)
+		}
+		return nil
+	})
+}
+
+func (r *replacement) awaitLog(text string) {
+	r.t.Helper()
+	testprocess.Eventually(r.t, "the learner logs "+text, func() error {
+		if log := r.learner.said.String(); !strings.Contains(log, text) {
+			return fmt.Errorf("its log:\n%s", log)
+		}
+		return nil
+	})
+}
+
+func (r *replacement) chains() (all []*chain.Chain) {
+	store := archive.Folder{Path: r.to}.Objects()
+	ids, err := chain.List(r.t.Context(), store, 0)
+	must(r.t, err)
+	for _, id := range ids {
+		c, err := chain.Open(r.t.Context(), store, id)
+		must(r.t, err)
+		all = append(all, c)
+	}
+	return all
+}
+
+// wantLostChainKept waits until the learner has saved the new history, and checks where.
+func (r *replacement) wantLostChainKept(before []chain.Range) {
+	r.t.Helper()
+	testprocess.Eventually(r.t, "a chain has the new history", func() error {
+		status := r.learner.member().backups.ChainStatus()
+		if status.Failure != "" || status.Exposure != 0 || status.Chain.Number == 0 {
+			return fmt.Errorf("%+v", status)
+		}
+		return nil
+	})
+	status, all := r.learner.member().backups.ChainStatus(), r.chains()
+	if after := all[0].Ranges(); status.Chain.Number != 2 || !slices.Equal(before, after) {
+		r.t.Errorf("the learner writes chain %d of %d, and reports the gap %q\nchain 1 had %v\nand now has %v",
+			status.Chain.Number, len(all), status.Gap, before, after)
+	}
+}
+
+// pauseLearner gives it an archiver that has compared the chain, and will not look again by itself.
+func (r *replacement) pauseLearner() {
+	must(r.t, r.learner.reloadWith(func(c *settings.Config) { c.ContinuousBackupEvery = time.Hour }).Err)
+	r.learner.awaitRestorable()
+}
+
+func TestReplacedState_BeginsAnotherChain(t *testing.T) {
+	r := beginReplacement(t)
+	before := r.chains()[0].Ranges()
+	r.rollBack()
+	r.replace()
+	r.wantLostChainKept(before)
+}
+
+// The leader shares the target, and has begun chain 2. The learner itself cannot see the loss.
+func TestReplacedState_LeavesAChainThatTheLeaderHasLeft(t *testing.T) {
+	r := beginReplacement(t)
+	before := r.chains()[0].Ranges()
+	r.rollBack()
+	must(t, r.leader.shutdown())
+	continuously(&r.voter, r.to)
+	r.leader = startMember(t, r.voter)
+	r.leader.awaitGap(2, "old disk image")
+	for r.leader.member().store.Revision() <= r.lost {
+		r.leader.mustPut("other", "history")
+	}
+	r.replace()
+	r.wantLostChainKept(before)
+}
+
+func TestReplacedState_SavesTheLastWriteAtAStop(t *testing.T) {
+	r := beginReplacement(t)
+	r.pauseLearner()
+	r.rollBack()
+	r.replace()
+	r.learner.mustPut("acknowledged", "by the only member with a backup")
+	r.learner.awaitWrite()
+	revision := r.learner.member().store.Revision()
+	must(t, r.learner.shutdown())
+	if ranges := verifiedRanges(t, r.to, 2); ranges[0].Last.Revision != revision {
+		t.Errorf("chain 2 has %v, want revision %d", ranges, revision)
+	}
+}
+
+// A pruning becomes due while the learner has no quorum. The leader from the image then confirms it.
+func TestReplacedState_DoesNotPruneTheLostChain(t *testing.T) {
+	r := beginReplacement(t)
+	r.pauseLearner()
+	r.learner.mustPut("lost", "too") // a learner takes its turn only if the chain lacks a change
+	r.rollBack()
+
+	// A new archiver stands in for the hour after which a pruning is due.
+	must(t, r.learner.reloadWith(func(c *settings.Config) { c.ContinuousBackupEvery = time.Second }).Err)
+	r.awaitLog("cannot catch up")
+	lost := r.chains()[0]
+	surplus := filepath.Join(r.to, lost.ID.String(), "00000000000000000000-abandoned.base.zst")
+	must(t, os.WriteFile(surplus, nil, 0o600))
+	r.replace()
+	r.wantLostChainKept(lost.Ranges())
+	if _, err := os.Stat(surplus); err != nil {
+		t.Errorf("the chain is pruned: %v", err)
+	}
+}
