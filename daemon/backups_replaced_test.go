@@ -60,7 +60,6 @@ type replacement struct {
 	voter     Options
 	leader    *testMember
 	learner   *reloadableMember
-	lost      int64 // the last revision of the lost history
 }
 
 func (r *replacement) options(name string) Options {
@@ -97,7 +96,7 @@ func beginReplacement(t *testing.T) *replacement {
 	for range 10 {
 		r.leader.mustPut("lost", "write")
 	}
-	r.lost = r.learner.awaitArchived().Newest.Revision
+	r.learner.awaitArchived()
 	return r
 }
 
@@ -177,22 +176,6 @@ func TestReplacedState_BeginsAnotherChain(t *testing.T) {
 	r.wantLostChainKept(before)
 }
 
-// The leader shares the target, and has begun chain 2. The learner itself cannot see the loss.
-func TestReplacedState_LeavesAChainThatTheLeaderHasLeft(t *testing.T) {
-	r := beginReplacement(t)
-	before := r.chains()[0].Ranges()
-	r.rollBack()
-	must(t, r.leader.shutdown())
-	continuously(&r.voter, r.to)
-	r.leader = startMember(t, r.voter)
-	r.leader.awaitGap(2, "old disk image")
-	for r.leader.member().store.Revision() <= r.lost {
-		r.leader.mustPut("other", "history")
-	}
-	r.replace()
-	r.wantLostChainKept(before)
-}
-
 func TestReplacedState_SavesTheLastWriteAtAStop(t *testing.T) {
 	r := beginReplacement(t)
 	r.pauseLearner()
@@ -224,5 +207,32 @@ func TestReplacedState_DoesNotPruneTheLostChain(t *testing.T) {
 	r.wantLostChainKept(lost.Ranges())
 	if _, err := os.Stat(surplus); err != nil {
 		t.Errorf("the chain is pruned: %v", err)
+	}
+}
+
+// The operator has started an old image by mistake, and has returned to the current disk. Chain 2
+// has the last copy of the image's writes. The learner then merely lags.
+func TestReplacedState_KeepsAHealthyMemberOnItsChain(t *testing.T) {
+	r := beginReplacement(t)
+	must(t, r.learner.shutdown(), r.leader.shutdown())
+	image := r.voter
+	image.Config.DataDir = r.image
+	continuously(&image, r.to)
+	m := startMember(t, image)
+	m.awaitGap(2, "old disk image")
+	must(t, m.shutdown())
+	r.leader = startMember(t, r.voter)
+	o := r.options("two")
+	o.Config = *r.learner.next.Load()
+	r.learner = beginReloading(t, o)
+	r.learner.awaitArchived()
+
+	r.cut.Store(true)
+	must(t, r.leader.shutdown()) // this closes the connections
+	r.leader = startMember(t, r.voter)
+	r.leader.mustPut("missed", "write")
+	r.replace()
+	if status := r.learner.awaitArchived(); status.Chain.Number != 1 {
+		t.Errorf("the learner writes %v", status.Chain)
 	}
 }

@@ -28,7 +28,7 @@ import (
 //
 // A comparison holds only for the state that it was made with. A leader that started from an old
 // disk image can replace the state of a running member with a checkpoint. So after any checkpoint
-// the archiver compares again, and starts no job until it has.
+// the archiver compares again, and neither begins a base nor prunes until it has.
 
 // relation says how the end of a chain relates to this member's history.
 type relation int
@@ -46,6 +46,8 @@ const (
 	// ours means that the cluster had the digest of the chain's end. The archiver appends pieces.
 	ours
 )
+
+var errStateReplaced = errors.New("this member has received the leader's state, and must read the backup again")
 
 // look lists the chain, or chooses another one, and sets a.tip, a.newest and a.restorable.
 func (a *archiver) look(ctx context.Context) (err error) {
@@ -98,19 +100,11 @@ func (a *archiver) keepOrChooseChain(ctx context.Context) (relation, error) {
 	if err != nil {
 		return 0, err
 	}
-	// A chain becomes foreign when a copy of this cluster appends to it. And the leader that has sent
-	// a checkpoint may have left a chain that this member can no longer compare.
-	mayBeLeft := related == earlier && a.chain.Tip() != nil && a.stateWasReplaced()
-	if related == foreign || mayBeLeft {
+	if related == foreign { // a copy of this cluster has appended to it, or the state was replaced
 		return a.chooseChain(ctx)
 	}
 	return related, nil
 }
-
-var errStateReplaced = errors.New("this member has received the leader's state, and must read the backup again")
-
-// stateWasReplaced reports whether a checkpoint has arrived since the last comparison.
-func (a *archiver) stateWasReplaced() bool { return a.Machine.Replacements() != a.compared }
 
 // hasSettledOnChain is false while the archiver has no chain, or only the empty first one. That
 // choice is repeated, because the target may have been a disk that was not mounted yet.

@@ -59,12 +59,9 @@ func (a *archiver) startJob(ctx context.Context) error {
 		a.runJob(ctx, writeBase)
 		return nil
 	}
-	if a.stateWasReplaced() {
-		return errStateReplaced
-	}
-	id := a.chain.ID // the job must not read a.chain, which the next step may replace
+	id, compared := a.chain.ID, a.compared // the job must not read what the next step may change
 	a.pruned = time.Now()
-	a.runJob(ctx, func(ctx context.Context) error { return a.prune(ctx, id) })
+	a.runJob(ctx, func(ctx context.Context) error { return a.prune(ctx, id, compared) })
 	return nil
 }
 
@@ -119,7 +116,7 @@ func (a *archiver) prepareBase(ctx context.Context) (job, error) {
 	if err != nil {
 		return nil, err
 	}
-	if a.stateWasReplaced() {
+	if a.Machine.Replacements() != a.compared {
 		return nil, errors.Join(errStateReplaced, checkpoint.Close())
 	}
 	o := chain.Object{Moment: chain.Moment{Revision: head.Revision, Time: a.now()}, Uptime: a.Machine.Uptime()}
@@ -136,14 +133,14 @@ func (a *archiver) prepareBase(ctx context.Context) (job, error) {
 	a.base = new(o)
 	a.written = o.To
 
-	c := a.chain
+	c, compared := a.chain, a.compared
 	pause := a.basePause(ctx)
 	gap := a.gapBefore(o)
 	return func(ctx context.Context) error {
 		began := time.Now()
 		err := c.WriteBase(ctx, &o, checkpoint, a.keys, pause)
 		if err = errors.Join(err, checkpoint.Close()); err != nil {
-			_ = a.prune(ctx, c.ID) // the target may be full; the first failure is reported
+			_ = a.prune(ctx, c.ID, compared) // the target may be full; the first failure is reported
 			return fmt.Errorf("write a base: %w", err)
 		}
 		a.log.Info("base of the continuous backup saved", "chain", c.ID.String(), "revision", o.Revision,

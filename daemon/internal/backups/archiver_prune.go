@@ -30,7 +30,9 @@ import (
 //
 //   - A cluster has lost writes, and reaches its target only after its log no longer goes back to
 //     the chain's end. It cannot compare the histories, takes the chain for its own, and reports a
-//     gap. The lost writes then expire with the window.
+//     gap if its revision is higher. The lost writes then expire with the window. Each member
+//     decides this for itself, so one that receives a checkpoint may continue a chain that the
+//     leader has left.
 //   - Members that share a target differ in continuous-backup-keep. The shortest window of those
 //     that write applies. The status warns of that.
 //   - Something else deletes objects, such as a lifecycle rule of the bucket.
@@ -41,11 +43,14 @@ import (
 // The window is measured by the cluster's uptime, which members count with their monotonic clocks.
 // By the time of day, a clock that jumps a year ahead would put all bases outside the window, and so
 // would an outage longer than the window, just when the operator needs the moments before it.
-func (a *archiver) prune(ctx context.Context, id chain.ID) error {
+func (a *archiver) prune(ctx context.Context, id chain.ID, compared uint64) error {
 	windowStart := a.Machine.Uptime() - a.config.ContinuousBackupKeep // first, so that a quorum confirms it
 	current := a.catchUp(ctx)
 	if !current {
 		return errNoQuorum
+	}
+	if a.Machine.Replacements() != compared { // the quorum may have another history than the chain
+		return errStateReplaced
 	}
 	c, err := chain.Open(ctx, a.store, id)
 	if err != nil {
