@@ -75,7 +75,7 @@
 //     replaced directory. An unreadable backup causes a warning.
 //  9. The first revision is at least 10⁹ above the end of every history, and above the member's
 //     (startRevision). The exception is a snapshot that is restored without a moment, and is either
-//     named or of a history without a chain. It keeps its revision, so revisions may repeat.
+//     named or in a directory without a chain. It keeps its revision, so revisions may repeat.
 //     Package restore lets --bump-revision override this step.
 //
 // # Example

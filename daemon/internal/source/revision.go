@@ -75,12 +75,13 @@ func (r *restore) startRevision(chosen *candidate, now time.Time) int64 {
 
 // keepsRevision reports whether this is the plain restore of a snapshot. As in etcd, that keeps the
 // revision and the keys' history unless the user gives --bump-revision. If the user names a
-// directory and the history has a chain, the revision is raised even if a snapshot is the newest.
+// directory that has any chain, the revision is raised even if a snapshot is the newest. The chain may
+// be of another history, because a restored cluster can have a snapshot before its first base.
 func (r *restore) keepsRevision(chosen *candidate) bool {
 	if !r.wantsAsSaved(chosen) {
 		return false
 	}
-	return r.named != nil || countChains(r.chosenHistory) == 0
+	return r.named != nil || countChains(r.backups) == 0
 }
 
 // revisionAbove returns the highest bound of the histories with the given ends, or minStep more

@@ -5,6 +5,8 @@ package source
 import (
 	"testing"
 	"time"
+
+	"github.com/cleatd/cleat/daemon/internal/chain"
 )
 
 func TestStartRevision_DailyRestoresKeep14Digits(t *testing.T) {
@@ -54,5 +56,19 @@ func TestStartRevision_WrongClocks(t *testing.T) {
 		if first < 5+minStep || first >= 1e14 {
 			t.Errorf("a backup of %v at %v: %d", times[0], times[1], first)
 		}
+	}
+}
+
+// A restored cluster has saved a snapshot, but no base yet. Its clients may have seen later revisions.
+func TestStartRevision_RisesForASnapshotBesideAnotherHistorysChain(t *testing.T) {
+	r := restoreOf(Request{}, span{2, 2e9, 50, 110, nil})
+	r.chosenHistory = r.backups
+	snapshot := highestRevision(r.chosenHistory)
+	if start := r.startRevision(snapshot, minute(120)); start != 0 {
+		t.Errorf("a directory of snapshots starts at %d", start)
+	}
+	r.backups = append(r.backups, &candidate{cluster: 1, chain: new(chain.Chain), end: Moment{Revision: 2}})
+	if start := r.startRevision(snapshot, minute(120)); start < snapshot.end.Revision+minStep {
+		t.Errorf("a directory with a chain starts at %d", start)
 	}
 }
