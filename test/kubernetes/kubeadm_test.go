@@ -26,13 +26,15 @@ func TestKubeadm_TakesTheConfigurationOfTheManual(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	found := regexp.MustCompile("(?s)```yaml\n(apiVersion: kubeadm.*?)```").FindSubmatch(page)
+	found := regexp.MustCompile("(?s)```yaml\n( *)(apiVersion: kubeadm.*?) *```").FindSubmatch(page)
 	if found == nil {
 		t.Fatal("docs/operate/kubernetes.md has no configuration for kubeadm")
 	}
 	c := startCluster(t)
 	files := c.login(t).credentials()
-	text := strings.ReplaceAll(string(found[1]), manualFiles, filepath.Dir(files.ca))
+	indent, text := string(found[1]), string(found[2])
+	text = strings.ReplaceAll(text, "\n"+indent, "\n")
+	text = strings.ReplaceAll(text, manualFiles, filepath.Dir(files.ca))
 	for i, manual := range []string{"10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"} {
 		text = strings.Replace(text, manual, c.members[i].address, 1)
 	}
