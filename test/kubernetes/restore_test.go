@@ -103,6 +103,13 @@ func TestPods_RestoreALostReleaseFromABucket(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.expectLog(corev1.PodSucceeded, "The CA is kept")
+	eventually(t, "the Job is complete", func(ctx context.Context) error {
+		current, err := r.api.client.BatchV1().Jobs(metav1.NamespaceDefault).Get(ctx, job.Name, metav1.GetOptions{})
+		if err == nil && current.Status.Succeeded == 0 {
+			return fmt.Errorf("its status is %+v", current.Status)
+		}
+		return err
+	})
 	r.deleteVolumes(1, 2)
 	r.do(r.start)
 	r.expectOneCluster("again")
