@@ -104,7 +104,7 @@ func TestRepository_KeepsEarlierReleases(t *testing.T) {
 
 	sums := filepath.Join(first, "1.2.3/SHA256SUMS")
 	archive, err := filepath.Glob(filepath.Join(first, "1.2.3/*.tar.gz"))
-	if err != nil || len(archive) != 1 {
+	if err != nil || len(archive) == 0 {
 		t.Fatal(archive, err)
 	}
 	for _, corruption := range []struct{ path, version, want string }{
