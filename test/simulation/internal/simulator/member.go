@@ -39,7 +39,7 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 	start := consensus.Start{
 		Name: p.Name, ID: c.Member, Disk: p.raftFiles(), Go: m.process.Go, Intercept: p.intercept,
 		KeepsLog: p.cluster.plan.keepsLog && !p.cluster.plan.leavesOneMember(),
-		Emit: func(e consensus.Event) { p.cluster.emit(p.machine, event(e)) },
+		Emit:     func(e consensus.Event) { p.cluster.emit(p.machine, event(e)) },
 	}
 	host.Outside(func() { start.Cluster = p.clusterID() })
 	host.Outside(m.continueServed)
