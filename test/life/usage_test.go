@@ -42,10 +42,6 @@ var allowances = map[string]int64{
 	descriptors: 10,
 }
 
-// agentGoroutines replaces that allowance for the agent. It keeps a replaced connection, with three
-// goroutines, for an hour, in which the calm part of a life has about 40 rotations.
-const agentGoroutines = 200
-
 // ceilings are for resources that grow by design until the member reclaims them.
 var ceilings = map[string]int64{
 	residentKiB: memoryBytes >> 10,
@@ -154,7 +150,7 @@ func diskKiB(dir string, except ...string) int64 {
 }
 
 // checkLevels compares the end with the beginning twice. The whole life shows growth that
-// survives restarts. The calm part shows leaks.
+// survives restarts, and that of the agent, which has none. The calm part shows leaks.
 func (l *life) checkLevels() {
 	for name, samples := range map[string][]map[gauge]int64{
 		"the whole life": l.usage.samples, "the time without restarts": l.usage.samples[l.usage.calmFrom:],
@@ -165,9 +161,6 @@ func (l *life) checkLevels() {
 		}
 		for g := range samples[0] {
 			allowance, limited := allowances[g.resource]
-			if g == (gauge{"agent", goroutines}) {
-				allowance = agentGoroutines
-			}
 			if err := checkLevel(seriesOf(samples, g), allowance); limited && err != nil {
 				l.t.Errorf("%s, %s, over %s: %v", g.part, g.resource, name, err)
 			}
