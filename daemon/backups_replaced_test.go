@@ -6,13 +6,17 @@ package daemon
 
 import (
 	"context"
+	"encoding/pem"
 	"fmt"
 	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -21,6 +25,7 @@ import (
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/testsupport/s3server"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/raft"
 )
@@ -76,14 +81,29 @@ func (r *replacement) options(name string) Options {
 
 // beginReplacement takes the image, and archives the writes that will be lost.
 func beginReplacement(t *testing.T) *replacement {
-	r := &replacement{t: t, to: t.TempDir(), image: filepath.Join(shortDir(t), "image")}
-	r.voter = r.options("one")
-	r.leader = startMember(t, r.voter)
+	r := &replacement{t: t, to: t.TempDir()}
 	o := r.options("two")
 	continuously(&o, r.to)
+	r.takeImage(o)
 	r.learner = beginReloading(t, o)
+	for range 10 {
+		r.leader.mustPut("lost", "write")
+	}
+	r.learner.awaitArchived()
+	return r
+}
+
+// takeImage forms the cluster, and copies the voter's disk. It leaves the learner stopped, and
+// returns the learner's last index.
+func (r *replacement) takeImage(learner Options) (last uint64) {
+	t := r.t
+	r.image = filepath.Join(shortDir(t), "image")
+	r.voter = r.options("one")
+	r.leader = startMember(t, r.voter)
+	r.learner = beginReloading(t, learner)
 	r.learner.join(r.leader.invite(&admin.InviteRequest{Learner: true}))
 	r.learner.awaitArchived()
+	last = r.learner.member().node.Status().Last
 	must(t, r.learner.shutdown(), r.leader.shutdown(), os.CopyFS(r.image, os.DirFS(r.voter.Config.DataDir)))
 	// The exchange of incarnations stops a voter that returns without a later term.
 	fromImage := r.voter
@@ -92,12 +112,7 @@ func beginReplacement(t *testing.T) *replacement {
 		must(t, startMember(t, fromImage).shutdown())
 	}
 	r.leader = startMember(t, r.voter)
-	r.learner = beginReloading(t, o)
-	for range 10 {
-		r.leader.mustPut("lost", "write")
-	}
-	r.learner.awaitArchived()
-	return r
+	return last
 }
 
 // rollBack starts the voter from its image, in a later term and cut off from the learner.
@@ -234,5 +249,76 @@ func TestReplacedState_KeepsAHealthyMemberOnItsChain(t *testing.T) {
 	r.replace()
 	if status := r.learner.awaitArchived(); status.Chain.Number != 1 {
 		t.Errorf("the learner writes %v", status.Chain)
+	}
+}
+
+// slowBucket counts the listings of chains, and holds the uploads of bases while it is slow.
+type slowBucket struct {
+	bucket         http.Handler
+	slow           atomic.Bool
+	released       chan struct{}
+	held, listings atomic.Int64
+}
+
+func (b *slowBucket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if b.slow.Load() && r.Method != http.MethodGet && strings.Contains(r.URL.Path, ".base.zst") {
+		b.held.Add(1)
+		<-b.released
+	}
+	if query := r.URL.Query(); query.Has("list-type") && strings.Contains(query.Get("prefix"), "-chain") {
+		b.listings.Add(1)
+	}
+	b.bucket.ServeHTTP(w, r)
+}
+
+func awaitRequests(t *testing.T, what string, counter *atomic.Int64, want int64) {
+	t.Helper()
+	testprocess.Eventually(t, what, func() error {
+		if n := counter.Load(); n < want {
+			return fmt.Errorf("%d of %d requests", n, want)
+		}
+		return nil
+	})
+}
+
+// The state is replaced while the learner uploads a base, which is then the last copy of the lost
+// writes. With new recipients, the learner has no turn at the chain until that base is complete.
+func TestReplacedState_ComparesABaseThatWasInFlight(t *testing.T) {
+	t.Setenv("AWS_ACCESS_KEY_ID", s3server.ID)
+	t.Setenv("AWS_SECRET_ACCESS_KEY", s3server.Secret)
+	t.Setenv("AWS_SESSION_TOKEN", "")
+	bucket := s3server.StartMemory(t)
+	link := &slowBucket{bucket: bucket, released: make(chan struct{})}
+	server := httptest.NewTLSServer(link)
+	t.Cleanup(server.Close)
+	release := sync.OnceFunc(func() { close(link.released) })
+	defer release()
+
+	r := &replacement{t: t, to: "s3://" + s3server.Bucket}
+	o := r.options("two")
+	continuously(&o, r.to)
+	o.Config.BackupS3Endpoint = server.URL
+	o.Config.BackupS3CAFile = filepath.Join(t.TempDir(), "ca.pem")
+	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	must(t, os.WriteFile(o.Config.BackupS3CAFile, ca, 0o600))
+	_, o.Config.BackupRecipients = newRecipient()
+	last := r.takeImage(o)
+	r.leader.cutLog(last + 20) // these writes will be lost
+
+	_, o.Config.BackupRecipients = newRecipient()
+	link.slow.Store(true)
+	r.learner = beginReloading(t, o)
+	awaitRequests(t, "a base is in flight", &link.held, 1)
+	lost := chain.ID{Cluster: r.learner.member().view.ClusterID, Number: 1}
+	surplus := lost.String() + "/00000000000000000000-abandoned.base.zst"
+	bucket.Put(surplus, nil, 0)
+	r.rollBack()
+	r.replace()
+	awaitRequests(t, "the learner has looked again", &link.listings, link.listings.Load()+2)
+	release()
+
+	r.learner.awaitGap(2, "old disk image")
+	if !slices.Contains(bucket.Keys(), surplus) {
+		t.Error("the learner has pruned the chain with the lost writes")
 	}
 }

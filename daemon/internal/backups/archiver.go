@@ -55,6 +55,7 @@ type archiver struct {
 
 	job        chan error    // the result of the base or the pruning that runs; nil: none does
 	base       *chain.Object // that is being written
+	baseOf     uint64        // the value of compared when that base began
 	jobFailure error
 	retry      backoff.Delay // of a job
 	jobAfter   time.Time     // when the job began, or when the next one may

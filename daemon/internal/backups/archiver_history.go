@@ -77,7 +77,7 @@ func (a *archiver) look(ctx context.Context) (err error) {
 	if related != ours { // no piece can follow
 		a.tip = nil
 	}
-	if a.base == nil {
+	if a.base == nil || a.baseOf != replacements { // a base of the replaced state must be compared, too
 		return nil
 	}
 	// The listing lacks the base that is being written, but pieces may build on it already.

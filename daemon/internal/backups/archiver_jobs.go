@@ -131,6 +131,7 @@ func (a *archiver) prepareBase(ctx context.Context) (job, error) {
 		a.tip = new(o)
 	}
 	a.base = new(o)
+	a.baseOf = a.compared
 	a.written = o.To
 
 	c, compared := a.chain, a.compared
