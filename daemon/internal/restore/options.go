@@ -20,8 +20,8 @@ type Options struct {
 	Progress      *Progress // may be nil
 	BumpRevision  int64     // added to the snapshot's revision; all earlier revisions are compacted
 
-	// AtRevision or AtTime selects an earlier moment than the latest. Then, and for a chain,
-	// a BumpRevision of zero means far above all backups, unless KeepHistory is set.
+	// AtRevision or AtTime selects an earlier moment than the latest. Then, and for a chain or a
+	// directory that has one, a BumpRevision of zero means far above all backups, unless KeepHistory is set.
 	AtRevision  int64
 	AtTime      time.Time
 	KeepHistory bool
