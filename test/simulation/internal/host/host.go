@@ -9,7 +9,8 @@
 // of the disk.
 //
 // The invariant: a goroutine runs until it blocks, and nothing else runs meanwhile. So
-// the simulator needs no locks, and a seed decides everything that happens.
+// the simulator needs no locks, and a seed decides everything that happens. A million
+// operations on locks and channels without a pause are a busy wait, and count as blocking.
 package host
 
 import (

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -87,6 +88,21 @@ func TestKill_StopsGoroutinesAndReleasesLocks(t *testing.T) {
 	if err := run(m, lock); err != nil || ticks != 3 {
 		t.Errorf("after the kill: %d ticks, lock: %v", ticks, err)
 	}
+}
+
+func TestBusyWait_LetsOthersRun(t *testing.T) {
+	var mu sync.Mutex
+	var done atomic.Bool
+	go done.Store(true)
+	for range 10_000_000 {
+		mu.Lock()
+		isDone := done.Load()
+		mu.Unlock()
+		if isDone {
+			return
+		}
+	}
+	t.Error("the other goroutine has not run")
 }
 
 func TestPanic_EndsOnlyItsProcess(t *testing.T) {

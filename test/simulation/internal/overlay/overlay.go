@@ -3,7 +3,7 @@
 // Package overlay patches Go's standard library for the simulator, through the flag
 // -overlay of go build. The installed Go stays as it is.
 //
-// The patched runtime runs one goroutine at a time and never preempts it. All its
+// The patched runtime runs one goroutine at a time, and preempts only a busy wait. All its
 // random choices follow from one seed, and its clock jumps to the next timer when all
 // goroutines wait. Goroutines belong to simulated processes, which package host stops,
 // delays and gives a clock, a disk and a network.
