@@ -14,8 +14,9 @@ import (
 
 const ruleFailedStore = "a member exits if its store fails"
 
-// exitTimeout is far longer than the timeouts of a restart and a stop together.
-const exitTimeout = 20 * time.Second
+// exitTimeout is longer than the timeouts of a restart and a stop together. With a continuous
+// backup the first alone is 17 s, which a slow clock stretches to 25 s.
+const exitTimeout = 40 * time.Second
 
 // loseDevice lets the next table time out with an error, and all later ones hang, as on a
 // device that no longer responds. The caller heals it as soon as the writer has exited.
