@@ -191,10 +191,7 @@ func (m *machine) noteBackup(attributes string) {
 // listBackups checks the backups that are new in a directory, and those that are gone.
 func (c *cluster) listBackups(dir string) []archive.Backup {
 	b := c.backups
-	all, err := archive.Folder{Path: dir}.List(context.Background())
-	if err != nil {
-		panic(err)
-	}
+	all := currentBackups(dir)
 	before, now := b.listings[dir], map[string]*snapshot{}
 	var left []*snapshot
 	for i, each := range all {
@@ -220,6 +217,22 @@ func (c *cluster) listBackups(dir string) []archive.Backup {
 	}
 	b.listings[dir] = now
 	return all
+}
+
+// currentBackups returns those that a directory has when it returns. List blocks, so a member may
+// save or delete one meanwhile.
+func currentBackups(dir string) []archive.Backup {
+	for {
+		before, _ := os.ReadDir(dir) // it may not exist yet
+		all, err := archive.Folder{Path: dir}.List(context.Background())
+		if err != nil {
+			panic(err)
+		}
+		after, _ := os.ReadDir(dir)
+		if slices.EqualFunc(before, after, func(a, b os.DirEntry) bool { return a.Name() == b.Name() }) {
+			return all
+		}
+	}
 }
 
 // readBackup hands a backup to the checker that knows its cluster.
