@@ -37,7 +37,7 @@ var added embed.FS
 type edit struct{ file, old, replacement string }
 
 var edits = []edit{
-	// One processor, no preemption, and a clock that jumps.
+	// One processor, no preemption by time, and a clock that jumps.
 	{"runtime/proc.go", `const haveSysmon = GOARCH != "wasm"`, "const haveSysmon = false"},
 	{"runtime/proc.go", "if procresize(procs) != nil {", "procs = 1; @"},
 	{"runtime/proc.go", "func dolockOSThread() {", "@ if true { return };"}, // a second thread would change the addresses in the heap
