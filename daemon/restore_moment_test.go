@@ -228,38 +228,3 @@ func TestRestore_GoesBackWithoutRevivingCertificatesOrRevisions(t *testing.T) {
 		t.Errorf("as advised: %+v, %v", done, err)
 	}
 }
-
-// On a new machine, the user must choose among the histories. The latest has only a snapshot.
-func TestRestore_ListedSnapshotRepeatsNoRevision(t *testing.T) {
-	to := t.TempDir()
-	o := usedOptions(t)
-	continuously(&o, to)
-	m := startMember(t, o)
-	m.awaitArchived()
-	must(t, m.shutdown())
-
-	o = testOptions(t, shortDir(t))
-	_, err := Restore(o, RestoreOptions{File: to})
-	must(t, err)
-	m = startMember(t, o)
-	m.awaitWrite()
-	config := *m.d.process.Config()
-	config.BackupTo = to
-	saved, err := m.member().backups.Save(testContext(t), &config, new(atomic.Int64), new(atomic.Int64))
-	must(t, err)
-	m.mustPut("seen", "by a client")
-	seen := m.member().store.Revision()
-	must(t, m.shutdown())
-
-	o = testOptions(t, shortDir(t))
-	_, err = Restore(o, RestoreOptions{File: to})
-	advice := fmt.Sprintf("with --at %d, no revision repeats", saved.Revision)
-	if !errors.Is(err, source.ErrWhich) || !strings.Contains(err.Error(), advice) {
-		t.Fatalf("got %v, want a list with %q", err, advice)
-	}
-	done, err := Restore(o, RestoreOptions{File: filepath.Join(to, saved.Name()), AtRevision: saved.Revision})
-	must(t, err)
-	if done.Revision <= seen {
-		t.Errorf("the cluster starts at revision %d, and clients have seen %d", done.Revision, seen)
-	}
-}

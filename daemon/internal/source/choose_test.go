@@ -236,7 +236,7 @@ func TestChoose_DescribesHistoriesByTime(t *testing.T) {
 	_, err := restoreOf(Request{}, spans...).chooseBackup(t.Context())
 	lines := strings.Split(fmt.Sprint(err), "\n")
 	if len(lines) != 3 || !strings.Contains(lines[1], "revision 20 of") ||
-		!strings.Contains(lines[2], "continues revision 15 of cluster 0000000000000001; with --at 2000000010") {
+		!strings.HasSuffix(lines[2], "continues revision 15 of cluster 0000000000000001") {
 		t.Error(err)
 	}
 	r := restoreOf(Request{Member: Member{Cluster: 1}}, spans...)

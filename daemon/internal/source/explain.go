@@ -90,11 +90,7 @@ func (r *restore) describeBackup(ctx context.Context, c *candidate) (text string
 	if c.cluster == r.Member.Cluster {
 		text += "; this member's cluster"
 	}
-	text += r.describeParent(ctx, c)
-	if r.wantsAsSaved(c) { // once it is named, it keeps its revision
-		text += fmt.Sprintf("; with --at %d, no revision repeats", c.end.Revision)
-	}
-	return text
+	return text + r.describeParent(ctx, c)
 }
 
 // maxDescribed is the size of the largest backup that is read only to tell where it comes from.
