@@ -90,10 +90,11 @@ const (
 )
 
 // checkQueue is called before entries are applied. A new leader commits its whole log at once.
+// The size of entries is not known at a second site, where follow makes its own batches.
 func (m *member) checkQueue() {
 	const messageEntries = 48
 	p := m.machine.cluster.plan
-	if p.sizes.unapplied == 0 || m.node == nil || m.observer.HasLed() {
+	if p.sizes.unapplied == 0 || m.node == nil || m.observer.HasLed() || m.machine.atSite {
 		return
 	}
 	most := 2*(p.sizes.unapplied+logSlack) + messageEntries*p.episodes[0].outage.batch // as raft.Config promises
