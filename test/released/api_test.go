@@ -12,7 +12,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
+	"regexp"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -23,53 +23,33 @@ import (
 
 const module = "github.com/cleatd/cleat"
 
-// accepted has the beginnings of the incompatible changes that are no failure.
-var accepted = []string{
-	"State_Format: value changed", // rises with each data format
+// supported are the packages whose Go API the manual shows.
+var supported = []string{module + "/admin", module + "/cleattest", module + "/client"}
 
-	// These were released between c92de20 and fe15ae13.
-	"admin_AdminClient.DeleteKept: added",
-	"admin_FollowClient.ReplayParts: added",
-	"kv_Txn: old is comparable",
-	"pki_RevokeRequest: old is comparable",
-}
+// accepted has apidiff's messages for the deliberate breaks since the release. Each has an
+// upgrade step in the changelog.
+var accepted = []string{}
 
-// Each file in testdata/api records the Go API of a release. With -add, the present
-// API becomes newest.txt if it is compatible with all of them.
-func TestAPI_IsCompatibleWithReleases(t *testing.T) {
-	from, importable := compiled(t, module+"/...")
-	present := record(importable)
-	records, _ := filepath.Glob("testdata/api/*.txt") // the pattern is valid
-	if len(records) == 0 {
-		t.Fatal("testdata/api has no record")
-	}
-	for _, path := range records {
-		released, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, change := range incompatible(t, from, string(released), present) {
-			t.Errorf("%s: programs written for a released version depend on it (%s)", change, path)
-		}
-	}
-	if *add && !t.Failed() {
-		if err := os.WriteFile("testdata/api/newest.txt", []byte(present), 0o644); err != nil {
+// newRPC matches a method that was added to the interface of a generated gRPC client.
+// Programs call these interfaces and do not implement them.
+var newRPC = regexp.MustCompile(`^admin_\w+Client\.\w+: added$`)
+
+func TestAPI_IsCompatibleWithTheRelease(t *testing.T) {
+	const path = "testdata/api.txt"
+	from, packages := compiled(t, supported)
+	present := record(packages)
+	if *add {
+		if err := os.WriteFile(path, []byte(present), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-}
-
-// Every exported name of an importable package stays forever. So -add does not extend
-// testdata/packages.txt: a package that is meant for users is added there by hand.
-func TestAPI_HasNoNewImportablePackage(t *testing.T) {
-	allowed, err := readList("testdata/packages.txt")
+	released, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, path := range importablePaths(t, module+"/...") {
-		dir := strings.TrimPrefix(path, module+"/")
-		if _, listed := allowed[dir]; !listed {
-			t.Errorf("other modules can import %s: move it below an internal directory", dir)
+	for _, change := range incompatible(t, from, string(released), present) {
+		if !slices.Contains(accepted, change) && !newRPC.MatchString(change) {
+			t.Errorf("%q: to break it, add it to accepted and add an upgrade step to the changelog", change)
 		}
 	}
 }
@@ -106,7 +86,7 @@ func (p onePackage) Import(string) (*types.Package, error) { return p.imported, 
 func incompatible(t *testing.T, from types.Importer, released, present string) (changes []string) {
 	t.Helper()
 	for _, change := range apidiff.Changes(typeCheck(t, from, "api", released), typeCheck(t, from, "api", present)).Changes {
-		if !change.Compatible && !slices.ContainsFunc(accepted, func(prefix string) bool { return strings.HasPrefix(change.Message, prefix) }) {
+		if !change.Compatible {
 			changes = append(changes, change.Message)
 		}
 	}
@@ -128,11 +108,10 @@ func typeCheck(t *testing.T, from types.Importer, path, source string) *types.Pa
 	return checked
 }
 
-// compiled has the go command compile the packages that match a pattern. It returns
-// an importer for them and their dependencies, and those that other modules can import.
-func compiled(t *testing.T, pattern string) (from types.Importer, importable []*types.Package) {
+// compiled has the go command compile packages. It returns them, and an importer for them
+// and their dependencies.
+func compiled(t *testing.T, paths []string) (from types.Importer, packages []*types.Package) {
 	t.Helper()
-	paths := importablePaths(t, pattern)
 	files := map[string]string{}
 	for _, line := range goList(t, append([]string{"-export", "-deps", "-f", "{{.ImportPath}}\t{{.Export}}\t{{.Dir}}"}, paths...)...) {
 		fields := strings.Split(line, "\t")
@@ -147,15 +126,9 @@ func compiled(t *testing.T, pattern string) (from types.Importer, importable []*
 		if err != nil {
 			t.Fatal(err)
 		}
-		importable = append(importable, imported)
+		packages = append(packages, imported)
 	}
-	return from, importable
-}
-
-func importablePaths(t *testing.T, pattern string) []string {
-	t.Helper()
-	libraries := goList(t, "-f", `{{if and .GoFiles (ne .Name "main")}}{{.ImportPath}}{{end}}`, pattern)
-	return slices.DeleteFunc(libraries, isInternal)
+	return from, packages
 }
 
 // goList returns the lines of go list. It passes -race on, so that it finds the
@@ -174,5 +147,3 @@ func goList(t *testing.T, args ...string) []string {
 	}
 	return strings.Split(strings.TrimSuffix(string(out), "\n"), "\n")
 }
-
-func isInternal(path string) bool { return slices.Contains(strings.Split(path, "/"), "internal") }

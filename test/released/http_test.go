@@ -11,7 +11,8 @@ import (
 
 // testHTTP asks for each route in testdata/http.txt, where new ones are added by
 // hand: no server tells its routes. Those behind "ca" and "metrics" are of these
-// listeners.
+// listeners. The manual shows few routes itself: it promises those of etcd, and package
+// client calls those below /cleat/v1.
 func (m member) testHTTP(t *testing.T) {
 	routes, err := readList("testdata/http.txt")
 	if err != nil {

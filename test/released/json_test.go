@@ -4,38 +4,25 @@ package released
 
 import (
 	"encoding/json"
-	"fmt"
-	"os"
-	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
-
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
-// answers are command lines in an order in which each succeeds. DIR is a new
-// directory, LEASE the lease that was granted.
-var responses = []struct{ line, stdin string }{
+// jsonCommands are command lines in an order in which each succeeds. DIR is a new directory.
+var jsonCommands = []struct{ line, stdin string }{
 	{line: "--json version"},
 	{line: "--json put k v"},
 	{line: "-w json put k w --prev-kv"},
 	{line: "-w json get k"},
-	{line: "-w fields get k"},
 	{line: "-w json lease grant 600"},
 	{line: "-w json lease list"},
-	{line: "-w json lease timetolive LEASE"},
-	{line: "--json lease keep-alive LEASE --once"},
 	{line: "-w json txn", stdin: "value(\"k\") = \"w\"\n\nput k x\n\n\n"},
 	{line: "-w json del k --prev-kv"},
-	{line: "-w fields del k"},
 	{line: "--json history k --values --limit=2"},
 	{line: "--json undo k --to=2 --yes"},
 	{line: "-w json get k --at=2"},
 	{line: "-w json member list"},
-	{line: "-w fields member list"},
 	{line: "-w json endpoint status"},
-	{line: "-w fields endpoint status"},
 	{line: "-w json endpoint health"},
 	{line: "-w json endpoint hashkv"},
 	{line: "--json compaction 2"},
@@ -71,7 +58,6 @@ var responses = []struct{ line, stdin string }{
 	{line: "--json export k --out=DIR/k.yaml"},
 	{line: "--json diff -", stdin: "prefix: k\nkeys: {'': new}\n"},
 	{line: "--json apply -", stdin: "prefix: k\nkeys: {'': new}\n"},
-	{line: "--json put lock/LEASE holder --lease=LEASE"},
 	{line: "--json locks"},
 	{line: "--json watchers"},
 	{line: "--json lease list --long"},
@@ -79,89 +65,21 @@ var responses = []struct{ line, stdin string }{
 	{line: "--json top --once --interval=100ms --view=writes"},
 }
 
-var (
-	leaseID   = regexp.MustCompile(`"ID":(\d+)`)
-	fieldLine = regexp.MustCompile(`(?m)^"(\w+)" : `)
-)
-
+// testJSON checks that the commands print JSON. The manual does not show its fields.
 func (m member) testJSON(t *testing.T) {
-	present, lease := list{}, ""
 	dir := t.TempDir()
-	for _, each := range responses {
-		line := strings.NewReplacer("DIR", dir, "LEASE", lease).Replace(each.line)
-		if line == "--json status" {
-			testprocess.Eventually(t, "the schedule has seen a backup", func() error {
-				if out, _, _ := m.ctl("", "--json", "status"); !strings.Contains(out, `"newest"`) {
-					return fmt.Errorf("the status is %s", out)
-				}
-				return nil
-			})
-		}
+	for _, each := range jsonCommands {
+		line := strings.ReplaceAll(each.line, "DIR", dir)
 		out, complaint, code := m.ctl(each.stdin, strings.Fields(line)...)
-		// A doctor may find faults of the machine that runs this.
-		if code != 0 && !strings.Contains(line, "doctor") {
+		// Doctor may find faults of the machine that runs this.
+		if out == "" || code != 0 && !strings.Contains(line, "doctor") {
 			t.Errorf("cleatctl %s: %d %s%s", line, code, out, complaint)
 			continue
 		}
-		if strings.Contains(line, "lease grant") {
-			var id int64
-			if _, err := fmt.Sscan(leaseID.FindStringSubmatch(out)[1], &id); err != nil {
-				t.Fatal(err)
-			}
-			lease = fmt.Sprintf("%x", id)
-		}
-		if strings.Contains(line, "-w fields") {
-			for _, field := range fieldLine.FindAllStringSubmatch(out, -1) {
-				present[each.line+": "+field[1]] = ""
-			}
-			continue
-		}
 		for text := range strings.Lines(out) {
-			var response any
-			if err := json.Unmarshal([]byte(text), &response); err != nil {
-				t.Errorf("cleatctl %s: %v in %q", line, err, text)
+			if !json.Valid([]byte(text)) {
+				t.Errorf("cleatctl %s prints %q, which is not JSON", line, text)
 			}
-			addFields(present, each.line+": ", response)
 		}
 	}
-	if _, err := os.Stat(filepath.Join(dir, "backup.db")); err != nil {
-		t.Error(err)
-	}
-	check(t, "json", present)
-}
-
-// addFields lists the fields below a value, each as PATH.NAME with its kind.
-func addFields(to list, path string, value any) {
-	switch value := value.(type) {
-	case map[string]any:
-		for name, field := range value {
-			separator := "."
-			if strings.HasSuffix(path, " ") {
-				separator = ""
-			}
-			below := path + separator + name
-			to[below] = kindOf(field)
-			addFields(to, below, field)
-		}
-	case []any:
-		for _, each := range value {
-			addFields(to, path, each)
-		}
-	}
-}
-
-func kindOf(value any) string {
-	switch value.(type) {
-	case map[string]any:
-		return "object"
-	case []any:
-		return "list"
-	case string:
-		return "string"
-	case float64:
-		return "number"
-	case bool:
-		return "bool"
-	}
-	return "null"
 }

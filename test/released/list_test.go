@@ -33,7 +33,8 @@ func check(t *testing.T, name string, present list) {
 		}
 	}
 	for _, problem := range released.missingFrom(present) {
-		t.Errorf("%s: users of released versions depend on it, so it must stay (%s)", problem, path)
+		t.Errorf("%s: the manual has shown it; to break it, edit %s and add an upgrade step to the changelog",
+			problem, path)
 	}
 }
 
