@@ -35,7 +35,7 @@ func startLoggingTo(t *testing.T, closed bool, args ...string) *process {
 	flags := []string{"--data-dir", filepath.Join(dir, "data"), "--socket", socket, "--listen-client", "127.0.0.1:0"}
 	cmd := exec.Command(os.Args[0], append(flags, args...)...)
 	cmd.Stderr = w
-	p := launchCommand(t, []string{"CLEATD_UNKNOWN=1"}, cmd)
+	p := launchCommand(t, []string{"ETCD_NAME=ignored"}, cmd)
 	p.socket = socket
 	return p
 }

@@ -22,9 +22,9 @@ func examineSettings(t *testing.T, script string) *examination {
 }
 
 func TestConfiguration_ReportsWhatCleatdCheckPrints(t *testing.T) {
-	p := examineSettings(t, `echo "cleatd: warning: unknown variable CLEATD_NMAE is ignored; cleatd --help lists all settings" >&2; echo '{"data-dir": "/d"}'`)
+	p := examineSettings(t, `echo "cleatd: warning: variable ETCD_NAME is ignored; set name" >&2; echo '{"data-dir": "/d"}'`)
 	p.expect(t, "valid with a warning",
-		"warning configuration: unknown variable CLEATD_NMAE is ignored: cleatd --help lists all settings", "ok configuration: the settings are valid")
+		"warning configuration: variable ETCD_NAME is ignored: set name", "ok configuration: the settings are valid")
 	p = examineSettings(t, `echo "cleatd: warning: x; y" >&2; echo "cleatd: a: b" >&2; echo "cleatd: configuration: c: d" >&2; exit 2`)
 	p.expect(t, "invalid", "warning configuration: x: y", "cleatd rejects its settings (/none): a: b (and 1 more, which cleatd check --config /none lists)"+
 		": fix that, then verify it with cleatd check --config /none")

@@ -3,7 +3,6 @@
 package command
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -87,9 +86,6 @@ const warningPrefix = "cleatd: warning: "
 // warnings says what cleatd would log about its settings, each with what to do after a
 // semicolon.
 func warnings(config settings.Config, environ []string, host string) (list []string) {
-	for _, name := range settings.UnknownVariables(environ) {
-		list = append(list, fmt.Sprintf("unknown variable %s is ignored; %s", name, cmp.Or(etcdflags.Advice(name), "cleatd --help lists all settings")))
-	}
 	for _, name := range etcdflags.Variables(environ) {
 		list = append(list, fmt.Sprintf("etcd's variable %s is ignored; %s", name, variableAdvice(name)))
 	}

@@ -54,13 +54,13 @@ func TestEtcdFlags_AreExplainedInEverySpelling(t *testing.T) {
 func TestEtcdVariables_AreLoggedWithoutTheirValues(t *testing.T) {
 	output := new(strings.Builder)
 	log := slog.New(slog.NewTextHandler(output, nil))
-	logUnknownVariables(log, []string{
+	logEtcdVariables(log, []string{
 		"ETCD_VERSION=v3.5.9", "ETCD_BIN=/opt", "ETCD_PORT=tcp://10.96.0.7:2379", "ETCD_SERVICE_HOST=10.96.0.7", "ETCD_DISCOVERY_PORT=1", "ETCD_LOCK_KEY=a", "ETCD_NAME=", "NAME=a",
 	})
 	if output.Len() != 0 {
 		t.Errorf("harmless variables: %s", output)
 	}
-	logUnknownVariables(log, []string{"ETCD_NAME=a", "ETCD_DISCOVERY_PASSWORD=hunter2"})
+	logEtcdVariables(log, []string{"ETCD_NAME=a", "ETCD_DISCOVERY_PASSWORD=hunter2"})
 	if got := output.String(); !strings.Contains(got, "CLEATD_NAME") || !strings.Contains(got, "ETCD_DISCOVERY_PASSWORD") || strings.Contains(got, "hunter2") {
 		t.Errorf("logged %s", got)
 	}

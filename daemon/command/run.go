@@ -79,10 +79,7 @@ func givenFlags(c *cli.Context) map[string]string {
 	return values
 }
 
-func logUnknownVariables(log *slog.Logger, environ []string) {
-	if unknown := settings.UnknownVariables(environ); len(unknown) > 0 {
-		log.Warn("unknown variables ignored; cleatd --help lists all settings", "variables", unknown)
-	}
+func logEtcdVariables(log *slog.Logger, environ []string) {
 	for _, name := range etcdflags.Variables(environ) {
 		log.Warn("variable of etcd ignored", "variable", name, "advice", variableAdvice(name))
 	}
@@ -131,7 +128,7 @@ func (b Build) run(c *cli.Context) error {
 	if flags, _ := c.App.Metadata[overriddenKey].([]string); len(flags) > 0 {
 		log.Warn(repeatWarning, "flags", flags, "advice", repeatAdvice)
 	}
-	logUnknownVariables(log, os.Environ())
+	logEtcdVariables(log, os.Environ())
 	if err := daemon.CheckEtcdVariables(&config, os.Environ()); err != nil {
 		return err
 	}

@@ -27,24 +27,11 @@ func TestChangedName_IsAWarning(t *testing.T) {
 func TestCheck_WarnsOfWhatIsIgnored(t *testing.T) {
 	config := settings.Default()
 	config.Name = "none"
-	got := warnings(config, []string{"CLEATD_NMAE=x", "CLEATD_NAME=x"}, "(none)")
-	if len(got) != 2 || !strings.Contains(got[0], "CLEATD_NMAE is ignored; ") || !strings.Contains(got[1], `"(none)" cannot be a member's name`) {
+	got := warnings(config, []string{"ETCD_NAME=x", "CLEATD_NAME=x"}, "(none)")
+	if len(got) != 2 || !strings.Contains(got[0], "ETCD_NAME is ignored; ") || !strings.Contains(got[1], `"(none)" cannot be a member's name`) {
 		t.Errorf("%q", got)
 	}
 	if got := warnings(config, nil, "none"); len(got) != 0 {
 		t.Errorf("%q", got)
-	}
-}
-
-func TestUnknownVariables_AreAWarning(t *testing.T) {
-	output := new(strings.Builder)
-	log := slog.New(slog.NewTextHandler(output, nil))
-	logUnknownVariables(log, []string{"CLEATD_PORT=tcp://10.96.0.7:2379", "CLEATD_NAME=x"})
-	if output.Len() != 0 {
-		t.Errorf("without any: %s", output)
-	}
-	logUnknownVariables(log, []string{"CLEATD_NMAE=x"})
-	if !strings.Contains(output.String(), "level=WARN") || !strings.Contains(output.String(), "CLEATD_NMAE") {
-		t.Errorf("logged %q", output)
 	}
 }

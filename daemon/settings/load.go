@@ -263,11 +263,21 @@ func lineOf(raw []byte, name string) string {
 	return fmt.Sprintf(":%d", 1+bytes.Count(raw[:at[0]], []byte("\n")))
 }
 
+// environ refuses a CLEATD_* variable that is no setting, as file refuses such a key. Most
+// are misspelled, and the member would run without the backup or the restriction that was meant.
 func (l *loader) environ(environ []string) {
 	values := variables(environ)
+	delete(values, "CLEATD_CONFIG")
 	for _, s := range All() {
 		if v, given := values[s.Env()]; given {
 			l.set(s, v, "variable "+s.Env(), "")
+			delete(values, s.Env())
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		if !serviceVariable.MatchString(name) {
+			advice := cmp.Or(etcdflags.Advice(name), "correct or unset it; cleatd --help lists all")
+			l.report("variable "+name, "", "unknown setting; %s", advice)
 		}
 	}
 }
@@ -285,18 +295,6 @@ func variables(environ []string) map[string]string {
 // serviceVariable matches what Kubernetes adds to the environment of every
 // container for a Service whose name is cleatd or begins with cleatd-.
 var serviceVariable = regexp.MustCompile(`^CLEATD_(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?)$`)
-
-// UnknownVariables returns the names of CLEATD_* variables that are no setting.
-// They have no effect; most are misspelled.
-func UnknownVariables(environ []string) []string {
-	values := variables(environ)
-	delete(values, "CLEATD_CONFIG")
-	for _, s := range All() {
-		delete(values, s.Env())
-	}
-	maps.DeleteFunc(values, func(name, _ string) bool { return serviceVariable.MatchString(name) })
-	return slices.Sorted(maps.Keys(values))
-}
 
 var socketLine = regexp.MustCompile(`(?m)^[ \t]*socket[ \t]*=[ \t]*["']([^"'\n]*)["']`)
 

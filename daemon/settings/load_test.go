@@ -268,7 +268,7 @@ func TestLoad_UTF16AsPowerShellWritesIt(t *testing.T) {
 	}
 }
 
-func TestUnknownVariables_WithoutThoseOfKubernetes(t *testing.T) {
+func TestLoad_RefusesUnknownVariablesExceptThoseOfKubernetes(t *testing.T) {
 	environ := []string{
 		"CLEATD_NAME=x", "CLEATD_CONFIG=", "HOME=/",
 		"CLEATD_SERVICE_HOST=10.96.0.7", "CLEATD_SERVICE_PORT=2379", "CLEATD_SERVICE_PORT_CLIENT=2379",
@@ -278,15 +278,15 @@ func TestUnknownVariables_WithoutThoseOfKubernetes(t *testing.T) {
 	if c, err := Load("", environ, nil); err != nil || c.Name != "x" {
 		t.Errorf("loaded %q, %v", c.Name, err)
 	}
-	if unknown := UnknownVariables(environ); len(unknown) != 0 {
-		t.Errorf("unknown: %q", unknown)
-	}
-	environ = append(environ, "CLEATD_NMAE=x", "CLEATD_PORTS=1")
-	if _, err := Load("", environ, nil); err != nil {
-		t.Errorf("with unknown variables: %v", err)
-	}
-	if unknown := UnknownVariables(environ); !slices.Equal(unknown, []string{"CLEATD_NMAE", "CLEATD_PORTS"}) {
-		t.Errorf("unknown: %q", unknown)
+	for variable, advice := range map[string]string{
+		"CLEATD_CLIENT_CRL": "correct or unset it", "CLEATD_PORTS": "correct or unset it", "CLEATD_INITIAL_CLUSTER": "set join",
+	} {
+		_, err := Load("", append(environ, variable+"=hunter2"), nil)
+		if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), variable+": unknown setting; "+advice) {
+			t.Errorf("%s: %v", variable, err)
+		} else if strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("the error has the value, which may be a secret: %v", err)
+		}
 	}
 }
 

@@ -57,7 +57,7 @@ func Variables(environ []string) (names []string) {
 func JoinVariable(environ []string) (string, error) {
 	for _, pair := range environ {
 		name, value, _ := strings.Cut(pair, "=")
-		if !strings.HasPrefix(name, "ETCD_") && !strings.HasPrefix(name, "CLEATD_") {
+		if !strings.HasPrefix(name, "ETCD_") {
 			continue
 		}
 		if Joins(FlagName(name), value) {
