@@ -25,6 +25,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/buildinfo"
 )
 
@@ -47,6 +48,9 @@ func (b Build) Main(args []string, stderr io.Writer) int {
 	app := b.App()
 	args = argumentsLast(commandFirst(app, args))
 	overridden := overriddenFlags(args)
+	if err := checkRepeatedLists(overridden); err != nil {
+		return exitCode(stderr, err)
+	}
 	app.Metadata = map[string]any{overriddenKey: overridden} // a member waits for its own logger, which never blocks
 	if len(overridden) > 0 && app.Command(args[1]) != nil {
 		fmt.Fprintf(stderr, "%s%s: %s; %s\n", warningPrefix, strings.Join(overridden, ", "), repeatWarning, repeatAdvice)
@@ -105,7 +109,7 @@ func commandFirst(app *cli.App, args []string) []string {
 var switches = []string{compactFlag, skipHashFlag, jsonFlag, forceFlag, discardFlag, yesFlag, noWaitFlag, "help", "h", "version", "v"}
 
 // overriddenFlags returns the flags that are repeated with another value. The last one
-// counts, as in etcd and also for lists: units and charts append overrides.
+// counts, as in etcd: units and charts append overrides.
 func overriddenFlags(args []string) (overridden []string) {
 	values := map[string]string{}
 	for i := 1; i < len(args) && args[i] != "--"; i++ {
@@ -125,10 +129,26 @@ func overriddenFlags(args []string) (overridden []string) {
 	return overridden
 }
 
+// checkRepeatedLists refuses an overridden flag that may have been meant to add to a list.
+// Neither reading is safe: the last value alone drops a denied network, a recipient or a
+// revocation list, and all values together widen what a later flag was to narrow.
+func checkRepeatedLists(overridden []string) error {
+	for _, s := range settings.All() {
+		switch {
+		case !slices.Contains(overridden, "--"+s.Name):
+		case s.IsList():
+			return settings.Refusef("flag --%s is repeated; pass it once, with commas between the items", s.Name)
+		case s.Name == "client-crl-file":
+			return settings.Refusef("flag --%s is repeated; pass it once, and put all lists into that file", s.Name)
+		}
+	}
+	return nil
+}
+
 const (
 	overriddenKey = "overridden"
 	repeatWarning = "only the last value of a repeated flag is used"
-	repeatAdvice  = "pass it once, with commas between the items of a list"
+	repeatAdvice  = "pass it once"
 )
 
 // disableCoreDumps runs before every command, because restore has the cluster

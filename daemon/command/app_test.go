@@ -105,14 +105,26 @@ func TestFlags_EveryOverriddenValueIsReported(t *testing.T) {
 	}
 }
 
-// Accumulating would widen a list of permitted names that a later flag has narrowed.
-func TestFlags_RepeatedListKeepsItsLastValue(t *testing.T) {
+func TestFlags_RepeatedListIsRefused(t *testing.T) {
+	for _, command := range []string{"cleatd", "cleatd check"} {
+		for _, flag := range []string{"--acme-deny", "--backup-recipients", "--client-crl-file"} {
+			var stderr strings.Builder
+			line := append(strings.Fields(command), "--data-dir", t.TempDir(), flag, "a", flag, "b")
+			if code := (Build{}).Main(line, &stderr); code != 2 || !strings.Contains(stderr.String(), flag+" is repeated") {
+				t.Errorf("%q: exit code %d: %s", line, code, &stderr)
+			}
+		}
+	}
+}
+
+func TestFlags_RepeatedValueKeepsTheLast(t *testing.T) {
 	var stderr strings.Builder
-	if code := (Build{}).Main([]string{"cleatd", "check", "--data-dir", t.TempDir(), "--acme-allow", "no network", "--acme-allow", "10.0.0.0/8"}, &stderr); code != 0 {
+	line := []string{"cleatd", "check", "--data-dir", t.TempDir(), "--max-txn-ops", "many", "--max-txn-ops", "7"}
+	if code := (Build{}).Main(line, &stderr); code != 0 {
 		t.Errorf("exit code %d: %s", code, &stderr)
 	}
 	// cleatctl doctor takes any other line for the reason why the settings are rejected.
-	if !strings.HasPrefix(stderr.String(), warningPrefix+"--acme-allow: only the last value of a repeated flag is used; ") {
+	if !strings.HasPrefix(stderr.String(), warningPrefix+"--max-txn-ops: "+repeatWarning) {
 		t.Errorf("standard error: %q", &stderr)
 	}
 }

@@ -55,6 +55,12 @@ func (s Setting) Set(c *Config, v string) error {
 	return nil
 }
 
+// IsList reports whether the setting's value is a list.
+func (s Setting) IsList() bool {
+	_, is := s.field(new(Config)).(*[]string)
+	return is
+}
+
 // pathSeparator matches the commas and spaces that precede an absolute path.
 var pathSeparator = regexp.MustCompile(`[,\pZ]+/`)
 

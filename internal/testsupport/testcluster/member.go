@@ -26,7 +26,7 @@ type Member struct {
 	*testprocess.Process
 
 	Dir      string   // has the data directory and the socket, unless Flags name others
-	Flags    []string // of cleatd, as --flag=value; a later one overrides an earlier one
+	Flags    []string // of cleatd, as --flag=value; a later one overrides an earlier one, except a list
 	Env      []string // added to the test's environment for cleatd
 	Cleatd   string   // the path of another cleatd than bin/cleatd, such as an older version
 	Cleatctl string   // the path of another cleatctl than bin/cleatctl
