@@ -318,6 +318,28 @@ func TestSalvageCommand_ReportsTheUnconfirmedWritesOfASurvivor(t *testing.T) {
 	}
 }
 
+func TestSalvageCommand_SendsKeptDataToASpareMachine(t *testing.T) {
+	o := testOptions(t, shortDir(t))
+	m := startMember(t, o)
+	m.mustPut("k", "v")
+	must(t, m.shutdown())
+	const restoreHere, restoreElsewhere = "Next, create a new cluster", "on a spare machine"
+	r, err := salvageDir(t, o.Config.DataDir)
+	must(t, err)
+	if text := r.String(); !strings.Contains(text, restoreHere) || strings.Contains(text, restoreElsewhere) {
+		t.Errorf("of a member:\n%s", text)
+	}
+	kept := filepath.Join(t.TempDir(), "kept", "20270104T224608Z")
+	must(t, os.CopyFS(kept, os.DirFS(o.Config.DataDir)))
+	for _, dir := range []string{kept, kept + "/"} {
+		r, err := salvageDir(t, dir)
+		must(t, err)
+		if text := r.String(); strings.Contains(text, restoreHere) || !strings.Contains(text, restoreElsewhere) {
+			t.Errorf("of %s:\n%s", dir, text)
+		}
+	}
+}
+
 func TestSalvageCommand_EnablesAuthenticationIfItsTableIsLost(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)

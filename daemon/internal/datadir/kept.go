@@ -123,6 +123,15 @@ func (d *Dir) move(from, to string) error {
 // KeptPath returns the path of a directory of KeptNames, or with "" that of their parent.
 func (d *Dir) KeptPath(name string) string { return filepath.Join(d.path, keptDir, name) }
 
+// IsKept reports whether a path names a directory directly below the kept/ of a data directory.
+func IsKept(path string) bool {
+	parent, err := filepath.EvalSymlinks(path + "/..")
+	if err == nil {
+		parent, err = filepath.Abs(parent)
+	}
+	return err == nil && filepath.Base(parent) == keptDir
+}
+
 // KeptBytes estimates the size of a kept directory. It measures each only once, because members
 // poll each other's status.
 func (d *Dir) KeptBytes(name string) int64 {

@@ -23,6 +23,7 @@ type Report struct {
 	Revision   int64
 	Index      uint64 // the last applied entry
 	Alone      bool   // the cluster certainly had no other member
+	Kept       bool   // the data is a former member's, so its machine may now be in a healthy cluster
 
 	Unplaced  bool     // the store's applied index is unreadable, so the log was not applied and Index is zero
 	LogCut    bool     // the log may have had entries after Index that are missing or unreadable
@@ -59,13 +60,19 @@ func (r *Report) String() string {
 	if r.Unconfirmed.Entries > 0 {
 		text.add("\nIncluded, but possibly never acknowledged: %s", r.Unconfirmed)
 	}
-	if !r.Alone {
+	if !r.Alone && !r.Kept {
 		text.add("\nOther members, if there are any, may have newer writes. Do not restore while their cluster runs.")
 	}
 	if !r.Whole() {
 		text.add("\nCompare with your newest backup, which may be more complete.")
 	}
-	text.add("\nNext, create a new cluster from the snapshot:\n  %s", r.restoreCommand())
+	next := "Next, create a new cluster from the snapshot"
+	if r.Kept {
+		text.add("\nThis is a former member's data. To get keys from it, restore the snapshot on a spare machine, " +
+			"and use cleatctl export there:\n  cleatd restore FILE")
+		next = "Only if no member of the cluster is left, create a new cluster from the snapshot"
+	}
+	text.add("\n%s:\n  %s", next, r.restoreCommand())
 	if r.ClusterKey == "" {
 		text.add("The directory has no cluster key for the snapshot's CA. " +
 			"If you have exported the key, add --cluster-key FILE to keep the CA.")

@@ -52,7 +52,7 @@ func Run(ctx context.Context, dir, file string) (_ *Report, err error) {
 	case err != nil:
 		return nil, fmt.Errorf("%q was not written: %w", file, err)
 	}
-	report.File = file
+	report.File, report.Kept = file, datadir.IsKept(dir)
 	return report, publish(written, filepath.Join(outputDir, name))
 }
 
