@@ -19,7 +19,8 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-const newFileMode = 0o644
+// newFileMode is private, because any key may hold a secret.
+const newFileMode = 0o600
 
 // File describes a file that is written from a template.
 type File struct {

@@ -186,7 +186,7 @@ func TestRenderer_KeepsOwnerAndMode(t *testing.T) {
 		}
 	}
 	me := durable.Owner{UID: os.Getuid(), GID: os.Getgid()}
-	check(0o644, me)
+	check(0o600, me)
 	if err := os.Chmod(file.Path, 0o640); err != nil {
 		t.Fatal(err)
 	}

@@ -51,7 +51,7 @@ Examples:
 			&cli.StringFlag{Name: "run", Usage: "Run `COMMAND` after FILE has changed, and again until it succeeds"},
 			&cli.BoolFlag{Name: "once", Usage: "Exit when FILE is up to date"},
 			&cli.StringFlag{Name: "owner", DefaultText: "as before", Usage: "Let FILE belong to `USER`, or to USER:GROUP"},
-			&cli.StringFlag{Name: "mode", DefaultText: "as before, or 0644", Usage: "Give FILE the permission bits `OCTAL`, such as 0640"},
+			&cli.StringFlag{Name: "mode", DefaultText: "as before, or 0600", Usage: "Give FILE the permission bits `OCTAL`, such as 0640"},
 			&cli.DurationFlag{Name: "wait", Value: 250 * time.Millisecond, Usage: "Render when no key has changed for `DURATION`"},
 			&cli.StringFlag{Name: "dir", Usage: "Render the files that `DIR`/*.toml describe"},
 		},
