@@ -5,12 +5,9 @@ package undo
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
-
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/cleatd/cleat/ctl/internal/guarded"
 )
@@ -31,37 +28,21 @@ type ConflictError = guarded.ConflictError
 
 // Apply writes the changes in one transaction of up to maxOps operations if they
 // fit, otherwise in several, in the order of the keys' creation. It stops at the first
-// one that fails; the result says what was done. A conflict is a [ConflictError], and cannot
-// happen with force. Apply marks changes whose lease has expired or was revoked meanwhile.
+// one that fails; the result says what was done. A conflict is a [ConflictError]. With force,
+// only a key that has got a lease meanwhile is one.
 func (u *Undo) Apply(ctx context.Context, d *Difference, maxOps int, force bool) (Result, error) {
 	writer := guarded.Writer{Client: u.Client, Timeout: u.Timeout, MaxOps: max(maxOps, 1), Force: force, Progress: u.Progress}
 	slices.SortFunc(d.Changes, writeOrder)
 	defer slices.SortFunc(d.Changes, keyOrder)
 	writes := make([]guarded.Write, len(d.Changes))
 	for i, c := range d.Changes {
-		writes[i] = guarded.Write{Key: c.Key, Value: c.Old.GetValue(), Lease: c.lease(), Delete: c.Old == nil, Seen: c.Seen, Stored: c.stored}
+		writes[i] = guarded.Write{Key: c.Key, Value: c.Old.GetValue(), Delete: c.Old == nil, Seen: c.Seen, Stored: c.stored}
 	}
-	var done Result
-	for {
-		part, err := writer.Apply(ctx, writes[done.Keys:])
-		done.Revisions = append(done.Revisions, part.Revisions...)
-		done.Keys += part.Keys
-		done.Unknown = part.Unknown
-		if err == nil {
-			return done, nil
-		}
-		if !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-			return done, fmt.Errorf("put back %w", err)
-		}
-		left := d.Changes[done.Keys:]
-		step := left[:min(len(left), writer.MaxOps)]
-		if err := u.checkLeases(ctx, step); err != nil {
-			return done, err
-		}
-		for i, c := range step {
-			writes[done.Keys+i].Lease = c.lease()
-		}
+	done, err := writer.Apply(ctx, writes)
+	if err != nil {
+		err = fmt.Errorf("put back %w", err)
 	}
+	return Result(done), err
 }
 
 // writeOrder puts keys back in the order of their creation, and then deletes the added ones,

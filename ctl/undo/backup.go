@@ -78,14 +78,14 @@ func (r Range) contains(key string) bool {
 // same revision is another change.
 func (u *Undo) compareWithBackup(ctx context.Context) (d *Difference, err error) {
 	d = new(Difference)
-	sameValue := map[string]bool{} // has each key that exists now
+	leased := map[string]bool{} // has each key that exists now
 	d.Seen, err = u.walk(ctx, u.Range, 0, false, func(records []*mvccpb.KeyValue) {
 		for _, now := range records {
 			key := string(now.GetKey())
 			old, found := u.backup[key]
-			d.keys = append(d.keys, entry{key, now.GetCreateRevision(), now.GetModRevision()})
-			sameValue[key] = found && old.hash == sha256.Sum256(now.GetValue())
-			if !sameValue[key] || old.lease != now.GetLease() {
+			d.keys = append(d.keys, entryOf(now))
+			leased[key] = now.GetLease() != 0
+			if !found || old.hash != sha256.Sum256(now.GetValue()) || old.lease != now.GetLease() {
 				d.Changes = append(d.Changes, u.backup.change(key, now))
 			}
 		}
@@ -93,19 +93,17 @@ func (u *Undo) compareWithBackup(ctx context.Context) (d *Difference, err error)
 	if err != nil {
 		return nil, err
 	}
-	if len(u.backup) == 0 && len(d.keys) > 0 {
-		return nil, errors.New("the backup has none of these keys, so all would be deleted: choose another backup or moment, or use cleatctl del")
-	}
 	for key := range u.backup {
-		if _, exists := sameValue[key]; !exists {
+		if _, exists := leased[key]; !exists {
 			d.Changes = append(d.Changes, u.backup.change(key, nil))
 		}
 	}
 	slices.SortFunc(d.Changes, keyOrder)
-	if err := u.checkLeases(ctx, d.Changes); err != nil {
-		return nil, err
+	d.dropLeased(leased)
+	if len(u.backup) == 0 && len(d.Changes) > 0 {
+		return nil, errors.New("the backup has none of these keys, so all would be deleted: " +
+			"choose another backup or moment, or use cleatctl del")
 	}
-	d.Changes = slices.DeleteFunc(d.Changes, func(c Change) bool { return c.LeaseGone && sameValue[c.Key] })
 	return d, nil
 }
 

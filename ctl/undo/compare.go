@@ -12,6 +12,11 @@
 // interrupted Apply can be repeated from the beginning, which then finds less to
 // do.
 //
+// A key that is on a lease in either state belongs to a running client, and is never written.
+// Deleting it would depose the holder of a lock. Putting it back without its lease would block the
+// lock forever, and so would putting it back with a lease that is still alive: an unlock deletes
+// the key, but its client keeps the lease.
+//
 // It uses only etcd's API. Package ctl above shows the difference and asks.
 //
 // This is an implementation package. The supported Go API is client, cleattest
@@ -19,10 +24,10 @@
 package undo
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"regexp"
@@ -40,7 +45,6 @@ import (
 type Client interface {
 	Get(ctx context.Context, key string, options ...clientv3.OpOption) (*clientv3.GetResponse, error)
 	Txn(ctx context.Context) clientv3.Txn
-	TimeToLive(ctx context.Context, id clientv3.LeaseID, options ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error)
 }
 
 // Range selects keys as etcd's requests do.
@@ -66,6 +70,7 @@ type Undo struct {
 type Difference struct {
 	Seen    int64    // the revision that was compared
 	Changes []Change // in key order
+	Leased  int      // keys that differ, but are left alone because they have or had a lease
 
 	keys []entry // of the range, as they were compared
 }
@@ -74,10 +79,9 @@ type Difference struct {
 // nil, and is missing now if Seen is zero. From a backup, Old has only the lease and
 // the create revision.
 type Change struct {
-	Key       string
-	Old       *mvccpb.KeyValue
-	Seen      int64 // the revision of the key's present value
-	LeaseGone bool  // the lease that the key had no longer exists
+	Key  string
+	Old  *mvccpb.KeyValue
+	Seen int64 // the revision of the key's present value
 
 	stored *io.SectionReader // the value from a backup
 	added  int64             // the create revision of a key to delete
@@ -105,18 +109,15 @@ func (c Change) Kind() Kind {
 	return Revert
 }
 
-// lease returns the lease with which the key comes back.
-func (c Change) lease() clientv3.LeaseID {
-	if c.Old == nil || c.LeaseGone {
-		return 0
-	}
-	return clientv3.LeaseID(c.Old.GetLease())
-}
-
 // entry is a key with the revisions of its creation and of its value.
 type entry struct {
 	key          string
 	created, mod int64
+	leased       bool // always false in a list from etcd 3.7, so what is written does not depend on it
+}
+
+func entryOf(r *mvccpb.KeyValue) entry {
+	return entry{string(r.GetKey()), r.GetCreateRevision(), r.GetModRevision(), r.GetLease() != 0}
 }
 
 // Compare reads the range at the revisions To and From. It reads
@@ -143,6 +144,7 @@ func (u *Undo) Compare(ctx context.Context) (*Difference, error) {
 			i++
 		case i == len(old) || now[j].key < old[i].key:
 			d.Changes = append(d.Changes, Change{Key: now[j].key, Seen: now[j].mod, added: now[j].created})
+			nowChanged = addTo(nowChanged, j)
 			j++
 		default:
 			if old[i].mod != now[j].mod {
@@ -155,10 +157,7 @@ func (u *Undo) Compare(ctx context.Context) (*Difference, error) {
 	if err := u.walkChanges(ctx, d.Changes, old, oldChanged, u.To, func(c *Change, r *mvccpb.KeyValue) { c.Old = r }); err != nil {
 		return nil, err
 	}
-	if err := u.checkLeases(ctx, d.Changes); err != nil {
-		return nil, err
-	}
-	return d, u.dropEqual(ctx, d, now, nowChanged)
+	return d, u.dropEqualAndLeased(ctx, d, now, nowChanged)
 }
 
 // span is a part of a list: from first to last.
@@ -193,44 +192,35 @@ func (u *Undo) walkChanges(ctx context.Context, changes []Change, list []entry, 
 	return nil
 }
 
-// dropEqual removes the changes of keys that have their old value again. A key
-// whose old lease is gone keeps its present one.
-func (u *Undo) dropEqual(ctx context.Context, d *Difference, now []entry, changed []span) error {
-	equal := map[string]bool{}
+// dropEqualAndLeased removes the changes of keys that are as they were again, and of those that
+// have or had a lease.
+func (u *Undo) dropEqualAndLeased(ctx context.Context, d *Difference, now []entry, changed []span) error {
+	equal, leased := map[string]bool{}, map[string]bool{}
 	err := u.walkChanges(ctx, d.Changes, now, changed, d.Seen, func(c *Change, r *mvccpb.KeyValue) {
-		if string(c.Old.GetValue()) == string(r.GetValue()) && (c.LeaseGone || c.Old.GetLease() == r.GetLease()) {
+		if c.Old != nil && bytes.Equal(c.Old.GetValue(), r.GetValue()) && c.Old.GetLease() == r.GetLease() {
 			equal[c.Key] = true
+		}
+		if r.GetLease() != 0 {
+			leased[c.Key] = true
 		}
 	})
 	if err != nil {
 		return err
 	}
 	d.Changes = slices.DeleteFunc(d.Changes, func(c Change) bool { return equal[c.Key] })
+	d.dropLeased(leased)
 	return nil
 }
 
-func (u *Undo) checkLeases(ctx context.Context, changes []Change) error {
-	gone := map[int64]bool{}
-	for i, c := range changes {
-		id := c.Old.GetLease()
-		if id == 0 {
-			continue
-		}
-		if _, known := gone[id]; !known {
-			ctx, cancel := context.WithTimeout(ctx, u.Timeout)
-			response, err := u.Client.TimeToLive(ctx, clientv3.LeaseID(id))
-			cancel()
-			if err != nil {
-				return fmt.Errorf("look up lease %016x: %w", id, err)
-			}
-			gone[id] = response.TTL < 0
-		}
-		changes[i].LeaseGone = gone[id]
-	}
-	return nil
+// dropLeased removes and counts the changes of the keys that had a lease, and of those that have one now.
+func (d *Difference) dropLeased(now map[string]bool) {
+	all := len(d.Changes)
+	d.Changes = slices.DeleteFunc(d.Changes, func(c Change) bool { return c.Old.GetLease() != 0 || now[c.Key] })
+	d.Leased = all - len(d.Changes)
 }
 
 // Changed returns the keys that others have changed since the comparison. It needs no history.
+// Keys on leases come and go, so they count only where the undo would write.
 func (u *Undo) Changed(ctx context.Context, d *Difference) ([]string, error) {
 	now, _, err := u.list(ctx, 0)
 	if err != nil {
@@ -238,10 +228,15 @@ func (u *Undo) Changed(ctx context.Context, d *Difference) ([]string, error) {
 	}
 	revisions := map[string]int64{}
 	for _, e := range d.keys {
-		revisions[e.key] = e.mod
+		if !e.leased {
+			revisions[e.key] = e.mod
+		}
 	}
 	var changed []string
 	for _, e := range now {
+		if _, written := slices.BinarySearchFunc(d.Changes, Change{Key: e.key}, keyOrder); e.leased && !written {
+			continue
+		}
 		if revisions[e.key] != e.mod {
 			changed = append(changed, e.key)
 		}
@@ -257,7 +252,7 @@ func (u *Undo) Changed(ctx context.Context, d *Difference) ([]string, error) {
 func (u *Undo) list(ctx context.Context, revision int64) (entries []entry, at int64, err error) {
 	at, err = u.walk(ctx, u.Range, revision, true, func(records []*mvccpb.KeyValue) {
 		for _, r := range records {
-			entries = append(entries, entry{string(r.GetKey()), r.GetCreateRevision(), r.GetModRevision()})
+			entries = append(entries, entryOf(r))
 		}
 	})
 	return entries, at, err

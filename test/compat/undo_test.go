@@ -21,8 +21,8 @@ import (
 
 var undoVariants = []variant{etcdPlaintext, cleatSocket, cleatTLS}
 
-// After any history, a range is as it was at any of its revisions, and the other
-// keys are as before.
+// After any history, a range is as it was at any of its revisions. The other
+// keys, and those that have or had a lease, are as before.
 func TestUndo_RestoresAnyRevisionOfAnyRange(t *testing.T) {
 	t.Parallel()
 	first := *seed
@@ -123,12 +123,18 @@ func (h *undoHistory) undo() {
 	d, err := u.Compare(h.Context())
 	h.must(err)
 	before, want := h.read(undo.Range{Key: "\x00", End: "\x00"}, 0), h.read(u.Range, u.To)
+	leased := map[string]bool{}
+	for _, record := range slices.Concat(before, want) {
+		leased[string(record.Key)] = leased[string(record.Key)] || record.Lease != 0
+	}
+	isLeased := func(r *mvccpb.KeyValue) bool { return leased[string(r.Key)] }
+	want = slices.DeleteFunc(want, isLeased)
 	done, err := u.Apply(h.Context(), d, 1+h.rand.IntN(20), h.rand.IntN(2) == 0)
 	h.must(err)
 	if done.Keys != len(d.Changes) {
 		h.Errorf("%d of %d keys were put back", done.Keys, len(d.Changes))
 	}
-	got := h.read(u.Range, 0)
+	got := slices.DeleteFunc(h.read(u.Range, 0), isLeased)
 	if len(got) != len(want) {
 		h.Fatalf("%q at %d has %d keys, after the undo %d", u.Range, u.To, len(want), len(got))
 	}
@@ -137,13 +143,10 @@ func (h *undoHistory) undo() {
 		if string(record.Key) != string(old.Key) || string(record.Value) != string(old.Value) {
 			h.Errorf("%s is %s, at revision %d it was %s", record.Key, record.Value, u.To, old)
 		}
-		if record.Lease != old.Lease && h.exists(old.Lease) {
-			h.Errorf("%s has lease %x, at revision %d it had %x", record.Key, record.Lease, u.To, old.Lease)
-		}
 	}
 	changed := map[string]bool{}
 	for _, c := range d.Changes {
-		changed[c.Key] = true
+		changed[c.Key] = !leased[c.Key]
 	}
 	unchanged := func(r *mvccpb.KeyValue) bool { return changed[string(r.Key)] }
 	after := slices.DeleteFunc(h.read(undo.Range{Key: "\x00", End: "\x00"}, 0), unchanged)
@@ -156,13 +159,38 @@ func (h *undoHistory) undo() {
 	}
 }
 
-func (h *undoHistory) exists(lease int64) bool {
-	if lease == 0 {
-		return true
+// Locks are taken and released while the user reads the difference.
+func TestUndo_NeverOverwritesANewLease(t *testing.T) {
+	t.Parallel()
+	for _, v := range undoVariants {
+		t.Run(v.name, func(t *testing.T) {
+			t.Parallel()
+			h := &undoHistory{T: t, client: v.open(t, inMemory(t)...).client()}
+			lease, err := h.client.Grant(t.Context(), 1000)
+			h.must(err)
+			old, err := h.client.Put(t.Context(), "k", "old")
+			h.must(err)
+			_, err = h.client.Delete(t.Context(), "k")
+			h.must(err)
+			u := &undo.Undo{
+				Client: h.client, Range: undo.Range{Key: "k", End: "l"}, To: old.Header.Revision,
+				Timeout: timeout, Progress: func(int) {},
+			}
+			d, err := u.Compare(t.Context())
+			h.must(err)
+			for _, key := range []string{"k", "k/lock"} {
+				_, err = h.client.Put(t.Context(), key, "held", etcdclient.WithLease(lease.ID))
+				h.must(err)
+			}
+			changed, err := u.Changed(t.Context(), d)
+			if v.name != etcdPlaintext.name && fmt.Sprint(changed) != "[k]" { // etcd lists keys without their leases
+				t.Errorf("%q have changed: %v", changed, err)
+			}
+			if _, err := u.Apply(t.Context(), d, undo.DefaultMaxOps, true); !errors.As(err, new(*undo.ConflictError)) {
+				t.Errorf("a forced undo: %v", err)
+			}
+		})
 	}
-	response, err := h.client.TimeToLive(h.Context(), etcdclient.LeaseID(lease))
-	h.must(err)
-	return response.TTL >= 0
 }
 
 // The members may allow fewer operations and smaller requests than usual. What

@@ -172,7 +172,7 @@ func TestUndoFrom_ChoosesAmongHistories(t *testing.T) {
 }
 
 // Both clusters have the same revisions with other values, and share leases as after a restore.
-func TestUndoFrom_ComparesValuesAndKeepsLiveLeases(t *testing.T) {
+func TestUndoFrom_ComparesValuesAndLeavesLeasesAlone(t *testing.T) {
 	t.Parallel()
 	start := func(value string) undoer {
 		u := startUndoer(t)
@@ -185,11 +185,10 @@ func TestUndoFrom_ComparesValuesAndKeepsLiveLeases(t *testing.T) {
 		return u
 	}
 	backup, u := start("theirs").save(), start("ours")
-	u.do("del /deleted", "lease revoke 8")
-	u.expect("--prefix / --yes --from "+backup, true, "restore /revoked (without its lease", "restore /deleted\n", "revert  /attached\n")
-	u.expectKeys("/attached theirs /deleted theirs /plain theirs /revoked theirs")
-	u.do("lease revoke 7")
-	u.expectKeys("/plain theirs /revoked theirs")
+	u.do("del /deleted", "lease revoke 8", "put /added --lease 7 ours")
+	u.expect("--prefix / --yes --from "+backup, true, "Leaving alone 4 keys", "Put back 1 key")
+	u.expectKeys("/added ours /attached ours /plain theirs")
+	u.expect("/added --yes --from "+backup, true, "Leaving alone 1 key that has", "Nothing to undo")
 }
 
 // The tenant's /config is web/config, and not the backup's /config.

@@ -62,26 +62,30 @@ func TestUndo_RefusesChangesThatWereNotShown(t *testing.T) {
 	m.holds("", "a=theirs b=theirs")
 }
 
-func TestUndo_WarnsOfLeasesAndKubernetes(t *testing.T) {
-	m := startMember(t, "one", "--max-txn-ops=1")
-	gone, err := m.client.Grant(t.Context(), 600)
+func TestUndo_LeavesLeasesAloneAndWarnsOfKubernetes(t *testing.T) {
+	m := startMember(t, "one")
+	lease, err := m.client.Grant(t.Context(), 600)
 	must(t, err)
-	alive, err := m.client.Grant(t.Context(), 600)
-	must(t, err)
-	m.put("/registry/a", "1", clientv3.WithLease(gone.ID))
-	at := m.put("/registry/b", "1")
-	m.put("/registry/b", "1", clientv3.WithLease(alive.ID))
-	_, err = m.client.Revoke(t.Context(), gone.ID)
-	must(t, err)
+	m.put("/registry/unlocked", "1", clientv3.WithLease(lease.ID))
+	at := m.put("/registry/plain", "1")
+	m.run("del /registry/unlocked", "del /registry/plain")
+	m.put("/registry/held", "1", clientv3.WithLease(lease.ID))
 	b := m.open("--write")
 	b.visit(fmt.Sprint("compare?prefix=/registry/&at=", at))
 	b.click("Undo these changes")
-	b.sees("dialog", "kube-controller-manager", "/registry/a without its lease", "/registry/b only its lease differs")
-	b.choose("Put back 2 keys")
-	b.sees("[role=status]", "without their lease", "/registry/a")
-	_, err = m.client.Revoke(t.Context(), alive.ID)
-	must(t, err)
-	m.holds("/", "/registry/a=1 /registry/b=1")
+	b.sees("dialog", "kube-controller-manager", "leaves alone 2 keys that have or had a lease")
+	b.choose("Put back 1 key")
+	b.sees("[role=status]", "Put back 1 key")
+
+	b.visit(fmt.Sprint("compare?prefix=/registry/unlocked&at=", at))
+	b.click("Undo these changes")
+	b.sees("main", "Nothing to undo", "1 key that has or had a lease")
+
+	b.visit("keys?key=/registry/unlocked")
+	b.click("Restore this version")
+	b.choose("Restore")
+	b.sees("[role=alert]", "has or had a lease")
+	m.holds("/", "/registry/held=1 /registry/plain=1")
 }
 
 func TestUndo_IsOfferedOnlyWhereItIsSafe(t *testing.T) {

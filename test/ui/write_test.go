@@ -69,7 +69,7 @@ func TestKey_EditKeepsBytesAndLease(t *testing.T) {
 	b.sees("td .badge")
 	b.click("Restore this version")
 	b.choose("Restore")
-	b.sees("[role=alert]", "lease not found")
+	b.sees("[role=alert]", "has or had a lease")
 	m.holds("k", "")
 }
 

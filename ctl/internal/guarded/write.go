@@ -71,7 +71,7 @@ type Writer struct {
 	Client   Client
 	Timeout  time.Duration  // of each request; zero: none
 	MaxOps   int            // zero: DefaultMaxOps
-	Force    bool           // do not compare revisions
+	Force    bool           // overwrite any revision, but no key on a lease
 	NoSplit  bool           // send one transaction, whatever its size
 	Progress func(keys int) // if set, it is called after each transaction
 }
@@ -158,13 +158,15 @@ func (w Writer) stepSize(writes []Write) int {
 }
 
 func (w Writer) commit(ctx context.Context, step []Write) (revision int64, err error) {
-	var unchanged []clientv3.Cmp
+	var conditions []clientv3.Cmp
 	var then, otherwise []clientv3.Op
 	for _, each := range step {
-		if !w.Force {
-			unchanged = append(unchanged, clientv3.Compare(clientv3.ModRevision(each.Key), "=", each.Seen))
-			otherwise = append(otherwise, clientv3.OpGet(each.Key, clientv3.WithKeysOnly()))
+		condition := clientv3.Compare(clientv3.ModRevision(each.Key), "=", each.Seen)
+		if w.Force {
+			condition = clientv3.Compare(clientv3.LeaseValue(each.Key), "=", clientv3.NoLease)
 		}
+		conditions = append(conditions, condition)
+		otherwise = append(otherwise, clientv3.OpGet(each.Key, clientv3.WithKeysOnly()))
 		if each.Stored != nil && each.size() > 0 {
 			each.Value = make([]byte, each.size())
 			if _, err := each.Stored.ReadAt(each.Value, 0); err != nil {
@@ -179,7 +181,7 @@ func (w Writer) commit(ctx context.Context, step []Write) (revision int64, err e
 	}
 	ctx, cancel := withTimeout(ctx, w.Timeout)
 	defer cancel()
-	response, err := w.Client.Txn(ctx).If(unchanged...).Then(then...).Else(otherwise...).Commit()
+	response, err := w.Client.Txn(ctx).If(conditions...).Then(then...).Else(otherwise...).Commit()
 	if err != nil {
 		return 0, err
 	}

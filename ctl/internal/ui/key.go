@@ -87,6 +87,7 @@ func (s store) put(ctx context.Context, r writeRequest) (any, error) {
 	return object{"revision": revision, "trimmed": len(value) < len(r.Text)}, err
 }
 
+// restore refuses a key that has or had a lease, for the reasons of package undo.
 func (s store) restore(ctx context.Context, r writeRequest) (any, error) {
 	old, err := s.version(ctx, r.Key, r.Revision)
 	if err != nil {
@@ -95,7 +96,15 @@ func (s store) restore(ctx context.Context, r writeRequest) (any, error) {
 	if old == nil {
 		return nil, fmt.Errorf("the key did not exist at revision %d", r.Revision)
 	}
-	return s.replace(ctx, r, old.GetValue(), old.GetLease())
+	current, err := s.get(ctx, r.Key, 0)
+	if err != nil {
+		return nil, fmt.Errorf("nothing was written: %w", err)
+	}
+	if old.GetLease() != 0 || current.GetLease() != 0 {
+		return nil, errors.New("nothing was written: the key has or had a lease, so it belongs to a running client: " +
+			"to set its value anyway, edit or create the key")
+	}
+	return s.write(ctx, r.Cluster, guarded.Write{Key: string(r.Key), Seen: r.Seen, Value: old.GetValue()})
 }
 
 func (s store) delete(ctx context.Context, r writeRequest) (any, error) {
@@ -103,7 +112,7 @@ func (s store) delete(ctx context.Context, r writeRequest) (any, error) {
 }
 
 // replace keeps the lease of an existing key, and gives a new one the given lease. Without
-// its lease, the restored key of a lock would hold the lock forever.
+// its lease, the recreated key of a lock would hold the lock forever.
 func (s store) replace(ctx context.Context, r writeRequest, value []byte, lease int64) (any, error) {
 	current, err := s.get(ctx, r.Key, 0)
 	if err != nil {

@@ -27,8 +27,7 @@ type undoRequest struct {
 	From    int64     `json:"from"`
 }
 
-// reviewUndo lists the writes of an undo. Unlike a comparison, it includes keys whose value is
-// unchanged but whose lease differs.
+// reviewUndo lists the writes of an undo. Unlike a comparison, it only counts the keys on leases.
 func (s store) reviewUndo(ctx context.Context, r undoRequest) (any, error) {
 	_, d, err := s.prepareUndo(ctx, r)
 	if err != nil {
@@ -38,11 +37,12 @@ func (s store) reviewUndo(ctx context.Context, r undoRequest) (any, error) {
 	var writes []guarded.Write
 	kubernetes := false
 	for _, c := range d.Changes {
-		steps = append(steps, object{"key": escaped(c.Key), "action": undoActions[c.Kind()], "leaseGone": c.LeaseGone})
+		steps = append(steps, object{"key": escaped(c.Key), "action": undoActions[c.Kind()]})
 		writes = append(writes, guarded.Write{Key: c.Key, Value: c.Old.GetValue()})
 		kubernetes = kubernetes || strings.HasPrefix(c.Key, "/registry/")
 	}
-	return object{"steps": steps, "atomic": guarded.Writer{}.Atomic(writes), "kubernetes": kubernetes}, nil
+	atomic := guarded.Writer{}.Atomic(writes)
+	return object{"steps": steps, "leased": d.Leased, "atomic": atomic, "kubernetes": kubernetes}, nil
 }
 
 func (s store) undo(ctx context.Context, r undoRequest) (any, error) {
@@ -55,13 +55,7 @@ func (s store) undo(ctx context.Context, r undoRequest) (any, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", r.describeProgress(done, len(d.Changes)), err)
 	}
-	var withoutLease []escaped
-	for _, c := range d.Changes {
-		if c.LeaseGone {
-			withoutLease = append(withoutLease, escaped(c.Key))
-		}
-	}
-	return object{"keys": done.Keys, "transactions": len(done.Revisions), "withoutLease": withoutLease}, nil
+	return object{"keys": done.Keys, "transactions": len(done.Revisions)}, nil
 }
 
 // prepareUndo returns the difference to write. It fails if the cluster is not that of the

@@ -40,7 +40,8 @@ shows the changes; go to the revision before the one to undo. A folder needs --p
 The command writes one transaction if the keys fit, otherwise several: it puts keys back
 in the order of their creation, and then deletes the added ones. It stops if others have
 changed the keys since it showed the difference; run it again to see the new one, or use
---force to overwrite their changes. A key whose lease is gone comes back without a lease.
+--force to overwrite their changes. Keys that have or had a lease, such as those of locks
+and elections, are left alone.
 
 For Kubernetes' keys, stop every kube-controller-manager first, and start them afterwards.
 
@@ -173,7 +174,9 @@ func confirmAndUndo(ctx context.Context, s *connect.Session, u *undo.Undo, to un
 		return s.Out.Print(output.Result{JSON: report, Simple: func(p *output.Printer) { report.print(p, difference.Changes) }})
 	}
 	if len(difference.Changes) == 0 {
-		noteNothingToUndo(s, u)
+		if difference.Leased == 0 {
+			noteNothingToUndo(s, u)
+		}
 		return show()
 	}
 	if s.CLI.Bool("dry-run") {
@@ -277,6 +280,9 @@ func applyUndo(ctx context.Context, s *connect.Session, u *undo.Undo, d *undo.Di
 	shown.Set(0, int64(len(d.Changes)))
 	u.Progress = shown.Add
 	done, err := u.Apply(ctx, d, s.CLI.Int("max-txn-ops"), s.CLI.Bool("force"))
+	if s.CLI.Bool("force") {
+		return done, err
+	}
 	return done, explainConflict(err)
 }
 
@@ -300,16 +306,16 @@ func (t undoTarget) String() string {
 // undoReport is the JSON form of what undo does.
 type undoReport struct {
 	undoTarget
-	From         int64    `json:"from"` // the revision before
-	Restored     int      `json:"restored"`
-	Reverted     int      `json:"reverted"`
-	Deleted      int      `json:"deleted"`
-	WithoutLease [][]byte `json:"without_lease,omitempty"` // keys in base64
-	Revisions    []int64  `json:"revisions,omitempty"`     // of the transactions; empty if nothing was written
+	From      int64   `json:"from"` // the revision before
+	Restored  int     `json:"restored"`
+	Reverted  int     `json:"reverted"`
+	Deleted   int     `json:"deleted"`
+	Leased    int     `json:"leased,omitempty"`    // keys that were left alone
+	Revisions []int64 `json:"revisions,omitempty"` // of the transactions; empty if nothing was written
 }
 
 func newUndoReport(to undoTarget, d *undo.Difference) *undoReport {
-	r := &undoReport{undoTarget: to, From: d.Seen}
+	r := &undoReport{undoTarget: to, From: d.Seen, Leased: d.Leased}
 	for _, c := range d.Changes {
 		switch c.Kind() {
 		case undo.Restore:
@@ -319,15 +325,20 @@ func newUndoReport(to undoTarget, d *undo.Difference) *undoReport {
 		case undo.Delete:
 			r.Deleted++
 		}
-		if c.LeaseGone {
-			r.WithoutLease = append(r.WithoutLease, []byte(c.Key))
-		}
 	}
 	return r
 }
 
 // print shows the difference as the changes that undo makes.
 func (r *undoReport) print(p *output.Printer, changes []undo.Change) {
+	if r.Leased > 0 {
+		p.Linef("Leaving alone %s that %s or had a lease",
+			terminal.FormatKeys(int64(r.Leased)), english.PluralWord(r.Leased, "has", "have"))
+	}
+	if len(changes) == 0 && r.Leased > 0 {
+		p.Linef("Nothing to undo: no other key differs from %v", r.undoTarget)
+		return
+	}
 	if len(changes) == 0 {
 		p.Linef("Nothing to undo: the keys are as at %v", r.undoTarget)
 		return
@@ -335,11 +346,8 @@ func (r *undoReport) print(p *output.Printer, changes []undo.Change) {
 	p.Linef("Back to %v, from revision %d:", r.undoTarget, r.From)
 	p.Linef("%d deleted since and restored, %d changed since and reverted, %d added since and deleted", r.Restored, r.Reverted, r.Deleted)
 	for _, c := range changes[:min(len(changes), shownChanges)] {
-		text := map[undo.Kind]string{undo.Restore: "restore", undo.Revert: "revert ", undo.Delete: "delete "}[c.Kind()] + " " + output.QuoteField(c.Key)
-		if c.LeaseGone {
-			text += " (without its lease, which is gone)"
-		}
-		p.Linef("  %s", text)
+		action := map[undo.Kind]string{undo.Restore: "restore", undo.Revert: "revert ", undo.Delete: "delete "}[c.Kind()]
+		p.Linef("  %s %s", action, output.QuoteField(c.Key))
 	}
 	if more := len(changes) - shownChanges; more > 0 {
 		p.Linef("  and %d more", more)
@@ -349,10 +357,4 @@ func (r *undoReport) print(p *output.Printer, changes []undo.Change) {
 func (r *undoReport) printDone(p *output.Printer, done undo.Result) {
 	p.Linef("Put back %s in %s; --to %d%s takes that back",
 		terminal.FormatKeys(int64(done.Keys)), english.Plural(len(done.Revisions), "transaction", ""), r.From, r.ifBackup(" without --from"))
-	if len(r.WithoutLease) > 0 {
-		p.Linef("Without their lease, which is gone:")
-	}
-	for _, key := range r.WithoutLease {
-		p.Linef("  %s", output.QuoteField(string(key)))
-	}
 }

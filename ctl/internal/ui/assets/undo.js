@@ -19,7 +19,10 @@ export function undoOffer({ undo, changes, count }, signal, about, done) {
   const run = () => show(problem, "Checking…", async () => {
     try {
       const review = await call("reviewUndo", undo, signal);
-      if (!(await ask(about, question(undo, review, changes, about)))) return;
+      if (!review.steps) {
+        return notice(review.leased ? `Nothing to undo. ${leftAlone(review.leased)}` : "Nothing to undo.", "warning");
+      }
+      if (!(await ask(about, question(undo, review, about)))) return;
       const result = await write("undo", undo, call);
       done(report(undo, result));
     } catch (error) {
@@ -32,12 +35,11 @@ export function undoOffer({ undo, changes, count }, signal, about, done) {
   ];
 }
 
-function question({ to }, { steps, atomic, kubernetes }, changes, about) {
-  const compared = new Set(changes.map((c) => c.key));
-  const remark = ({ key, leaseGone }) => {
-    if (leaseGone) return " without its lease, which is gone";
-    return compared.has(key) ? "" : " only its lease differs";
-  };
+function leftAlone(leased) {
+  return `The undo leaves alone ${plural(leased, "key that has", "keys that have")} or had a lease.`;
+}
+
+function question({ to }, { steps, leased, atomic, kubernetes }, about) {
   const keys = plural(steps.length, "key");
   return {
     question: `Put ${keys} back to revision ${to} in ${clusterName(about)}?`,
@@ -45,17 +47,15 @@ function question({ to }, { steps, atomic, kubernetes }, changes, about) {
       kubernetes && notice("If these are Kubernetes' keys, stop every kube-controller-manager before the undo and start them " +
         "afterwards, or the garbage collector deletes restored objects again.", "warning"),
       !atomic && notice("The undo takes several transactions. Applications see the states between them.", "warning"),
+      leased > 0 && h("p", leftAlone(leased)),
       h("ul.steps", { tabindex: 0, "aria-label": "Changes" }, steps.map((step) =>
-        h("li", badge(step.action, tones[step.action]), h("div", h("span.key", step.key), h("span.muted", remark(step)))))),
+        h("li", badge(step.action, tones[step.action]), h("div", h("span.key", step.key))))),
     ],
     verb: `Put back ${keys}`,
   };
 }
 
-function report({ prefix, from }, { keys, transactions, withoutLease }) {
+function report({ prefix, from }, { keys, transactions }) {
   const back = h("a", { href: address("compare", { prefix, at: from, cluster: "same" }) }, `compare with revision ${from}`);
-  return [
-    notice([`Put back ${plural(keys, "key")} in ${plural(transactions, "transaction")}. To take that back, `, back, "."], "ok"),
-    withoutLease && notice(`These keys are back without their lease, which is gone: ${withoutLease.join(", ")}`, "warning"),
-  ];
+  return notice([`Put back ${plural(keys, "key")} in ${plural(transactions, "transaction")}. To take that back, `, back, "."], "ok");
 }
