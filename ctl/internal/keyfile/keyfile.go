@@ -81,7 +81,7 @@ func wrongFieldAt(line int, format string, args ...any) error {
 }
 
 // Read is like [Parse], but also accepts .env, and nested YAML or JSON without the fields of an
-// export. With nested set, such fields are keys like any other.
+// export or of another command's dump. With nested set, such fields are keys like any other.
 func Read(name string, r io.Reader, nested bool) (*File, error) {
 	if extension := strings.ToLower(filepath.Ext(name)); slices.Contains([]string{".properties", ".toml", ".ini"}, extension) {
 		return nil, fmt.Errorf("%s: %s files are not supported: convert it to YAML, JSON or .env, or store it as one value with cleatctl put", name, extension)
@@ -98,7 +98,12 @@ func Read(name string, r io.Reader, nested bool) (*File, error) {
 		switch {
 		case err != nil:
 			return nil, err
-		case nested || !isExport(root):
+		case nested:
+			return flatten(root)
+		case !isExport(root):
+			if err := refuseDump(root); err != nil {
+				return nil, err
+			}
 			return flatten(root)
 		}
 		f, err := parseExport(root, text)
