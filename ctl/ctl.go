@@ -45,6 +45,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/internal/job"
 	"github.com/cleatd/cleat/internal/buildinfo"
 	"github.com/cleatd/cleat/internal/duration"
 )
@@ -58,6 +59,9 @@ var (
 // Main runs one command line, args[0] being the program's name, and returns
 // the process's exit code.
 func Main(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	if len(args) == 1 && args[0] == job.GuardName {
+		return failure.Print(stderr, job.Guard())
+	}
 	duration.ApplyTZ()
 	app := newApp(stdin, stdout, stderr)
 	line, err := cmdline.Reorder(app, args)

@@ -171,12 +171,82 @@ func TestLock_ReapsOrphans(t *testing.T) {
 	ours.start(t, "lock", "name", "--", "sh", "-c", "("+w.command()+" &); sleep 600")
 	pid := w.awaitStart(t)
 	w.letExit(t)
-	testprocess.Eventually(t, "the orphan is reaped", func() error {
+	awaitGone(t, pid)
+}
+
+// awaitGone waits until a process has exited and is reaped.
+func awaitGone(t *testing.T, pid int) {
+	t.Helper()
+	testprocess.Eventually(t, "the process is gone", func() error {
 		if syscall.Kill(pid, 0) == nil {
 			return errors.New("it exists")
 		}
 		return nil
 	})
+}
+
+// The worker ignores SIGTERM, has lost its parent, and has left the process group.
+func TestLock_KillsTheJobBeforeTheNextHolderStarts(t *testing.T) {
+	t.Parallel()
+	for name, fault := range map[string]func(holder, guard int, cut func()) error{
+		"cleatctl is killed":    func(holder, _ int, _ func()) error { return syscall.Kill(holder, syscall.SIGKILL) },
+		"its group is killed":   func(holder, _ int, _ func()) error { return syscall.Kill(-holder, syscall.SIGKILL) },
+		"cleatctl is suspended": func(holder, _ int, _ func()) error { return syscall.Kill(holder, syscall.SIGSTOP) },
+		"the guard is killed":   func(_, guard int, _ func()) error { return syscall.Kill(guard, syscall.SIGKILL) },
+		"cleatctl is cut off":   func(_, _ int, cut func()) error { cut(); return nil },
+		"it is cut off while it stops the job": func(holder, _ int, cut func()) error {
+			defer cut()
+			return syscall.Kill(holder, syscall.SIGTERM)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ours, w := cleatctlAtCleatd(t), newWorker(t)
+			endpoint, cut := linkTo(t, strings.TrimPrefix(ours.endpoint, "unix://"))
+			script := "echo $PPID >$0.guard; (setsid " + w.command() + " &); exec sleep 600"
+			command := exec.Command(ours.path, "--endpoints="+endpoint, "lock", "name", "--", "sh", "-c", script, w.script)
+			command.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+			holder := testprocess.Start(t, command)
+			pid := w.awaitStart(t)
+			guard, err := strconv.Atoi(w.awaitFile(t, ".guard"))
+			if err == nil {
+				err = fault(holder.PID(), guard, cut)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			next := fmt.Sprintf("kill -0 %d 2>/dev/null || echo alone", pid)
+			if got := ours.output(t, "lock", "name", "--", "sh", "-c", next); got != "alone\n(0)" {
+				t.Errorf("the next holder: %s", got)
+			}
+			_ = command.Process.Signal(syscall.SIGCONT) // it may have exited
+			if code := holder.Wait(); code == 0 {
+				t.Errorf("the holder has succeeded: %s", holder)
+			}
+		})
+	}
+}
+
+func TestLock_ExtendsTheDeadlineOfItsJob(t *testing.T) {
+	t.Parallel()
+	ours := cleatctlAtCleatd(t)
+	// The job outlasts a lease that is granted after its own, with the same TTL.
+	const script = `lease=$("$@" lease grant 5 | cut -d' ' -f2)
+until "$@" lease timetolive $lease | grep -q expired; do sleep 0.2; done; echo finished`
+	got := ours.output(t, "lock", "name", "--ttl", "5", "--", "sh", "-c", script, "sh", ours.path, "--endpoints="+ours.endpoint)
+	if got != "finished\n(0)" {
+		t.Error(got)
+	}
+}
+
+func TestLock_PassesOnDescriptorsAndBinaryArguments(t *testing.T) {
+	t.Parallel()
+	ours := cleatctlAtCleatd(t)
+	out, err := exec.Command("sh", "-c", `exec "$@" 3>&1`, "sh",
+		ours.path, "--endpoints="+ours.endpoint, "lock", "name", "--", "sh", "-c", `printf %s "$0" >&3`, "\xff").Output()
+	if err != nil || string(out) != "\xff" {
+		t.Errorf("got %q, %v", out, err)
+	}
 }
 
 // The command can read from the terminal, and decides what Ctrl-C means.
@@ -208,10 +278,9 @@ func TestLock_StopsTheJobWhenItsKeyIsDeleted(t *testing.T) {
 	t.Parallel()
 	ours, w := cleatctlAtCleatd(t), newWorker(t)
 	holder := ours.start(t, "lock", "name", "--ttl", "1h", "--", "sh", "-c", w.command()+" && true")
-	w.awaitStart(t)
+	pid := w.awaitStart(t)
 	ours.output(t, "del", "name/", "--prefix")
-	w.awaitFile(t, ".signals")
-	w.letExit(t)
+	awaitGone(t, pid)
 	if code := holder.Wait(); code != 1 || !strings.Contains(holder.stderr.String(), "was lost") {
 		t.Errorf("exit code %d, stderr %s", code, holder.stderr)
 	}
@@ -223,13 +292,12 @@ func TestLock_GivesUpWhenItIsCutOff(t *testing.T) {
 	endpoint, cut := linkTo(t, strings.TrimPrefix(ours.endpoint, "unix://"))
 	remote := newCLI(t, cleatctl, endpoint)
 	holder := remote.start(t, "lock", "name", "--ttl", "5", "--", "sh", w.script)
-	w.awaitStart(t)
+	pid := w.awaitStart(t)
 	waiter := remote.start(t, "lock", "name", "--ttl", "5", "--timeout", "1h", "--command-timeout", "1s", "--", "true")
 	ours.awaitKeys(t, 2)
 	cut()
 	waiter.Signal(t, syscall.SIGTERM)
-	w.awaitFile(t, ".signals")
-	w.letExit(t)
+	awaitGone(t, pid)
 	if code := holder.Wait(); code != 1 || !strings.Contains(holder.stderr.String(), "not confirmed a renewal") {
 		t.Errorf("the holder: exit code %d, stderr %s", code, holder.stderr)
 	}

@@ -12,7 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 
@@ -314,7 +313,10 @@ func ErrorCode(err error) codes.Code {
 // ran.
 type ChildFailed struct {
 	Command string
-	State   *os.ProcessState
+	State   interface { // such as an *os.ProcessState
+		fmt.Stringer
+		ExitCode() int
+	}
 }
 
 func (e ChildFailed) Error() string { return fmt.Sprintf("%s: %s", e.Command, e.State) }

@@ -3,6 +3,23 @@
 // Package job runs the command that "cleatctl lock" protects, and stops it together with
 // its descendants.
 //
+//	cleatctl ── orders ──► guard ──► command ──► descendants
+//	         ◄─ reports ──
+//
+// The invariant: the job's processes have been sent SIGKILL by its deadline, which the caller
+// sets before the earliest expiry of its lease. cleatctl cannot ensure that alone, because it may be
+// killed or suspended, so a second process does, the guard:
+//
+//   - If cleatctl is cut off or suspended, no order extends the deadline, and the guard kills the job.
+//   - If cleatctl is killed, the guard's connection is closed. Nobody would notice a revocation of the
+//     lease any more, so the guard stops the job as after a loss of the lock.
+//   - If the guard is killed, its orphans become cleatctl's children, and cleatctl kills them.
+//   - The guard has its own name and session, so a signal to all processes named cleatctl, or to
+//     cleatctl's process group, does not reach it.
+//
+// Not covered are a machine that is paused, SIGKILL for both cleatctl and the guard, processes that
+// cleatctl's user may not signal, and work that the job has handed to another service.
+//
 // Once a job is being stopped, Run returns only after all its processes have exited, so
 // that the caller can hold the lock until then. A command that exits by itself may leave
 // processes behind, such as a daemon that it has started.
@@ -10,52 +27,47 @@
 // The job stays in cleatctl's process group. A group of its own would be easier to signal,
 // but it could not read from the terminal, and a supervisor that kills cleatctl's group
 // would miss it. Only Linux lets a process find all its descendants without a group. On
-// other systems, the job is the command's own process.
+// other systems, the job is the command's own process, and the guard is a goroutine.
 package job
 
 import (
 	"context"
+	"encoding/gob"
+	"errors"
+	"fmt"
+	"io"
 	"os"
-	"os/exec"
 	"os/signal"
-	"runtime"
 	"syscall"
 	"time"
 )
 
-const (
-	// sweepInterval is how often a job that is being stopped is searched for orphans.
-	sweepInterval = 100 * time.Millisecond
-
-	// patience is how long a job usually takes at most to exit after a signal.
-	patience = 5 * time.Second
-)
+// patience is how long a job usually takes at most to exit after a signal.
+const patience = 5 * time.Second
 
 // Job is a command to run once. Run calls its functions.
 type Job struct {
-	Command *exec.Cmd
+	Args, Env      []string
+	Stdout, Stderr io.Writer
 
-	Stop      <-chan struct{}        // closing it stops the job; nil: only a signal does
+	Deadline func() time.Time // when the job is killed; nil: never
+	Extended <-chan struct{}  // it receives when Deadline has moved
+	Lost     <-chan struct{}  // closing it stops the job, and kills it after a short grace period
+
 	Signaled  func(os.Signal)        // a signal to cleatctl stops the job
 	Lingering func(running []string) // these processes have not exited some time after SIGTERM
 }
 
-// processes are those of one job.
-type processes interface {
-	// terminate sends SIGTERM to the command and its descendants. It spares those
-	// that the job may have started to clean up. A later call sends SIGTERM to the ones that
-	// have since lost their parent.
-	terminate(command *os.Process)
-
-	// sweep reaps the orphans that have exited, and describes the processes that remain.
-	// If it returns none after the command was reaped, the job has no process left.
-	sweep(command *os.Process) []string
-
-	// childExited receives when sweep may have something to reap.
-	childExited() <-chan os.Signal
-
-	close()
+// Result says how the command has exited.
+type Result struct {
+	Code   int    // -1 after a signal
+	Status string // such as "exit status 3"
+	Killed bool   // a process of the job was still running at the deadline
 }
+
+// ExitCode and String are those of [os.ProcessState].
+func (r Result) ExitCode() int  { return r.Code }
+func (r Result) String() string { return r.Status }
 
 // Signals returns the signals that ask cleatctl to stop. A SIGHUP that is ignored, as
 // under nohup, stays so.
@@ -67,21 +79,17 @@ func Signals() []os.Signal {
 	return signals
 }
 
-// Run starts the command and waits for it. It fails only if the command is not started;
-// otherwise the result is in Command.ProcessState.
+// Run starts the command and waits for it. It fails if the command is not started, or if the
+// guard is killed. Either way, no process of the job is left.
 //
 // The caller must catch Signals before and after Run, and cancel ctx on one. ctx only
 // prevents the start: from then on, Run handles the signals.
-func (j Job) Run(ctx context.Context) error {
-	// The kernel signals the command when the thread that has started it exits.
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-
+func (j Job) Run(ctx context.Context) (Result, error) {
 	signals := make(chan os.Signal, len(Signals()))
 	signal.Notify(signals, Signals()...)
 	defer signal.Stop(signals)
 	if ctx.Err() != nil {
-		return context.Cause(ctx)
+		return Result{}, j.notRun(context.Cause(ctx))
 	}
 
 	// A message to a closed pipe, as after Ctrl-C on "2>&1 | tee", must not kill cleatctl.
@@ -89,103 +97,81 @@ func (j Job) Run(ctx context.Context) error {
 	signal.Notify(brokenPipe, syscall.SIGPIPE)
 	defer signal.Stop(brokenPipe)
 
-	all := track(j.Command)
-	defer all.close()
-	if err := j.Command.Start(); err != nil {
-		return err
+	connection, wait, err := j.startGuard()
+	if err != nil {
+		return Result{}, j.notRun(err)
 	}
-	exited := make(chan struct{})
-	go func() {
-		defer close(exited)
-		_ = j.Command.Wait() // ProcessState has the result
-	}()
-	if j.supervise(all, signals, exited) {
-		j.stop(all, exited)
+	reports, stopReading := receive[report](connection)
+	last := j.supervise(gob.NewEncoder(connection), reports, signals)
+	stopReading()
+	wait(last.Done)
+	switch {
+	case !last.Done:
+		return Result{}, fmt.Errorf("%s was killed because the process %s, which watches it, has died", j.Args[0], GuardName)
+	case last.Failure != "":
+		return Result{}, j.notRun(errors.New(last.Failure))
 	}
-	return nil
+	return last.Result, nil
 }
 
-// supervise waits until the command has exited or is to be stopped. It reports whether the
-// job's processes must be stopped.
-func (j Job) supervise(all processes, signals chan os.Signal, exited <-chan struct{}) bool {
+func (j Job) notRun(cause error) error { return fmt.Errorf("%s was not run: %w", j.Args[0], cause) }
+
+// supervise gives the guard its orders until it is done or gone, and returns its last report.
+func (j Job) supervise(guard *gob.Encoder, reports <-chan report, signals chan os.Signal) report {
+	send := func(o order) {
+		if j.Deadline != nil {
+			o.Deadline = sharedClock() + time.Until(j.Deadline())
+		}
+		_ = guard.Encode(o) // if the guard is gone, reports is closed
+	}
+	send(order{Args: j.Args})
 	var interrupted time.Time
 	for {
 		select {
-		case <-j.Stop:
-			return true
+		case <-j.Extended:
+			send(order{})
+		case <-j.Lost:
+			send(order{Lost: true})
+			j.Lost, signals = nil, nil
 		case received := <-signals:
-			if !mayBeTyped(received) {
-				j.Signaled(received)
-				return true
+			if mayBeTyped(received) { // the terminal has signaled the command too, which may clean up or carry on
+				interrupted = time.Now()
+				continue
 			}
-			// The terminal has signaled the command too. It may clean up, or carry on.
-			interrupted = time.Now()
-		case <-all.childExited():
-			all.sweep(j.Command.Process)
-		case <-exited:
-			// A signal to the whole group can make the command exit before the channel has
-			// received it. Stop waits for the signals that are in flight.
-			signal.Stop(signals)
-			return len(signals) > 0 || wasAborted(j.Command.ProcessState, interrupted)
-		}
-	}
-}
-
-// stop terminates the job's processes, and waits for them however long they take.
-func (j Job) stop(all processes, exited <-chan struct{}) {
-	tick := time.NewTicker(sweepInterval)
-	defer tick.Stop()
-	overdue := time.After(patience)
-	for {
-		all.terminate(j.Command.Process)
-		running := all.sweep(j.Command.Process)
-		if exited == nil && len(running) == 0 {
-			return
-		}
-		select {
-		case <-exited:
-			exited = nil
-		case <-overdue:
-			if len(running) > 0 {
-				j.Lingering(running)
+			send(order{Stop: true})
+			j.Signaled(received)
+			signals = nil
+		case r, open := <-reports:
+			switch {
+			case r.Done || !open:
+				return r
+			case len(r.Lingering) > 0:
+				j.Lingering(r.Lingering)
+			case signals != nil:
+				// A signal to the whole group can make the command exit before the channel has
+				// received it. Stop waits for the signals that are in flight.
+				signal.Stop(signals)
+				aborted := len(signals) > 0 || wasAborted(r.Result, interrupted)
+				send(order{Stop: aborted, Release: !aborted})
+				signals = nil
 			}
-		case <-tick.C:
 		}
 	}
 }
 
 // wasAborted distinguishes a command that a signal has killed or made exit from one that
 // has carried on after Ctrl-C, and finished its work.
-func wasAborted(state *os.ProcessState, interrupted time.Time) bool {
-	if killed := state.ExitCode() == -1; killed {
+func wasAborted(r Result, interrupted time.Time) bool {
+	if killed := r.Code == -1; killed {
 		return true
 	}
 	if interrupted.IsZero() {
 		return false
 	}
-	return !state.Success() || time.Since(interrupted) < patience
+	return r.Code != 0 || time.Since(interrupted) < patience
 }
 
 // mayBeTyped reports whether a signal can come from a key, such as Ctrl-C.
 func mayBeTyped(received os.Signal) bool {
 	return (received == syscall.SIGINT || received == syscall.SIGQUIT) && inForeground()
 }
-
-// commandOnly is a job whose descendants cannot be found.
-type commandOnly struct{ terminated bool }
-
-func (c *commandOnly) terminate(command *os.Process) {
-	if c.terminated {
-		return
-	}
-	c.terminated = true
-	if runtime.GOOS == "windows" { // it has no signal that asks a process to exit
-		_ = command.Kill() // it may have exited
-		return
-	}
-	_ = command.Signal(syscall.SIGTERM) // it may have exited
-}
-
-func (*commandOnly) sweep(*os.Process) []string    { return nil }
-func (*commandOnly) childExited() <-chan os.Signal { return nil }
-func (*commandOnly) close()                        {}

@@ -3,6 +3,7 @@
 package job
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -25,9 +26,9 @@ const (
 
 // tree finds a job's processes in /proc.
 //
-// cleatctl is a subreaper while the job runs: a descendant whose parent exits becomes
-// cleatctl's child, even if it has left the process group or the session. So as long as
-// the job has any process, cleatctl has a child, and that child is listed until cleatctl
+// The process that has the tree is a subreaper: a descendant whose parent exits becomes
+// its child, even if it has left the process group or the session. So as long as the job
+// has any process, the subreaper has a child, and that child is listed until the subreaper
 // itself reaps it. A listing without children therefore proves that the job is gone,
 // although /proc cannot be read atomically.
 type tree struct {
@@ -35,7 +36,7 @@ type tree struct {
 	// They are never reaped, so their IDs are not reused.
 	inherited map[int]bool
 
-	program    string            // the name of this process
+	command    int               // its process ID, if this process has started it
 	terminated map[identity]bool // have been sent SIGTERM
 	exits      chan os.Signal
 }
@@ -48,38 +49,42 @@ type identity struct {
 
 func identityOf(p procfs.ProcStat) identity { return identity{p.PID, p.Starttime} }
 
-// track prepares a command that has not been started.
-func track(command *exec.Cmd) processes {
-	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM} // for a cleatctl that is killed
-
-	// A program that calls ctl.Main with streams of its own may have other children.
-	ownsProcess := command.Stdout == os.Stdout
-	self, err := procfs.Self()
-	hasOwnProc := err == nil && self.PID == os.Getpid()
-	if !ownsProcess || !hasOwnProc {
-		return &commandOnly{}
+// newTree makes this process a subreaper until close.
+func newTree() (*tree, error) {
+	if self, err := procfs.Self(); err != nil || self.PID != os.Getpid() {
+		return nil, errors.New("/proc does not list this process")
 	}
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		return &commandOnly{}
+		return nil, fmt.Errorf("become a subreaper: %w", err)
 	}
 	t := &tree{inherited: map[int]bool{}, terminated: map[identity]bool{}, exits: make(chan os.Signal, 1)}
-	t.program, _ = self.Comm() // without it, no nested lock is recognized
 	for _, child := range listByParent()[os.Getpid()] {
 		t.inherited[child.PID] = true
 	}
 	signal.Notify(t.exits, syscall.SIGCHLD)
-	return t
+	return t, nil
+}
+
+// start leaves the command in cleatctl's process group, and then moves the guard out of it.
+func (t *tree) start(command *exec.Cmd) error {
+	dieWithParent(command)
+	if err := command.Start(); err != nil {
+		return err
+	}
+	t.command = command.Process.Pid
+	_, _ = unix.Setsid() // it fails only for the leader of a group, which the guard is not
+	return nil
 }
 
 // terminate signals a parent before its children, so that a shell does not start its next
 // command when the current one exits.
-func (t *tree) terminate(*os.Process) {
+func (t *tree) terminate() {
 	cutoff := ticksSinceBoot() - uint64(signalDelay/clockTick)
 	children := listByParent()
 	var visit func(procfs.ProcStat)
 	visit = func(p procfs.ProcStat) {
 		t.signalOnce(p)
-		if p.Comm == t.program { // a nested lock stops its own job, which would be signaled twice
+		if p.Comm == GuardName { // a nested lock stops its own job, which would be signaled twice
 			return
 		}
 		for _, child := range children[p.PID] {
@@ -105,16 +110,30 @@ func (t *tree) signalOnce(p procfs.ProcStat) {
 	_ = syscall.Kill(p.PID, syscall.SIGCONT) // a stopped process does not handle signals
 }
 
+func (t *tree) kill() {
+	children := listByParent()
+	var visit func(parent int)
+	visit = func(parent int) {
+		for _, child := range children[parent] {
+			if !t.inherited[child.PID] {
+				_ = syscall.Kill(child.PID, syscall.SIGKILL) // as in signalOnce
+				visit(child.PID)
+			}
+		}
+	}
+	visit(os.Getpid())
+}
+
 // sweep still lists an orphan that it reaps, because the listing may lack the children
 // that the orphan has left.
-func (t *tree) sweep(command *os.Process) []string {
+func (t *tree) sweep() []string {
 	var remaining []string
 	for _, child := range listByParent()[os.Getpid()] {
 		if t.inherited[child.PID] {
 			continue
 		}
 		remaining = append(remaining, fmt.Sprintf("%s (process %d)", child.Comm, child.PID))
-		if child.PID != command.Pid { // exec.Cmd waits for the command
+		if child.PID != t.command { // exec.Cmd waits for the command
 			_, _ = syscall.Wait4(child.PID, nil, syscall.WNOHANG, nil) // the next sweep tries again
 		}
 	}
@@ -131,7 +150,7 @@ func (t *tree) close() {
 // listByParent returns the processes that are visible, by the ID of their parent.
 func listByParent() map[int][]procfs.ProcStat {
 	children := map[int][]procfs.ProcStat{}
-	all, _ := procfs.AllProcs() // track has checked that /proc is mounted
+	all, _ := procfs.AllProcs() // newTree has checked that /proc is mounted
 	for _, p := range all {
 		stat, err := p.Stat()
 		if err != nil { // it has exited

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -34,7 +33,9 @@ interrupted. "cleatctl locks" shows who holds a lock and who waits.
 If cleatctl is signaled or loses the lock, it sends SIGTERM to COMMAND and, on Linux, to
 its descendants, and waits for them before it releases the lock. In a terminal, SIGINT
 and SIGQUIT are left to COMMAND. The lock is lost when its key is deleted, or when the
-cluster confirms no renewal for nine tenths of --ttl.
+cluster confirms no renewal for nine tenths of --ttl. SIGKILL then follows within half a
+second, and before the lease can have expired. On Linux, the same happens if cleatctl
+is killed.
 
 The exit code is 1 if the lock was not acquired, or if its loss has stopped COMMAND.
 
@@ -92,44 +93,49 @@ func (h *heldLease) acquire(ctx context.Context, mutex *concurrency.Mutex, name 
 // runCommand runs the job while the lock is held. When it returns, the lock may be released.
 func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, command []string) error {
 	key, program, keepRunning := mutex.Key(), command[0], h.CLI.Bool("keep-running")
-	run := exec.Command(program, command[1:]...)
-	run.Stdout, run.Stderr = h.CLI.App.Writer, h.CLI.App.ErrWriter
-	run.Env = append(os.Environ(), "ETCD_LOCK_KEY="+key, fmt.Sprintf("ETCD_LOCK_REV=%d", mutex.Header().GetRevision()))
-
-	var loss error
-	stopJob := make(chan struct{})
-	stopGuard := connect.InBackground(h.CLI.Context, func(ctx context.Context) {
-		loss = h.awaitLoss(ctx, key)
-		switch {
-		case loss == nil:
-		case keepRunning:
-			terminal.Note(h.CLI, "%v: another client may acquire the lock while %s still runs", loss, program)
-		default:
-			close(stopJob)
-			terminal.Note(h.CLI, "%v: stopping %s", loss, program)
-		}
-	})
-	err := job.Job{
-		Command: run,
-		Stop:    stopJob,
+	lost := make(chan struct{})
+	run := job.Job{
+		Args:   command,
+		Env:    append(os.Environ(), "ETCD_LOCK_KEY="+key, fmt.Sprintf("ETCD_LOCK_REV=%d", mutex.Header().GetRevision())),
+		Stdout: h.CLI.App.Writer, Stderr: h.CLI.App.ErrWriter,
+		Lost: lost,
 		Signaled: func(received os.Signal) {
 			terminal.Note(h.CLI, "%s, releasing %s when %s has exited", received, key, program)
 		},
 		Lingering: func(running []string) {
 			terminal.Note(h.CLI, "still running after SIGTERM: %s", strings.Join(running, ", "))
 		},
-	}.Run(ctx)
-	stopGuard()
+	}
+	if !keepRunning {
+		run.Deadline, run.Extended = h.renewer.killTime, h.renewer.extended
+	}
+
+	var loss error
+	stopWatching := connect.InBackground(h.CLI.Context, func(ctx context.Context) {
+		loss = h.awaitLoss(ctx, key)
+		switch {
+		case loss == nil:
+		case keepRunning:
+			terminal.Note(h.CLI, "%v: another client may acquire the lock while %s still runs", loss, program)
+		default:
+			close(lost)
+			terminal.Note(h.CLI, "%v: stopping %s", loss, program)
+		}
+	})
+	result, err := run.Run(ctx)
+	stopWatching()
 
 	switch {
 	case err != nil:
-		return fmt.Errorf("%s was not run: %w", program, err)
+		return err
+	case result.Killed && loss == nil: // as after cleatctl was suspended
+		return fmt.Errorf("%s was killed because the lease of %s was not renewed in time", program, key)
 	case errors.Is(loss, errUnconfirmed) && !keepRunning:
 		return fmt.Errorf("%s was stopped because %s was lost: to outlast such an outage, use a longer --ttl", program, key)
 	case loss != nil && !keepRunning:
 		return fmt.Errorf("%s was stopped because %s was lost", program, key)
-	case !run.ProcessState.Success():
-		return failure.ChildFailed{Command: program, State: run.ProcessState}
+	case result.Code != 0:
+		return failure.ChildFailed{Command: program, State: result}
 	case loss != nil:
 		return fmt.Errorf("%s was lost before %s exited", key, program)
 	}

@@ -27,17 +27,18 @@ var (
 //
 // A holder that is cut off is not told that its lease has expired. But a lease lasts at
 // least a TTL from the moment at which a confirmed renewal was sent. The holder gives up
-// after nine tenths of that time, which leaves a tenth for its job to stop.
+// after nine tenths of that time. Its job has half of the rest to stop, and is then killed.
 //
 // The keep-alive of etcd's client does not suffice. It reports an expiry only afterwards,
 // and renews so rarely that an outage of half the TTL can cost the lease. Its KeepAliveOnce
 // retries without a delay, and authenticates a password for each renewal.
 type renewer struct {
-	client pb.LeaseClient
-	id     int64
-	ttl    time.Duration
-	gone   chan struct{}      // closed when the cluster has said that the lease does not exist
-	idle   chan renewalStream // at most one, for the next renewal
+	client   pb.LeaseClient
+	id       int64
+	ttl      time.Duration
+	gone     chan struct{}      // closed when the cluster has said that the lease does not exist
+	idle     chan renewalStream // at most one, for the next renewal
+	extended chan struct{}      // receives after confirmed has moved
 
 	mu        sync.Mutex // guards the fields below, and the closing of gone
 	confirmed time.Time  // when the latest confirmed renewal was sent
@@ -54,7 +55,8 @@ type renewalStream struct {
 func newRenewer(client pb.LeaseClient, granted *clientv3.LeaseGrantResponse, sent time.Time) *renewer {
 	return &renewer{
 		client: client, id: int64(granted.ID), ttl: time.Duration(granted.TTL) * time.Second,
-		gone: make(chan struct{}), idle: make(chan renewalStream, 1), confirmed: sent,
+		gone: make(chan struct{}), idle: make(chan renewalStream, 1), extended: make(chan struct{}, 1),
+		confirmed: sent,
 	}
 }
 
@@ -93,6 +95,10 @@ func (r *renewer) renew(ctx context.Context) {
 		r.markGoneLocked()
 	case sent.After(r.confirmed):
 		r.confirmed, r.refusal = sent, nil
+		select {
+		case r.extended <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -135,6 +141,13 @@ func (r *renewer) markGoneLocked() {
 	default:
 		close(r.gone)
 	}
+}
+
+// killTime returns when a job must be killed, so that it is gone before the lease can have expired.
+func (r *renewer) killTime() time.Time {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.confirmed.Add(r.ttl - r.ttl/20)
 }
 
 // timeLeft returns how long the lease can be relied on, or why it cannot.

@@ -78,6 +78,9 @@ func TestRenewer_GivesUpOnlyBeforeAnExpiry(t *testing.T) {
 			if !errors.Is(err, c.want) || err != nil && time.Since(began) >= ttl {
 				t.Errorf("%s: %v after %s of simulated time", name, err, time.Since(began))
 			}
+			if kill := r.killTime(); !kill.After(time.Now()) || err != nil && kill.Sub(began) >= ttl {
+				t.Errorf("%s: the job is killed after %s of simulated time", name, kill.Sub(began))
+			}
 		})
 	}
 }
