@@ -23,10 +23,9 @@ import (
 //   - What they have written. As long as nobody has touched such a key since, the file may change
 //     it again: a second edit is no conflict, and a reverted edit is a change.
 //   - What the file said. A value that is unchanged since the last apply is not an edit, and is not
-//     written again. Otherwise somebody's rollback to the exported value would look like no change,
-//     and the next apply would overwrite it.
+//     written again. So somebody's rollback to the exported value is kept, and is no conflict.
 //
-// Only the first permits a write, and never over a change of others.
+// The second permits a write only over a rollback that the file has followed.
 //
 // Each key has its own revision. One revision for the whole file would also cover what others
 // had changed before it, and the next merge would revert that. Values are kept as hashes, because
@@ -116,6 +115,13 @@ func (a *Applied) Covers(c Change, after int64) bool {
 func (a *Applied) repeats(c Change, after int64) bool {
 	v := a.said[c.Key]
 	return v.revision > after && v.hash == hashOf(c.Key, c.New, c.Kind != Deleted)
+}
+
+// agrees reports whether a change replaces a version that the file also had, at an apply after a
+// revision. The file's author has then seen that version.
+func (a *Applied) agrees(c Change, after int64) bool {
+	v := a.said[c.Key]
+	return v.revision > after && c.Seen <= v.revision && v.hash == hashOf(c.Key, c.Old, true)
 }
 
 // Empty reports whether the record has no keys.

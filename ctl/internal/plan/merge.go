@@ -18,7 +18,12 @@ type Merge struct {
 // Merge finds out which side has made each change of the plan. A change is the file's if the key
 // has not been written since the revision of base, or only by the applies in the record. It is the
 // store's if the file has not changed the key since the last apply. For all other keys, Merge reads
-// the value at that revision, and checks which side still has it.
+// the value at that revision, and checks which side still has it. A key that was written back to
+// that value is a conflict: without a record, it looks the same as the rollback of an earlier apply
+// of the file.
+//
+// A key that is missing both now and at that revision counts as the file's. The caller must find out
+// from the history whether it has existed in between.
 //
 // If that read fails, Merge returns the error, and as conflicts the keys that were written since.
 func (p *Plan) Merge(ctx context.Context, base Source, applied *Applied) (m Merge, err error) {
@@ -40,7 +45,8 @@ func (p *Plan) Merge(ctx context.Context, base Source, applied *Applied) (m Merg
 		}
 		switch {
 		case err == nil:
-			m.add(c, hashOf(c.Key, record.GetValue(), record != nil))
+			mayReplace := c.Kind == Added || applied.agrees(c, base.Revision)
+			m.add(c, hashOf(c.Key, record.GetValue(), record != nil), mayReplace)
 		case c.Kind == Added:
 			m.Ours = append(m.Ours, c)
 		default:
@@ -50,12 +56,13 @@ func (p *Plan) Merge(ctx context.Context, base Source, applied *Applied) (m Merg
 	return m, err
 }
 
-// add groups a change by the side that still has the hash of the base.
-func (m *Merge) add(c Change, base string) {
-	switch base {
-	case hashOf(c.Key, c.Old, c.Kind != Added):
+// add groups a change by the side that still has the hash of the base. mayReplace says that the
+// store's side is no unseen rollback.
+func (m *Merge) add(c Change, base string, mayReplace bool) {
+	switch {
+	case base == hashOf(c.Key, c.Old, c.Kind != Added) && mayReplace:
 		m.Ours = append(m.Ours, c)
-	case hashOf(c.Key, c.New, c.Kind != Deleted):
+	case base == hashOf(c.Key, c.New, c.Kind != Deleted):
 		m.Theirs = append(m.Theirs, c.Key)
 	default:
 		m.Conflicts = append(m.Conflicts, c.Key)

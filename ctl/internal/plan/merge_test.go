@@ -66,7 +66,7 @@ func (m *sharedPrefix) apply(t *testing.T, seed uint64) {
 		if m.file[w.Key] == m.lastApplied[w.Key] {
 			t.Fatalf("seed %d: %s is written, although the file has not changed it", seed, w.Key)
 		}
-		if old := string(m.stored[w.Key].GetValue()); m.foreign[w.Key] && old != m.exported[w.Key] && old != m.lastApplied[w.Key] {
+		if old := string(m.stored[w.Key].GetValue()); m.foreign[w.Key] && old != "" && old != m.lastApplied[w.Key] {
 			t.Fatalf("seed %d: the unseen value of %s is overwritten", seed, w.Key)
 		}
 		m.write(w, false)

@@ -30,6 +30,7 @@ func applyCommand() *cli.Command {
 		ArgsUsage: "FILE",
 		Description: `Shows the difference, and writes it in one transaction if it fits. FILE is an export,
 or - for standard input. With --prefix it may also be nested YAML or JSON, or a .env file.
+Values are shown only on a terminal, so that the log of a CI job gets no secrets.
 
 Changes that others made after the export are kept and named. The command refuses to
 overwrite them, and to apply another cluster's export. It records on this machine what it
@@ -51,7 +52,7 @@ Examples:
 			&cli.StringFlag{Name: "since", Usage: "Protect the changes after `TIME` or a revision, instead of after the export"},
 			&cli.BoolFlag{Name: "force", Usage: "Overwrite the changes of others, and accept the export of another cluster"},
 			&cli.BoolFlag{Name: "yes", Usage: "Do not ask before pruning most keys, or with an empty prefix"},
-			&cli.BoolFlag{Name: "keys-only", Usage: "Print keys without their values"},
+			keysOnlyFlag(),
 			&cli.IntFlag{Name: "max-txn-ops", Value: guarded.DefaultMaxOps, Usage: "Change at most `N` keys in one transaction"},
 		},
 		Action: runApply,

@@ -32,7 +32,8 @@ func diffCommand() *cli.Command {
   diff PREFIX --at TIME        - then, + now
   diff PREFIX --with CONTEXT   - this cluster (at --at, if set), + the other one
 
-With -w json, it prints one object for each key, with key and values in base64.
+With FILE or --exit-code, as in a CI job, it prints values only to a terminal. With
+-w json, it prints one object for each key, with key and values in base64.
 
 Examples:
   cleatctl diff app.yaml
@@ -44,16 +45,33 @@ Examples:
 			&cli.StringFlag{Name: "prefix", Usage: "Compare `PREFIX`, instead of the argument or the file's own"},
 			cmdline.RawPrefixFlag(),
 			nestedFlag(),
-			&cli.BoolFlag{Name: "keys-only", Usage: "Print keys without their values"},
+			keysOnlyFlag(),
 			&cli.BoolFlag{Name: "exit-code", Usage: "Exit with 1 if anything differs, and with 2 after an error"},
 		},
 		Action: runDiff,
 	}
 }
 
+func keysOnlyFlag() cli.Flag {
+	return &cli.BoolFlag{Name: "keys-only", Usage: "Print no values; --keys-only=false prints them without a terminal too"}
+}
+
+// showsValues keeps values out of logs. A plan or a check for drift prints keys that its user has
+// not named, such as a secret that only the store has. A plain comparison of two stored states is a
+// request for their values, as get is.
+func showsValues(c *cli.Context) bool {
+	if c.IsSet("keys-only") {
+		return !c.Bool("keys-only")
+	}
+	isRead := comparesStores(c) && !c.Bool("exit-code")
+	return isRead || terminal.IsTerminal(c.App.Writer)
+}
+
+func comparesStores(c *cli.Context) bool { return c.IsSet("with") || c.IsSet("at") }
+
 func runDiff(c *cli.Context) error {
 	compare := diffFile
-	if c.IsSet("with") || c.IsSet("at") {
+	if comparesStores(c) {
 		compare = diffStores
 	}
 	var counts changeCounts
@@ -178,7 +196,7 @@ type keyDifference struct {
 }
 
 func differenceOf(s *connect.Session, change plan.Change) keyDifference {
-	if s.CLI.Bool("keys-only") {
+	if !showsValues(s.CLI) {
 		change.Old, change.New = nil, nil
 	}
 	return keyDifference{change.Kind, []byte(change.Key), change.Old, change.New}

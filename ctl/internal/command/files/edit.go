@@ -48,7 +48,7 @@ Examples:
 			&cli.BoolFlag{Name: "prefix", Usage: "Edit all keys that begin with KEY as YAML; removing one deletes it"},
 			&cli.BoolFlag{Name: "yes", Usage: "Do not ask before deleting most keys, or making JSON or YAML invalid"},
 			cmdline.RawPrefixFlag(),
-			&cli.BoolFlag{Name: "keys-only", Usage: "Print the changed keys without their values"},
+			keysOnlyFlag(),
 		},
 		Action: runEdit,
 	}

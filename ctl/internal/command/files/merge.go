@@ -41,6 +41,9 @@ func merge(s *connect.Session, f *keyfile.File, since int64, now *plan.Content, 
 		return refuse("the cluster has not reached revision %d, so it may have been restored", since)
 	case since != 0 && since != now.Revision:
 		m, err = p.Merge(s.CLI.Context, prefixAt(s, now.Prefix, since), applied)
+		if err == nil {
+			err = protectDeleted(s, &m, since, applied)
+		}
 	}
 	var reasons []string
 	if len(m.Conflicts) > 0 {
