@@ -92,6 +92,7 @@ func (m *member) notices() []*admin.Notice {
 		m.addressNotices.list(),
 		m.salvageNotices(),
 		m.loadingNotices(),
+		m.backups.Notices(),
 		m.wipeGuard.Notices(),
 		m.clientNotices(),
 		m.agentOnlyNotices(),

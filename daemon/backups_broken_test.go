@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/backup/archive"
@@ -34,28 +33,6 @@ func (m *testMember) verifyCorruptChain(place string) {
 	}
 	if !strings.Contains(err.Error(), "a new base") {
 		m.t.Fatalf("the verification has returned %v", err)
-	}
-}
-
-func TestContinuous_IsNotCutByAVerificationOnAFollowerWithOtherRecipients(t *testing.T) {
-	shared := t.TempDir()
-	o := advertisedOptions(t, "one")
-	continuously(&o, shared)
-	_, o.Config.BackupRecipients = newRecipient()
-	leader := startMember(t, o)
-	leader.awaitArchived()
-	o = advertisedOptions(t, "two")
-	continuously(&o, shared)
-	_, o.Config.BackupRecipients = newRecipient()
-	o.Config.ContinuousBackupEvery = time.Hour
-	follower := startMember(t, o)
-	follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
-	leader.awaitArchived()
-	follower.verifyCorruptChain(shared)
-	leader.awaitArchived()
-	must(t, follower.shutdown())
-	if cut, _ := filepath.Glob(fmt.Sprintf("%s/*/*-k%08x-*", shared, chain.Keys(o.Config.BackupRecipients).Fingerprint())); cut != nil {
-		t.Errorf("the follower has written %v", cut)
 	}
 }
 

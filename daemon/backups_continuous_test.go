@@ -25,8 +25,12 @@ import (
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
+// continuously turns the continuous backup on, in plaintext unless the member has recipients.
 func continuously(o *Options, to string) {
 	o.Config.ContinuousBackupTo, o.Config.ContinuousBackupEvery = to, time.Second
+	if o.Config.BackupRecipients == nil {
+		o.Config.BackupRecipients = plaintext
+	}
 }
 
 // awaitArchived writes a key, and waits until the member knows that its chain has it.
@@ -226,14 +230,16 @@ func TestContinuous_FollowsItsRecipients(t *testing.T) {
 	})
 	r.awaitArchived()
 	verifiedRanges(t, to, 1, id)
-	must(t, r.reloadWith(func(c *settings.Config) { c.BackupRecipients = nil }).Err)
-	r.awaitWrite()
-	r.awaitChainFailure("has no backup-recipients")
-}
-
-func newRecipient() (age.Identity, []string) {
-	id, _ := age.GenerateX25519Identity() // crypto/rand does not fail
-	return id, []string{id.Recipient().String()}
+	r.awaitAgreement(id.Recipient().String())
+	r.setRecipients(nil)
+	r.awaitArchived()
+	if ranges := verifiedRanges(t, to, 1, id); ranges[0].Bases != 2 {
+		t.Errorf("without the setting the chain has %+v, want no further base", ranges)
+	}
+	r.setRecipients(plaintext)
+	r.awaitArchived()
+	_, err = Restore(testOptions(t, shortDir(t)), RestoreOptions{File: to})
+	must(t, err)
 }
 
 // stoppedLoneFollower returns the options of a learner that alone has a chain, for new recipients.
@@ -344,52 +350,6 @@ func TestContinuous_HasAllWritesAfterTheLeaderStopsFirst(t *testing.T) {
 	}
 }
 
-// The follower is a learner, because a voter may win an election and then take the chain over.
-func TestContinuous_IsNotCutByTheStopOfAFollowerWithOtherRecipients(t *testing.T) {
-	shared := t.TempDir()
-	start := func(name string) (*testMember, age.Identity) {
-		o := advertisedOptions(t, name)
-		id, _ := age.GenerateX25519Identity() // crypto/rand does not fail
-		o.Config.BackupRecipients = []string{id.Recipient().String()}
-		saveOnlyAtStops(t, &o, shared)
-		return startMember(t, o), id
-	}
-	leader, id := start("one")
-	follower, _ := start("two")
-	follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
-	follower.awaitWrite()
-	acknowledged := follower.member().store.Revision()
-	must(t, follower.shutdown())
-	verifiedRanges(t, shared, 1, id) // before the leader can repair it
-	must(t, leader.shutdown())
-	if ranges := verifiedRanges(t, shared, 1, id); ranges[len(ranges)-1].Last.Revision < acknowledged {
-		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
-	}
-}
-
-// The leader has moved to another target, so that only the follower can save the write.
-func TestContinuous_HasAllWritesAfterTheStopOfAFollowerIfNoMemberHasTheOldRecipients(t *testing.T) {
-	shared := t.TempDir()
-	o := advertisedOptions(t, "one")
-	_, o.Config.BackupRecipients = newRecipient()
-	saveOnlyAtStops(t, &o, shared)
-	id, recipients := newRecipient()
-	o.Config.BackupRecipients, o.Config.ContinuousBackupTo = recipients, t.TempDir()
-	leader := startMember(t, o)
-	leader.awaitRestorable()
-	o = advertisedOptions(t, "two")
-	o.Config.BackupRecipients = recipients
-	saveOnlyAtStops(t, &o, shared)
-	follower := startMember(t, o)
-	follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
-	follower.awaitWrite()
-	acknowledged := follower.member().store.Revision()
-	must(t, follower.shutdown())
-	if ranges := verifiedRanges(t, shared, 1, id); ranges[len(ranges)-1].Last.Revision < acknowledged {
-		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
-	}
-}
-
 func TestContinuous_GetsABaseButNoNewChainFromTheMemberThatStopsLast(t *testing.T) {
 	for _, chainExists := range []bool{true, false} {
 		t.Run(fmt.Sprint("the chain exists: ", chainExists), func(t *testing.T) {
@@ -416,7 +376,8 @@ func TestContinuous_GetsABaseButNoNewChainFromTheMemberThatStopsLast(t *testing.
 
 func TestContinuous_BeginsAtAStopOnlyIfTheClusterIsUsed(t *testing.T) {
 	o, to := testOptions(t, shortDir(t)), t.TempDir()
-	o.Config.ContinuousBackupTo, o.Config.ContinuousBackupEvery = to, time.Hour
+	continuously(&o, to)
+	o.Config.ContinuousBackupEvery = time.Hour
 	must(t, startMember(t, o).shutdown())
 	if found, err := os.ReadDir(to); len(found) > 0 || err != nil {
 		t.Fatalf("an unused cluster has saved %v, %v", found, err)

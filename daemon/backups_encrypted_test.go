@@ -88,6 +88,7 @@ func TestBackups_PruneBothKindsByOneRule(t *testing.T) {
 	m := startMember(t, testOptions(t, shortDir(t)))
 	plain := *m.d.process.Config()
 	plain.BackupTo, plain.BackupKeep = t.TempDir(), "1 hourly"
+	plain.BackupRecipients = plaintext
 	encrypted := plain
 	encrypted.BackupRecipients = []string{id.Recipient().String()}
 	dir := archive.Folder{Path: plain.BackupTo}
@@ -112,6 +113,7 @@ func TestBackups_PruneBothKindsByOneRule(t *testing.T) {
 func TestBackups_ManualOnesGoToTheContinuousBackup(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	o.Config.ContinuousBackupTo = filepath.Join(shortDir(t), "backups")
+	o.Config.BackupRecipients = plaintext
 	m := startMember(t, o)
 	m.mustPut("k", "v")
 	saved, err := m.member().backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64))

@@ -5,64 +5,229 @@
 package daemon
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"filippo.io/age"
+
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/backup/archive"
+	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
-// The leader has written the chain, and is then reconfigured while the target is unreachable.
-// The follower must not defer to it, because it will never continue the chain.
-func TestContinuous_HasAllWritesAfterTheStopOfAFollowerIfTheLeaderWasReconfigured(t *testing.T) {
-	id, recipients := newRecipient()
-	for name, change := range map[string]func(*settings.Config){
-		"new recipients": func(c *settings.Config) { c.BackupRecipients = recipients },
-		"another target": func(c *settings.Config) { c.ContinuousBackupTo += "2" },
-		"no backups":     func(c *settings.Config) { c.ContinuousBackupTo = "" },
-	} {
-		t.Run(name, func(t *testing.T) {
-			mount, away := filepath.Join(t.TempDir(), "mount"), filepath.Join(t.TempDir(), "away")
-			shared := filepath.Join(mount, "backups")
-			mkdir(t, mount)
-			o := advertisedOptions(t, "one")
-			_, o.Config.BackupRecipients = newRecipient()
-			saveOnlyAtStops(t, &o, shared)
-			leader := beginReloading(t, o)
-			leader.awaitRestorable()
-			o = advertisedOptions(t, "two")
-			o.Config.BackupRecipients = recipients
-			saveOnlyAtStops(t, &o, shared)
-			follower := startMember(t, o)
-			follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
+// formatWithoutAgreement is the last one in which a missing backup-recipients meant plaintext.
+const formatWithoutAgreement = 9
 
-			before := leader.recipientsOf(leader.testMember)
-			must(t, os.Rename(mount, away), os.WriteFile(mount, nil, 0o600), leader.reloadWith(change).Err)
-			testprocess.Eventually(t, "the follower knows of the reload", func() error {
-				if follower.recipientsOf(leader.testMember) == before {
-					return errors.New("the ledger has the old settings")
-				}
-				return nil
-			})
-			follower.awaitWrite()
-			acknowledged := follower.member().store.Revision()
-			must(t, leader.shutdown(), os.Remove(mount), os.Rename(away, mount), follower.shutdown())
-			if ranges := verifiedRanges(t, shared, 1, id); ranges[len(ranges)-1].Last.Revision < acknowledged {
-				t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
-			}
-		})
+func newRecipient() (*age.X25519Identity, []string) {
+	id, _ := age.GenerateX25519Identity() // crypto/rand does not fail
+	return id, []string{id.Recipient().String()}
+}
+
+func (m *reloadableMember) setRecipients(recipients []string) {
+	m.t.Helper()
+	must(m.t, m.reloadWith(func(c *settings.Config) { c.BackupRecipients = recipients }).Err)
+}
+
+// awaitAgreement waits until the member's ledger has the value.
+func (m *testMember) awaitAgreement(recipients string) {
+	m.t.Helper()
+	testprocess.Eventually(m.t, "the cluster has the recipients", func() error {
+		value, err := m.member().machine.LedgerGet(time.Time{}, "backup", []byte("ballot/result"))
+		if !strings.Contains(string(value), recipients) {
+			return fmt.Errorf("the value is %q, %v, want %s", value, err, recipients)
+		}
+		return nil
+	})
+}
+
+func (m *testMember) awaitBackupNotice(want string, fault bool) {
+	m.t.Helper()
+	testprocess.Eventually(m.t, "the notice", func() error {
+		notices := m.member().backups.Notices()
+		if len(notices) != 1 || !strings.Contains(notices[0].What, want) || notices[0].Fault != fault {
+			return fmt.Errorf("the notices are %v, want %q", notices, want)
+		}
+		return nil
+	})
+}
+
+func (m *testMember) saveManually() (archive.Backup, error) {
+	return m.member().backups.Admin().Make(testContext(m.t), new(atomic.Int64), new(atomic.Int64))
+}
+
+func checkNoPlaintext(t *testing.T, target string) {
+	t.Helper()
+	snapshots, _ := filepath.Glob(filepath.Join(target, "*.db")) // the patterns are valid
+	objects, _ := filepath.Glob(filepath.Join(target, "*", "*.zst"))
+	if found := slices.Concat(snapshots, objects); len(found) > 0 {
+		t.Errorf("these are in plaintext: %q", found)
 	}
 }
 
-// recipientsOf returns what this member's ledger says about the recipients of another.
-func (m *testMember) recipientsOf(other *testMember) string {
-	view := other.member().view
-	value, err := m.member().machine.LedgerGet(time.Time{}, "backup", fmt.Appendf(nil, "recipients/%x/%x", view.ClusterID, view.Self))
-	must(m.t, err)
-	return string(value)
+func TestRecipients_ATargetWithoutThemStopsOnlyTheBackup(t *testing.T) {
+	o, to := usedOptions(t), t.TempDir()
+	continuously(&o, to)
+	o.Config.BackupTo, o.Config.BackupRecipients = to, nil
+	r := beginReloading(t, o)
+	r.awaitWrite()
+	r.awaitChainFailure("backup-recipients is not set")
+	r.awaitBackupNotice("saves no backups", true)
+	if _, err := r.saveManually(); !strings.Contains(fmt.Sprint(err), `["none"]`) {
+		t.Errorf("a manual backup: %v, want the ways forward", err)
+	}
+	if found, err := os.ReadDir(to); len(found) > 0 || err != nil {
+		t.Fatalf("the target has %v, %v", found, err)
+	}
+
+	id, recipients := newRecipient()
+	r.setRecipients(recipients)
+	r.awaitArchived()
+	verifiedRanges(t, to, 1, id)
+	checkNoPlaintext(t, to)
+}
+
+func TestRecipients_ChangeOnlyWhenTheVotersWithTheSettingAgree(t *testing.T) {
+	to := t.TempDir()
+	oldID, old := newRecipient()
+	var members []*reloadableMember
+	for i, name := range []string{"one", "two", "three"} {
+		o := advertisedOptions(t, name)
+		continuously(&o, to)
+		o.Config.BackupRecipients = [][]string{old, old, nil}[i]
+		members = append(members, beginReloading(t, o))
+		if i > 0 {
+			members[i].join(members[0].invite(&admin.InviteRequest{}))
+			members[i].awaitVoter()
+		}
+	}
+	one, two, forgotten := members[0], members[1], members[2]
+	newID, next := newRecipient()
+	for _, dissent := range [][]string{plaintext, next} {
+		one.setRecipients(dissent)
+		one.awaitBackupNotice("differ on two", false)
+		for _, leader := range []*reloadableMember{one, forgotten} {
+			leader.takeLeadership()
+			leader.awaitArchived()
+			_, err := leader.saveManually()
+			must(t, err)
+		}
+	}
+	verifiedRanges(t, to, 1, oldID)
+
+	two.setRecipients(next)
+	forgotten.awaitAgreement(next[0])
+	forgotten.awaitArchived()
+	revision := forgotten.member().store.Revision()
+	_, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: to, Identity: []byte(newID.String()), AtRevision: revision})
+	must(t, err)
+	checkNoPlaintext(t, to)
+}
+
+func TestRecipients_ARestoreTakesTheNewest(t *testing.T) {
+	o, to := usedOptions(t), t.TempDir()
+	continuously(&o, to)
+	r := beginReloading(t, o)
+	early := r.awaitArchived().Newest.Revision
+	named, err := r.saveManually()
+	must(t, err)
+	id, recipients := newRecipient()
+	r.setRecipients(recipients)
+	r.awaitAgreement(recipients[0])
+	r.awaitArchived()
+	must(t, r.shutdown())
+	restore := func(request RestoreOptions) (*testMember, string) {
+		o, own := testOptions(t, shortDir(t)), t.TempDir()
+		continuously(&o, own)
+		o.Config.BackupRecipients = nil
+		_, err := Restore(o, request)
+		must(t, err)
+		return startMember(t, o), own
+	}
+
+	m, own := restore(RestoreOptions{File: to, AtRevision: early, Identity: []byte(id.String())})
+	m.awaitArchived()
+	verifiedRanges(t, own, 1, id)
+	checkNoPlaintext(t, own)
+
+	// Without the identity, the later value is unknown, and the snapshot's own is "none".
+	m, own = restore(RestoreOptions{File: filepath.Join(to, named.Name())})
+	m.awaitChainFailure("backup-recipients is not set")
+	checkNoPlaintext(t, own)
+}
+
+func TestRecipients_OfAnUpgradedCluster(t *testing.T) {
+	startOld := func(t *testing.T, to string, recipients []string) (*testMember, Options) {
+		o := testOptions(t, shortDir(t))
+		continuously(&o, to)
+		o.Config.BackupRecipients = recipients
+		old := o
+		old.newestFormat = formatWithoutAgreement
+		m := startMember(t, old)
+		m.awaitWrite()
+		testprocess.Eventually(t, "the old format", func() error {
+			return want(m.member().machine.Format(), formatWithoutAgreement)
+		})
+		return m, o
+	}
+	t.Run("plaintext continues", func(t *testing.T) {
+		m, o := startOld(t, t.TempDir(), nil)
+		m.awaitArchived()
+		must(t, m.shutdown())
+		m = startMember(t, o)
+		m.awaitAgreement(settings.NoEncryption)
+		m.awaitArchived()
+		if ranges := verifiedRanges(t, o.Config.ContinuousBackupTo, 1); len(ranges) != 1 || ranges[0].Bases != 1 {
+			t.Errorf("the chain has %+v, want one base", ranges)
+		}
+	})
+	t.Run("a later target needs recipients", func(t *testing.T) {
+		m, o := startOld(t, "", nil)
+		must(t, m.shutdown())
+		r := beginReloading(t, o)
+		r.awaitAgreement("null")
+		must(t, r.reloadWith(func(c *settings.Config) { c.ContinuousBackupTo = t.TempDir() }).Err)
+		r.awaitChainFailure("backup-recipients is not set")
+	})
+	t.Run("a lost setting does not end the encryption", func(t *testing.T) {
+		_, recipients := newRecipient()
+		m, o := startOld(t, t.TempDir(), recipients)
+		m.awaitArchived()
+		must(t, m.shutdown())
+		o.Config.BackupRecipients = nil
+		m = startMember(t, o)
+		m.awaitWrite()
+		m.awaitChainFailure("is encrypted")
+		checkNoPlaintext(t, o.Config.ContinuousBackupTo)
+	})
+}
+
+func TestRecipients_ALearnerWithOthersSavesItsLastWritesForTheClusters(t *testing.T) {
+	to := t.TempDir()
+	id, recipients := newRecipient()
+	o := advertisedOptions(t, "one")
+	o.Config.BackupRecipients = recipients
+	saveOnlyAtStops(t, &o, to)
+	leader := startMember(t, o)
+	o = advertisedOptions(t, "two")
+	saveOnlyAtStops(t, &o, to)
+	_, o.Config.BackupRecipients = newRecipient()
+	follower := startMember(t, o)
+	follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
+	follower.awaitWrite()
+	acknowledged := follower.member().store.Revision()
+	must(t, follower.shutdown())
+	if ranges := verifiedRanges(t, to, 1, id); ranges[len(ranges)-1].Last.Revision < acknowledged {
+		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
+	}
+	if foreign, _ := filepath.Glob(fmt.Sprintf("%s/*/*%08x*", to, chain.Keys(o.Config.BackupRecipients).Fingerprint())); foreign != nil {
+		t.Errorf("the learner has written %v for its own recipients", foreign)
+	}
 }

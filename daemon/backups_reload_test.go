@@ -21,7 +21,9 @@ func TestBackups_ContinuousOneFollowsReloads(t *testing.T) {
 	service := r.member().backups
 	// With an interval of hours, only an archiver that starts with new settings writes a piece.
 	for _, change := range []func(*settings.Config){
-		func(c *settings.Config) { c.ContinuousBackupEvery, c.ContinuousBackupTo = time.Second, to },
+		func(c *settings.Config) {
+			c.ContinuousBackupEvery, c.ContinuousBackupTo, c.BackupRecipients = time.Second, to, plaintext
+		},
 		func(c *settings.Config) { c.ContinuousBackupEvery = time.Hour },
 		func(c *settings.Config) { c.ContinuousBackupKeep = time.Hour },
 		func(c *settings.Config) { c.ContinuousBackupEvery = 2 * time.Hour },

@@ -24,6 +24,9 @@ import (
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
+// plaintext is the backup-recipients of the tests that read backups without an identity.
+var plaintext = []string{settings.NoEncryption}
+
 func (m *member) listBackups(t *testing.T) ([]archive.Backup, error) {
 	store, err := m.backups.Admin().Store()
 	if err != nil {
@@ -36,6 +39,7 @@ func TestBackups_AreSnapshotsOfTheCluster(t *testing.T) {
 	dir := shortDir(t)
 	o := testOptions(t, dir)
 	o.Config.BackupTo, o.Config.BackupKeep = filepath.Join(dir, "backups"), "1 hourly"
+	o.Config.BackupRecipients = plaintext
 	m := startMember(t, o)
 	for i := range 3 {
 		m.mustPut("k", fmt.Sprint(i))
@@ -66,7 +70,7 @@ func TestBackups_FollowReloads(t *testing.T) {
 	r := beginReloading(t, testOptions(t, dir))
 	r.mustPut("k", "v")
 	for _, name := range []string{"one", "two"} {
-		if err := r.reloadWith(func(c *settings.Config) { c.BackupTo = filepath.Join(dir, name) }).Err; err != nil {
+		if err := r.reloadWith(func(c *settings.Config) { c.BackupTo, c.BackupRecipients = filepath.Join(dir, name), plaintext }).Err; err != nil {
 			t.Fatal(err)
 		}
 		testprocess.Eventually(t, "a backup in the new folder", func() error {
@@ -91,6 +95,7 @@ func TestBackups_ToABucket(t *testing.T) {
 		for ca, want := range map[string]string{"/missing/ca.pem": "/missing/ca.pem: no such file", s.CAFile: ""} {
 			err := r.reloadWith(func(c *settings.Config) {
 				c.BackupTo, c.BackupS3Endpoint, c.BackupS3CAFile = "s3://"+s3server.Bucket+"/"+c.Name, s.URL, ca
+				c.BackupRecipients = plaintext
 			}).Err
 			if err != nil {
 				t.Fatal(err)
@@ -128,6 +133,7 @@ func usedOptions(t *testing.T) Options {
 func TestBackups_StatusGathersNoMetrics(t *testing.T) {
 	o := usedOptions(t)
 	o.Config.BackupTo = t.TempDir()
+	o.Config.BackupRecipients = plaintext
 	m := startMember(t, o)
 	var gathered atomic.Bool
 	m.member().Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "gathered"}, func() float64 {
@@ -149,6 +155,7 @@ func TestBackups_StatusGathersNoMetrics(t *testing.T) {
 func TestBackups_WithoutTheirDisk(t *testing.T) {
 	o := usedOptions(t)
 	o.Config.BackupTo = filepath.Join(t.TempDir(), "not", "mounted")
+	o.Config.BackupRecipients = plaintext
 	m := startMember(t, o)
 	testprocess.Eventually(t, "the status has the reason", func() error {
 		if why := m.member().backups.Failure(); !strings.Contains(why, "mount its disk") {
@@ -170,6 +177,7 @@ func TestBackups_FromTheFutureAreNeitherRestoredNorPreferred(t *testing.T) {
 	m := startMember(t, o)
 	c := *m.d.process.Config()
 	c.BackupTo = t.TempDir()
+	c.BackupRecipients = plaintext
 	old := m.putAndBackUp(&c)
 	future := old
 	future.Time = old.Time.AddDate(1, 0, 0)
@@ -199,6 +207,7 @@ func TestBackups_KeepWhatAnOldDiskImageHasLost(t *testing.T) {
 	m = startMember(t, o)
 	c := *m.d.process.Config()
 	c.BackupTo, c.BackupKeep = t.TempDir(), "1 hourly"
+	c.BackupRecipients = plaintext
 	m.putAndBackUp(&c)
 	lost := m.putAndBackUp(&c)
 	if err := errors.Join(m.shutdown(), os.RemoveAll(o.Config.DataDir), os.Rename(image, o.Config.DataDir)); err != nil {
@@ -251,6 +260,7 @@ func TestBackups_WithKeysThatCannotDelete(t *testing.T) {
 	m := startMember(t, testOptions(t, shortDir(t)))
 	c := *m.d.process.Config()
 	c.BackupTo, c.BackupKeep, c.BackupS3Endpoint, c.BackupS3CAFile = "s3://"+s3server.Bucket, "1 hourly", s.URL, s.CAFile
+	c.BackupRecipients = plaintext
 	m.putAndBackUp(&c)
 	last := m.putAndBackUp(&c)
 
@@ -283,6 +293,7 @@ func TestBackups_LeaveTheReserveOfTheirDisk(t *testing.T) {
 	}
 	c := *m.d.process.Config()
 	c.BackupTo = to
+	c.BackupRecipients = plaintext
 	for _, when := range []string{"during", "before"} {
 		_, err := m.member().backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64))
 		if left, _ := os.ReadDir(to); err == nil || !strings.Contains(err.Error(), "another disk") || len(left) > 0 {
@@ -306,6 +317,7 @@ func TestBackups_BeginWhenTheClusterStoresSomething(t *testing.T) {
 func TestBackups_SkipAnUnusedCluster(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	o.Config.BackupTo = t.TempDir()
+	o.Config.BackupRecipients = plaintext
 	r := beginReloading(t, o)
 	must(t, r.reloadWith(func(c *settings.Config) { c.BackupEvery *= 2 }).Err)
 	r.mustPut("k", "v")

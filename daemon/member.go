@@ -284,6 +284,7 @@ func (m *member) checkFormerCluster(ctx, run context.Context) error {
 func (m *member) startOutwardTasks(run context.Context) error {
 	if m.state.Replicates() {
 		m.backups.Unused = m.owner().IsUnused
+		m.Supervise(run, "backup recipients", m.backups.RunAgreement)
 		m.Supervise(run, "backups", func(ctx context.Context) error { return m.backups.Run(ctx, m.Registry) })
 		m.Supervise(run, "continuous backup", func(ctx context.Context) error {
 			return m.backups.RunContinuous(ctx, m.Registry)

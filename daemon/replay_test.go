@@ -124,6 +124,7 @@ func TestReplay_OldStateIsNotPassedOffAsCurrent(t *testing.T) {
 	served := crashAfterPuts(t, members, 20)
 	o := members[0].restartOptions()
 	o.Config.BackupTo, o.Config.BackupEvery = t.TempDir(), time.Second
+	o.Config.BackupRecipients = plaintext
 	m := startMember(t, o)
 	maintenance := pb.NewMaintenanceClient(m.grpcConn())
 
@@ -207,6 +208,7 @@ func TestReplay_SingleMemberBacksUpAfterIt(t *testing.T) {
 	served := crashAfterPuts(t, members, 20)
 	o := members[0].restartOptions()
 	o.Config.BackupTo, o.Config.BackupEvery = t.TempDir(), time.Nanosecond // due before the election
+	o.Config.BackupRecipients = plaintext
 	startMember(t, o).awaitBackups(served)
 }
 
@@ -220,6 +222,7 @@ func TestReplay_CleanlyStoppedMemberServesWithoutAQuorum(t *testing.T) {
 	}
 	o := members[0].restartOptions()
 	o.Config.BackupTo = t.TempDir()
+	o.Config.BackupRecipients = plaintext
 	m := startMember(t, o)
 	if r, err := m.client.Get(testContext(t), "k", clientv3.WithSerializable()); err != nil || len(r.Kvs) != 1 {
 		t.Errorf("serializable read: %v, %v", r, err)
@@ -231,7 +234,9 @@ func TestReplay_CleanlyStoppedMemberServesWithoutAQuorum(t *testing.T) {
 
 func TestBackups_NeverFollowANewerOneWithoutAQuorum(t *testing.T) {
 	dir := t.TempDir()
-	members := startThreeWith(t, func(o *Options) { o.Config.BackupTo, o.Config.BackupKeep = dir, "1 hourly" })
+	members := startThreeWith(t, func(o *Options) {
+		o.Config.BackupTo, o.Config.BackupKeep, o.Config.BackupRecipients = dir, "1 hourly", plaintext
+	})
 	m := members[0]
 	newer := filepath.Join(dir, archive.Backup{Cluster: m.d.process.Dir.ClusterID(), Time: time.Now().Add(-time.Minute), Revision: 1000}.Name())
 	if err := errors.Join(os.WriteFile(newer, nil, 0o600), m.backUpNow()); err != nil {
@@ -258,6 +263,7 @@ func TestBackups_WithoutAQuorumNeitherPruneNorRepeatARevision(t *testing.T) {
 	}
 	o := members[0].restartOptions()
 	o.Config.BackupTo, o.Config.BackupKeep = dir, "1 hourly"
+	o.Config.BackupRecipients = plaintext
 	m := startMember(t, o)
 	older := archive.Backup{Cluster: m.d.process.Dir.ClusterID(), Time: time.Now().Add(-time.Minute), Revision: 1}
 	if err := errors.Join(os.WriteFile(filepath.Join(dir, older.Name()), nil, 0o600), m.backUpNow()); err != nil {

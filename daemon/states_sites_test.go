@@ -80,6 +80,7 @@ func (o *origins) newSite(t *testing.T) *site {
 	s := &site{Options: smallLogOptions(t, "site"), client: o.client}
 	c := &s.Config
 	c.RepairsPerDay, c.BackupTo = 0, filepath.Join(shortDir(t), "backups")
+	c.BackupRecipients = plaintext
 	for _, address := range []*string{&c.ListenCA, &c.ListenMetrics, &c.ListenAgent} {
 		*address = testprocess.FreeAddress(t, 24_000)
 	}

@@ -91,6 +91,7 @@ func TestWiped_ServesNoDataUntilItJoins(t *testing.T) {
 	intact.removeID(lost) // so that nobody dials any more
 	o := wiped.restartOptions()
 	o.Config.BackupTo = filepath.Join(shortDir(t), "backups")
+	o.Config.BackupRecipients = plaintext
 	must(t, wiped.shutdown())
 	wiped = startMember(t, o)
 	wiped.servesNoData()

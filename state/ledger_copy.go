@@ -26,6 +26,12 @@ func (l LedgerCopy) Put(key, value []byte) error {
 	return err
 }
 
+// Get returns the value of an item, even if it has expired, or nil.
+func (l LedgerCopy) Get(bucket string, key []byte) []byte {
+	_, value, _ := getItem(copyTable(l), ledgerKey(bucket, key)) // Put has checked the item
+	return value
+}
+
 // Set adds an item, or replaces it.
 func (l LedgerCopy) Set(i LedgerItem) {
 	l[string(ledgerKey(i.Bucket, i.Key))] = encodeItem(max(unixOrZero(i.Expires), 0), i.Value)
@@ -99,8 +105,7 @@ func (l LedgerCopy) Ancestors() Lineage {
 // uptime every minute. The result is earlier by the downtime since the last epoch.
 func (l LedgerCopy) Clock() time.Time {
 	var r clockRecord
-	_, raw, _ := getItem(copyTable(l), ledgerKey(clockBucket, []byte(clockKey))) // Unmarshal then fails
-	if json.Unmarshal(raw, &r) != nil || len(r.Epochs) == 0 {
+	if json.Unmarshal(l.Get(clockBucket, []byte(clockKey)), &r) != nil || len(r.Epochs) == 0 {
 		return time.Time{}
 	}
 	return time.UnixMilli(r.Epochs[len(r.Epochs)-1]).Add(r.Uptime)

@@ -50,7 +50,6 @@ func Advise(s *admin.StatusResponse, now time.Time) Findings {
 		f.member(s, m, now)
 	}
 	f.backups(s)
-	f.backupRecipients(s)
 	f.backupTargets(s)
 	f.backupRetention(s)
 	f.foreignWriters(s)

@@ -58,28 +58,6 @@ func (f *Findings) backups(s *admin.StatusResponse) {
 	}
 }
 
-// backupRecipients compares all members that make backups, whatever their targets are: each
-// of them saves the same data.
-func (f *Findings) backupRecipients(s *admin.StatusResponse) {
-	const advice = "set the same backup-recipients on every member, and run systemctl reload cleatd there"
-	recipients := func(own *admin.StatusResponse) string { return own.GetBackups().GetRecipients() }
-	each := differences(s, recipients)
-	if each == "" {
-		return
-	}
-	var plain []string
-	for _, m := range s.GetMembers() {
-		if recipients(m.GetStatus()) == "none" {
-			plain = append(plain, m.GetName())
-		}
-	}
-	if len(plain) > 0 {
-		f.add(Warning, "backup", advice, "backups would be written in plaintext by %s: other members have backup-recipients (%s)", strings.Join(plain, ", "), each)
-		return
-	}
-	f.add(Warning, "backup", advice, "the members have different backup-recipients, so one identity may not restore all backups: %s", each)
-}
-
 // backupTargets compares continuous-backup-to. A clean stop leaves a write only in the target of
 // the member that acknowledged it.
 func (f *Findings) backupTargets(s *admin.StatusResponse) {

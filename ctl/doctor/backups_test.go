@@ -36,11 +36,8 @@ func adviseBackups(change func(third *admin.BackupSchedule)) (texts []string) {
 func TestAdvise_ReportsBackupSettingsThatDiffer(t *testing.T) {
 	minute := durationpb.New(time.Minute)
 	for want, change := range map[string]func(*admin.BackupSchedule){
-		"in plaintext by three: other members have backup-recipients": func(b *admin.BackupSchedule) { b.Recipients = "none" },
-		"in plaintext by three":                                                     func(b *admin.BackupSchedule) { b.Recipients, b.To = "none", "/own" },
 		"after a stop: /c on one, two; none on three":                               (*admin.BackupSchedule).Reset,
 		"after a stop: /c on one, two; /typo on three":                              func(b *admin.BackupSchedule) { b.Continuous.To = "/typo" },
-		"one identity may not restore all backups: aa on one, two; bb on three":     func(b *admin.BackupSchedule) { b.Recipients = "bb" },
 		"to /c differ in continuous-backup-keep: 1h0m0s on one, two; 1m0s on three": func(b *admin.BackupSchedule) { b.Continuous.Keep = minute },
 		"to /c differ in continuous-backup-every: 1m0s on three; 1s on one, two":    func(b *admin.BackupSchedule) { b.Continuous.Every = minute },
 		"to /s differ in backup-keep: 1 hourly on one, two; 2 hourly on three":      func(b *admin.BackupSchedule) { b.Keep = "2 hourly" },

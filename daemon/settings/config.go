@@ -22,7 +22,6 @@ import (
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/s3"
-	"github.com/cleatd/cleat/internal/agefile"
 	"github.com/cleatd/cleat/internal/duration"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/ca"
@@ -87,7 +86,7 @@ type Config struct {
 	BackupS3Addressing    string   // auto, path or virtual-host
 	BackupS3CAFile        string   // empty: the system's certificate authorities
 	BackupS3Credentials   string   // keys, web-identity or instance-role
-	BackupRecipients      []string // of age; empty: backups are not encrypted
+	BackupRecipients      []string // as they were written; see Recipients
 	ContinuousBackupTo    string   // like BackupTo
 	ContinuousBackupEvery time.Duration
 	ContinuousBackupKeep  time.Duration // the restorable window
@@ -224,8 +223,7 @@ func (c *Config) problems() (found Problems) {
 	check(c.ContinuousBackupKeep < time.Minute, "continuous-backup-keep", "%v is less than 1m", c.ContinuousBackupKeep)
 	check(!slices.Contains([]string{"keys", "web-identity", "instance-role"}, c.BackupS3Credentials), "backup-s3-credentials",
 		"it is none of keys, web-identity and instance-role; the keys themselves belong in /etc/credstore/cleatd.s3-keys")
-	_, err = agefile.ParseRecipients(c.BackupRecipients)
-	found.add("backup-recipients", err)
+	found.add("backup-recipients", c.checkRecipients())
 	found.add("backup-s3-endpoint", s3.CheckEndpoint(c.BackupS3Endpoint))
 	check(!slices.Contains([]string{"auto", "path", "virtual-host"}, c.BackupS3Addressing), "backup-s3-addressing", "%q is none of auto, path and virtual-host", c.BackupS3Addressing)
 	_, acme := c.parseACME()

@@ -158,7 +158,7 @@ func (l *loader) setList(s Setting, values []any, source, name string) {
 			return
 		}
 		if strings.TrimSpace(text) == "" && s.Name == "backup-recipients" { // as from a template with an unset variable
-			l.report(source, name, "element %d is empty; use the line age1... that age-keygen -y prints, or [] for no encryption", i+1)
+			l.report(source, name, "element %d is empty; use the line age1... that age-keygen -y prints, or [\"none\"] for no encryption", i+1)
 			return
 		}
 		texts = append(texts, text)

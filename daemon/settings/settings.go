@@ -146,7 +146,7 @@ func All() []Setting {
 		{"continuous-backup-to", OnReload, "directory, or s3://BUCKET/PREFIX, to which this member archives all changes, for a restore to any moment; members that share it take turns (default: none)", func(c *Config) any { return &c.ContinuousBackupTo }},
 		{"continuous-backup-every", OnReload, "time between two writes to continuous-backup-to, if there are changes (default: 10s)", func(c *Config) any { return &c.ContinuousBackupEvery }},
 		{"continuous-backup-keep", OnReload, "how far back continuous-backup-to stays restorable (default: 7d)", func(c *Config) any { return &c.ContinuousBackupKeep }},
-		{"backup-recipients", OnReload, "age public keys, age1..., to which all backups are encrypted (default: none, no encryption)", func(c *Config) any { return &c.BackupRecipients }},
+		{"backup-recipients", OnReload, "age public keys, age1..., to which all backups are encrypted, or \"none\" for plaintext (default: those that the cluster has)", func(c *Config) any { return &c.BackupRecipients }},
 		{"backup-s3-credentials", OnReload, "keys, web-identity or instance-role: the source of the credentials for s3:// backups (default: keys)", func(c *Config) any { return &c.BackupS3Credentials }},
 		{"backup-s3-endpoint", OnReload, "URL of the S3 server for s3:// backups, such as https://s3.example.org:9000 (default: Amazon's)", func(c *Config) any { return &c.BackupS3Endpoint }},
 		{"backup-s3-region", OnReload, "region of the bucket for s3:// backups (default: the server tells it)", func(c *Config) any { return &c.BackupS3Region }},

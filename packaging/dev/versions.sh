@@ -3,27 +3,16 @@
 #
 # Builds the two versions between which test/crash upgrades a cluster, into
 # .build/versions:
-#   previous   cleatd as it was a day before this commit
+#   previous   cleatd of the last release
 #   next       cleatd of this source, with a newer data format
 # Without git's history, as in a source archive, there is no previous one.
 set -eu
 cd "$(dirname "$0")/../.."
 out=$PWD/.build/versions
-first=31eb6d5 # the oldest version that can be upgraded
+release=6509fb79 # 0.1.0
 mkdir -p "$out"
 
-previous() {
-	day_before=$(($(git log -1 --format=%ct) - 86400)) &&
-		commit=$(git rev-list -1 --before=$day_before HEAD) &&
-		first=$(git rev-parse --verify --quiet "$first^{commit}") || return
-	if [ -n "$commit" ] && git merge-base --is-ancestor "$first" "$commit"; then
-		echo "$commit"
-	else
-		echo "$first"
-	fi
-}
-
-if ! commit=$(previous 2>/dev/null); then
+if ! commit=$(git rev-parse --verify --quiet "$release^{commit}" 2>/dev/null); then
 	echo "git has no older version: the test of upgrades will not run" >&2
 	rm -f "$out/previous"
 elif [ "$commit" != "$(cat "$out/commit" 2>/dev/null)" ] || [ ! -e "$out/previous" ]; then

@@ -216,7 +216,7 @@ func (s *site) revoke() {
 func (s *site) start(m *machine) {
 	if !m.runs() && slices.Contains(s.members(), m) {
 		m.launch()
-		s.current().mistyped = s.current().mistyped || s.recipient[m] == "wrong"
+		s.current().mistyped = s.current().mistyped || s.agreesOnWrong()
 	}
 }
 
@@ -243,7 +243,7 @@ var stopTimedOut = regexp.MustCompile(`lacks the last changes.*deadline exceeded
 // shutdown stops the members one by one, as in the first step of a restore. That promises
 // all changes, if they can write to the target.
 func (s *site) shutdown() {
-	complete := len(s.serving()) > 0 && !s.unmounted && !s.current().mistyped && !s.usesRecipient("plaintext")
+	complete := len(s.serving()) > 0 && !s.unmounted && !s.current().mistyped
 	for _, m := range s.production {
 		logged := len(m.log())
 		s.stop(m)
@@ -288,13 +288,13 @@ func (s *site) linkMount(to string) {
 }
 
 // setRecipient gives a machine the "first" or the "second" recipient, whose identities the
-// operator has, a "wrong" one, or none ("plaintext").
+// operator has, a "wrong" one, "none", or no such setting ("omitted").
 func (s *site) setRecipient(m *machine, name string) {
 	s.recipient[m], m.settings = name, s.backupSettings(name)
 	if !m.runs() {
 		return
 	}
-	s.current().mistyped = s.current().mistyped || name == "wrong"
+	s.current().mistyped = s.current().mistyped || s.agreesOnWrong()
 	m.writeSettings()
 	s.eventually("machine "+m.label+" reloads", func() error {
 		_, err := call(m, patience, func(ctx context.Context, conn *grpc.ClientConn) (*admin.ReloadResponse, error) {
@@ -312,7 +312,7 @@ func (s *site) setRecipients(name string) {
 
 func (s *site) backupSettings(recipient string) string {
 	text := fmt.Sprintf("continuous-backup-to = %q\ncontinuous-backup-every = \"1s\"\n", s.path("mount/backups"))
-	if recipient != "plaintext" {
+	if recipient != "omitted" {
 		text += fmt.Sprintf("backup-recipients = [%q]\n", s.recipients[recipient])
 	}
 	return text

@@ -56,7 +56,7 @@ var clusterIncidents = []string{
 	"kill x, revoke + archived, restore x latest, rejoin",
 	"recipient x wrong + lead x + write + archived, lead y + recipient x first, change + archived",
 	"recipient x wrong + lead x + write + archived, kill x, archived, recipient x first + start x",
-	"recipient x plaintext|second + lead x + change, archived, recipient x first",
+	"recipient x omitted|none|second + lead x + change, archived, recipient x first",
 }
 
 const backupIncidentsPerSequence = 3

@@ -104,7 +104,7 @@ type moment struct {
 }
 
 func newSite(t *testing.T) *site {
-	s := &site{fleet: newFleet(t), recipients: map[string]string{}, recipient: map[*machine]string{}}
+	s := &site{fleet: newFleet(t), recipients: map[string]string{"none": "none"}, recipient: map[*machine]string{}}
 	var identities string
 	for _, name := range []string{"first", "second", "wrong"} {
 		id, err := age.GenerateX25519Identity()
@@ -248,7 +248,7 @@ func (s *site) readPromise() (complete bool, err error) {
 		return false, fmt.Errorf("status promises nothing: %v, %w", backup, err)
 	}
 	exposure := backup.GetExposure().AsDuration()
-	if s.usesRecipient("wrong") { // nobody but the operator can know that
+	if s.agreesOnWrong() { // nobody but the operator can know that
 		return exposure == 0, nil
 	}
 	n := max(h.inherited, h.upTo(backup.GetRevision()))
@@ -271,9 +271,9 @@ func (s *site) promise(n int) {
 	}
 }
 
-// usesRecipient reports whether a running member has a recipient in its settings.
-func (s *site) usesRecipient(name string) bool {
-	return slices.ContainsFunc(s.members(), func(m *machine) bool { return m.runs() && s.recipient[m] == name })
+// agreesOnWrong reports whether all members have the recipient whose identity nobody has.
+func (s *site) agreesOnWrong() bool {
+	return !slices.ContainsFunc(s.members(), func(m *machine) bool { return s.recipient[m] != "wrong" })
 }
 
 // lastPromised returns the latest history of which status has promised a backup, or nil.
@@ -311,11 +311,20 @@ func (s *site) checkBackup() {
 	}
 }
 
-var reportsRecipients = regexp.MustCompile(`different backup-recipients|written in plaintext`)
+var reportsRecipients = regexp.MustCompile(`backup-recipients are not the cluster's`)
 
-// checkRecipients checks that status reports members whose recipients differ.
+// checkRecipients checks that the target has no plaintext, and that status reports members whose
+// settings differ.
 func (s *site) checkRecipients() {
-	if !slices.ContainsFunc(s.serving(), func(m *machine) bool { return s.recipient[m] != s.recipient[s.member()] }) {
+	if plain, _ := filepath.Glob(filepath.Join(s.target(), "*", "*.zst")); plain != nil { // the pattern is valid
+		s.t.Fatalf("rule 5: %q are in plaintext", plain)
+	}
+	distinct := map[string]bool{}
+	for _, m := range s.serving() {
+		distinct[s.recipient[m]] = true
+	}
+	delete(distinct, "omitted")
+	if len(distinct) < 2 {
 		return
 	}
 	s.eventually("rule 5: status reports different recipients", func() error {

@@ -66,10 +66,10 @@
 // unless a drill has written to the target after that cluster. Otherwise it may refuse,
 // and must then list the chain of that cluster.
 //
-// Status promises nothing while a running member has a recipient whose identity nobody
+// Status promises nothing while all members have a recipient whose identity nobody
 // has. Until the backup has caught up after that, the command may fail, and must then
 // name a revision that has the writes of the last promise. Status must report members
-// whose recipients differ.
+// whose recipients differ, and one member's setting never puts plaintext into the target.
 //
 // # Rule 6: no revision repeats
 //

@@ -18,7 +18,7 @@ import (
 func TestBackup_MadeByTheMemberItself(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(testprocess.TempDir(t), "backups")
-	m := startCleatd(t, "--backup-to="+dir)
+	m := startCleatd(t, plaintextBackups, "--backup-to="+dir)
 	ctl := func(args ...string) (string, error) {
 		out, err := m.Command(t, append([]string{"backup"}, args...)...).CombinedOutput()
 		return string(out), err

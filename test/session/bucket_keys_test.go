@@ -15,7 +15,7 @@ func TestBucket_WrongKeysFailVerifyAndLeaveTheStatusUnknown(t *testing.T) {
 	t.Setenv("AWS_SECRET_ACCESS_KEY", s3server.Secret)
 	t.Setenv("AWS_SESSION_TOKEN", "")
 	s := s3server.Start(t)
-	flags := []string{"--continuous-backup-to=s3://" + s3server.Bucket + "/cleat", "--continuous-backup-every=1s", "--backup-s3-endpoint=" + s.URL}
+	flags := []string{plaintextBackups, "--continuous-backup-to=s3://" + s3server.Bucket + "/cleat", "--continuous-backup-every=1s", "--backup-s3-endpoint=" + s.URL}
 	if s.CAFile != "" {
 		flags = append(flags, "--backup-s3-ca-file="+s.CAFile)
 	}

@@ -22,7 +22,7 @@ func TestBucket_RestoresALostCluster(t *testing.T) {
 	t.Setenv("AWS_SESSION_TOKEN", "")
 	s := s3server.Start(t)
 	bucket := "s3://" + s3server.Bucket + "/cleat"
-	flags := append([]string{"--backup-to=" + bucket, "--backup-s3-endpoint=" + s.URL}, joinable...)
+	flags := append([]string{plaintextBackups, "--backup-to=" + bucket, "--backup-s3-endpoint=" + s.URL}, joinable...)
 	if s.CAFile != "" {
 		flags = append(flags, "--backup-s3-ca-file="+s.CAFile)
 	}

@@ -48,7 +48,7 @@ func (m member) messages(t *testing.T, line string) string {
 
 func TestConventions_ListsHaveHeadingsOnATerminal(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
-	m, agent := startAgent(t, "--backup-to="+t.TempDir())
+	m, agent := startAgent(t, plaintextBackups, "--backup-to="+t.TempDir())
 	m.must(t, "put a b")
 	m.must(t, "lease grant 600")
 	m.must(t, "backup now")

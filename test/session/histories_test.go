@@ -18,7 +18,7 @@ import (
 
 func TestStatus_ReportsAForeignWriterButNoFormerCluster(t *testing.T) {
 	t.Parallel()
-	m := startChainMember(t)
+	m := startChainMember(t, plaintextBackups)
 	m.putAndAwait(2)
 	former := archive.Backup{Cluster: 0xf0, Time: time.Now().Add(-time.Hour), Revision: 9}.Name()
 	drill := archive.Backup{Cluster: 0xd1, Time: time.Now().Add(time.Minute), Revision: 5}.Name()

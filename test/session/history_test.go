@@ -120,7 +120,7 @@ func TestHistoryAndUndo_SuggestWhatWasMeant(t *testing.T) {
 
 func TestHistory_TakesTheRevisionFromTheNameOfABackup(t *testing.T) {
 	t.Parallel()
-	m := startTimed(t, "--backup-to="+t.TempDir())
+	m := startTimed(t, plaintextBackups, "--backup-to="+t.TempDir())
 	m.must(t, "put k good")
 	name := regexp.MustCompile(`cleat-\w{16}-\S+\.db`).FindString(m.must(t, "backup now"))
 	m.must(t, "put k bad")

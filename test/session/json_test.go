@@ -152,7 +152,7 @@ func stableMember(name string) []string {
 func TestJSON_EveryCommand(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir()) // for the contexts
 	t.Setenv("VISUAL", "sed -i s/b/c/")
-	one, two := startCleatd(t, append(stableMember("one"), "--backup-to="+filepath.Join(t.TempDir(), "backups"))...), startCleatd(t, stableMember("two")...)
+	one, two := startCleatd(t, append(stableMember("one"), plaintextBackups, "--backup-to="+filepath.Join(t.TempDir(), "backups"))...), startCleatd(t, stableMember("two")...)
 	values := map[string]string{"dir": t.TempDir()}
 	if err := os.WriteFile(filepath.Join(values["dir"], "pass"), []byte("six words that nobody else knows\n"), 0o600); err != nil {
 		t.Fatal(err)

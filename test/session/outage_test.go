@@ -72,7 +72,7 @@ func TestOutage_EveryCommandNamesTheMissingMembers(t *testing.T) {
 	t.Parallel()
 	o := operator{program(t, cleatctl), t.TempDir()}
 	flags := slices.Clip(joinable)
-	one := startCleatd(t, append(flags, "--backup-to="+filepath.Join(t.TempDir(), "backups"))...)
+	one := startCleatd(t, append(flags, plaintextBackups, "--backup-to="+filepath.Join(t.TempDir(), "backups"))...)
 	var others []member
 	for _, name := range []string{"two", "three"} {
 		m := startCleatd(t, append(flags, "--name="+name)...)

@@ -159,11 +159,11 @@ func TestUndo_WritesInTheOrderOfCreation(t *testing.T) {
 func TestUndoFrom_ChoosesAmongHistories(t *testing.T) {
 	t.Parallel()
 	target, data := t.TempDir(), filepath.Join(testprocess.TempDir(t), "data")
-	old := undoer{startCleatd(t, "--backup-to="+target), t, t.TempDir()}
+	old := undoer{startCleatd(t, plaintextBackups, "--backup-to="+target), t, t.TempDir()}
 	old.do("put /k old", "backup now")
 	old.Stop()
 	mustRun(t, cleatd, "restore", target, "--data-dir="+data, "--at=2")
-	u := undoer{startCleatd(t, "--backup-to="+target, "--data-dir="+data), t, t.TempDir()}
+	u := undoer{startCleatd(t, plaintextBackups, "--backup-to="+target, "--data-dir="+data), t, t.TempDir()}
 	u.do("put /k new", "backup now", "put /k bad")
 	u.expect("/k --yes --to 2 --from "+target, true, "Put back 1 key")
 	u.expectKeys("/k old")

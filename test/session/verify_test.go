@@ -26,6 +26,9 @@ type chainMember struct {
 	data, target string
 }
 
+// plaintextBackups is the flag of the members whose backups a test reads without an identity.
+const plaintextBackups = "--backup-recipients=none"
+
 func startChainMember(t *testing.T, flags ...string) chainMember {
 	dir := testprocess.TempDir(t)
 	m := chainMember{t: t, data: filepath.Join(dir, "data"), target: filepath.Join(dir, "backups")}
@@ -113,7 +116,7 @@ func TestBackupVerify_ProvesOnlyTheRightIdentity(t *testing.T) {
 func TestBackupVerify_NamesACorruptPieceAndRenewsTheBase(t *testing.T) {
 	t.Parallel()
 	_, identity := newIdentityFile(t)
-	m := startChainMember(t)
+	m := startChainMember(t, plaintextBackups)
 	m.putAndAwait(2)
 	m.putAndAwait(3)
 	m.putAndAwait(4) // so the member has read the pieces of revision 3 back
@@ -141,7 +144,7 @@ func TestBackupVerify_NamesACorruptPieceAndRenewsTheBase(t *testing.T) {
 // Without a change, the member would not list its target for an hour.
 func TestBackupVerify_RenewsADeletedChain(t *testing.T) {
 	t.Parallel()
-	m := startChainMember(t)
+	m := startChainMember(t, plaintextBackups)
 	m.putAndAwait(2)
 	m.expect("backup now", true, "Saved") // it must not be verified instead
 	m.await("status", "; 0s of writes would be lost")

@@ -235,13 +235,15 @@ and another takes over when that one fails. "cleatctl status" shows how many sec
 	"continuous-backup-every": `About this much is lost if all members are destroyed. An idle cluster writes nothing.`,
 	"continuous-backup-keep":  `Older bases and pieces are deleted once no moment in this window needs them.`,
 	"backup-recipients": `"age-keygen -o FILE" creates an identity and prints its recipient. Keep the identity off the members: any one
-of the identities decrypts a backup, and without one nobody can restore it. Set the same recipients on all members.
-"cleatctl snapshot save" does not encrypt.`,
+of the identities decrypts a backup, and without one nobody can restore it.
+
+The cluster has one value, which all members use, and saves no backups until it has one. The value changes when all voters that have
+this setting agree on another. Removing the setting changes nothing. "cleatctl snapshot save" does not encrypt.`,
 	"backup-s3-credentials": `keys are static: see backup-to. web-identity exchanges the token in AWS_WEB_IDENTITY_TOKEN_FILE for temporary keys
 of AWS_ROLE_ARN, at AWS_ENDPOINT_URL_STS (default: Amazon's for a bucket there, otherwise backup-s3-endpoint). instance-role gets them
 from the metadata service of EC2, or from the agent of ECS or EKS Pod Identity. No other value contacts a metadata service, and none
 falls back to another.`,
-	"backup-s3-endpoint": `With an http URL, others on the network can read and alter the requests. Unless backup-recipients is set, that reveals
+	"backup-s3-endpoint": `With an http URL, others on the network can read and alter the requests. If backup-recipients is "none", that reveals
 all keys, values and password hashes. It always reveals a token of web-identity that is sent there.`,
 	"backup-s3-region":     `Set it if the keys are not permitted to query the region of the bucket.`,
 	"backup-s3-addressing": `auto uses the host name for the providers that are known to need it, such as Amazon, and the path for all others.`,

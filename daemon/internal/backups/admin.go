@@ -60,7 +60,8 @@ func (s *Service) Admin() *adminserver.Backups {
 		},
 		Store: func() (archive.Store, error) { return s.backupStore(s.settings.Config()) },
 		Make: func(ctx context.Context, done, total *atomic.Int64) (archive.Backup, error) {
-			return s.makeBackup(ctx, s.settings.Config(), manualBackup, done, total)
+			b, err := s.makeBackup(ctx, s.settings.Config(), manualBackup, done, total)
+			return b, adviseOnRecipients(err)
 		},
 		Fetch: s.fetchBackup,
 	}
@@ -154,9 +155,9 @@ func (s *Service) chains(ctx context.Context) (store objects.Store, all []chain.
 // foreign writers. It never waits for a target.
 func (s *Service) Status() *admin.BackupSchedule {
 	c, response := s.settings.Config(), s.Schedule()
-	if snapshotPlace(c) != "" {
-		response.IdentityUnproven = s.isUnproven(c.BackupRecipients)
-		response.Recipients = describeRecipients(c.BackupRecipients)
+	if recipients, err := s.recipients(c); err == nil && snapshotPlace(c) != "" { // Notices reports the error
+		response.IdentityUnproven = s.isUnproven(recipients.Keys())
+		response.Recipients = describeRecipients(recipients.Keys())
 	}
 	if keep, err := archive.ParseKeep(c.BackupKeep); err == nil && response.Every != nil {
 		response.Keep = fmt.Sprintf("%d hourly, %d daily, %d weekly", keep.Hourly, keep.Daily, keep.Weekly)

@@ -31,7 +31,7 @@ import (
 type archiver struct {
 	*Service
 	config *settings.Config
-	keys   chain.Keys
+	keys   chain.Keys // the recipients in effect; see updateKeys
 
 	store      objects.Store // nil until the first look
 	chain      *chain.Chain
@@ -39,7 +39,7 @@ type archiver struct {
 	salt       []byte        // see mask
 	tip        *chain.Object // the next piece begins here; nil: the chain needs a base first
 	newest     *chain.Object // that a base and pieces lead to; may be nil
-	restorable *chain.Object // the newest that this member's recipients can restore; may be nil
+	restorable *chain.Object // the newest that keys can restore; may be nil
 	lost       string        // why newest is nil, unless this is the cluster's first base
 	compared   uint64        // Machine.Replacements when the last successful look began
 
@@ -49,7 +49,6 @@ type archiver struct {
 	lacked    uint64         // the entry after the chain's end, if that step found it behind
 	written   chain.Position // the end of this member's last object
 	announced bool           // it has written to the ledger to trigger a takeover
-	displaced time.Time      // when it last continued an object for other recipients
 	writes    bool           // the last step has found that it is this member's turn
 	failure   error          // of the last step
 
@@ -65,9 +64,6 @@ type archiver struct {
 
 const (
 	relistInterval = time.Hour // also that of pruning
-	// displaceInterval is how often a follower takes over from other recipients. Each time costs
-	// a base, and another one if the leader takes the chain back.
-	displaceInterval = time.Hour
 	// backlogBytes is how much log is archived without waiting for the interval, or for a change.
 	backlogBytes = 32 << 20
 )
@@ -110,7 +106,7 @@ func (a *archiver) isBehind() bool {
 	return a.tip == nil || a.Machine.LastChange() > a.tip.To.Index || a.hasBacklog()
 }
 
-// isRestorable reports whether this member's recipients can restore the chain's end.
+// isRestorable reports whether the recipients in effect can restore the chain's end.
 func (a *archiver) isRestorable() bool {
 	return a.tip != nil && a.restorable != nil && a.restorable.To == a.tip.To
 }
@@ -166,10 +162,6 @@ func (a *archiver) step(ctx context.Context) error {
 	if a.unused {
 		return nil
 	}
-	// The recipients are recorded before the look, which fails if the target is unreachable.
-	if !a.stopping && !a.hasRecipients(a.Self, a.keys.Fingerprint()) {
-		_ = a.recordRecipients(ctx) // the next step tries again
-	}
 	if err := a.look(ctx); err != nil {
 		return err
 	}
@@ -182,40 +174,22 @@ func (a *archiver) step(ctx context.Context) error {
 	// A ledger write triggers a takeover if the chain needs a base and has no writer.
 	tipIsRestorable := a.restorable == tip
 	if !a.stopping && !a.announced && !tipIsRestorable {
-		err := a.recordRecipients(ctx)
+		err := a.writeLedger(ctx, state.Op{Key: []byte(wantsBaseKey), Value: []byte{}})
 		a.announced = err == nil
 	}
 
 	// The chain is stalled if it still lacks the entry that it lacked at the previous step.
 	stalled := lackedBefore == nextEntry
-	displaces := !tip.IsFor(a.keys.Fingerprint())
 	if a.stopping { // there is no later look
 		stalled = a.lacksChanges()
 	}
-	a.writes = a.hasTurn(stalled, displaces)
+	wroteLast := a.tip != nil && a.tip.To == a.written
+	a.writes = a.leads() || stalled || wroteLast || a.continuous.owesBase.Load()
 	if !a.writes {
 		a.jobFailure = nil
-		lastChangeIsSaved := a.newest != nil && a.newest.To.Index >= lastChange
-		if a.stopping && !lastChangeIsSaved {
-			return errOtherRecipients
-		}
 		return nil
 	}
-	wouldAppendPlaintext := tip.Encrypted && len(a.keys) == 0
-	if wouldAppendPlaintext {
-		a.writes = false
-		return fmt.Errorf("%v is encrypted, and this member has no backup-recipients: "+
-			"set them, or set continuous-backup-to to another place", a.chain.ID)
-	}
-
-	writtenBefore := a.written
-	err := a.write(ctx)
-	wrote := a.written != writtenBefore
-	if displaces && wrote {
-		a.displaced = time.Now()
-		a.recordTarget(ctx) // any change makes idle members look again
-	}
-	return err
+	return a.write(ctx)
 }
 
 // hasNothingToSave reports whether the cluster is in the state that errUnused describes.
@@ -227,29 +201,24 @@ func (a *archiver) hasNothingToSave(ctx context.Context) bool {
 	return keysNeverChanged && a.Unused != nil && a.Unused(ctx)
 }
 
-// hasTurn decides whether this member is the chain's writer. stalled: no other member saves a
-// change that the chain lacks. displaces: its end is for other recipients.
-func (a *archiver) hasTurn(stalled, displaces bool) bool {
-	switch {
-	case a.leads():
-		return true
-	case displaces:
-		return stalled && a.mayDisplace()
+// updateKeys sets a.keys to the recipients in effect. After a change, they can restore nothing until
+// the next base, which needsBase then asks for.
+func (a *archiver) updateKeys() error {
+	c := a.settings.Config()
+	recipients, err := a.recipients(c)
+	if err != nil {
+		return err
 	}
-	return stalled || a.continuous.owesBase.Load() || a.tip != nil && a.tip.To == a.written
-}
-
-// mayDisplace reports whether this follower may append to a chain that is encrypted for other
-// recipients. They cannot restore past its piece until they get a new base, so a running follower
-// is rate-limited. A stopping one defers to any member with that target and those recipients,
-// which may be stopping too, with no time left for a base.
-func (a *archiver) mayDisplace() bool {
-	if a.stopping {
-		return !slices.ContainsFunc(a.MemberIDs(), func(id uint64) bool {
-			return id != a.Self && a.hasRecipients(id, a.chain.Tip().Keys)
-		})
+	// An upgrade yields "none" also if all members have lost their setting, so that value alone
+	// does not end the encryption of a chain.
+	tip := a.chain.Tip()
+	if recipients.IsNone() && tip != nil && tip.Encrypted && !Recipients(c.Recipients()).IsNone() {
+		return fmt.Errorf("%v is encrypted, and %w: %s", a.chain.ID, errNoRecipients, setRecipients)
 	}
-	return time.Since(a.displaced) >= displaceInterval
+	if !slices.Equal(a.keys, recipients.Keys()) {
+		a.keys, a.restorable = recipients.Keys(), nil
+	}
+	return nil
 }
 
 // write archives the log, and starts the job that is due.
@@ -283,8 +252,12 @@ func (a *archiver) now() time.Time {
 	return now
 }
 
-// writePiecesTo sets a.tip to nil if the log no longer has what follows it.
+// writePiecesTo sets a.keys to the recipients of head, and a.tip to nil if the log no longer has
+// what follows it.
 func (a *archiver) writePiecesTo(ctx context.Context, head state.Head, now time.Time) error {
+	if err := a.updateKeys(); err != nil { // head may be after a change
+		return err
+	}
 	if a.tip == nil || head.Index <= a.tip.To.Index {
 		return nil
 	}
@@ -340,8 +313,7 @@ const (
 	minPieceBytes = 64 << 20
 )
 
-// needsBase is by the last listing. It holds after any object for other recipients, whether
-// this member had other settings, or another member has.
+// needsBase is by the last listing. It holds after a change of the recipients.
 func (a *archiver) needsBase() bool {
 	tip := a.chain.Tip()
 	base, pieces := tip.LastBase()

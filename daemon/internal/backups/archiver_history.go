@@ -49,7 +49,7 @@ const (
 
 var errStateReplaced = errors.New("this member has received the leader's state, and must read the backup again")
 
-// look lists the chain, or chooses another one, and sets a.tip, a.newest and a.restorable.
+// look lists the chain, or chooses another one, and sets a.keys, a.tip, a.newest and a.restorable.
 func (a *archiver) look(ctx context.Context) (err error) {
 	if a.store == nil { // the file of certificates may come later
 		a.store, err = OpenObjects(a.config, a.config.ContinuousBackupTo)
@@ -70,6 +70,9 @@ func (a *archiver) look(ctx context.Context) (err error) {
 	}
 	a.compared = replacements
 	a.checkVanished(ctx)
+	if err := a.updateKeys(); err != nil {
+		return err
+	}
 
 	a.tip = a.chain.Tip()
 	a.newest = a.chain.Newest()
@@ -143,7 +146,7 @@ func (a *archiver) checkVanished(ctx context.Context) {
 	}
 }
 
-// restorableEnd returns the newest listed object that this member's recipients can restore, or nil.
+// restorableEnd returns the newest listed object that a.keys can restore, or nil.
 func (a *archiver) restorableEnd() *chain.Object {
 	if end := a.chain.NewestFor(a.keys); !a.isBroken(end) {
 		return end

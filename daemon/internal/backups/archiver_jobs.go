@@ -134,12 +134,12 @@ func (a *archiver) prepareBase(ctx context.Context) (job, error) {
 	a.baseOf = a.compared
 	a.written = o.To
 
-	c, compared := a.chain, a.compared
+	c, keys, compared := a.chain, a.keys, a.compared
 	pause := a.basePause(ctx)
 	gap := a.gapBefore(o)
 	return func(ctx context.Context) error {
 		began := time.Now()
-		err := c.WriteBase(ctx, &o, checkpoint, a.keys, pause)
+		err := c.WriteBase(ctx, &o, checkpoint, keys, pause)
 		if err = errors.Join(err, checkpoint.Close()); err != nil {
 			_ = a.prune(ctx, c.ID, compared) // the target may be full; the first failure is reported
 			return fmt.Errorf("write a base: %w", err)

@@ -15,8 +15,8 @@ import (
 )
 
 // The archiver persists some state in the replicated ledger, because it cannot be derived from
-// the objects in the target. All keys but the salt's include the cluster ID, so that a restored
-// cluster, which inherits the ledger, ignores those of its predecessor.
+// the objects in the target. The keys that describe a chain include the cluster ID, so that a
+// recovered cluster, which inherits the ledger, ignores those of its predecessor.
 
 const ledgerBucket, saltKey = "backup", "salt"
 
@@ -49,27 +49,8 @@ func (a *archiver) recordTarget(ctx context.Context) {
 
 func (a *archiver) hadChain() bool { return a.readLedger(a.targetKey()) == a.target() }
 
-// recipientsKey holds the fingerprint of a member's recipients and its target, or nothing if it
-// makes no continuous backup.
-func (s *Service) recipientsKey(member uint64) []byte {
-	return fmt.Appendf(nil, "recipients/%x/%x", s.ClusterID, member)
-}
-
-func (a *archiver) recordRecipients(ctx context.Context) error {
-	value := fmt.Appendf(nil, "%x %s", a.keys.Fingerprint(), a.target())
-	return a.writeLedger(ctx, state.Op{Key: a.recipientsKey(a.Self), Value: value})
-}
-
-func (s *Service) clearRecipients(ctx context.Context) {
-	if key := s.recipientsKey(s.Self); s.readLedger(key) != "" {
-		_ = s.writeLedger(ctx, state.Op{Key: key, Value: []byte{}}) // the next start tries again
-	}
-}
-
-// hasRecipients reports whether a member writes to this one's target with the given recipients.
-func (a *archiver) hasRecipients(member uint64, fingerprint uint32) bool {
-	return a.readLedger(a.recipientsKey(member)) == fmt.Sprintf("%x %s", fingerprint, a.target())
-}
+// wantsBaseKey has no content. A write to it is a change that the chain lacks; see archiver.
+const wantsBaseKey = "wants-base"
 
 // brokenKey holds the log index at which a verification last found a broken chain. It applies to
 // all targets, so intact ones get a new base too.

@@ -13,7 +13,7 @@ import (
 // after it has applied it. It stops serving before it stops its archiver, and then saves all that
 // it has applied, whoever leads and with or without a quorum. So each write is saved at the latest
 // by the member that acknowledged it, in whatever order the members stop, provided that they
-// have the same target and recipients. The status warns if they do not.
+// have the same target. The status warns if they do not.
 
 const (
 	lastStepTimeout = 10 * time.Second
@@ -22,10 +22,7 @@ const (
 	StopTimeout = lastStepTimeout + 3*time.Second
 )
 
-var (
-	errChainAhead      = errors.New("another member has saved more than this one has applied")
-	errOtherRecipients = errors.New("the chain is for the backup-recipients of another member, and this one's differ")
-)
+var errChainAhead = errors.New("another member has saved more than this one has applied")
 
 // stop takes a last step, and logs if that cannot save what the chain lacks. The next start
 // continues the chain.

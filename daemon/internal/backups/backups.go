@@ -18,6 +18,8 @@
 // recovery gives a new ID, so the backups from which a cluster was restored, and those of a drill
 // in the same target, stay until an operator deletes them. histories.go only reports them.
 //
+// All backups of a cluster are encrypted to the same recipients; recipients.go has the rule.
+//
 // Package backup writes the snapshot format, and package chain that of a continuous backup.
 // Packages backup/archive and backup/s3 store the files.
 package backups
@@ -78,11 +80,8 @@ func (s *Service) Run(ctx context.Context, r prometheus.Registerer) error {
 	return s.settings.Run(ctx, names, func(ctx context.Context, c *settings.Config) error {
 		s.failure.Store(nil)
 		if (s3.IsURL(c.BackupTo) || s3.IsURL(c.ContinuousBackupTo)) && s3.IsPlain(c.BackupS3Endpoint) {
-			warning := "backups are sent unencrypted; use an https URL"
-			if len(c.BackupRecipients) > 0 {
-				warning = "backups are encrypted, but requests to the bucket can be read and altered; use an https URL"
-			}
-			s.log.Warn(warning, "backup-s3-endpoint", c.BackupS3Endpoint)
+			s.log.Warn("requests to the bucket can be read and altered; use an https URL",
+				"backup-s3-endpoint", c.BackupS3Endpoint)
 		}
 		if c.BackupTo == "" {
 			metrics.last.Set(0)

@@ -41,7 +41,7 @@ type ChainStatus struct {
 	To       string // empty: it is off
 	Chain    chain.ID
 	Exposure time.Duration // at most the changes of this time are not in the backup
-	Newest   chain.Moment  // that this member's recipients can restore; zero if there is none
+	Newest   chain.Moment  // that the recipients in effect can restore; zero if there is none
 	Failure  string
 	Gap      string // the last gap or fork that this process has found, for a day
 }
@@ -92,7 +92,7 @@ func (s *Service) ChainStatus() (status ChainStatus) {
 func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) error {
 	s.registerContinuous(r)
 	names := []string{
-		"continuous-backup-to", "continuous-backup-every", "continuous-backup-keep", "backup-recipients",
+		"continuous-backup-to", "continuous-backup-every", "continuous-backup-keep",
 		"backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-ca-file", "backup-s3-credentials",
 	}
 	return s.settings.Run(run, names, func(ctx context.Context, c *settings.Config) error {
@@ -105,13 +105,11 @@ func (s *Service) RunContinuous(run context.Context, r prometheus.Registerer) er
 			}
 		})
 		if c.ContinuousBackupTo == "" {
-			s.clearRecipients(ctx)
 			return nil
 		}
 		a := &archiver{
 			Service: s,
 			config:  c,
-			keys:    c.BackupRecipients,
 			retry:   backoff.Delay{Min: c.ContinuousBackupEvery, Max: backupRetry},
 		}
 		a.run(ctx)

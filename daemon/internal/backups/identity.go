@@ -52,9 +52,9 @@ func (s *Service) isUnproven(recipients []string) bool {
 // prove reports whether an identity fits the present recipients, and records that it does.
 // It decrypts a probe, because the newest backup may be for earlier recipients.
 func (s *Service) prove(ctx context.Context, ids []age.Identity) (proven bool, warning string) {
-	recipients := s.settings.Config().BackupRecipients
-	to, err := agefile.ParseRecipients(recipients)
-	if err != nil || len(to) == 0 || len(ids) == 0 {
+	inEffect, err := s.recipients(s.settings.Config())
+	recipients := inEffect.Keys()
+	if err != nil || len(recipients) == 0 || len(ids) == 0 {
 		return false, ""
 	}
 	if !Fits(ids, recipients) {

@@ -25,11 +25,14 @@ func (s *Service) hasStoredNothing(ctx context.Context) bool {
 // real backup would stay behind as another history if the member then joined a cluster.
 func (v *verification) probeTargets(ctx context.Context) error {
 	c := v.settings.Config()
+	recipients, err := v.recipients(c)
 	switch {
-	case len(v.ids) > 0 && len(c.BackupRecipients) == 0:
+	case err != nil:
+		return adviseOnRecipients(err)
+	case len(v.ids) > 0 && recipients.IsNone():
 		return status.Error(codes.FailedPrecondition,
-			"cleat: this member has no backup-recipients, so its backups will not be encrypted: "+
-				"set them, then run systemctl reload cleatd")
+			`cleat: backup-recipients is "none", so the backups will not be encrypted: `+
+				"set it to the identity's public key, then run systemctl reload cleatd")
 	case len(v.ids) > 0 && !v.result.IdentityProven:
 		return status.Errorf(codes.FailedPrecondition, "cleat: %s", v.result.Warning)
 	}
@@ -42,7 +45,7 @@ func (v *verification) probeTargets(ctx context.Context) error {
 			return status.Errorf(codes.FailedPrecondition, "cleat: backups to %s would fail: %v", target, err)
 		}
 	}
-	v.result.Probed, v.result.Encrypts = targets(c), len(c.BackupRecipients) > 0
+	v.result.Probed, v.result.Encrypts = targets(c), !recipients.IsNone()
 	return v.Send(&v.result)
 }
 

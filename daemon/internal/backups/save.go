@@ -70,13 +70,20 @@ func (s *Service) makeBackup(
 			return archive.Backup{}, err
 		}
 	}
+	if _, err := s.recipients(c); err != nil { // before the work of a snapshot
+		return archive.Backup{}, err
+	}
 	snapshot, revision, err := s.TakeSnapshot(ctx)
 	if err != nil {
 		return archive.Backup{}, err
 	}
 	defer func() { err = errors.Join(err, snapshot.Close()) }()
 
-	content, err := encrypt(snapshot.Stream, c.BackupRecipients)
+	recipients, err := s.recipients(c)
+	if err != nil {
+		return archive.Backup{}, err
+	}
+	content, err := encrypt(snapshot.Stream, recipients.Keys())
 	if err != nil {
 		return archive.Backup{}, err
 	}
@@ -84,7 +91,7 @@ func (s *Service) makeBackup(
 		Time:      began,
 		Revision:  revision,
 		Manual:    kind == manualBackup,
-		Encrypted: len(c.BackupRecipients) > 0,
+		Encrypted: !recipients.IsNone(),
 	}
 	pause := s.savePause(ctx, store, snapshot, content.Size(), done)
 	total.Store(2 * content.Size())

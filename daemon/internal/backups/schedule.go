@@ -73,6 +73,7 @@ func newBackupMetrics(r prometheus.Registerer) backupMetrics {
 // Run makes backups until ctx is done.
 func (b *schedule) Run(ctx context.Context) error {
 	undeletable := backoff.Delay{Min: backupRetry, Max: b.every}
+	awaitsRecipients := false
 	for ctx.Err() == nil {
 		wait, err := b.saveIfDue(ctx)
 		if ctx.Err() != nil {
@@ -81,9 +82,15 @@ func (b *schedule) Run(ctx context.Context) error {
 		b.metrics.failing.Set(0)
 		b.failed(err)
 		if err != nil {
-			b.log.Warn("cannot make a backup; retrying", "folder", b.to, "cause", err)
+			if !awaitsRecipients || !lacksRecipients(err) {
+				b.log.Warn("cannot make a backup; retrying", "folder", b.to, "cause", err)
+			}
 			b.metrics.failing.Set(1)
 			wait = backupRetry
+		}
+		awaitsRecipients = lacksRecipients(err)
+		if awaitsRecipients { // another member may set them at any time, and the attempt has cost nothing
+			wait = b.poll
 		}
 		if errors.Is(err, archive.ErrUndeletable) { // each attempt may leave an upload behind
 			wait = undeletable.Next()

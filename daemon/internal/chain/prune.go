@@ -32,8 +32,9 @@ import (
 //     If that fails, it deletes nothing, and the error wraps a [BrokenError].
 //   - Two members have written at once. A base on a dead end is on no path, and so is never the
 //     anchor; see link.go. Nor is a base that lies within a later range; see Chain.anchor.
-//   - Members differ in their recipients. A restore passes over a base that it cannot decrypt, and
-//     begins at an older one. Such a base is never the anchor; see Object.replacesItsPast.
+//   - Members have differed in their recipients, as they can before data format 10. A restore passes
+//     over a base that it cannot decrypt, and begins at an older one. Such a base is never the anchor;
+//     see Object.replacesItsPast.
 //   - Two members prune at once, with different anchors. Each deletes only what precedes its own.
 //     The later anchor stays, with all that follows it, and its member has checked it. The shorter
 //     window thus wins.

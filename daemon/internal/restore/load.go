@@ -79,7 +79,7 @@ func (r *restorer) ledgerItems() (items []state.LedgerItem) {
 	}
 	items = append(items, r.snapshot.Proofs...)
 	for item := range r.snapshot.Ledger.Items {
-		if restorable(item.Bucket) || backups.IsProof(item) {
+		if restorable(item.Bucket) || backups.IsProof(item) || backups.IsAgreement(item) {
 			items = append(items, item)
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/cleatd/cleat/internal/agefile"
 	"github.com/cleatd/cleat/state"
@@ -41,13 +40,9 @@ func (r *restore) chooseCA(ctx context.Context, chosen *candidate) (*ledger, err
 		// successor, and the member is not known to be a drill.
 		return r.preferRotationOfMember(l), nil
 	}
-	successors, lastStop := r.successors(ctx, chosen, l.items.Ancestors())
-	memberIsInSuccession := r.Member.Cluster == chosen.cluster || beganAfter(r.Member.began, lastStop)
+	successors, memberIsInSuccession := r.succession(ctx, chosen, l.items.Ancestors())
 	for _, h := range successors {
 		l = r.preferNewer(l, r.newestCompleteLedger(ctx, h.backups))
-		if h.cluster == r.Member.Cluster {
-			memberIsInSuccession = true
-		}
 	}
 	if memberIsInSuccession {
 		l = r.preferRotationOfMember(l)
@@ -80,23 +75,24 @@ func (r *restore) caOfChosenHistory(ctx context.Context, chosen *candidate) (*le
 	return r.newestCompleteLedger(ctx, fromChosenOn), nil
 }
 
-// successors returns the histories that followed that of the chosen backup, in their order, and
-// the time at which the last of them stopped. Each is related to the chosen cluster, whose
-// ancestors are given, and began after the one before it had stopped.
+// succession returns the histories that followed that of the chosen backup, in their order. Each is
+// related to the chosen cluster, whose ancestors are given, and began after the one before it had
+// stopped. hasMember reports whether the replaced member is of one of these clusters, or followed them.
 //
 // Of two clusters that ran side by side, only the one that is considered first can be a successor.
 // The member's lineage comes first, and then the others by their start. A forked history is
 // skipped, because it is not known which of its branches has the right CA.
-func (r *restore) successors(
+func (r *restore) succession(
 	ctx context.Context, chosen *candidate, ancestors state.Lineage,
-) (successors []history, lastStop time.Time) {
+) (successors []history, hasMember bool) {
 	r.learnAncestors(ctx)
 	lineage := r.lineage()
 	slices.Reverse(lineage) // the oldest first
 	byStart := r.histories()
 	slices.SortStableFunc(byStart, func(a, b history) int { return a.start().Time.Compare(b.start().Time) })
 
-	lastStop = r.lastActive(r.historyOf(chosen))
+	lastStop := r.lastActive(r.historyOf(chosen))
+	hasMember = r.Member.Cluster == chosen.cluster
 	examined := map[uint64]bool{chosen.cluster: true}
 	for _, h := range slices.Concat(lineage, byStart) {
 		ranBeside := !beganAfter(r.firstActive(h), lastStop)
@@ -108,9 +104,10 @@ func (r *restore) successors(
 		if areRelated(h.cluster, l.items.Ancestors(), chosen.cluster, ancestors) {
 			successors = append(successors, h)
 			lastStop = r.lastActive(h)
+			hasMember = hasMember || h.cluster == r.Member.Cluster
 		}
 	}
-	return successors, lastStop
+	return successors, hasMember || beganAfter(r.Member.began, lastStop)
 }
 
 // preferRotationOfMember returns the member's ledger instead of l if the member has rotated the CA

@@ -205,7 +205,7 @@ func TestChoose_ExampleOfThePackageComment(t *testing.T) {
 			continue
 		}
 		must(t, err)
-		successors, _ := r.successors(t.Context(), chosen, chosen.ledger.items.Ancestors())
+		successors, _ := r.succession(t.Context(), chosen, chosen.ledger.items.Ancestors())
 		withCA := chosen.cluster
 		for _, h := range successors {
 			withCA = h.cluster

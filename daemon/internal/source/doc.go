@@ -73,7 +73,8 @@
 //  8. The revocations and the certificates are the union of all readable ledgers with that CA
 //     (mergeRevocations): those at the end of every history, drills included, and those in the
 //     replaced directory. An unreadable backup causes a warning.
-//  9. The first revision is at least 10⁹ above the end of every history, and above the member's
+//  9. The recipients of later backups are the newest ones, whatever the moment (chooseRecipients).
+//  10. The first revision is at least 10⁹ above the end of every history, and above the member's
 //     (startRevision). The exception is a snapshot that is restored without a moment, and is either
 //     named or in a directory without a chain. It keeps its revision, so revisions may repeat.
 //     Package restore lets --bump-revision override this step.

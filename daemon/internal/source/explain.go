@@ -193,7 +193,7 @@ func (r *restore) describeOtherMoments(chosen *candidate) string {
 }
 
 // adviseOnBrokenChain names the latest state that can be restored instead. It gives --at for a
-// snapshot, too, because that raises the revision (step 9).
+// snapshot, too, because that raises the revision (step 10).
 func (r *restore) adviseOnBrokenChain(err *chain.BrokenError) error {
 	advice := "choose another moment or another backup"
 	if err.Latest.Revision != 0 {

@@ -44,7 +44,7 @@ func newLedger(name string, items state.LedgerCopy) *ledger {
 
 func (l *ledger) isUnreadable() bool { return l.items == nil }
 
-// buildLedger takes steps 7 and 8 for a result that has its snapshot.
+// buildLedger takes steps 7 to 9 for a result that has its snapshot.
 func (r *restore) buildLedger(ctx context.Context, chosen *candidate, result *Result) error {
 	atMoment, err := snapshotLedger(result.Name, result.Reader)
 	if err != nil {
@@ -65,10 +65,14 @@ func (r *restore) buildLedger(ctx context.Context, chosen *candidate, result *Re
 		r.warn("the CA and its cluster key are those of %s, which is later than the restored history", withCA.name)
 	}
 	merged, added := r.mergeRevocations(ctx, withCA, chosen) // step 8
+	agreed := r.chooseRecipients(ctx, chosen, atMoment)      // step 9
+	if agreed.Version > 0 {
+		merged.items.Set(agreed.Item())
+	}
 	result.Ledger = merged.items
 	result.CA = merged.ca
 	result.Revocations = added
-	result.Proofs = r.proofs()
+	result.Proofs = r.proofs(agreed.Recipients)
 	// A cancellation makes ledgers unreadable, which the steps above tolerate. It must not produce
 	// a result that lacks their revocations.
 	return ctx.Err()
@@ -147,11 +151,16 @@ func (r *restore) newestCompleteLedger(ctx context.Context, ordered []*candidate
 
 // proofs returns the records of the recipients that the identities are known to fit, so that
 // status does not ask for the test of an identity that has just restored the cluster.
-func (r *restore) proofs() (items []state.LedgerItem) {
+func (r *restore) proofs(agreed backups.Recipients) (items []state.LedgerItem) {
 	prove := func(recipients chain.Keys) { items = append(items, backups.Proof(recipients.Fingerprint())) }
-	canTestSettings := r.Config != nil && len(r.Identities) > 0
-	if canTestSettings && backups.Fits(r.Identities, r.Config.BackupRecipients) {
-		prove(r.Config.BackupRecipients)
+	candidates := []backups.Recipients{agreed}
+	if r.Config != nil {
+		candidates = append(candidates, r.Config.Recipients())
+	}
+	for _, recipients := range candidates {
+		if len(r.Identities) > 0 && backups.Fits(r.Identities, recipients.Keys()) {
+			prove(recipients.Keys())
+		}
 	}
 	for _, identity := range r.Identities { // the command may have been given no settings
 		if x25519, ok := identity.(*age.X25519Identity); ok {

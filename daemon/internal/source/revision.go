@@ -47,7 +47,7 @@ const (
 // earliest precedes every backup of cleat. It stands for an unknown time, too.
 var earliest = time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// startRevision is step 9. It returns the revision at which the restored cluster starts, or zero
+// startRevision is step 10. It returns the revision at which the restored cluster starts, or zero
 // if it keeps that of the snapshot.
 func (r *restore) startRevision(chosen *candidate, now time.Time) int64 {
 	if r.keepsRevision(chosen) {

@@ -48,7 +48,7 @@ type Request struct {
 	SkipHashCheck bool
 	Member        Member
 	ClusterKey    []byte           // must open the CA; may be nil
-	KeysOnly      bool             // the result needs no ledger, so steps 7 and 8 are skipped
+	KeysOnly      bool             // the result needs no ledger, so steps 7 to 9 are skipped
 	Config        *settings.Config // for a bucket
 	Done, Total   *atomic.Int64    // progress in bytes; Total includes two reads of the result
 
@@ -130,13 +130,13 @@ func Open(ctx context.Context, request Request) (_ *Result, err error) {
 		return nil, err
 	}
 	if !r.KeysOnly {
-		err = r.buildLedger(ctx, chosen, result) // steps 7 and 8
+		err = r.buildLedger(ctx, chosen, result) // steps 7 to 9
 		if err != nil {
 			return nil, err
 		}
 	}
 	r.warnIfMemberIsAhead(chosen, result)
-	result.Start = r.startRevision(chosen, time.Now()) // step 9
+	result.Start = r.startRevision(chosen, time.Now()) // step 10
 	result.Warnings = r.warnings
 	return result, nil
 }

@@ -106,6 +106,7 @@ func (m *machine) backupDir() string {
 func (m *machine) scheduleBackups(c *settings.Config) {
 	if every := m.cluster.backups.every; every > 0 && m.role != agent && !m.fleet.stray && !m.atSite {
 		c.BackupTo, c.BackupEvery, c.BackupKeep = m.backupDir(), every, "1 hourly"
+		c.BackupRecipients = m.cluster.backupRecipients()
 	}
 }
 

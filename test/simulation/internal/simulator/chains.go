@@ -88,10 +88,16 @@ func (m *machine) chainTarget() string {
 func (m *machine) archiveLog(c *settings.Config) {
 	if s := m.cluster.chains; s != nil && m.role != agent && m != m.cluster.spare && !m.atSite && !m.fleet.newcomer {
 		c.ContinuousBackupTo, c.ContinuousBackupEvery, c.ContinuousBackupKeep = filepath.Join(chainServer, m.chainTarget()), s.every, s.keep
-		if s.identity != nil {
-			c.BackupRecipients = []string{s.identity.Recipient().String()}
-		}
+		c.BackupRecipients = m.cluster.backupRecipients()
 	}
+}
+
+// backupRecipients returns the setting of all members that save snapshots or chains.
+func (c *cluster) backupRecipients() []string {
+	if c.chains != nil && c.chains.identity != nil {
+		return []string{c.chains.identity.Recipient().String()}
+	}
+	return []string{settings.NoEncryption}
 }
 
 // unmount takes the server away. The targets then look empty, or fail with ENOTDIR.

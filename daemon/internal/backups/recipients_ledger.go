@@ -1,0 +1,183 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package backups
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/state"
+)
+
+// ballotPoll is the time until a failed write is repeated, and until a change of raft's voters,
+// which the state machine does not announce, is noticed.
+const ballotPoll = 5 * time.Second
+
+// RunAgreement keeps this member's declaration in the ledger, and stores the cluster's value when
+// it changes; see recipients.go. Every member runs it, also one that makes no backups.
+func (s *Service) RunAgreement(ctx context.Context) error {
+	poll := time.NewTicker(ballotPoll)
+	defer poll.Stop()
+	for {
+		current := s.settings.Current()
+		ledgerChanged, membersChanged := s.Machine.LedgerChanged(ledgerBucket), s.Machine.MembersChanged()
+		_ = s.vote(ctx, &current.Config) // it fails without a quorum, and the next poll tries again
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-current.Replaced():
+		case <-ledgerChanged:
+		case <-membersChanged:
+		case <-poll.C:
+		}
+	}
+}
+
+// vote makes the next write that the ledger needs, if any. That write wakes RunAgreement again.
+func (s *Service) vote(ctx context.Context, c *settings.Config) error {
+	b, err := s.readBallot()
+	if err != nil {
+		return err
+	}
+	own := declarationOf(c)
+	stored, hasDeclared := b.declared[s.Self]
+	isOutdated := !slices.Equal(own.Recipients, stored.Recipients)
+	if isOutdated || b.upgrading && (!hasDeclared || own.HasTarget != stored.HasTarget) {
+		value, _ := json.Marshal(own) // strings cannot fail
+		return s.writeLedger(ctx, state.Op{Key: fmt.Appendf(nil, "%s%x", declarationPrefix, s.Self), Value: value})
+	}
+	next, isDue := b.next()
+	if !isDue || s.Machine.Format() < recipientsFormat {
+		return nil
+	}
+	// The condition keeps a member that lags from undoing a later change.
+	item := next.Item()
+	op := state.Op{Key: item.Key, Value: item.Value, If: state.Equals, Old: b.agreed.Item().Value}
+	if b.agreed.Version == 0 {
+		op.If, op.Old = state.Absent, nil
+	}
+	return s.writeLedger(ctx, op)
+}
+
+// readBallot returns the ballot of the applied state.
+func (s *Service) readBallot() (ballot, error) {
+	items, err := s.Machine.LedgerList(time.Time{}, ledgerBucket, []byte(ballotPrefix))
+	if err != nil {
+		return ballot{}, err
+	}
+	b := ballot{declared: map[uint64]declaration{}}
+	for _, item := range items {
+		if err := b.decode(item); err != nil {
+			return ballot{}, fmt.Errorf("read the ledger item %q: %w", item.Key, err)
+		}
+	}
+	for _, m := range s.Node.Members() {
+		b.members = append(b.members, m.ID)
+		if !m.Learner {
+			b.voters = append(b.voters, m.ID)
+		}
+	}
+	b.upgrading = b.agreed.Version == 0 && s.Machine.Predates(recipientsFormat)
+	return b, nil
+}
+
+func (b *ballot) decode(item state.Item) error {
+	member, isDeclaration := bytes.CutPrefix(item.Key, []byte(declarationPrefix))
+	if !isDeclaration {
+		return json.Unmarshal(item.Value, &b.agreed)
+	}
+	id, err := strconv.ParseUint(string(member), 16, 64)
+	if err != nil {
+		return err
+	}
+	var d declaration
+	err = json.Unmarshal(item.Value, &d)
+	b.declared[id] = d
+	return err
+}
+
+// ballotWith is readBallot with this member's settings, which the ledger may not have yet.
+func (s *Service) ballotWith(c *settings.Config) (ballot, error) {
+	b, err := s.readBallot()
+	if err == nil {
+		b.declared[s.Self] = declarationOf(c)
+	}
+	return b, err
+}
+
+// recipients returns those of the next backup. A writer calls it after it has chosen the state to
+// save, so that nothing that was committed after a change is encrypted to the earlier recipients.
+func (s *Service) recipients(c *settings.Config) (Recipients, error) {
+	b, err := s.ballotWith(c)
+	if err != nil {
+		return nil, err
+	}
+	return b.inEffect(c.Recipients())
+}
+
+// lacksRecipients reports whether an error is from [ballot.inEffect].
+func lacksRecipients(err error) bool {
+	return errors.Is(err, errNoRecipients) || errors.Is(err, errNoPlaintext)
+}
+
+// setRecipients is the advice for the errors of [ballot.inEffect].
+const setRecipients = "set backup-recipients on every member to the public key from age-keygen, " +
+	`or to ["none"] for plaintext, and run systemctl reload cleatd there`
+
+// adviseOnRecipients turns an error of [ballot.inEffect] into a response, and returns others unchanged.
+func adviseOnRecipients(err error) error {
+	if !lacksRecipients(err) {
+		return err
+	}
+	return status.Errorf(codes.FailedPrecondition, "cleat: %v: %s", err, setRecipients)
+}
+
+// Notices reports a target without recipients, and a setting that is not the cluster's value.
+func (s *Service) Notices() []*admin.Notice {
+	c := s.settings.Config()
+	b, err := s.ballotWith(c)
+	if err != nil || s.Node.Status().Replaying { // the store reports its own failure
+		return nil
+	}
+	own := Recipients(c.Recipients())
+	_, err = b.inEffect(own)
+	isStopped := err != nil && snapshotPlace(c) != ""
+	if isStopped && len(own) == 0 {
+		return []*admin.Notice{{
+			Check: "backup", Fault: true, What: "it saves no backups, because " + err.Error(), Advice: setRecipients,
+		}}
+	}
+	var others []string
+	for _, id := range b.voters {
+		if r := b.declared[id].Recipients; len(r) > 0 && !slices.Equal(r, own) {
+			others = append(others, s.MemberName(id))
+		}
+	}
+	isAgreed := slices.Equal(own, b.result()) || len(b.result()) == 0 && len(others) == 0
+	if len(own) == 0 || isAgreed {
+		return nil
+	}
+	what := "its backup-recipients are not the cluster's, and no voter has set them"
+	if len(others) > 0 {
+		what = "its backup-recipients are not the cluster's, because they differ on " + strings.Join(others, ", ")
+	}
+	if isStopped {
+		what += "; it saves no backups, which would be in plaintext"
+	}
+	return []*admin.Notice{{
+		Check: "backup", Fault: isStopped, What: what,
+		Advice: "set the same backup-recipients on every member, and run systemctl reload cleatd there",
+	}}
+}
