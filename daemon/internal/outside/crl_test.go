@@ -39,6 +39,22 @@ func TestCRL_AcceptsTheFormsThatPeopleHave(t *testing.T) {
 	}
 }
 
+func TestCRL_AppliesInTheFileOfTheCAs(t *testing.T) {
+	root := testca.Root(t, "ca")
+	alice, bob := root.Client(t, "alice"), root.Client(t, "bob")
+	path := file(t, append(testca.PEM(root), root.CRL(t, time.Hour, alice)...))
+	p := open(t, Config{CAFiles: []string{path}})
+	<-p.Changed()
+	if a, b := verdict(p, alice), verdict(p, bob); a != "!revoked" || b != "bob" {
+		t.Errorf("alice: %q, bob: %q", a, b)
+	}
+	testca.Write(t, path, append(testca.PEM(root), root.CRL(t, time.Hour, alice, bob)...))
+	settle(p)
+	if b := verdict(p, bob); b != "!revoked" || len(p.Changed()) != 1 { // the change closes his connections
+		t.Errorf("bob after his revocation: %q, %d changes", b, len(p.Changed()))
+	}
+}
+
 func TestCRL_RevokesByIssuerAndSerialNumber(t *testing.T) {
 	root, oldKey, other := testca.Root(t, "ca"), testca.Root(t, "ca"), testca.Root(t, "other")
 	below, seven := other.Intermediate(t, "below"), testca.Serial(big.NewInt(7))

@@ -25,6 +25,21 @@ func parseCAs(texts [][]byte) (*content, error) {
 	return &content{certificates: cas, pool: forVerification(cas), digest: digestOf(raw)}, err
 }
 
+// parseCAsAndCRLs also reads the revocation lists of a bundle. To skip them would
+// admit the clients that the administrator has revoked.
+func parseCAsAndCRLs(texts [][]byte) (*content, error) {
+	parsed, err := parseCAs(texts)
+	if err != nil || !slices.Contains(blockTypes(texts[0]), crlBlock) {
+		return parsed, err
+	}
+	lists, err := parseCRLs(texts)
+	if err != nil {
+		return nil, err
+	}
+	parsed.crls, parsed.digest = lists.crls, digestOf([]string{parsed.digest, lists.digest})
+	return parsed, nil
+}
+
 // parsePair accepts the chain in any order. The key is in the last text.
 func parsePair(texts [][]byte) (*content, error) {
 	rest, err := pemtext.Certificates(texts[0])
@@ -89,5 +104,5 @@ func (s source) reads(blockType string) bool {
 	case certSetting:
 		return blockType == "CERTIFICATE" || blockType == "EC PARAMETERS" || strings.HasSuffix(blockType, "PRIVATE KEY")
 	}
-	return blockType == "CERTIFICATE"
+	return blockType == "CERTIFICATE" || blockType == crlBlock
 }

@@ -65,7 +65,11 @@ type content struct {
 func sourcesOf(c Config) (all []source) {
 	rules, _ := parseRules(c.CAFiles, c.Users) // the settings were checked
 	for _, path := range c.CAFiles {
-		all = append(all, source{setting: caSetting, paths: []string{path}, parse: parseCAs, rules: rules[path]})
+		parse := parseCAsAndCRLs
+		if path == c.CRLFile {
+			parse = parseCAs // the next source reads its lists
+		}
+		all = append(all, source{setting: caSetting, paths: []string{path}, parse: parse, rules: rules[path]})
 	}
 	if c.CRLFile != "" {
 		all = append(all, source{setting: crlSetting, paths: []string{c.CRLFile}, parse: parseCRLs})

@@ -187,7 +187,7 @@ func TestNotices_ReportSkippedBlocks(t *testing.T) {
 	}{
 		"a trusted certificate":       {Config{CAFiles: []string{file(t, slices.Concat(ca, trusted, trusted))}}, "openssl x509"},
 		"only a trusted certificate":  {Config{CAFiles: []string{file(t, trusted)}}, "openssl x509"},
-		"a list among the CAs":        {Config{CAFiles: []string{both}}, "put revocation lists in client-crl-file"},
+		"a list among the CAs":        {Config{CAFiles: []string{both}}, ""},
 		"a CA among the lists":        {Config{CAFiles: []string{file(t, ca)}, CRLFile: both}, `blocks "CERTIFICATE"`},
 		"in the server's chain":       {Config{CertFile: file(t, slices.Concat(pair, trusted))}, `blocks "TRUSTED CERTIFICATE"`},
 		"one file for CAs and lists":  {Config{CAFiles: []string{both}, CRLFile: both}, ""},

@@ -124,8 +124,7 @@ func (p *Port) judge(v *version, chain []*x509.Certificate) (user, *refusal) {
 // is not exempt even if it is in trusted-ca-file: bundles often contain one, and its
 // revocation must hold without an edit of that file.
 func (p *Port) checkRevocation(v *version, chain []*x509.Certificate) *refusal {
-	lists := v.find(crlSetting).crls
-	if v.CRLFile != "" && lists == nil {
+	if v.CRLFile != "" && v.find(crlSetting).crls == nil {
 		return refuse(chain[0], pki.ReasonBadCertificate, "client-crl-file cannot be read; cleatctl status says why")
 	}
 	cas := slices.Concat(chain[1:], v.trustedCAs())
@@ -134,17 +133,26 @@ func (p *Port) checkRevocation(v *version, chain []*x509.Certificate) *refusal {
 			return refuse(c, pki.ReasonRevoked, "cleatctl ca rotate has dropped this CA of the cluster; get a new certificate with cleatctl cert issue or cleatctl login")
 		}
 		var why string
-		switch {
-		case p.cluster.RevokedOutside(c):
+		if p.cluster.RevokedOutside(c) {
 			why = "it was revoked with cleatctl cert revoke"
-		case slices.ContainsFunc(lists, func(l crl) bool { return l.revokes(c, cas) }):
-			why = "client-crl-file lists it as revoked"
+		} else if setting := v.revokedBy(c, cas); setting != "" {
+			why = setting + " lists it as revoked"
 		}
 		if why != "" && (i == 0 || !certificate.IsSelfSigned(c)) {
 			return refuse(c, pki.ReasonRevoked, "%s", why)
 		}
 	}
 	return nil
+}
+
+// revokedBy returns the setting whose file has a list that revokes c, or "".
+func (v *version) revokedBy(c *x509.Certificate, cas []*x509.Certificate) string {
+	for _, s := range v.sources {
+		if s.content != nil && slices.ContainsFunc(s.content.crls, func(l crl) bool { return l.revokes(c, cas) }) {
+			return s.setting
+		}
+	}
+	return ""
 }
 
 // trustedCAs returns the certificates of all files in trusted-ca-file.
