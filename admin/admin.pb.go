@@ -5453,10 +5453,12 @@ func (x *Revocation) GetReason() string {
 
 type RevokeCertificateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// certificate is a serial number, or the name of all certificates to revoke.
+	// certificate is a serial number, or the name of all certificates and tokens
+	// to revoke.
 	Certificate string `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// reason is a reason of revocation lists, such as "key-compromise"; empty for
-	// "unspecified".
+	// "unspecified". A certificate is revoked with its renewals, unless the reason
+	// is "superseded".
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	// der replaces certificate: a certificate that the CA's key has signed,
 	// whether or not the cluster has a record of it, or one of an outside CA.
@@ -5530,7 +5532,14 @@ type RevokeCertificateResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// certificates are the matching ones, including those that were revoked
 	// before.
-	Certificates  []*IssuedCertificate `protobuf:"bytes,1,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	Certificates []*IssuedCertificate `protobuf:"bytes,1,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	// tokens is the number of login tokens, one-time tokens and ACME orders that
+	// were revoked with a name.
+	Tokens int32 `protobuf:"varint,2,opt,name=tokens,proto3" json:"tokens,omitempty"`
+	// untraced_name is the name of the revoked certificate, if other valid
+	// certificates of that name may be renewals of it whose predecessors the
+	// cluster has not recorded. Revoking the name covers them.
+	UntracedName  string `protobuf:"bytes,3,opt,name=untraced_name,json=untracedName,proto3" json:"untraced_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5570,6 +5579,20 @@ func (x *RevokeCertificateResponse) GetCertificates() []*IssuedCertificate {
 		return x.Certificates
 	}
 	return nil
+}
+
+func (x *RevokeCertificateResponse) GetTokens() int32 {
+	if x != nil {
+		return x.Tokens
+	}
+	return 0
+}
+
+func (x *RevokeCertificateResponse) GetUntracedName() string {
+	if x != nil {
+		return x.UntracedName
+	}
+	return ""
 }
 
 type RevocationListRequest struct {
@@ -7848,9 +7871,11 @@ const file_admin_proto_rawDesc = "" +
 	"\x03der\x18\x03 \x01(\fR\x03der\x12\x1e\n" +
 	"\n" +
 	"unrecorded\x18\x04 \x01(\bR\n" +
-	"unrecorded\"b\n" +
+	"unrecorded\"\x9f\x01\n" +
 	"\x19RevokeCertificateResponse\x12E\n" +
-	"\fcertificates\x18\x01 \x03(\v2!.cleat.admin.v1.IssuedCertificateR\fcertificates\"/\n" +
+	"\fcertificates\x18\x01 \x03(\v2!.cleat.admin.v1.IssuedCertificateR\fcertificates\x12\x16\n" +
+	"\x06tokens\x18\x02 \x01(\x05R\x06tokens\x12#\n" +
+	"\runtraced_name\x18\x03 \x01(\tR\funtracedName\"/\n" +
 	"\x15RevocationListRequest\x12\x16\n" +
 	"\x06issuer\x18\x01 \x01(\tR\x06issuer\"*\n" +
 	"\x16RevocationListResponse\x12\x10\n" +

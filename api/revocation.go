@@ -19,7 +19,7 @@ import (
 // begins with it succeeds, and it gets no event that was committed after the revocation.
 // Refusing handshakes and closing connections does not ensure that: a member that lags has
 // not heard of the revocation, and one that applies it closes the connection a moment later.
-// Two rules do.
+// Two rules do. The end of a CA rotation counts as the revocation of the old CA's certificates.
 //
 // No response leaves unless the certificate is verified after the response was read. The
 // state makes a revocation visible no later than the entries after it, so a response that

@@ -168,6 +168,8 @@ func TestRevocation_IsCountedByTheState(t *testing.T) {
 	outside := testca.Root(t, "corp").Client(t, "bob")
 	_, err := m.member().pki.Revoke(testContext(t), pki.RevokeRequest{DER: outside.Raw, Outside: true})
 	must(t, err, want(version(), before+2))
+	must(t, m.member().pki.Rotate(testContext(t), pki.RotateIntermediate, pki.StepTrusted), want(version(), before+2))
+	must(t, m.member().pki.Abort(testContext(t)), want(version(), before+3)) // it drops the new intermediate
 }
 
 func TestRevocation_ClosesClientConnections(t *testing.T) {

@@ -64,7 +64,7 @@ func (l ledger) Commit(ctx context.Context, ops []pki.Op) (bool, error) {
 		}
 		plain[i] = state.Op{
 			Bucket: op.Bucket, Key: op.Key, Value: op.Value, Expires: op.Expires,
-			If: ledgerConditions[op.If], Old: op.Old,
+			If: ledgerConditions[op.If], Old: op.Old, Check: op.Check,
 		}
 	}
 	return cluster.Committed(l.node.Propose(ctx, state.LedgerCommand(l.now(), plain)))

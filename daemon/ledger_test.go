@@ -79,7 +79,7 @@ func TestLedgerExpiry_DeletesOnlyExpiredRecords(t *testing.T) {
 	if _, err := m.adminClient().CreateToken(testContext(t), &admin.CreateTokenRequest{Client: "bob"}); err != nil {
 		t.Fatal(err)
 	}
-	text, err := m.member().pki.CreateOneTimeToken(pki.OneTimeTokenRequest{Profile: pki.Client, Name: "carol", Addresses: []string{"localhost"}})
+	text, err := m.member().pki.CreateOneTimeToken(t.Context(), pki.OneTimeTokenRequest{Profile: pki.Client, Name: "carol", Addresses: []string{"localhost"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,11 +97,11 @@ func TestLedgerExpiry_DeletesOnlyExpiredRecords(t *testing.T) {
 		gone  []string
 	}{
 		{0, nil},
-		{hour / 2, []string{"pki/used_ott"}},
+		{hour / 2, []string{"pki/grants", "pki/used_ott"}},
 		{2 * hour, []string{"pki/acme_account_orders", "pki/acme_nonces"}},
 		{26 * hour, []string{"pki/acme_orders", "pki/tokens"}},
 		{80 * day, []string{"pki/member-certs"}},
-		{100 * day, []string{"pki/audit", "pki/revoked_x509_certs", "pki/x509_certs", "pki/x509_certs_data"}},
+		{100 * day, []string{"pki/audit", "pki/predecessors", "pki/revoked_x509_certs", "pki/x509_certs", "pki/x509_certs_data"}},
 		{401 * day, []string{"pki/acme_accounts"}},
 	} {
 		now := began.Add(c.after)

@@ -110,7 +110,7 @@ func (m *member) apiConfig(tokens *auth.JWT, gatherer prometheus.Gatherer) api.C
 		Gatherer:            gatherer,
 		Snapshot:            m.backups.Snapshot,
 		LoadRevocations:     m.pki.LoadRevocations,
-		CertificateRevoked:  m.pki.Revoked,
+		CertificateRevoked:  m.pki.RevokedClient,
 		AdmitOutside:        m.port.Admit,
 		OnRefusedConnection: m.onRefusedClient,
 	}

@@ -156,7 +156,7 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	})
 	a.tokens = token.NewTable(c.Ledger, currentCA{a}, a.audit)
 	a.oneTime = token.NewOneTime(c.Ledger, currentCA{a}, a.audit)
-	a.issued = revocation.NewRegistry(c.Ledger, currentCA{a}, a.audit, c.ConfirmedTime)
+	a.issued = revocation.NewRegistry(c.Ledger, currentCA{a}, a.tokens, a.audit, c.ConfirmedTime)
 	a.crls = revocation.NewPublisher(a.issued, c.Replica, revocation.Removals{Has: c.Removed, Changed: c.RemovedChanged}, c.Logger)
 	a.revoked, err = revocation.OpenSet(c.Dir, c.Replica, c.Logger)
 	if err != nil {
@@ -218,9 +218,13 @@ func (a *Authority) issue(ctx context.Context, csr *x509.CertificateRequest, p P
 	if err != nil {
 		return nil, err
 	}
-	chain, err := a.ca().sign(ctx, csr, p, s, ttl)
+	chain, err := a.issueDraft(ctx, func() (draft, error) {
+		d, err := a.signDraft(ctx, csr, p, s, ttl)
+		d.byAdministrator = true
+		return d, err
+	})
 	if err != nil {
-		return nil, fmt.Errorf("sign a %s certificate: %w", p, err)
+		return nil, err
 	}
 	a.auditIssued(ctx, chain[0], audit.Event{Kind: audit.Issue, Message: "certificate issued", Detail: detail})
 	return chain, nil

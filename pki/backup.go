@@ -37,6 +37,9 @@ type Backup struct {
 	issuers map[string]bool      // the key IDs of present and former intermediates
 	crls    map[string]*big.Int  // the number of each issuer's list
 	keys    map[string][]byte    // the items of clusterkey.Bucket
+
+	renewals *revocation.Renewals
+	grants   map[[2]string]bool // the bucket and the key of each grant, and of each spent one
 }
 
 // NewBackup returns a Backup to which items are given by Scan.
@@ -44,6 +47,7 @@ func NewBackup() *Backup {
 	return &Backup{
 		holders: map[string]string{}, issued: map[string]bool{}, revoked: map[string]time.Time{}, outside: map[string]bool{},
 		issuers: map[string]bool{}, crls: map[string]*big.Int{}, keys: map[string][]byte{},
+		renewals: revocation.NewRenewals(), grants: map[[2]string]bool{},
 	}
 }
 
@@ -52,7 +56,7 @@ func NewBackup() *Backup {
 // nor does what concerns the old members.
 func Restorable(bucket string) bool {
 	switch bucket {
-	case token.Bucket, clusterkey.Bucket:
+	case token.Bucket, clusterkey.Bucket, revocation.HoldsBucket:
 		return false
 	}
 	return strings.HasPrefix(bucket, ledger.Prefix)
@@ -63,7 +67,10 @@ func RestorableWithoutCA(bucket string) bool { return bucket == revocation.Outsi
 
 // Scan reads one item. It does not keep the slices.
 func (b *Backup) Scan(bucket string, key, value []byte, now time.Time) {
+	b.renewals.Scan(bucket, key, value)
 	switch bucket {
+	case token.GrantsBucket, token.SpentBucket:
+		b.grants[[2]string{bucket, string(key)}] = true
 	case ledger.CABucket:
 		if string(key) == ledger.CAKey {
 			b.scanCA(value)

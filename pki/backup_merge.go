@@ -13,6 +13,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/revocation"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 // A revocation is final, so a restore adds those of other copies of the ledger to its own. That
@@ -22,10 +23,14 @@ import (
 //   - the certificate, which names the holder and the issuer, and may be newer than the backup;
 //   - the number of the issuer's CRL, because a verifier keeps the list with the highest one.
 //
-// The other certificates are added, too: they work, and are revoked by the names in their records.
+// The other certificates are added, too: they work, and are revoked by the names in their records,
+// or with their predecessors. One copy may have revoked a certificate that another has renewed, so
+// the renewals are revoked once all copies are merged.
 //
-// Tokens need nothing, since none is restored. Nor do removed members: a member's certificate
-// names its cluster, and the restored one has a new ID.
+// One-time tokens and ACME orders outlive a restore, so what is known of them is added as well: a
+// spent one stays spent, and the revocation of a name finds the others. Join and login tokens need
+// nothing, since none is restored. Nor do removed members: a member's certificate names its
+// cluster, and the restored one has a new ID.
 
 // SameCA reports whether two ledgers continue one CA, which means that they have had an issuer in
 // common. That outlasts a rotation, because the last CRL of a dropped issuer stays in the ledger.
@@ -57,9 +62,14 @@ func (b *Backup) Lacks(other *Backup, bucket string, key, value []byte) bool {
 	own, has := b.revoked[string(key)]
 	switch bucket {
 	case stepdb.RevokedBucket: // a record without an expiry covers all certificates with the number
-		return b.SameCA(other) && (!has || !own.IsZero() && other.revoked[string(key)].IsZero())
-	case stepdb.CertificatesBucket, stepdb.DataBucket:
+		if has && own.IsZero() == other.revoked[string(key)].IsZero() {
+			return b.SameCA(other) && other.renewals.Ends(key) && !b.renewals.Ends(key)
+		}
+		return b.SameCA(other) && (!has || !own.IsZero())
+	case stepdb.CertificatesBucket, stepdb.DataBucket, revocation.PredecessorsBucket:
 		return !b.issued[string(key)] && b.SameCA(other)
+	case token.GrantsBucket, token.SpentBucket:
+		return !b.grants[[2]string{bucket, string(key)}] && b.SameCA(other)
 	case revocation.CRLBucket:
 		number := b.crls[string(key)]
 		if number == nil {
@@ -69,6 +79,10 @@ func (b *Backup) Lacks(other *Backup, bucket string, key, value []byte) bool {
 	}
 	return false
 }
+
+// RevokeRenewals returns the items that revoke the renewals of revoked certificates, as far as
+// the ledger lacks them.
+func (b *Backup) RevokeRenewals() []Op { return b.renewals.Revoke() }
 
 // IsRevocation reports whether each item of a bucket stands for one revoked certificate.
 func IsRevocation(bucket string) bool {

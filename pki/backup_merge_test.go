@@ -3,6 +3,7 @@
 package pki
 
 import (
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/revocation"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 // scanLedger returns the ledger as it is now, and its items.
@@ -50,7 +52,10 @@ func TestBackup_LacksRevocationsAndCertificates(t *testing.T) {
 			t.Errorf("another CA or the same ledger lacks %s %s", i.Bucket, i.Key)
 		}
 	}
-	want := []string{revocation.CRLBucket, stepdb.RevokedBucket, stepdb.CertificatesBucket, stepdb.CertificatesBucket, stepdb.DataBucket, stepdb.DataBucket}
+	want := []string{
+		revocation.CRLBucket, revocation.PredecessorsBucket, revocation.PredecessorsBucket, stepdb.RevokedBucket,
+		stepdb.CertificatesBucket, stepdb.CertificatesBucket, stepdb.DataBucket, stepdb.DataBucket,
+	}
 	slices.Sort(lacking)
 	if !slices.Equal(lacking, want) {
 		t.Errorf("the older ledger lacks %q, want %q", lacking, want)
@@ -71,4 +76,40 @@ func FuzzReadSaved(f *testing.F) {
 			b.Scan(op.Bucket, op.Key, op.Value, time.Now())
 		}
 	})
+}
+
+func TestBackup_RevokesWhatAnotherLedgerHasRenewed(t *testing.T) {
+	for reason, want := range map[string]int{"key-compromise": 2, "superseded": 0} {
+		c := testConfig(t)
+		a, memory := open(t, c), c.Ledger.(*ledgertest.Memory)
+		stolen := issue(t, a, Client, named("alice")).Leaf
+		common := maps.Clone(memory.Values)
+		mustRevoke(t, a, RevokeRequest{DER: stolen.Raw, Reason: reason})
+		merged, _ := scanLedger(c)
+
+		memory.Values = common
+		mustRenew(t, a, mustRenew(t, a, stolen))
+		issue(t, a, Client, named("alice"))
+		branch, items := scanLedger(c)
+		lacking := slices.DeleteFunc(items, func(i Op) bool { return !merged.Lacks(branch, i.Bucket, i.Key, i.Value) })
+		for _, i := range lacking {
+			merged.Scan(i.Bucket, i.Key, i.Value, time.Now())
+		}
+		if got := merged.RevokeRenewals(); len(got) != want {
+			t.Errorf("%s: %d renewals are revoked, want %d", reason, len(got), want)
+		}
+	}
+}
+
+func TestBackup_LacksRevokedOneTimeTokens(t *testing.T) {
+	c := testConfig(t)
+	a := open(t, c)
+	forAlice(t, a)
+	older, _ := scanLedger(c)
+	mustRevoke(t, a, RevokeRequest{Which: "alice"})
+	newer, items := scanLedger(c)
+	items = slices.DeleteFunc(items, func(i Op) bool { return !older.Lacks(newer, i.Bucket, i.Key, i.Value) })
+	if len(items) != 1 || items[0].Bucket != token.SpentBucket {
+		t.Errorf("the older ledger lacks %+v", items)
+	}
 }

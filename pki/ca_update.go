@@ -8,11 +8,13 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/revocation"
 )
 
 // The CA is one record in the ledger. Each member has a copy in ca.json, and an
@@ -146,7 +148,11 @@ func (a *Authority) replaceCA(ctx context.Context, old caRecord, change func(*ca
 		next.Format = caFormatRotating // older versions would misread it
 	}
 	swap := Op{Bucket: ledger.CABucket, Key: []byte(ledger.CAKey), Value: ledger.Encode(next), If: Equals, Old: old.raw}
-	done, err := a.config.Ledger.Commit(ctx, append([]Op{swap}, ops...))
+	issuers, err := replaceIssuers(old, next)
+	if err != nil {
+		return false, err
+	}
+	done, err := a.config.Ledger.Commit(ctx, slices.Concat([]Op{swap}, issuers, ops))
 	if err != nil {
 		return false, fmt.Errorf("record the CA: %w", err)
 	}
@@ -154,6 +160,16 @@ func (a *Authority) replaceCA(ctx context.Context, old caRecord, change func(*ca
 		return false, nil
 	}
 	return true, a.refreshCA(ctx)
+}
+
+// replaceIssuers returns the operations that revoke the generations that next drops.
+func replaceIssuers(old, next caRecord) ([]Op, error) {
+	before, err := old.generations()
+	if err != nil {
+		return nil, err
+	}
+	after, err := next.generations()
+	return revocation.ReplaceIssuers(intermediatesOf(before), intermediatesOf(after)), err
 }
 
 // updateCA is replaceCA for the cluster's current record, and retries while others change

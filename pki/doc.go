@@ -42,7 +42,8 @@
 // member's URI (verify.go), so that no profile can be used for another.
 //
 // A revoked certificate is refused as soon as a member's own state has the
-// revocation. Package audit records what the CA does and refuses.
+// revocation, and cannot be exchanged for a new one (issuance_commit.go). Package audit
+// records what the CA does and refuses.
 //
 // The Authority itself owns the CA's record, and its renewer (identity.go) owns this
 // member's certificate. Internal packages own the rest, and see the CA only through

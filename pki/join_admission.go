@@ -79,6 +79,9 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 		return Admission{}, err
 	}
 	i, ring := a.ca(), a.config.keyStore.Ring()
+	if err := token.CheckRoot(r.Token, i.roots); err != nil { // this member may have missed the end of a rotation
+		return Admission{}, err
+	}
 	if _, err := i.record.openWith(ledger.Discard{}, ring); err != nil { // a lock or a rotation has just deleted the key
 		return Admission{}, cmp.Or(a.Locked(), fmt.Errorf("%w: %w", ErrClusterKeyPending, err))
 	}

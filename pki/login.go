@@ -23,51 +23,60 @@ type LoginRequest struct {
 
 // Login redeems a login token for a certificate with the name in the token. A
 // repeated request with the same key counts once. The error is one of token.Table.Redeem's,
-// or ErrCertificateRequest, ErrPublicKey, or ErrName if the request contains another
-// name; then no use is counted.
+// or ErrRevoking, ErrCertificateRequest, ErrPublicKey, or ErrName if the request contains
+// another name; then no use is counted.
 func (a *Authority) Login(ctx context.Context, r LoginRequest) ([]*x509.Certificate, error) {
 	csr, err := profile.ParseRequest(r.CSR)
 	if err != nil {
 		return nil, err
 	}
 	redemption := token.Redemption{Token: r.Token, Key: csr.RawSubjectPublicKeyInfo, Time: r.Time, Login: true}
-	info, err := a.tokens.Check(ctx, redemption)
+	chain, err := a.issueDraft(ctx, func() (draft, error) {
+		info, use, err := a.tokens.PrepareUse(ctx, redemption)
+		if err != nil {
+			return draft{}, err
+		}
+		d, err := a.signClient(ctx, csr, info.Client, cmp.Or(info.CertTTL, a.config.ClientTTL))
+		d.ops = append(d.ops, use)
+		return d, err
+	})
 	if err != nil {
 		return nil, err
 	}
-	if err := checkRequestedName(csr, info.Client); err != nil {
-		return nil, err
-	}
-	info, _, err = a.tokens.Redeem(ctx, redemption)
-	if err != nil {
-		return nil, err
-	}
-	ttl := cmp.Or(info.CertTTL, a.config.ClientTTL)
-	return a.issueClient(ctx, csr, info.Client, ttl, audit.Event{Kind: audit.Issue, Message: "client logged in", Token: info.ID[:16]})
+	a.auditIssued(ctx, chain[0], audit.Event{Kind: audit.Issue, Message: "client logged in", Token: r.Token.ID()[:16]})
+	return chain, nil
 }
 
 // RenewClient issues a certificate that replaces the one that a client has shown in
 // a handshake. It has the same name and TTL, and the key of the request, which may
 // be new. The error is a [*Refusal] if the certificate is not a valid client
-// certificate (see VerifyIssued), ErrCertificateRequest, ErrPublicKey, or ErrName if
-// the request contains another name.
+// certificate (see VerifyIssued), ErrRevoking, ErrCertificateRequest, ErrPublicKey, or
+// ErrName if the request contains another name.
 func (a *Authority) RenewClient(ctx context.Context, shown *x509.Certificate, request []byte) ([]*x509.Certificate, error) {
 	csr, err := profile.ParseRequest(request)
 	if err != nil {
 		return nil, err
 	}
-	p, err := a.VerifyIssued(ctx, shown)
+	chain, err := a.issueDraft(ctx, func() (draft, error) {
+		p, err := a.VerifyIssued(ctx, shown)
+		if err != nil {
+			return draft{}, err
+		}
+		if p != Client {
+			why := "is not a client certificate: it has the profile " + string(p)
+			return draft{}, refuseCertificate(shown, ReasonWrongUsage, why)
+		}
+		d, err := a.signClient(ctx, csr, shown.Subject.CommonName, requestedTTL(shown))
+		d.predecessor = shown
+		return d, err
+	})
 	if err != nil {
 		return nil, err
 	}
-	if p != Client {
-		return nil, refuseCertificate(shown, ReasonWrongUsage, "is not a client certificate: it has the profile "+string(p))
-	}
-	name := shown.Subject.CommonName
-	if err := checkRequestedName(csr, name); err != nil {
-		return nil, err
-	}
-	return a.issueClient(ctx, csr, name, requestedTTL(shown), audit.Event{Kind: audit.Renew, Message: "client certificate renewed", Detail: replacesDetail + shown.SerialNumber.String()})
+	a.auditIssued(ctx, chain[0], audit.Event{
+		Kind: audit.Renew, Message: "client certificate renewed", Detail: replacesDetail + shown.SerialNumber.String(),
+	})
+	return chain, nil
 }
 
 // requestedTTL returns the TTL that was requested for a certificate. It reverses the
@@ -80,18 +89,12 @@ func requestedTTL(leaf *x509.Certificate) time.Duration {
 	return min(max(leaf.NotAfter.Sub(issuedAt(leaf))-time.Second, profile.MinTTL), profile.MaxTTL)
 }
 
-func checkRequestedName(csr *x509.CertificateRequest, name string) error {
+// signClient signs a certificate for the name, unless the request asks for another one.
+func (a *Authority) signClient(
+	ctx context.Context, csr *x509.CertificateRequest, name string, ttl time.Duration,
+) (draft, error) {
 	if requested := csr.Subject.CommonName; requested != "" && requested != name {
-		return fmt.Errorf("%w: requested %s, only %q is allowed", ErrName, profile.QuoteName(requested), name)
+		return draft{}, fmt.Errorf("%w: requested %s, only %q is allowed", ErrName, profile.QuoteName(requested), name)
 	}
-	return nil
-}
-
-func (a *Authority) issueClient(ctx context.Context, csr *x509.CertificateRequest, name string, ttl time.Duration, event audit.Event) ([]*x509.Certificate, error) {
-	chain, err := a.ca().sign(ctx, csr, Client, profile.Subject{Name: name}, ttl)
-	if err != nil {
-		return nil, fmt.Errorf("sign the certificate of %s: %w", name, err)
-	}
-	a.auditIssued(ctx, chain[0], event)
-	return chain, nil
+	return a.signDraft(ctx, csr, Client, profile.Subject{Name: name}, ttl)
 }

@@ -153,7 +153,7 @@ func TestLogin_CountsARepeatedRequestOnce(t *testing.T) {
 	l := c.Ledger.(*ledgertest.Memory)
 	a := open(t, c)
 	r := loginRequest(t, createToken(t, a, TokenRequest{Client: "alice"}), "")
-	l.FailAt, l.FailAfter = l.Calls+3, true // the use is counted, but the client gets an error
+	l.FailAt, l.FailAfter = l.Calls+2, true // the use is counted, but the client gets an error
 	if _, err := a.Login(t.Context(), r); !errors.Is(err, ledgertest.Err) {
 		t.Fatalf("%v, want the ledger's error", err)
 	}

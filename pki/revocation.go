@@ -3,6 +3,7 @@
 package pki
 
 import (
+	"bytes"
 	"context"
 	"crypto/x509"
 	"fmt"
@@ -18,6 +19,8 @@ type (
 	Revocation = revocation.Revocation
 	// RevokeRequest selects the certificates to revoke.
 	RevokeRequest = revocation.RevokeRequest
+	// RevokeResult is what a revocation has covered.
+	RevokeResult = revocation.Result
 )
 
 // RevocationReasons returns the reasons that Revoke accepts.
@@ -27,24 +30,33 @@ func RevocationReasons() []string { return revocation.Reasons() }
 // RevocationReasons. Verifiers read removeFromCRL (8) in a full list as "not revoked".
 func CheckReasonCode(code int) error { return revocation.CheckReasonCode(code) }
 
-// Revoke revokes certificates and returns them. Each member refuses them, and closes
-// their connections, as soon as its state has the revocation. An earlier revocation
+// Revoke revokes all certificates and tokens of a name, or one certificate with its renewals.
+// The reason "superseded" spares the renewals. Each member refuses the certificates, and
+// closes their connections, as soon as its state has the revocation. An earlier revocation
 // keeps its time. It keeps its reason if an administrator gave it, or if this request
 // gives none.
 //
 // The error is ErrRevocationReason, ErrCertificateUnknown, or ErrCertificateExpired
 // if all selected certificates have expired. Any other error is the ledger's; the
 // certificates may then be revoked.
-func (a *Authority) Revoke(ctx context.Context, r RevokeRequest) ([]IssuedCertificate, error) {
+func (a *Authority) Revoke(ctx context.Context, r RevokeRequest) (RevokeResult, error) {
 	c, err := x509.ParseCertificate(r.DER)
 	if !r.Outside || err != nil || a.trust.verifySignature(c) == nil {
 		return a.issued.Revoke(ctx, r)
 	}
+	recorded, _, err := a.issued.Lookup(ctx, c.SerialNumber)
+	if err != nil {
+		return RevokeResult{}, err
+	}
+	if bytes.Equal(recorded, c.Raw) { // it is of a dropped generation, and may have valid renewals
+		return a.issued.Revoke(ctx, r)
+	}
 	// Revoking a root by mistake would shut out all of its clients for good.
 	if certificate.IsSelfSigned(c) {
-		return nil, fmt.Errorf("%w: %q is a root: to refuse its clients, remove it from trusted-ca-file", ErrCertificateUnknown, c.Subject)
+		return RevokeResult{}, fmt.Errorf("%w: %q is a root: to refuse its clients, remove it from trusted-ca-file", ErrCertificateUnknown, c.Subject)
 	}
-	return a.issued.RevokeOutside(ctx, c, r)
+	revoked, err := a.issued.RevokeOutside(ctx, c, r)
+	return RevokeResult{Certificates: revoked}, err
 }
 
 // ListRevokedOutside returns the revoked certificates of outside CAs.
@@ -77,9 +89,10 @@ func (a *Authority) RevokeMember(ctx context.Context, member uint64) error {
 	return a.issued.RevokeMember(ctx, member)
 }
 
-// RevokeCertificate revokes a certificate for its holder or for the bearer of a
-// token; the caller has checked the permission. The code is that of the reason in
-// RFC 5280. The error is ErrRevocationReason, ErrAlreadyRevoked, or the ledger's.
+// RevokeCertificate revokes a certificate with its renewals, as Revoke does, for its holder
+// or for the bearer of a token; the caller has checked the permission. The code is that of
+// the reason in RFC 5280. The error is ErrRevocationReason, ErrAlreadyRevoked, ErrRevoking,
+// or the ledger's.
 func (a *Authority) RevokeCertificate(ctx context.Context, leaf *x509.Certificate, code int, reason, by string) error {
 	return a.issued.RevokeCertificate(ctx, leaf, code, reason, by)
 }
@@ -88,13 +101,25 @@ func (a *Authority) RevokeCertificate(ctx context.Context, leaf *x509.Certificat
 // must be closed: it was revoked, its member was removed, or it is a client's and
 // its CA generation was dropped, or it has expired and a later one of its name was revoked.
 // (A member's certificate of a dropped generation is no reason: the member has a new
-// one, and its older connections may complete their requests.)
+// one, and its older connections to the peer listener may complete their requests.)
 func (a *Authority) Revoked(leaf *x509.Certificate) bool {
-	if a.revoked.Has(leaf.SerialNumber) || len(leaf.URIs) == 0 && (!a.ca().trusts(leaf) || a.revoked.HasExpiredOfName(leaf)) {
+	if a.revoked.Has(leaf.SerialNumber) || len(leaf.URIs) == 0 && (a.dropped(leaf) || a.revoked.HasExpiredOfName(leaf)) {
 		return true
 	}
 	_, member := profile.Member(leaf)
 	return member != 0 && a.trust.removed(member)
+}
+
+// RevokedClient is Revoked for the client listener, which also refuses a member's certificate
+// of a dropped generation: whoever has stolen the old CA can sign one.
+func (a *Authority) RevokedClient(leaf *x509.Certificate) bool {
+	return a.Revoked(leaf) || a.dropped(leaf)
+}
+
+// dropped reports whether a rotation has dropped the generation of an accepted certificate. The
+// revocations know that as soon as this member's state does, and the issuer a little later.
+func (a *Authority) dropped(leaf *x509.Certificate) bool {
+	return !a.ca().trusts(leaf) || a.revoked.HasIssuerOf(leaf)
 }
 
 // RevocationsChanged returns a channel that is closed when the revoked certificates

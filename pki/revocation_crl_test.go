@@ -162,7 +162,7 @@ func TestCRL_HasStoredReasonsWithoutMeaningAsUnspecified(t *testing.T) {
 		t.Errorf("the list has %+v", list)
 	}
 	revoked, err := a.Revoke(t.Context(), RevokeRequest{Which: "alice", Reason: "key-compromise"})
-	if err != nil || len(revoked) != 2 || revoked[0].Revoked.Code != 1 {
+	if err != nil || len(revoked.Certificates) != 2 || revoked.Certificates[0].Revoked.Code != 1 {
 		t.Errorf("revoked again: %+v, %v", revoked, err)
 	}
 }

@@ -63,7 +63,7 @@ func revoke(t *testing.T, a *Authority, which string) []IssuedCertificate {
 	case <-time.After(time.Minute):
 		t.Fatal("the change was not reported")
 	}
-	return done
+	return done.Certificates
 }
 
 func TestRevocation_RefusesNewConnectionsAndReportsExistingOnes(t *testing.T) {

@@ -55,8 +55,8 @@ func TestRevocation_SkipsNoCertificateWhileTheClockIsAhead(t *testing.T) {
 		issueFor(t, a, "alice", 4*time.Hour)
 		issueFor(t, a, "alice", 24*time.Hour)
 		pass(8 * time.Hour)
-		if done, err := a.Revoke(t.Context(), RevokeRequest{Which: "alice"}); err != nil || len(done) != 2 {
-			t.Errorf("revoked %d of 2 certificates: %v", len(done), err)
+		if done, err := a.Revoke(t.Context(), RevokeRequest{Which: "alice"}); err != nil || len(done.Certificates) != 2 {
+			t.Errorf("revoked %d of 2 certificates: %v", len(done.Certificates), err)
 		}
 		if err := a.RevokeMember(t.Context(), c.MemberID); err != nil {
 			t.Fatal(err)
@@ -76,14 +76,14 @@ func TestRevocation_KeepsTheFirstTimeAndReason(t *testing.T) {
 	}
 	issue(t, a, Client, named("alice"))
 	second, err := a.Revoke(t.Context(), RevokeRequest{Which: "alice", Reason: "key-compromise"})
-	if err != nil || len(second) != 2 {
-		t.Fatalf("%d, %v", len(second), err)
+	if err != nil || len(second.Certificates) != 2 {
+		t.Fatalf("%d, %v", len(second.Certificates), err)
 	}
 	reasons := map[string]string{}
-	for _, i := range second {
+	for _, i := range second.Certificates {
 		reasons[i.SerialNumber.String()] = i.Revoked.Reason
 	}
-	if old := first[0].SerialNumber.String(); reasons[old] != "superseded" || len(reasons) != 2 {
+	if old := first.Certificates[0].SerialNumber.String(); reasons[old] != "superseded" || len(reasons) != 2 {
 		t.Errorf("reasons %v", reasons)
 	}
 	listed, err := a.ListIssued(t.Context(), func(i IssuedCertificate) bool { return i.Revoked != nil })
@@ -102,7 +102,8 @@ func TestRevocation_AdministratorsReasonReplacesTheHolders(t *testing.T) {
 	for _, step := range []struct{ reason, want string }{
 		{"", "renewed"}, {"key-compromise", "key-compromise"}, {"superseded", "key-compromise"},
 	} {
-		got, err := a.Revoke(t.Context(), RevokeRequest{Which: "alice", Reason: step.reason})
+		done, err := a.Revoke(t.Context(), RevokeRequest{Which: "alice", Reason: step.reason})
+		got := done.Certificates
 		if err != nil || len(got) != 1 || got[0].Revoked.Reason != step.want {
 			t.Fatalf("after %q: %+v, %v, want %q", step.reason, got[0].Revoked, err, step.want)
 		}

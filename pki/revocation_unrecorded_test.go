@@ -28,7 +28,7 @@ func TestRevocation_OfCertificatesSignedElsewhere(t *testing.T) {
 			t.Fatal(err)
 		}
 		for range 2 { // idempotent
-			if done, err := a.Revoke(t.Context(), request(leaf)); err != nil || len(done) != 1 || done[0].Revoked == nil {
+			if done, err := a.Revoke(t.Context(), request(leaf)); err != nil || len(done.Certificates) != 1 || done.Certificates[0].Revoked == nil {
 				t.Fatalf("%d: %v, %v", serial, done, err)
 			}
 		}

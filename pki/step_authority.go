@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/smallstep/certificates/authority"
@@ -17,7 +18,6 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/cleatd/cleat/pki/audit"
-	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 	"github.com/cleatd/cleat/pki/internal/token"
@@ -83,8 +83,29 @@ func (renewableProfile) AuthorizeRenew(context.Context, *x509.Certificate) error
 // the same names, profile and TTL. The key is the same unless another is given.
 // Members renew their certificates themselves, not here. The error is that of
 // VerifyIssued, ErrPublicKey, ErrProfile, ErrTTL if the CA has expired or the
-// renewal is throttled, or the ledger's.
+// renewal is throttled, ErrRevoking, or the ledger's.
 func (e *StepAuthority) Renew(ctx context.Context, held *x509.Certificate, key crypto.PublicKey) ([]*x509.Certificate, error) {
+	chain, err := e.pki.issueDraft(ctx, func() (draft, error) {
+		chain, err := e.signRenewal(ctx, held, key)
+		if err != nil {
+			return draft{}, err
+		}
+		recorder := &opRecorder{Ledger: e.pki.config.Ledger}
+		err = stepdb.New(ctx, recorder).StoreRenewedCertificate(held, chain...)
+		return draft{chain: chain, ops: recorder.ops, predecessor: held}, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	e.pki.auditIssued(ctx, chain[0], audit.Event{
+		Kind: audit.Renew, Message: "certificate renewed", Detail: replacesDetail + held.SerialNumber.String(),
+	})
+	return chain, nil
+}
+
+func (e *StepAuthority) signRenewal(
+	ctx context.Context, held *x509.Certificate, key crypto.PublicKey,
+) ([]*x509.Certificate, error) {
 	p, err := e.pki.VerifyIssued(ctx, held)
 	if err != nil {
 		return nil, err
@@ -107,13 +128,11 @@ func (e *StepAuthority) Renew(ctx context.Context, held *x509.Certificate, key c
 	if err != nil {
 		return nil, fmt.Errorf("renew certificate %s: %w", held.SerialNumber, err)
 	}
-	e.pki.auditIssued(ctx, chain[0], audit.Event{Kind: audit.Renew, Message: "certificate renewed", Detail: replacesDetail + held.SerialNumber.String()})
 	return chain, nil
 }
 
-// stepDatabase records renewed certificates. New ones are recorded by the operations
-// of RecordOps instead. Revocations, which only ACME makes here, go through
-// RevokeCertificate.
+// stepDatabase records no certificates, which commitDraft does. Revocations, which only
+// ACME makes here, go through RevokeCertificate.
 type stepDatabase struct {
 	*db.DB
 	pki      *Authority
@@ -121,6 +140,10 @@ type stepDatabase struct {
 }
 
 func (stepDatabase) StoreCertificateChain(provisioner.Interface, ...*x509.Certificate) error {
+	return nil
+}
+
+func (stepDatabase) StoreRenewedCertificate(*x509.Certificate, ...*x509.Certificate) error {
 	return nil
 }
 
@@ -137,21 +160,42 @@ func (d stepDatabase) Revoke(r *db.RevokedCertificateInfo) error {
 	return err
 }
 
-// RecordOps returns the operations that record a certificate issued by ACME. It must
-// not reach the client before they are committed.
-func (e *StepAuthority) RecordOps(leaf *x509.Certificate) ([]Op, error) {
-	by, err := e.LoadProvisionerByName(ACMEProvisioner)
-	if err != nil {
-		return nil, fmt.Errorf("record certificate %s: %w", leaf.SerialNumber, err)
-	}
-	var recorder opRecorder
-	err = stepdb.New(context.Background(), &recorder).StoreCertificateChain(by, leaf)
-	return recorder.ops, err
+// IndexOrder returns the operation that records that an ACME order has proved a name. A
+// revocation of that name then ends the order.
+func IndexOrder(name, order string, expires time.Time) Op {
+	return token.IndexGrant(name, orderGrant(order), expires)
 }
 
-// AuditIssued records in the audit log that ACME issued a certificate.
-func (e *StepAuthority) AuditIssued(leaf *x509.Certificate) {
-	e.pki.auditIssued(context.Background(), leaf, audit.Event{Kind: audit.Issue, Message: "certificate issued", By: ACMEProvisioner})
+func orderGrant(order string) string { return "ACME order " + order }
+
+// RecordOrdered records the certificate of an ACME order in one commit with ops. The
+// certificate must not reach the client before. It returns false if a condition has failed;
+// the caller then tries again. The error is ErrTokenRevoked if a name was revoked since the
+// order proved it, ErrRevoking, or the ledger's.
+func (e *StepAuthority) RecordOrdered(
+	ctx context.Context, leaf *x509.Certificate, order string, expires time.Time, ops ...Op,
+) (bool, error) {
+	a := e.pki
+	spend, err := token.SpendGrant(ctx, a.config.Ledger, orderGrant(order), expires)
+	if errors.Is(err, ErrTokenUsed) {
+		return false, nil // another request has just completed the order
+	}
+	if err != nil {
+		return false, err
+	}
+	recorder := &opRecorder{Ledger: a.config.Ledger, ops: append(slices.Clip(ops), spend)}
+	by, err := e.LoadProvisionerByName(ACMEProvisioner)
+	if err == nil {
+		err = stepdb.New(ctx, recorder).StoreCertificateChain(by, leaf)
+	}
+	if err != nil {
+		return false, fmt.Errorf("record certificate %s: %w", leaf.SerialNumber, err)
+	}
+	done, err := a.commitDraft(ctx, a.ca(), draft{chain: []*x509.Certificate{leaf}, ops: recorder.ops})
+	if done {
+		a.auditIssued(ctx, leaf, audit.Event{Kind: audit.Issue, Message: "certificate issued", By: ACMEProvisioner})
+	}
+	return done, err
 }
 
 // Ledger returns the ledger, in which package ca stores ACME's state in buckets that
@@ -247,15 +291,4 @@ func (p profileProvisioner) AuthorizeSSHRenew(context.Context, string) (*ssh.Cer
 
 func (p profileProvisioner) AuthorizeSSHRekey(context.Context, string) (*ssh.Certificate, []provisioner.SignOption, error) {
 	return nil, nil, p.refuse()
-}
-
-// opRecorder collects operations instead of committing them.
-type opRecorder struct {
-	ledger.Discard
-	ops []Op
-}
-
-func (n *opRecorder) Commit(_ context.Context, ops []Op) (bool, error) {
-	n.ops = append(n.ops, ops...)
-	return true, nil
 }

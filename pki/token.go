@@ -68,10 +68,10 @@ func (a *Authority) RevokeToken(ctx context.Context, prefix string) (TokenInfo, 
 	return a.tokens.Revoke(ctx, prefix)
 }
 
-// CreateOneTimeToken creates a one-time token without using the ledger. The error is
-// ErrProfile, ErrName, or ErrTokenRequest for a bad TTL or missing addresses.
-func (a *Authority) CreateOneTimeToken(o OneTimeTokenRequest) (string, error) {
-	return a.oneTime.Create(o)
+// CreateOneTimeToken creates a one-time token. The error is ErrProfile, ErrName,
+// ErrTokenRequest for a bad TTL or missing addresses, or the ledger's.
+func (a *Authority) CreateOneTimeToken(ctx context.Context, o OneTimeTokenRequest) (string, error) {
+	return a.oneTime.Create(ctx, o)
 }
 
 // VerifySignToken verifies a token for a new certificate, and writes nothing. The
@@ -103,7 +103,7 @@ func (a *Authority) OneTimeTokenKey(p Profile) (*jose.JSONWebKey, error) {
 
 // IssueForToken uses the token and records its certificate in one commit. A request that
 // is refused does not use the token, so that the client can correct the request. The
-// error is ErrTokenUsed, or one of Issue's.
+// error is ErrTokenUsed, ErrTokenRevoked, ErrTokenUnknown, ErrRevoking, or one of Issue's.
 func (a *Authority) IssueForToken(ctx context.Context, t OneTimeToken, csr *x509.CertificateRequest, ttl time.Duration) ([]*x509.Certificate, error) {
 	s, err := profile.CheckRequest(csr, t.Profile)
 	if err != nil {
@@ -119,13 +119,16 @@ func (a *Authority) IssueForToken(ctx context.Context, t OneTimeToken, csr *x509
 	if ttl > a.config.ClientTTL {
 		return nil, fmt.Errorf("%w: %v; for a token the maximum is %v", ErrTTL, ttl, a.config.ClientTTL)
 	}
-	i, record := *a.ca(), new(opRecorder)
-	i.ledger = record
-	chain, err := i.sign(ctx, csr, t.Profile, s, ttl)
+	chain, err := a.issueDraft(ctx, func() (draft, error) {
+		use, err := a.oneTime.PrepareUse(ctx, t)
+		if err != nil {
+			return draft{}, err
+		}
+		d, err := a.signDraft(ctx, csr, t.Profile, s, ttl)
+		d.ops = append(d.ops, use)
+		return d, err
+	})
 	if err != nil {
-		return nil, fmt.Errorf("sign a %s certificate: %w", t.Profile, err)
-	}
-	if err := a.oneTime.Use(ctx, t, record.ops...); err != nil {
 		return nil, err
 	}
 	a.auditIssued(ctx, chain[0], audit.Event{Kind: audit.Issue, Message: "certificate issued"})

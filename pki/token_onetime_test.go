@@ -22,7 +22,7 @@ func newOneTimeToken(t testing.TB, a *Authority, o OneTimeTokenRequest) string {
 	if o.Addresses == nil {
 		o.Addresses = []string{"green:2381"}
 	}
-	token, err := a.CreateOneTimeToken(o)
+	token, err := a.CreateOneTimeToken(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +98,7 @@ func TestOneTimeToken_IsNotCreatedForBadRequests(t *testing.T) {
 		"no CA address":       {OneTimeTokenRequest{Profile: Client, Name: "alice"}, ErrTokenRequest},
 		"a negative TTL":      {OneTimeTokenRequest{Profile: Client, Name: "alice", Addresses: addresses, TTL: -time.Second}, ErrTokenRequest},
 	} {
-		if token, err := a.CreateOneTimeToken(test.ask); !errors.Is(err, test.want) {
+		if token, err := a.CreateOneTimeToken(t.Context(), test.ask); !errors.Is(err, test.want) {
 			t.Errorf("%s: got %q, %v", name, token, err)
 		}
 	}
@@ -135,6 +135,7 @@ func TestOneTimeToken_ForgeriesAreRefusedAndWriteNothing(t *testing.T) {
 		change(&out)
 		return out
 	}
+	valid := forAlice(t, a)
 	before := c.Ledger.(*ledgertest.Memory).Calls
 	for name, test := range map[string]struct {
 		token string
@@ -151,7 +152,7 @@ func TestOneTimeToken_ForgeriesAreRefusedAndWriteNothing(t *testing.T) {
 		"expired":                            {sign(t, client, with(func(c *jose.Claims) { c.Expiry = jose.NewNumericDate(time.Now().AddDate(0, 0, -1)) })), ErrTokenExpired},
 		"not yet valid":                      {sign(t, client, with(func(c *jose.Claims) { c.NotBefore = jose.NewNumericDate(time.Now().Add(time.Hour)) })), ErrClock},
 		"no token":                           {"a.b", ErrTokenFormat},
-		"truncated":                          {forAlice(t, a)[:100], ErrTokenFormat},
+		"truncated":                          {valid[:100], ErrTokenFormat},
 	} {
 		if out, err := a.VerifySignToken(test.token); !errors.Is(err, test.want) {
 			t.Errorf("%s: got %+v, %v", name, out, err)

@@ -25,7 +25,8 @@ const RevocationFormat = 9
 
 const (
 	// revokedPrefix begins the names of the ledger's buckets in which the CA records
-	// revocations. Old log entries are applied with it, so it must never change.
+	// revocations, also those of whole intermediates at the end of a rotation. Old log entries
+	// are applied with it, so it must never change.
 	revokedPrefix = "pki/revoked"
 	// firstRevocations is not zero, which stands for a command without a version.
 	firstRevocations = 1

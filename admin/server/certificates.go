@@ -76,7 +76,9 @@ func (s *Server) RevokeCertificate(ctx context.Context, r *admin.RevokeCertifica
 	if err != nil {
 		return nil, statusError(s.log, "RevokeCertificate", err)
 	}
-	return &admin.RevokeCertificateResponse{Certificates: issuedCertificates(done)}, nil
+	return &admin.RevokeCertificateResponse{
+		Certificates: issuedCertificates(done.Certificates), Tokens: int32(done.Tokens), UntracedName: done.Untraced,
+	}, nil
 }
 
 // RevocationList returns the CRL of an issuer.

@@ -94,7 +94,7 @@ func token(info pki.TokenInfo) *admin.Token {
 }
 
 // CreateStepToken creates a one-time token for smallstep's client.
-func (s *Server) CreateStepToken(_ context.Context, r *admin.CreateStepTokenRequest) (*admin.CreateStepTokenResponse, error) {
+func (s *Server) CreateStepToken(ctx context.Context, r *admin.CreateStepTokenRequest) (*admin.CreateStepTokenResponse, error) {
 	address := optional(s.config.LoginAddress)
 	if address == "" {
 		return nil, statusError(s.log, "CreateStepToken", errNoCAListener)
@@ -109,7 +109,9 @@ func (s *Server) CreateStepToken(_ context.Context, r *admin.CreateStepTokenRequ
 	}
 	ttl = cmp.Or(ttl, pki.DefaultOneTimeTokenTTL)
 	expires := time.Now().Add(ttl)
-	token, err := s.config.Authority.CreateOneTimeToken(pki.OneTimeTokenRequest{Profile: profile, Name: r.Name, Hosts: r.Hosts, TTL: ttl, Addresses: []string{address}})
+	token, err := s.config.Authority.CreateOneTimeToken(ctx, pki.OneTimeTokenRequest{
+		Profile: profile, Name: r.Name, Hosts: r.Hosts, TTL: ttl, Addresses: []string{address},
+	})
 	if err != nil {
 		return nil, statusError(s.log, "CreateStepToken", err)
 	}

@@ -6,9 +6,9 @@ import (
 	"context"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math/big"
-	"slices"
 	"time"
 
 	"github.com/smallstep/certificates/acme"
@@ -38,10 +38,6 @@ type certificateRecord struct {
 // If another request was faster, c gets the id of its certificate.
 func (t *acmeDatabase) CreateCertificate(ctx context.Context, c *acme.Certificate) error {
 	c.ID = c.Leaf.SerialNumber.String()
-	records, err := t.recordOps(c)
-	if err != nil {
-		return err
-	}
 	now := time.Now().UTC().Truncate(time.Second)
 	for {
 		account, oldAccount, err := t.readAccount(ctx, c.AccountID)
@@ -64,27 +60,26 @@ func (t *acmeDatabase) CreateCertificate(ctx context.Context, c *acme.Certificat
 			return err
 		}
 		account.Used, order.Status, order.Certificate = now, acme.StatusValid, c.ID
-		ops := append(slices.Clip(records), account.op(c.AccountID, oldAccount), order.op(c.OrderID, oldOrder))
-		done, err := t.ledger.Commit(ctx, ops)
-		if err != nil {
-			return err
+		done, err := t.embedded.RecordOrdered(ctx, c.Leaf, c.OrderID, order.Expires,
+			certificateOp(c), account.op(c.AccountID, oldAccount), order.op(c.OrderID, oldOrder))
+		if errors.Is(err, pki.ErrTokenRevoked) {
+			return acme.NewDetailedError(acme.ErrorUnauthorizedType,
+				"a name of order %s was revoked after its validation; create another order", c.OrderID)
 		}
-		if done {
-			t.embedded.AuditIssued(c.Leaf)
-			return nil
+		if done || err != nil {
+			return err
 		}
 	}
 }
 
-func (t *acmeDatabase) recordOps(c *acme.Certificate) ([]pki.Op, error) {
+func certificateOp(c *acme.Certificate) pki.Op {
 	record := certificateRecord{Account: c.AccountID, Order: c.OrderID}
 	for _, issuer := range c.Intermediates {
 		record.Chain = append(record.Chain, issuer.Raw)
 	}
-	ops, err := t.embedded.RecordOps(c.Leaf)
-	return append(ops, pki.Op{
+	return pki.Op{
 		Bucket: certificatesBucket, Key: []byte(c.ID), Value: ledger.Encode(record), Expires: c.Leaf.NotAfter.Add(certificateGrace),
-	}), err
+	}
 }
 
 // GetCertificate returns a certificate that ACME issued.

@@ -7,6 +7,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -212,6 +213,7 @@ func (t *acmeDatabase) updateOrder(ctx context.Context, id string, change func(*
 		if err != nil {
 			return err
 		}
+		provedBefore := r.provedNames()
 		if err := change(&r); err != nil {
 			return err
 		}
@@ -219,10 +221,26 @@ func (t *acmeDatabase) updateOrder(ctx context.Context, id string, change func(*
 		if bytes.Equal(op.Value, old) {
 			return nil
 		}
-		if done, err := t.ledger.Commit(ctx, []pki.Op{op}); err != nil || done {
+		ops := []pki.Op{op}
+		for _, name := range r.provedNames() {
+			if !slices.Contains(provedBefore, name) {
+				ops = append(ops, pki.IndexOrder(name, id, r.Expires))
+			}
+		}
+		if done, err := t.ledger.Commit(ctx, ops); err != nil || done {
 			return err
 		}
 	}
+}
+
+// provedNames returns the names whose challenges are valid, spelled as in a certificate.
+func (r orderRecord) provedNames() (names []string) {
+	for _, a := range r.Authorizations {
+		if slices.ContainsFunc(a.Challenges, func(c challengeRecord) bool { return c.Status == acme.StatusValid }) {
+			names = append(names, strings.ToLower(a.Identifier.Value))
+		}
+	}
+	return names
 }
 
 // GetOrder returns an order.

@@ -220,3 +220,26 @@ func TestACMEOrders_ReportTheResultOfAConcurrentFinalization(t *testing.T) {
 		t.Errorf("%+v, %v", kept, err)
 	}
 }
+
+func TestACMEOrders_EndWithTheRevocationOfANameThatTheyHaveProved(t *testing.T) {
+	s := cluster(t, 1, local(t))[0]
+	account := newAccount(t, s)
+	proved := func() string {
+		order := readyOrder(t, s, account)
+		valid := &acme.Challenge{ID: order + "-0-0", Status: acme.StatusValid}
+		if err := s.acmeDatabase().UpdateChallenge(t.Context(), valid); err != nil {
+			t.Fatal(err)
+		}
+		return order
+	}
+	before := proved()
+	if done, err := s.authority.Revoke(t.Context(), pki.RevokeRequest{Which: "127.0.0.2"}); err != nil || done.Tokens != 1 {
+		t.Fatalf("%+v, %v", done, err)
+	}
+	if serial, err := finalize(t.Context(), t, s, before); err == nil {
+		t.Errorf("an order from before the revocation has got certificate %s", serial)
+	}
+	if _, err := finalize(t.Context(), t, s, proved()); err != nil {
+		t.Errorf("an order from after the revocation: %v", err)
+	}
+}

@@ -257,7 +257,7 @@ func request(t testing.TB, key *ecdsa.PrivateKey, name string, hosts ...string) 
 
 func (s served) token(t testing.TB, p pki.Profile, name string) string {
 	t.Helper()
-	token, err := s.authority.CreateOneTimeToken(pki.OneTimeTokenRequest{Profile: p, Name: name, Addresses: []string{s.address}})
+	token, err := s.authority.CreateOneTimeToken(t.Context(), pki.OneTimeTokenRequest{Profile: p, Name: name, Addresses: []string{s.address}})
 	if err != nil {
 		t.Fatal(err)
 	}

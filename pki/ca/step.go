@@ -349,6 +349,8 @@ var statusCodes = []struct {
 	{pki.ErrTokenUnknown, http.StatusUnauthorized},
 	{pki.ErrTokenExpired, http.StatusUnauthorized},
 	{pki.ErrTokenUsed, http.StatusUnauthorized},
+	{pki.ErrTokenRevoked, http.StatusUnauthorized},
+	{pki.ErrRevoking, http.StatusServiceUnavailable},
 	{pki.ErrClock, http.StatusUnauthorized},
 	{pki.ErrAlreadyRevoked, http.StatusBadRequest},
 	{pki.ErrRevocationReason, http.StatusBadRequest},

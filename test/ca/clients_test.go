@@ -80,7 +80,7 @@ func readCertificate(file string) (*x509.Certificate, error) {
 
 func (c *cluster) token(t testing.TB, p pki.Profile, name string) string {
 	t.Helper()
-	token, err := c.authority.CreateOneTimeToken(pki.OneTimeTokenRequest{Profile: p, Name: name, Addresses: []string{c.addresses[1]}})
+	token, err := c.authority.CreateOneTimeToken(t.Context(), pki.OneTimeTokenRequest{Profile: p, Name: name, Addresses: []string{c.addresses[1]}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,6 +50,11 @@ func (r *restore) mergeRevocations(ctx context.Context, withCA *ledger, chosen *
 	for _, other := range r.Member.ledgers {
 		merge(other)
 	}
+	for _, op := range merged.ca.RevokeRenewals() {
+		merged.items.Set(Item(op))
+		merged.ca.Scan(op.Bucket, op.Key, op.Value, time.Now())
+		added++
+	}
 	return merged, added
 }
 

@@ -70,6 +70,7 @@ type Op struct {
 	Expires time.Time // zero: never; afterwards the item may be deleted
 	If      Condition
 	Old     []byte // for Equals
+	Check   bool   // only the condition is tested; the item stays as it is
 }
 
 // Condition must hold for a commit to be applied.
@@ -89,6 +90,11 @@ func Swap(bucket string, key, old, value []byte) Op {
 		return Op{Bucket: bucket, Key: key, Value: value, If: Absent}
 	}
 	return Op{Bucket: bucket, Key: key, Value: value, If: Equals, Old: old}
+}
+
+// RequireAbsent returns the operation that changes nothing, and requires that the key has no value.
+func RequireAbsent(bucket string, key []byte) Op {
+	return Op{Bucket: bucket, Key: key, If: Absent, Check: true}
 }
 
 // Encode returns a record in JSON, which must be able to encode all of its fields.

@@ -105,6 +105,9 @@ func (l *Memory) Commit(_ context.Context, ops []ledger.Op) (bool, error) {
 		}
 	}
 	for _, op := range ops {
+		if op.Check {
+			continue
+		}
 		at := op.Bucket + "\x00" + string(op.Key)
 		if changed := l.board[op.Bucket]; changed != nil {
 			close(changed)

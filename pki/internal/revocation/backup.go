@@ -5,8 +5,10 @@ package revocation
 import (
 	"crypto/x509"
 	"log/slog"
+	"maps"
 	"math/big"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/smallstep/certificates/db"
@@ -42,6 +44,56 @@ func ReadSaved(dir string, now time.Time) (ops []ledger.Op) {
 			r.ExpiresAt = time.Unix(min(until, now.AddDate(100, 0, 0).Unix()), 0).Add(-stepdb.Grace).UTC() // JSON has no year 10000
 		}
 		ops = append(ops, stepdb.Set(stepdb.RevokedBucket, []byte(r.Serial), ledger.Encode(r)))
+	}
+	return ops
+}
+
+// Renewals finds the renewals of revoked certificates in a ledger that a restore has merged from
+// several. It is not safe for concurrent use.
+type Renewals struct {
+	predecessors predecessors
+	expiries     map[string]time.Time        // of the certificates
+	revoked      map[string]revocationRecord // the zero record if it is corrupt
+}
+
+// NewRenewals returns a Renewals to which items are given by Scan.
+func NewRenewals() *Renewals {
+	return &Renewals{predecessors{}, map[string]time.Time{}, map[string]revocationRecord{}}
+}
+
+// Scan reads one item of any bucket. It does not keep the slices.
+func (r *Renewals) Scan(bucket string, key, value []byte) {
+	switch bucket {
+	case PredecessorsBucket:
+		r.predecessors[string(key)] = string(value)
+	case stepdb.CertificatesBucket:
+		if leaf, err := x509.ParseCertificate(value); err == nil {
+			r.expiries[string(key)] = leaf.NotAfter
+		}
+	case stepdb.RevokedBucket:
+		r.revoked[string(key)], _ = decodeRevocation(ledger.Item{Key: key, Value: value}) // it is revoked anyway
+	}
+}
+
+// Ends reports whether the ledger has a revocation of the serial number that covers its renewals.
+func (r *Renewals) Ends(serial []byte) bool { return r.revoked[string(serial)].WithRenewals }
+
+// Revoke returns the missing revocations. Each has the time and the reason of its ancestor's.
+func (r *Renewals) Revoke() (ops []ledger.Op) {
+	var ancestors []string
+	for _, serial := range slices.Sorted(maps.Keys(r.revoked)) {
+		if r.revoked[serial].WithRenewals {
+			ancestors = append(ancestors, serial)
+		}
+	}
+	renewals := r.predecessors.renewals(ancestors...)
+	for _, serial := range slices.Sorted(maps.Keys(renewals)) {
+		if _, revoked := r.revoked[serial]; revoked || r.expiries[serial].IsZero() {
+			continue
+		}
+		record := r.revoked[renewals[serial]]
+		record.Serial, record.ExpiresAt = serial, r.expiries[serial]
+		ops = append(ops, record.op())
 	}
 	return ops
 }

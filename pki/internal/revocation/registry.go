@@ -7,7 +7,8 @@
 //	Publisher   signs the CRLs; the leader runs it
 //
 // The invariant: a revocation is final. No request undoes it, and a member that has
-// seen it keeps it across restarts, also if its replica is older afterwards.
+// seen it keeps it across restarts, also if its replica is older afterwards. What was
+// revoked cannot be exchanged for a new certificate (hold.go).
 //
 // Package pki checks the Set at each handshake, and exports this package's types under
 // the same names. The records are smallstep's (package stepdb).
@@ -48,6 +49,12 @@ type CA interface {
 	// Signed reports whether a trusted intermediate has signed the certificate, and it is
 	// not such an intermediate itself.
 	Signed(leaf *x509.Certificate) bool
+}
+
+// Tokens are the credentials other than certificates for which a name gets a certificate.
+type Tokens interface {
+	// RevokeName returns an operation for each one of a name, which revokes it.
+	RevokeName(ctx context.Context, name string) ([]ledger.Op, error)
 }
 
 // Issuer is an intermediate with its key.
@@ -98,14 +105,15 @@ type Revocation struct {
 type Registry struct {
 	ledger    ledger.Ledger
 	ca        CA
+	tokens    Tokens
 	audit     *audit.Log
 	confirmed func(now time.Time) time.Time
 }
 
 // NewRegistry returns the registry in the ledger. Confirmed returns the latest time that has
 // certainly passed. A revocation skips a certificate only if it expired before that time.
-func NewRegistry(l ledger.Ledger, ca CA, log *audit.Log, confirmed func(now time.Time) time.Time) *Registry {
-	return &Registry{l, ca, log, confirmed}
+func NewRegistry(l ledger.Ledger, ca CA, t Tokens, log *audit.Log, confirmed func(time.Time) time.Time) *Registry {
+	return &Registry{l, ca, t, log, confirmed}
 }
 
 // List returns the certificates that match, by expiry. A nil fits matches all.

@@ -21,7 +21,10 @@ import (
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
-const unspecified = "unspecified"
+const (
+	unspecified = "unspecified"
+	superseded  = "superseded" // the only reason that spares the renewals
+)
 
 // reasonCodes are the reasons in RFC 5280 that apply to certificates of users and
 // hosts. There is no certificateHold: a revocation is final.
@@ -29,7 +32,7 @@ var reasonCodes = map[string]int{
 	unspecified:              0,
 	"key-compromise":         1,
 	"affiliation-changed":    3,
-	"superseded":             4,
+	superseded:               4,
 	"cessation-of-operation": 5,
 	"privilege-withdrawn":    9,
 }
@@ -54,6 +57,7 @@ func CheckReasonCode(code int) error {
 type revocationRecord struct {
 	db.RevokedCertificateInfo
 	ByAdministrator bool `json:",omitempty"` // nobody replaces the reason
+	WithRenewals    bool `json:",omitempty"` // its renewals are revoked too, also those that a restore finds
 }
 
 // decodeRevocation decodes a record. Earlier versions stored reasons that have no
@@ -91,33 +95,72 @@ func (r *RevokeRequest) checkReason() error {
 	return nil
 }
 
-// Revoke revokes the certificates that an administrator selects, and returns them.
-func (g *Registry) Revoke(ctx context.Context, r RevokeRequest) ([]IssuedCertificate, error) {
-	if err := r.checkReason(); err != nil {
-		return nil, err
-	}
-	for range ledger.MaxAttempts {
-		found, err := g.findRevocable(ctx, r)
-		if err != nil {
-			return nil, err
-		}
-		now := time.Now()
-		passed := g.confirmed(now)
-		good := slices.DeleteFunc(found, func(i IssuedCertificate) bool { return passed.After(i.NotAfter) })
-		if len(good) == 0 {
-			return nil, fmt.Errorf("%w: nobody accepts it any more, so there is nothing to revoke", ErrCertificateExpired)
-		}
-		if done, err := g.revoke(ctx, good, r, now); err != nil || done {
-			return good, err
-		}
-	}
-	return nil, ledger.ErrConflict
+// Result is what a revocation has covered.
+type Result struct {
+	Certificates []IssuedCertificate // including those that were revoked before
+	Tokens       int                 // of a name: login tokens, one-time tokens and ACME orders
+
+	// Untraced is the certificate's name, if other valid certificates of that name may be
+	// renewals of it whose predecessors are not recorded.
+	Untraced string
 }
 
-// revoke records the revocations in one commit, and updates certs. It returns false
-// if another request revoked one of them meanwhile.
-func (g *Registry) revoke(ctx context.Context, certs []IssuedCertificate, r RevokeRequest, now time.Time) (bool, error) {
-	var ops []ledger.Op
+// Revoke revokes what an administrator selects: a name with its tokens, or one certificate
+// with its renewals.
+func (g *Registry) Revoke(ctx context.Context, r RevokeRequest) (Result, error) {
+	if err := r.checkReason(); err != nil {
+		return Result{}, err
+	}
+	name, err := g.nameOf(ctx, r)
+	if err != nil {
+		return Result{}, err
+	}
+	for { // an attempt fails only if another request has revoked something, or the hold has expired
+		release, err := g.hold(ctx, name, true)
+		if err != nil {
+			return Result{}, err
+		}
+		s, err := g.selectFor(ctx, r, name)
+		if err != nil {
+			return Result{}, err
+		}
+		done, err := g.revoke(ctx, s.certificates, r, append(s.tokenOps, release)...)
+		if err != nil {
+			return Result{}, err
+		}
+		if done {
+			return g.conclude(ctx, s, r, name)
+		}
+	}
+}
+
+// conclude records the tokens of a committed selection in the audit log, and returns the result.
+func (g *Registry) conclude(ctx context.Context, s selection, r RevokeRequest, name string) (Result, error) {
+	result := Result{Certificates: unexpired(s.certificates, g.confirmed(time.Now())), Tokens: len(s.tokenOps)}
+	if result.Tokens > 0 {
+		g.audit.Record(ctx, audit.Event{
+			Kind: audit.Revoke, Message: "tokens revoked", Name: name, By: r.By, Detail: fmt.Sprint(result.Tokens, " in all"),
+		})
+	}
+	if s.untraced {
+		result.Untraced = name
+	}
+	switch {
+	case len(result.Certificates) > 0 || result.Tokens > 0:
+		return result, nil
+	case s.untraced:
+		return result, fmt.Errorf("%w, and its renewals cannot be traced: if it was stolen, revoke the name %s",
+			ErrCertificateExpired, profile.QuoteName(name))
+	}
+	return result, fmt.Errorf("%w: nobody accepts it any more, so there is nothing to revoke", ErrCertificateExpired)
+}
+
+// revoke records the revocations in one commit with ops, and updates certs. It returns false
+// if a condition has failed, such as when another request revoked one of them meanwhile.
+func (g *Registry) revoke(
+	ctx context.Context, certs []IssuedCertificate, r RevokeRequest, ops ...ledger.Op,
+) (bool, error) {
+	now := time.Now()
 	var changed []int
 	for i, c := range certs {
 		if c.Revoked != nil && (c.Revoked.final || r.Reason == unspecified) && (!c.unrecorded || revocationExpiry(c.Revoked.record) == 0) {
@@ -148,22 +191,33 @@ func (g *Registry) revoke(ctx context.Context, certs []IssuedCertificate, r Revo
 	return true, nil
 }
 
+// newRecord returns the record of a revocation, without the word of an administrator.
+func newRecord(leaf *x509.Certificate, code int, reason string, now time.Time) revocationRecord {
+	return revocationRecord{WithRenewals: code != reasonCodes[superseded], RevokedCertificateInfo: db.RevokedCertificateInfo{
+		Serial: leaf.SerialNumber.String(), ProvisionerID: string(profile.Of(leaf)), ReasonCode: code, Reason: reason,
+		RevokedAt: now.UTC(), ExpiresAt: leaf.NotAfter,
+	}}
+}
+
+// op stores the record, and requires that there is none.
+func (r revocationRecord) op() ledger.Op {
+	op := stepdb.Set(stepdb.RevokedBucket, []byte(r.Serial), ledger.Encode(r))
+	op.If = ledger.Absent
+	return op
+}
+
 // revokeOp records an administrator's revocation, or adds its reason to an existing
 // one.
 func revokeOp(c IssuedCertificate, reason string, now time.Time) ledger.Op {
-	serial := c.SerialNumber.String()
-	record := revocationRecord{ByAdministrator: true, RevokedCertificateInfo: db.RevokedCertificateInfo{
-		Serial: serial, ProvisionerID: string(c.Profile), ReasonCode: reasonCodes[reason], Reason: reason,
-		RevokedAt: now.UTC(), ExpiresAt: c.NotAfter,
-	}}
+	record := newRecord(c.Certificate, reasonCodes[reason], reason, now)
+	record.ByAdministrator, record.ProvisionerID = true, string(c.Profile)
 	if c.Revoked != nil {
 		record.RevokedAt = c.Revoked.Time
 	}
 	if c.unrecorded || c.Revoked != nil && revocationExpiry(c.Revoked.record) == 0 {
 		record.ExpiresAt = time.Time{} // nobody knows which certificates have this number, and when they expire
 	}
-	op := stepdb.Set(stepdb.RevokedBucket, []byte(serial), ledger.Encode(record))
-	op.If = ledger.Absent
+	op := record.op()
 	if c.Revoked != nil {
 		op.If, op.Old = ledger.Equals, c.Revoked.record
 	}
@@ -177,43 +231,72 @@ func (g *Registry) RevokeMember(ctx context.Context, member uint64) error {
 
 func (g *Registry) revokeMatching(ctx context.Context, fits func(IssuedCertificate) bool) error {
 	for range ledger.MaxAttempts {
-		now := time.Now()
-		passed := g.confirmed(now)
+		passed := g.confirmed(time.Now())
 		found, err := g.List(ctx, func(i IssuedCertificate) bool { return i.Revoked == nil && passed.Before(i.NotAfter) && fits(i) })
 		if err != nil {
 			return err
 		}
-		if done, err := g.revoke(ctx, found, RevokeRequest{Reason: "cessation-of-operation"}, now); err != nil || done {
+		if done, err := g.revoke(ctx, found, RevokeRequest{Reason: "cessation-of-operation"}); err != nil || done {
 			return err
 		}
 	}
 	return ledger.ErrConflict
 }
 
-// RevokeCertificate revokes a certificate for its holder or the bearer of a token.
+// RevokeCertificate revokes a certificate with its renewals, for its holder or the bearer of
+// a token.
 func (g *Registry) RevokeCertificate(ctx context.Context, leaf *x509.Certificate, code int, reason, by string) error {
 	if err := CheckReasonCode(code); err != nil {
 		return err
 	}
-	serial := leaf.SerialNumber.String()
-	value, err := json.Marshal(db.RevokedCertificateInfo{
-		Serial: serial, ProvisionerID: string(profile.Of(leaf)), ReasonCode: code, Reason: reason,
-		RevokedAt: time.Now().UTC(), ExpiresAt: leaf.NotAfter,
-	})
-	if err != nil {
-		return fmt.Errorf("revoke certificate %s: %w", serial, err)
+	for range ledger.MaxAttempts {
+		_, revoked, err := g.Lookup(ctx, leaf.SerialNumber)
+		if err != nil {
+			return err
+		}
+		if revoked {
+			return fmt.Errorf("%w: %s of %s", ErrAlreadyRevoked, leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName))
+		}
+		done, err := g.revokeForHolder(ctx, leaf, code, reason, by)
+		if err != nil {
+			return fmt.Errorf("revoke certificate %s: %w", leaf.SerialNumber, err)
+		}
+		if done {
+			return nil
+		}
 	}
-	op := stepdb.Set(stepdb.RevokedBucket, []byte(serial), value)
-	op.If = ledger.Absent
-	done, err := g.ledger.Commit(ctx, []ledger.Op{op})
+	return ledger.ErrConflict
+}
+
+// revokeForHolder returns false if another request has interfered.
+func (g *Registry) revokeForHolder(ctx context.Context, leaf *x509.Certificate, code int, reason, by string) (bool, error) {
+	release, err := g.hold(ctx, profile.Name(leaf), false)
 	if err != nil {
-		return fmt.Errorf("revoke certificate %s: %w", serial, err)
+		return false, err
+	}
+	certs := []IssuedCertificate{{Certificate: leaf}}
+	if code != reasonCodes[superseded] {
+		renewals, _, err := g.renewalsOf(ctx, certs[0])
+		if err != nil {
+			return false, err
+		}
+		certs = append(certs, slices.DeleteFunc(renewals, func(c IssuedCertificate) bool { return c.Revoked != nil })...)
+	}
+	ops := []ledger.Op{release}
+	for _, c := range certs {
+		ops = append(ops, newRecord(c.Certificate, code, reason, time.Now()).op())
+	}
+	done, err := g.ledger.Commit(ctx, ops)
+	if err == nil && !done {
+		_, err = g.ledger.Commit(ctx, []ledger.Op{release}) // the next attempt would wait for it
 	}
 	if !done {
-		return fmt.Errorf("%w: %s of %s", ErrAlreadyRevoked, serial, profile.QuoteName(leaf.Subject.CommonName))
+		return false, err
 	}
-	e := profile.Event(audit.Revoke, "certificate revoked", leaf)
-	e.By, e.Reason = by, reason
-	g.audit.Record(ctx, e)
-	return nil
+	for _, c := range certs {
+		e := profile.Event(audit.Revoke, "certificate revoked", c.Certificate)
+		e.By, e.Reason = by, reason
+		g.audit.Record(ctx, e)
+	}
+	return true, nil
 }

@@ -56,6 +56,7 @@ type Set struct {
 type serialSet struct {
 	all     map[string]int64 // the number's bytes -> Unix time until which it is needed; 0: forever
 	names   map[string]int64 // of those that the ledger has -> Unix time from which the newest is valid
+	issuers map[string]bool  // the key IDs of the intermediates that rotations have dropped
 	changed chan struct{}    // closed when another set replaces this one
 }
 
@@ -98,6 +99,10 @@ func (s *Set) Load() error {
 		return err
 	}
 	updated := &serialSet{all: make(map[string]int64, 2*len(records)), names: map[string]int64{}, changed: make(chan struct{})}
+	updated.issuers, err = s.readIssuers()
+	if err != nil {
+		return err
+	}
 	for _, r := range records {
 		updated.add(r)
 	}
@@ -107,7 +112,9 @@ func (s *Set) Load() error {
 			updated.all[serial] = until
 		}
 	}
-	if last := s.set.Load(); maps.Equal(last.all, updated.all) && maps.Equal(last.names, updated.names) {
+	last := s.set.Load()
+	if maps.Equal(last.all, updated.all) && maps.Equal(last.names, updated.names) &&
+		maps.Equal(last.issuers, updated.issuers) {
 		return nil
 	}
 	close(s.set.Swap(updated).changed) // with Swap each channel is closed once, also beside Notify
@@ -131,7 +138,9 @@ func (s *serialSet) add(r *record) {
 func (s *Set) Notify() {
 	for {
 		last := s.set.Load()
-		if s.set.CompareAndSwap(last, &serialSet{all: last.all, names: last.names, changed: make(chan struct{})}) {
+		next := *last
+		next.changed = make(chan struct{})
+		if s.set.CompareAndSwap(last, &next) {
 			close(last.changed)
 			return
 		}
@@ -158,6 +167,7 @@ func (s *Set) Follow(ctx context.Context, updated func()) error {
 	}
 	for {
 		revoked, outside := s.replica.Changed(stepdb.RevokedBucket), s.replica.Changed(OutsideBucket)
+		issuers := s.replica.Changed(issuersBucket)
 		if err := s.loadAndSave(); err != nil {
 			return err
 		}
@@ -167,6 +177,7 @@ func (s *Set) Follow(ctx context.Context, updated func()) error {
 			return nil
 		case <-revoked:
 		case <-outside:
+		case <-issuers:
 		}
 	}
 }

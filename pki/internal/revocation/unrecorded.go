@@ -91,12 +91,12 @@ func (g *Registry) findSigned(ctx context.Context, der []byte) ([]IssuedCertific
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrCertificateUnknown, err)
 	}
-	if !g.ca.Signed(leaf) {
-		return nil, fmt.Errorf("%w: the cluster's CA has not signed certificate %s of %s; cleatctl ca rotate replaces the CA's own, and outside ones need trusted-ca-file", ErrCertificateUnknown, leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName))
-	}
 	recorded, _, err := g.Lookup(ctx, leaf.SerialNumber)
 	if err != nil {
 		return nil, err
+	}
+	if !g.ca.Signed(leaf) && !bytes.Equal(recorded, der) { // one of a dropped generation may have valid renewals
+		return nil, fmt.Errorf("%w: the cluster's CA has not signed certificate %s of %s; cleatctl ca rotate replaces the CA's own, and outside ones need trusted-ca-file", ErrCertificateUnknown, leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName))
 	}
 	revoked, err := g.listRevocations(ctx)
 	if err != nil {

@@ -29,16 +29,11 @@ import (
 
 // A one-time token is a JWT as step-ca's clients use it. It is signed with a key
 // that is derived from the issuer's key, one for each profile, so every member that
-// can issue certificates can create and verify tokens without storing anything. The
-// tokens expire with the issuer; during a rotation those of both generations are valid,
-// since members learn of a step at different times. The use of a token is recorded
-// until the token expires:
-//
-//	pki/used_ott:  sha256(jti), in hex  ->  time of use, RFC 3339
+// can issue certificates can create and verify tokens. The tokens expire with the
+// issuer; during a rotation those of both generations are valid, since members learn of
+// a step at different times. In the ledger, a token is a grant (grant.go) whose ID is its jti.
 
 const (
-	usedTokens = ledger.Prefix + "used_ott"
-
 	// DefaultOneTimeTokenTTL is how long a one-time token is valid by default.
 	DefaultOneTimeTokenTTL = 15 * time.Minute
 
@@ -67,6 +62,7 @@ type OneTimeToken struct {
 	Request []byte   // SHA-256 of the only certificate request for which it is valid; nil: any
 
 	id      string
+	keyID   string // of the key that signed it
 	expires time.Time
 }
 
@@ -90,9 +86,9 @@ type OneTime struct {
 // NewOneTime returns a OneTime that records uses in the ledger.
 func NewOneTime(l ledger.Ledger, ca CA, log *audit.Log) *OneTime { return &OneTime{l, ca, log} }
 
-// Create creates a one-time token without using the ledger. The error is
-// ErrProfile, ErrName, or ErrTokenRequest for a bad TTL or missing addresses.
-func (o *OneTime) Create(r OneTimeTokenRequest) (string, error) {
+// Create creates a one-time token, and indexes it by its names. The error is ErrProfile,
+// ErrName, ErrTokenRequest for a bad TTL or missing addresses, or the ledger's.
+func (o *OneTime) Create(ctx context.Context, r OneTimeTokenRequest) (string, error) {
 	claims, err := o.claims(r, time.Now())
 	if err != nil {
 		return "", err
@@ -109,7 +105,14 @@ func (o *OneTime) Create(r OneTimeTokenRequest) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("sign a one-time token: %w", err)
 	}
-	o.audit.Record(context.Background(), audit.Event{
+	var ops []ledger.Op
+	for _, name := range claims.Hosts {
+		ops = append(ops, IndexGrant(name, claims.ID, claims.Expiry.Time()))
+	}
+	if _, err := o.ledger.Commit(ctx, ops); err != nil { // without conditions it is never refused
+		return "", fmt.Errorf("record the one-time token: %w", err)
+	}
+	o.audit.Record(ctx, audit.Event{
 		Kind: audit.Invite, Message: "one-time token created", Profile: string(r.Profile), Name: claims.Subject, NotAfter: claims.Expiry.Time(),
 	})
 	return token, nil
@@ -162,7 +165,7 @@ func (o *OneTime) Verify(token, path string) (OneTimeToken, error) {
 	if err != nil {
 		return OneTimeToken{}, err
 	}
-	out := OneTimeToken{Profile: p, Subject: claims.Subject, Hosts: claims.Hosts, id: claims.ID}
+	out := OneTimeToken{Profile: p, Subject: claims.Subject, Hosts: claims.Hosts, id: claims.ID, keyID: parsed.Headers[0].KeyID}
 	if claims.Expiry == nil || claims.ID == "" || claims.Subject == "" {
 		return out, fmt.Errorf("%w: it lacks exp, jti or sub", ErrTokenFormat)
 	}
@@ -195,44 +198,51 @@ func (o *OneTime) verifySignature(token *jose.JSONWebToken) (profile.Profile, on
 	if len(token.Headers) != 1 || token.Headers[0].Algorithm != string(jose.ES256) {
 		return "", claims, fmt.Errorf("%w: it is not signed once with ES256", ErrTokenFormat)
 	}
-	signers, err := o.ca.Signers()
+	p, key, err := o.findKey(token.Headers[0].KeyID)
 	if err != nil {
 		return "", claims, err
 	}
-	for _, signer := range signers {
-		for _, p := range []profile.Profile{profile.Client, profile.Server} {
-			key, err := deriveKey(signer, p)
-			if err != nil {
-				return "", claims, err
-			}
-			if key.KeyID != token.Headers[0].KeyID {
-				continue
-			}
-			if err := token.Claims(key.Public().Key, &claims); err != nil || claims.Issuer != string(p) {
-				return "", claims, fmt.Errorf("%w: it is not signed by provisioner %s of this cluster", ErrTokenUnknown, p)
-			}
-			return p, claims, nil
-		}
+	if err := token.Claims(key.Public().Key, &claims); err != nil || claims.Issuer != string(p) {
+		return "", claims, fmt.Errorf("%w: it is not signed by provisioner %s of this cluster", ErrTokenUnknown, p)
 	}
-	return "", claims, fmt.Errorf("%w: no key of this cluster signed it, or the CA has been replaced since; create another one (cleatctl token step)", ErrTokenUnknown)
+	return p, claims, nil
 }
 
-// Use records the use of the token in the ledger, in one commit with ops. The error is
-// ErrTokenUsed if it was used before. After any other error, which is the ledger's,
-// the use may be recorded.
-//
-// It reads first: without a quorum a read fails with no effect, whereas a commit could take
-// effect after the client has gone.
-func (o *OneTime) Use(ctx context.Context, t OneTimeToken, ops ...ledger.Op) error {
-	sum := sha256.Sum256([]byte(t.id))
-	key, done := []byte(hex.EncodeToString(sum[:])), false
-	used, err := o.ledger.Get(ctx, usedTokens, key)
-	if err == nil && used == nil {
-		done, err = o.ledger.Commit(ctx, append(ops, ledger.Op{
-			Bucket: usedTokens, Key: key, Value: []byte(profile.FormatTime(time.Now())),
-			If: ledger.Absent, Expires: t.expires.Add(profile.MaxClockDifference),
-		}))
+// findKey returns the key with an ID among those of the trusted generations, and its profile.
+func (o *OneTime) findKey(id string) (profile.Profile, *jose.JSONWebKey, error) {
+	signers, err := o.ca.Signers()
+	if err != nil {
+		return "", nil, err
 	}
+	for _, signer := range signers {
+		for _, p := range []profile.Profile{profile.Client, profile.Server} {
+			if key, err := deriveKey(signer, p); err != nil || key.KeyID == id {
+				return p, key, err
+			}
+		}
+	}
+	return "", nil, fmt.Errorf("%w: no key of this cluster signed it, or the CA has been replaced since; "+
+		"create another one (cleatctl token step)", ErrTokenUnknown)
+}
+
+// PrepareUse returns the operation that records the use of the token, unless it is spent by
+// then. The error is ErrTokenUsed, ErrTokenRevoked, ErrTokenUnknown if a rotation has dropped
+// its key, or the ledger's.
+func (o *OneTime) PrepareUse(ctx context.Context, t OneTimeToken) (ledger.Op, error) {
+	if _, _, err := o.findKey(t.keyID); err != nil {
+		return ledger.Op{}, err
+	}
+	return SpendGrant(ctx, o.ledger, t.id, t.expires)
+}
+
+// Use records the use of the token in the ledger. The error is that of PrepareUse. After
+// one of the ledger's, the use may be recorded.
+func (o *OneTime) Use(ctx context.Context, t OneTimeToken) error {
+	op, err := o.PrepareUse(ctx, t)
+	if err != nil {
+		return err
+	}
+	done, err := o.ledger.Commit(ctx, []ledger.Op{op})
 	if err != nil {
 		return fmt.Errorf("record the use of the token: %w", err)
 	}

@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"crypto/x509"
 	"fmt"
 	"slices"
 	"time"
@@ -27,16 +28,23 @@ type Redemption struct {
 
 // Check reports whether Redeem would succeed now. It counts no use.
 func (t *Table) Check(ctx context.Context, r Redemption) (TokenInfo, error) {
+	info, _, err := t.PrepareUse(ctx, r)
+	return info, err
+}
+
+// PrepareUse is Check, and also returns the operation that counts the use if the token is
+// still unchanged.
+func (t *Table) PrepareUse(ctx context.Context, r Redemption) (TokenInfo, ledger.Op, error) {
 	if err := t.checkRedemption(r, time.Now()); err != nil {
-		return TokenInfo{}, err
+		return TokenInfo{}, ledger.Op{}, err
 	}
-	record, _, err := t.read(ctx, r.Token.ID())
+	record, old, err := t.read(ctx, r.Token.ID())
 	if err != nil {
-		return TokenInfo{}, err
+		return TokenInfo{}, ledger.Op{}, err
 	}
 	info := record.info(r.Token.ID())
 	_, err = record.redeem(r, time.Now())
-	return info, err
+	return info, record.op(r.Token.ID(), old), err
 }
 
 // Redeem counts a use of the token, and returns the token and the id for the
@@ -65,12 +73,20 @@ func (t *Table) checkRedemption(r Redemption, now time.Time) error {
 	if _, err := t.ca.Signers(); err != nil {
 		return err // before a use is counted
 	}
-	if RootIndex(r.Token, t.ca.Roots()) < 0 {
-		return fmt.Errorf("%w: it was created for another cluster, or before the root was replaced", ErrTokenDigest)
+	if err := CheckRoot(r.Token, t.ca.Roots()); err != nil {
+		return err
 	}
 	if difference := r.Time.Sub(now); difference.Abs() > profile.MaxClockDifference {
 		return fmt.Errorf("%w: it is %s on the requesting machine, and %s here; set the clocks, then try again",
 			ErrClock, profile.FormatTime(r.Time), profile.FormatTime(now))
+	}
+	return nil
+}
+
+// CheckRoot returns ErrTokenDigest unless the token names one of the roots.
+func CheckRoot(t Token, roots []*x509.Certificate) error {
+	if RootIndex(t, roots) < 0 {
+		return fmt.Errorf("%w: it was created for another cluster, or before the root was replaced", ErrTokenDigest)
 	}
 	return nil
 }

@@ -240,6 +240,21 @@ func TestCertRevoke_TakesEveryCertificateOfAFileButItsChain(t *testing.T) {
 	}
 }
 
+// untracedRevoker cannot trace the renewals of any certificate.
+type untracedRevoker struct{ fakeCertAdmin }
+
+func (*untracedRevoker) RevokeCertificate(context.Context, *admin.RevokeCertificateRequest) (*admin.RevokeCertificateResponse, error) {
+	return &admin.RevokeCertificateResponse{UntracedName: "alice"}, nil
+}
+
+func TestCertRevoke_AdvisesTheNameIfRenewalsAreUntraced(t *testing.T) {
+	r := &untracedRevoker{}
+	code, _, stderr := ctltest.Run(t, "cert", "revoke", "1000", "--socket", r.serve(t, r))
+	if code != 0 || !strings.Contains(stderr, `other certificates of "alice" may be renewals`) {
+		t.Errorf("exit code %d, %q", code, stderr)
+	}
+}
+
 func TestCertRevoke_SparesTheCAsAboveAnIntermediate(t *testing.T) {
 	root := testca.Root(t, "root")
 	company := root.Intermediate(t, "company")

@@ -38,8 +38,9 @@ func certRevokeCommand() *cli.Command {
 		Usage:     "Revoke certificates",
 		ArgsUsage: "SERIAL|NAME|FILE",
 		Description: `All members reject a revoked certificate and close its connections. This cannot be
-undone. SERIAL revokes one certificate, NAME all certificates of that name. A member
-whose certificate is revoked issues itself a new one; to shut a member out, use
+undone. NAME revokes all certificates and tokens of that name. SERIAL and FILE revoke a
+certificate and its renewals; with --reason superseded the renewals stay valid. A
+member whose certificate is revoked issues itself a new one; to shut a member out, use
 "cleatctl member remove".
 
 The cluster has no record of a certificate that was signed elsewhere with an imported
@@ -85,7 +86,11 @@ func certRevoke(c *cli.Context) error {
 	}
 	return connect.WithSocket(c, output.ListFormats, func(ctx context.Context, s *connect.Session) error {
 		request := &admin.RevokeCertificateRequest{Certificate: which, Reason: reason, Unrecorded: c.Bool("unrecorded")}
-		response, err := revokeByNameOrFile(ctx, s.Admin(), request)
+		response, untraced, err := revokeByNameOrFile(ctx, s.Admin(), request)
+		for _, name := range untraced {
+			terminal.Note(c, "other certificates of %q may be renewals whose predecessors are not recorded; "+
+				"after a theft, revoke that name", name)
+		}
 		if err != nil {
 			if len(response.GetCertificates()) > 0 { // others of the file
 				err = errors.Join(err, printCertificates(s, response.GetCertificates()))
@@ -98,32 +103,35 @@ func certRevoke(c *cli.Context) error {
 		if request.Unrecorded && strings.Trim(which, "0123456789") == "" {
 			terminal.Note(c, "%s was read as a decimal number; if openssl printed it, revoke 0x%[1]s", which)
 		}
+		if n := response.GetTokens(); n > 0 {
+			terminal.Note(c, "tokens of %q revoked: %d", which, n)
+		}
 		return printCertificates(s, response.GetCertificates())
 	})
 }
 
 // revokeByNameOrFile prefers a name to a file, which would leave the other certificates
-// of that name valid.
+// of that name valid. It also returns the names that may have further renewals.
 func revokeByNameOrFile(
 	ctx context.Context, member admin.AdminClient, r *admin.RevokeCertificateRequest,
-) (*admin.RevokeCertificateResponse, error) {
-	response, err := member.RevokeCertificate(ctx, r)
+) (response *admin.RevokeCertificateResponse, untraced []string, err error) {
+	response, err = member.RevokeCertificate(ctx, r)
 	if status.Code(err) != codes.NotFound {
-		return response, err
+		return response, appendUntraced(nil, response), err
 	}
 	if info, missing := os.Stat(r.Certificate); missing != nil || info.IsDir() {
 		if r.Unrecorded {
-			return nil, err
+			return nil, nil, err
 		}
-		return nil, fmt.Errorf("%w; for a certificate that was signed elsewhere, give its file; "+
+		return nil, nil, fmt.Errorf("%w; for a certificate that was signed elsewhere, give its file; "+
 			"or, if it is of an imported CA key, its serial number with --unrecorded", err)
 	}
 	certs, err := readCertificates(r.Certificate)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if certs == nil {
-		return nil, os.ErrNotExist // deleted meanwhile
+		return nil, nil, os.ErrNotExist // deleted meanwhile
 	}
 	response = new(admin.RevokeCertificateResponse)
 	var failed []error
@@ -137,8 +145,16 @@ func revokeByNameOrFile(
 			failed = append(failed, fmt.Errorf("certificate %s: %w", leaf.SerialNumber, err))
 		}
 		response.Certificates = append(response.Certificates, done.GetCertificates()...)
+		untraced = appendUntraced(untraced, done)
 	}
-	return response, errors.Join(failed...)
+	return response, untraced, errors.Join(failed...)
+}
+
+func appendUntraced(names []string, r *admin.RevokeCertificateResponse) []string {
+	if name := r.GetUntracedName(); name != "" && !slices.Contains(names, name) {
+		return append(names, name)
+	}
+	return names
 }
 
 // withoutChains returns the certificates that are not CAs. If there are none, it returns
