@@ -282,7 +282,7 @@ func awaitRequests(t *testing.T, what string, counter *atomic.Int64, want int64)
 }
 
 // The state is replaced while the learner uploads a base, which is then the last copy of the lost
-// writes. With new recipients, the learner has no turn at the chain until that base is complete.
+// writes. New recipients make it begin that base.
 func TestReplacedState_ComparesABaseThatWasInFlight(t *testing.T) {
 	t.Setenv("AWS_ACCESS_KEY_ID", s3server.ID)
 	t.Setenv("AWS_SECRET_ACCESS_KEY", s3server.Secret)
