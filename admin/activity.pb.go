@@ -512,6 +512,7 @@ type ClientActivity struct {
 	GrantedLeases int64                  `protobuf:"varint,4,opt,name=granted_leases,json=grantedLeases,proto3" json:"granted_leases,omitempty"` // here, that still exist
 	RenewedLeases int64                  `protobuf:"varint,5,opt,name=renewed_leases,json=renewedLeases,proto3" json:"renewed_leases,omitempty"` // here, within their TTL
 	Connections   int64                  `protobuf:"varint,6,opt,name=connections,proto3" json:"connections,omitempty"`                          // open ones with a certificate; always 0 from an older member
+	Wildcard      bool                   `protobuf:"varint,7,opt,name=wildcard,proto3" json:"wildcard,omitempty"`                                // a wildcard has named the user of one of them, which withholds the role root
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -586,6 +587,13 @@ func (x *ClientActivity) GetConnections() int64 {
 		return x.Connections
 	}
 	return 0
+}
+
+func (x *ClientActivity) GetWildcard() bool {
+	if x != nil {
+		return x.Wildcard
+	}
+	return false
 }
 
 // PrefixActivity counts the operations under a prefix, including longer prefixes.
@@ -1406,14 +1414,15 @@ const file_activity_proto_rawDesc = "" +
 	"\brequests\x18\x03 \x01(\x03R\brequests\x12%\n" +
 	"\x0ereceived_bytes\x18\x04 \x01(\x03R\rreceivedBytes\x12\x1d\n" +
 	"\n" +
-	"sent_bytes\x18\x05 \x01(\x03R\tsentBytes\"\x82\x02\n" +
+	"sent_bytes\x18\x05 \x01(\x03R\tsentBytes\"\x9e\x02\n" +
 	"\x0eClientActivity\x121\n" +
 	"\x06client\x18\x01 \x01(\v2\x19.cleat.admin.v1.RequesterR\x06client\x121\n" +
 	"\atraffic\x18\x02 \x01(\v2\x17.cleat.admin.v1.TrafficR\atraffic\x12\x1a\n" +
 	"\bwatchers\x18\x03 \x01(\x03R\bwatchers\x12%\n" +
 	"\x0egranted_leases\x18\x04 \x01(\x03R\rgrantedLeases\x12%\n" +
 	"\x0erenewed_leases\x18\x05 \x01(\x03R\rrenewedLeases\x12 \n" +
-	"\vconnections\x18\x06 \x01(\x03R\vconnections\"[\n" +
+	"\vconnections\x18\x06 \x01(\x03R\vconnections\x12\x1a\n" +
+	"\bwildcard\x18\a \x01(\bR\bwildcard\"[\n" +
 	"\x0ePrefixActivity\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x121\n" +
 	"\atraffic\x18\x02 \x01(\v2\x17.cleat.admin.v1.TrafficR\atraffic\"\x84\x02\n" +

@@ -442,8 +442,14 @@ type FollowInventory struct {
 	GracePeriod *durationpb.Duration `protobuf:"bytes,5,opt,name=grace_period,json=gracePeriod,proto3" json:"grace_period,omitempty"`
 	// trusted_ca_users is this member's setting.
 	TrustedCaUsers []string `protobuf:"bytes,6,rep,name=trusted_ca_users,json=trustedCaUsers,proto3" json:"trusted_ca_users,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// wildcard_administrators has a message for each file of CAs that can name users with the role
+	// root only through a wildcard. It names them, and the patterns that list them.
+	WildcardAdministrators []string `protobuf:"bytes,7,rep,name=wildcard_administrators,json=wildcardAdministrators,proto3" json:"wildcard_administrators,omitempty"`
+	// restricts_administration is set unless every client may administer through this member while
+	// authentication is off.
+	RestrictsAdministration bool `protobuf:"varint,8,opt,name=restricts_administration,json=restrictsAdministration,proto3" json:"restricts_administration,omitempty"`
+	unknownFields           protoimpl.UnknownFields
+	sizeCache               protoimpl.SizeCache
 }
 
 func (x *FollowInventory) Reset() {
@@ -516,6 +522,20 @@ func (x *FollowInventory) GetTrustedCaUsers() []string {
 		return x.TrustedCaUsers
 	}
 	return nil
+}
+
+func (x *FollowInventory) GetWildcardAdministrators() []string {
+	if x != nil {
+		return x.WildcardAdministrators
+	}
+	return nil
+}
+
+func (x *FollowInventory) GetRestrictsAdministration() bool {
+	if x != nil {
+		return x.RestrictsAdministration
+	}
+	return false
 }
 
 type LoadRequest struct {
@@ -873,14 +893,16 @@ const file_follow_proto_rawDesc = "" +
 	"\tsuccessor\x18\a \x01(\x06R\tsuccessor\x12:\n" +
 	"\vlease_grace\x18\b \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"leaseGrace\x12=\n" +
-	"\tinventory\x18\t \x01(\v2\x1f.cleat.admin.v1.FollowInventoryR\tinventory\"\x98\x02\n" +
+	"\tinventory\x18\t \x01(\v2\x1f.cleat.admin.v1.FollowInventoryR\tinventory\"\x8c\x03\n" +
 	"\x0fFollowInventory\x12!\n" +
 	"\fauth_enabled\x18\x01 \x01(\bR\vauthEnabled\x12%\n" +
 	"\x0epassword_users\x18\x02 \x01(\x03R\rpasswordUsers\x120\n" +
 	"\x14first_password_users\x18\x03 \x03(\tR\x12firstPasswordUsers\x12!\n" +
 	"\fshortest_ttl\x18\x04 \x01(\x03R\vshortestTtl\x12<\n" +
 	"\fgrace_period\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vgracePeriod\x12(\n" +
-	"\x10trusted_ca_users\x18\x06 \x03(\tR\x0etrustedCaUsers\"9\n" +
+	"\x10trusted_ca_users\x18\x06 \x03(\tR\x0etrustedCaUsers\x127\n" +
+	"\x17wildcard_administrators\x18\a \x03(\tR\x16wildcardAdministrators\x129\n" +
+	"\x18restricts_administration\x18\b \x01(\bR\x17restrictsAdministration\"9\n" +
 	"\vLoadRequest\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\"\xc0\x02\n" +

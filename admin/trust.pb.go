@@ -72,7 +72,8 @@ type IdentifyCertificateResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Refusal       string                 `protobuf:"bytes,1,opt,name=refusal,proto3" json:"refusal,omitempty"` // empty if it is accepted
 	User          string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
-	Issuer        string                 `protobuf:"bytes,3,opt,name=issuer,proto3" json:"issuer,omitempty"` // empty for the cluster CA
+	Issuer        string                 `protobuf:"bytes,3,opt,name=issuer,proto3" json:"issuer,omitempty"`                                     // empty for the cluster CA
+	WithholdsRoot bool                   `protobuf:"varint,4,opt,name=withholds_root,json=withholdsRoot,proto3" json:"withholds_root,omitempty"` // the user has the role root, but only a wildcard names it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -128,17 +129,25 @@ func (x *IdentifyCertificateResponse) GetIssuer() string {
 	return ""
 }
 
+func (x *IdentifyCertificateResponse) GetWithholdsRoot() bool {
+	if x != nil {
+		return x.WithholdsRoot
+	}
+	return false
+}
+
 var File_trust_proto protoreflect.FileDescriptor
 
 const file_trust_proto_rawDesc = "" +
 	"\n" +
 	"\vtrust.proto\x12\x0ecleat.admin.v1\".\n" +
 	"\x1aIdentifyCertificateRequest\x12\x10\n" +
-	"\x03der\x18\x01 \x01(\fR\x03der\"c\n" +
+	"\x03der\x18\x01 \x01(\fR\x03der\"\x8a\x01\n" +
 	"\x1bIdentifyCertificateResponse\x12\x18\n" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +
-	"\x06issuer\x18\x03 \x01(\tR\x06issuer2w\n" +
+	"\x06issuer\x18\x03 \x01(\tR\x06issuer\x12%\n" +
+	"\x0ewithholds_root\x18\x04 \x01(\bR\rwithholdsRoot2w\n" +
 	"\x05Trust\x12n\n" +
 	"\x13IdentifyCertificate\x12*.cleat.admin.v1.IdentifyCertificateRequest\x1a+.cleat.admin.v1.IdentifyCertificateResponseB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
 

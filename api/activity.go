@@ -106,6 +106,7 @@ func (s *activityServer) own(r *admin.OwnReportRequest) *admin.MemberActivity {
 			watchers[client] += int64(group.Len())
 		}
 		s.tracker.Report(own, now, watchers, s.connections())
+		s.markWildcards(own.Clients)
 	}
 	if limit := r.Report.GetWatcherLimit(); limit > 0 {
 		own.Watchers, own.WatcherCount = s.watchers(r.Report.WatcherPrefix, int(limit))
@@ -125,6 +126,20 @@ func (s *activityServer) connections() map[activity.Client]int64 {
 		counts[activity.Client{User: p.Identity.Name, Issuer: p.Identity.Issuer, Address: p.Host}]++
 	}
 	return counts
+}
+
+// markWildcards marks the clients that have a connection whose user a wildcard has named.
+func (s *activityServer) markWildcards(clients []*admin.ClientActivity) {
+	named := map[[3]string]bool{}
+	key := func(r *admin.Requester) [3]string { return [3]string{r.GetUser(), r.GetIssuer(), r.GetAddress()} }
+	for p := range s.peers {
+		if p.Identity.Wildcard {
+			named[key(activity.Client{User: p.Identity.Name, Issuer: p.Identity.Issuer, Address: p.Host}.Proto())] = true
+		}
+	}
+	for _, c := range clients {
+		c.Wildcard = named[key(c.Client)]
+	}
 }
 
 func (s *activityServer) ownLease(id int64, now time.Time) *admin.LeaseActivity {

@@ -25,9 +25,10 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// Administration is what needs the role root when authentication is on. While it is
-// off, every caller may administer, unless RestrictAdministration limits that. Either
-// way the member's log names the caller of each action.
+// Administration is what needs the role root when authentication is on. While it is off,
+// RestrictAdministration limits it to the Unix socket, the user root and the role root.
+// Only this member checks that: the state does not know its settings, and accepts any
+// caller. Either way the member's log names the caller of each action.
 
 // requireAdmin is identity for administrative requests.
 func (c *caller) requireAdmin(ctx context.Context) (state.Identity, error) {
@@ -35,16 +36,30 @@ func (c *caller) requireAdmin(ctx context.Context) (state.Identity, error) {
 	if err != nil {
 		return id, err
 	}
-	return id, c.checkAdmin(id)
+	return id, c.checkAdmin()
 }
 
-// checkAdmin returns an error unless the identity may administer.
-func (c *caller) checkAdmin(id state.Identity) error {
-	if c.rules.Enabled || !c.authorizer.rootOnly.Load() || id.Root || id.Name == "root" {
-		return c.rules.CheckAdmin(auth.Caller(id))
+// checkAdmin returns an error unless the caller may administer. Its result counts only
+// after a successful call of identity.
+func (c *caller) checkAdmin() error {
+	id := auth.Caller(c.id)
+	switch {
+	case !c.rules.Enabled && !c.authorizer.rootOnly.Load():
+		return nil
+	case c.rules.WithholdsRootRole(id):
+		return wildcardError(id.Name)
+	case c.rules.Enabled:
+		return c.rules.CheckAdmin(id)
+	case id.Root || id.Name == "root" || c.rules.HasRootRole(id):
+		return nil
 	}
-	return status.Errorf(codes.PermissionDenied,
-		"cleat: user %q may not administer the cluster (administrators = \"root\"): use a member's Unix socket, or a certificate of the user root", id.Name)
+	return status.Errorf(codes.PermissionDenied, "cleat: user %q may not administer the cluster: "+
+		"use a member's Unix socket, or the certificate of a user with the role root", id.Name)
+}
+
+func wildcardError(user string) error {
+	return status.Errorf(codes.PermissionDenied, "cleat: a wildcard does not give an outside certificate "+
+		"the role root: list the user %q by name in trusted-ca-users", user)
 }
 
 // awaitAdmin is requireAdmin for requests that need no quorum otherwise. See awaitRules.
@@ -56,9 +71,9 @@ func (c *caller) awaitAdmin(ctx context.Context) error {
 	return err
 }
 
-// confirmAdmin is requireAdmin for changes of the membership. The state does not
-// authorize them again when it applies them, so a member that lags must not
-// decide by its own rules. waitError is that of syncWith.
+// confirmAdmin is requireAdmin for changes that the state does not authorize again when
+// it applies them, such as those of the membership. A member that lags must not decide
+// them by its own rules. waitError is that of syncWith.
 func (c call) confirmAdmin(ctx context.Context, waitError func(context.Context, error) error) error {
 	if c.isLocalAdmin(ctx) {
 		return nil
@@ -68,6 +83,17 @@ func (c call) confirmAdmin(ctx context.Context, waitError func(context.Context, 
 	}
 	_, err := c.requireAdmin(ctx)
 	return err
+}
+
+// commandAdmin is identity for administrative commands, which the state authorizes only
+// while authentication is on.
+func (c call) commandAdmin(ctx context.Context) (state.Identity, error) {
+	if c.authorizer.rootOnly.Load() {
+		if err := c.confirmAdmin(ctx, c.authorizer.deadlines.waitError); err != nil {
+			return state.Identity{}, err
+		}
+	}
+	return c.identity(ctx)
 }
 
 // adminOnly wraps a handler that only administrators may call.

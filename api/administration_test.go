@@ -5,11 +5,13 @@ package api
 import (
 	"context"
 	"fmt"
+	"net"
 	"net/http"
 	"os"
 	"path"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -17,10 +19,12 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/state"
 )
 
 // Methods that neither list has are administrative actions.
@@ -54,7 +58,11 @@ func TestAdministration_IsRestrictedAndLoggedForEveryMethod(t *testing.T) {
 		t.Cleanup(func() { _ = conn.Close() })
 		return conn
 	}
-	alice, root, socket := dial("alice"), dial("root"), s.dial(t)
+	alice, ops, root, socket := dial("alice"), dial("ops"), dial("root"), s.dial(t)
+	_, err := s.client(t).UserAdd(t.Context(), "ops", "secret")
+	wantStatus(t, "add the user", err, nil)
+	_, err = s.client(t).UserGrantRole(t.Context(), "ops", "root")
+	wantStatus(t, "grant the role", err, nil)
 	denied := func(conn *grpc.ClientConn, r rpc) bool {
 		return status.Code(firstResult(t.Context(), conn, r)) == codes.PermissionDenied
 	}
@@ -72,7 +80,7 @@ func TestAdministration_IsRestrictedAndLoggedForEveryMethod(t *testing.T) {
 		}
 		s.RestrictAdministration(false)
 		if denied(alice, r) {
-			t.Errorf("%s is denied by default", name)
+			t.Errorf("%s is denied without the restriction", name)
 		}
 		logged := slices.ContainsFunc(strings.Split(s.logs.String(), "\n"), func(line string) bool {
 			return strings.Contains(line, " call="+name+" ") && strings.Contains(line, " user=alice remote=127.0.0.1:")
@@ -81,8 +89,9 @@ func TestAdministration_IsRestrictedAndLoggedForEveryMethod(t *testing.T) {
 			t.Errorf("%s is logged: %v", name, logged)
 		}
 		s.RestrictAdministration(true)
-		if got := []bool{denied(alice, r), denied(root, r), denied(socket, r)}; !slices.Equal(got, []bool{true, false, false}) {
-			t.Errorf("%s is denied to alice, root and the socket: %v", name, got)
+		got := []bool{denied(alice, r), denied(ops, r), denied(root, r), denied(socket, r)}
+		if !slices.Equal(got, []bool{name != "Compact", false, false, false}) {
+			t.Errorf("%s is denied to alice, the role root, the user root and the socket: %v", name, got)
 		}
 		if name == "Alarm" {
 			r.request = &pb.AlarmRequest{Action: pb.AlarmRequest_GET}
@@ -100,7 +109,7 @@ func TestAdministration_IsRestrictedAndLoggedThroughTheGateway(t *testing.T) {
 	defer web.CloseIdleConnections()
 	text := s.accessesOf(t, "writes", func() {
 		response, err := web.Post("https://"+address+"/v3/maintenance/alarm", "application/json", strings.NewReader(`{"action":"ACTIVATE","alarm":"CORRUPT"}`))
-		if code, body := statusAndBody(t, response, err); code != http.StatusForbidden || !strings.Contains(body, "administrators") {
+		if code, body := statusAndBody(t, response, err); code != http.StatusForbidden || !strings.Contains(body, "may not administer") {
 			t.Errorf("%d %s", code, body)
 		}
 	})
@@ -161,6 +170,61 @@ func TestAdministration_LogsWhatIsGrantedAndRevoked(t *testing.T) {
 	} {
 		if !strings.Contains(text, access) || s.logged(member) != 1 {
 			t.Errorf("want %s in\n%s\nand %s in\n%s", access, text, member, s.logs)
+		}
+	}
+}
+
+// Without authentication the state accepts any caller, so the member must catch up first.
+func TestAdministration_EndsWithTheRoleAtAMemberThatLags(t *testing.T) {
+	requests := map[string]func(*grpc.ClientConn) error{
+		"alarm": func(conn *grpc.ClientConn) error {
+			r := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_CORRUPT}
+			return errorOf(pb.NewMaintenanceClient(conn).Alarm(t.Context(), r))
+		},
+		"grant": func(conn *grpc.ClientConn) error {
+			r := &pb.AuthUserGrantRoleRequest{User: "alice", Role: "root"}
+			return errorOf(pb.NewAuthClient(conn).UserGrantRole(t.Context(), r))
+		},
+	}
+	for name, request := range requests {
+		s, root := startRevoking(t, state.Format), state.Identity{Root: true}
+		s.RestrictAdministration(true)
+		s.apply(t, state.AuthCommand(root, &pb.AuthUserAddRequest{Name: "alice"}))
+		s.apply(t, state.AuthCommand(root, &pb.AuthUserGrantRoleRequest{User: "alice", Role: "root"}))
+		catchUp := sync.OnceFunc(func() {
+			s.node.commit(state.AuthCommand(root, &pb.AuthUserRevokeRoleRequest{Name: "alice", Role: "root"}))
+		})
+		s.node.fail(nodeFaults{hold: func(context.Context) error { catchUp(); return nil }})
+		if err := request(s.conn); status.Code(err) != codes.PermissionDenied {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestWildcard_WithholdsTheRoleRootInEveryFormat(t *testing.T) {
+	for _, format := range []uint32{state.WildcardFormat - 1, state.WildcardFormat} {
+		s := startRevoking(t, format)
+		s.enableAuth(t)
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		go func() { _ = s.ServeTrusted(l, state.Identity{Name: "alice", Wildcard: true}) }() // until the server closes
+		conn, err := grpc.NewClient(l.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		wantStatus(t, "a put that her role permits", putKey(t.Context(), conn, "a"), nil)
+		grant := &pb.AuthUserGrantRoleRequest{User: "alice", Role: "root"}
+		s.apply(t, state.AuthCommand(state.Identity{Root: true}, grant))
+		for name, err := range map[string]error{
+			"put":     putKey(t.Context(), conn, "z"),
+			"disable": errorOf(pb.NewAuthClient(conn).AuthDisable(t.Context(), new(pb.AuthDisableRequest))),
+		} {
+			if status.Code(err) != codes.PermissionDenied {
+				t.Errorf("%s in format %d: %v", name, format, err)
+			}
 		}
 	}
 }

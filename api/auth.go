@@ -47,12 +47,7 @@ func (s *authServer) describe(d *description) {
 // response is only a header.
 func proposeAuth[P proto.Message](s *authServer) handler[P] {
 	return func(ctx context.Context, c call, r P) (any, error) {
-		if c.authorizer.rootOnly.Load() { // the state does not know this member's settings
-			if err := c.confirmAdmin(ctx, s.deadlines.waitError); err != nil {
-				return nil, err
-			}
-		}
-		id, err := c.identity(ctx)
+		id, err := c.commandAdmin(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -170,7 +165,7 @@ func (s *authServer) userGet(ctx context.Context, c call, r *pb.AuthUserGetReque
 	if err != nil {
 		return nil, err
 	}
-	if err := c.checkAdmin(id); err != nil && r.Name != id.Name {
+	if err := c.checkAdmin(); err != nil && r.Name != id.Name {
 		return nil, err
 	}
 	u, known := rules.User(r.Name)
@@ -181,8 +176,8 @@ func (s *authServer) userGet(ctx context.Context, c call, r *pb.AuthUserGetReque
 }
 
 func (s *authServer) userList(ctx context.Context, c call, _ *pb.AuthUserListRequest) (any, error) {
-	id, rules, err := s.readRules(ctx, c)
-	if err := cmp.Or(err, c.checkAdmin(id)); err != nil {
+	_, rules, err := s.readRules(ctx, c)
+	if err := cmp.Or(err, c.checkAdmin()); err != nil {
 		return nil, err
 	}
 	return &pb.AuthUserListResponse{Header: s.encode.Header(s.revision()), Users: rules.Users()}, nil
@@ -194,7 +189,7 @@ func (s *authServer) roleGet(ctx context.Context, c call, r *pb.AuthRoleGetReque
 	if err != nil {
 		return nil, err
 	}
-	if err := c.checkAdmin(id); err != nil && !rules.HasRole(id.Name, r.Role) {
+	if err := c.checkAdmin(); err != nil && !rules.HasRole(id.Name, r.Role) {
 		return nil, err
 	}
 	role, known := rules.Role(r.Role)
@@ -209,8 +204,8 @@ func (s *authServer) roleGet(ctx context.Context, c call, r *pb.AuthRoleGetReque
 }
 
 func (s *authServer) roleList(ctx context.Context, c call, _ *pb.AuthRoleListRequest) (any, error) {
-	id, rules, err := s.readRules(ctx, c)
-	if err := cmp.Or(err, c.checkAdmin(id)); err != nil {
+	_, rules, err := s.readRules(ctx, c)
+	if err := cmp.Or(err, c.checkAdmin()); err != nil {
 		return nil, err
 	}
 	return &pb.AuthRoleListResponse{Header: s.encode.Header(s.revision()), Roles: rules.Roles()}, nil

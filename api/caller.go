@@ -183,6 +183,13 @@ func (c *caller) localIdentity(ctx context.Context) (state.Identity, error) {
 	if format < state.IssuerFormat {
 		id.Issuer = "" // commands cannot have one yet
 	}
+	if id.Wildcard && format < state.WildcardFormat {
+		// A command cannot say so yet, and the state would grant it the role root.
+		if c.rules.Enabled && c.rules.WithholdsRootRole(auth.Caller(id)) {
+			return state.Identity{}, wildcardError(id.Name)
+		}
+		id.Wildcard = false
+	}
 	if revocations != nil && format >= state.RevocationFormat {
 		id.Revocations = revocations.Version
 	}

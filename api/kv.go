@@ -206,8 +206,12 @@ func (s *kvServer) txn(ctx context.Context, c call, r *pb.TxnRequest) (any, erro
 // txnOf returns the transaction that has only one operation.
 func txnOf(op *pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Success: []*pb.RequestOp{op}} }
 
+// compact is open to every client while authentication is off, because kube-apiserver compacts.
 func (s *kvServer) compact(ctx context.Context, c call, r *pb.CompactionRequest) (any, error) {
-	id, err := c.requireAdmin(ctx)
+	id, err := c.identity(ctx)
+	if err == nil && c.rules.Enabled {
+		err = c.checkAdmin()
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"regexp"
@@ -87,8 +88,8 @@ func (s *maintenanceServer) alarm(ctx context.Context, c call, r *pb.AlarmReques
 		}
 		return s.listAlarms(ctx, c, r.Alarm)
 	}
-	id, err := c.requireAdmin(ctx)
-	if err != nil {
+	id, err := c.commandAdmin(ctx)
+	if err := cmp.Or(err, c.checkAdmin()); err != nil {
 		return nil, err
 	}
 	on := r.Action == pb.AlarmRequest_ACTIVATE

@@ -39,7 +39,7 @@ func (p *permit) identity(rules *auth.Rules) state.Identity {
 	if p.id.Root {
 		return p.id
 	}
-	return state.Identity{Name: p.id.Name, Revision: rules.Revision}
+	return state.Identity{Name: p.id.Name, Revision: rules.Revision, Wildcard: p.id.Wildcard}
 }
 
 func (p *permit) allowedBy(rules *auth.Rules) bool {
@@ -153,6 +153,7 @@ func (c *caller) permitFor(ctx context.Context, reads kv.Range, writes []byte, o
 	if err := a.machine.MayWatch(id, reads.Key, reads.End); err != nil && (a.jwt != nil || !errors.Is(err, auth.ErrOldRevision)) {
 		return nil, err
 	}
+	id.Wildcard = c.id.Wildcard // at any format: the permit may outlast it, and makes no commands
 	p := &permit{id: id, reads: reads, writes: writes, onRevoke: onRevoke}
 	return p, a.permits.add(p)
 }

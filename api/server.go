@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"net"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -308,6 +309,19 @@ func (s *Server) CloseRevoked(revoked func(*x509.Certificate) bool) {
 // if Config.CertificateRevoked is nil.
 func (s *Server) Connections(yield func(certificate.Connection) bool) { s.listeners.Connections(yield) }
 
+// WildcardAdministrators returns the users with the role root that are connected with an
+// outside certificate which does not give them that role, sorted.
+func (s *Server) WildcardAdministrators() (users []string) {
+	rules := s.config.Machine.Rules()
+	for p := range s.listeners.Peers {
+		if rules.WithholdsRootRole(auth.Caller(p.Identity)) {
+			users = append(users, p.Identity.Name)
+		}
+	}
+	slices.Sort(users)
+	return slices.Compact(users)
+}
+
 func (s *Server) start() {
 	s.startOnce.Do(func() {
 		s.networkGRPC.Start()
@@ -368,8 +382,8 @@ func (s *Server) SetLimits(l Limits) {
 // SetAccessLog makes l record all requests for data from now on; nil stops that.
 func (s *Server) SetAccessLog(l *accesslog.Log) { s.recorder.accessLog.Store(l) }
 
-// RestrictAdministration limits administration to the Unix socket and the user root
-// while authentication is off, or lifts that limit.
+// RestrictAdministration limits administration to the Unix socket, the user root and the
+// role root while authentication is off. It may be called at any time.
 func (s *Server) RestrictAdministration(rootOnly bool) { s.authorizer.rootOnly.Store(rootOnly) }
 
 // maxJSONBytes is the largest JSON request: twice gRPC's limit, because base64

@@ -53,11 +53,10 @@ func (s *sourceServer) lineage(ctx context.Context, c call, _ *admin.LineageRequ
 }
 
 func (s *sourceServer) revocations(ctx context.Context, c call, r *admin.SourceRevocationsRequest) (any, error) {
-	id, err := s.reader(ctx, c, false)
-	if err != nil {
+	if _, err := s.reader(ctx, c, false); err != nil {
 		return nil, err
 	}
-	if err := c.checkAdmin(id); err != nil { // again, by the present rules
+	if err := c.checkAdmin(); err != nil { // again, by the present rules
 		return nil, err
 	}
 	items, err := s.machine.LedgerList(time.Time{}, outsideRevocations, nil) // whatever the clock shows

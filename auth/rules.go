@@ -39,13 +39,15 @@ type Permission struct {
 // Caller is the caller of a request. Root may do anything. Revision is the auth
 // revision at which Name was authenticated; it is zero if the caller is not
 // authenticated. Issuer and Revocations belong to the caller's certificate, and have
-// no effect on permissions.
+// no effect on permissions. Wildcard means that an outside CA has given Name through a
+// wildcard; such a caller has the user's roles except root.
 type Caller struct {
 	Root        bool
 	Name        string
 	Revision    uint64
 	Issuer      string
 	Revocations uint64
+	Wildcard    bool
 }
 
 // Rules contain all users and roles at one auth revision. They are immutable
@@ -96,6 +98,13 @@ func (r *Rules) HasRole(user, role string) bool {
 	return has
 }
 
+// HasRootRole reports whether the caller has the rights of the role root, also while
+// authentication is disabled.
+func (r *Rules) HasRootRole(c Caller) bool { return !c.Wildcard && r.HasRole(c.Name, rootName) }
+
+// WithholdsRootRole reports whether the caller's user has the role root, and the caller does not.
+func (r *Rules) WithholdsRootRole(c Caller) bool { return c.Wildcard && r.HasRole(c.Name, rootName) }
+
 // CheckAuthenticated returns ErrUserEmpty if the caller is not authenticated.
 func (r *Rules) CheckAuthenticated(c Caller) error {
 	if r.Enabled && !c.Root && c.Revision == 0 {
@@ -117,7 +126,7 @@ func (r *Rules) CheckAdmin(c Caller) error {
 	if _, known := r.users[c.Name]; !known {
 		return ErrUserNotFound
 	}
-	if !r.HasRole(c.Name, rootName) {
+	if !r.HasRootRole(c) {
 		return ErrDenied
 	}
 	return nil
@@ -180,7 +189,7 @@ func (r *Rules) check(c Caller, key, end []byte, may func(*userRights, []byte, [
 	case c.Revision < r.Revision:
 		return ErrOldRevision
 	}
-	if r.HasRole(c.Name, rootName) || may(r.rightsOf(c.Name), key, end) {
+	if r.HasRootRole(c) || may(r.rightsOf(c.Name), key, end) {
 		return nil
 	}
 	return ErrDenied
@@ -202,6 +211,9 @@ func (r *Rules) rightsOf(user string) *userRights {
 	}
 	var reads, writes []keyrange.Interval
 	for _, name := range u.Roles {
+		if name == rootName {
+			continue // it may have permissions, which a caller behind a wildcard must not get
+		}
 		for _, p := range r.roles[name].Permissions {
 			s := keyrange.Of(p.Key, p.End)
 			if p.Type == authpb.Permission_READ || p.Type == authpb.Permission_READWRITE {

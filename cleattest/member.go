@@ -65,7 +65,8 @@ func memberConfig(name, dir, sockets string) settings.Config {
 	c := settings.Default()
 	c.Name, c.DataDir, c.Socket = name, filepath.Join(dir, name), filepath.Join(sockets, name+".sock")
 	c.Advertise, c.ListenClient, c.ListenPeer, c.ListenCA = "127.0.0.1", anyPort, anyPort, anyPort
-	c.ReserveBytes = 0 // a nearly full disk still has room for a test
+	c.ReserveBytes = 0                           // a nearly full disk still has room for a test
+	c.Administrators = settings.AnyAdministrator // as in the etcd that it stands in for
 	c.BcryptCost = int64(bcrypt.MinCost)
 	return c
 }

@@ -88,7 +88,7 @@ func (m *member) isNetworkUnrestricted(r *admin.Raft) bool {
 func (m *member) notices() []*admin.Notice {
 	return slices.Concat(
 		m.port.Notices(time.Now()),
-		m.port.AdministratorNotices(m.administrators()),
+		m.wildcardNotices(),
 		m.addressNotices.list(),
 		m.salvageNotices(),
 		m.loadingNotices(),
@@ -122,7 +122,7 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 		Propose:        m.view.Node.Propose,
 		Dir:            m.Dir.Path(),
 		Free:           m.Reserve.FreeAboveReserve,
-		TrustedCAUsers: func() []string { return m.Config().TrustedCAUsers },
+		DescribeAccess: m.describeAccess,
 	}
 	if m.IsTrial() { // it would serve the source's data in plaintext
 		f.Register(partial.Refusing{Next: r, Refusal: process.ErrTrial})
@@ -130,5 +130,5 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 		f.Register(r)
 	}
 	m.backups.Register(r)
-	admin.RegisterTrustServer(r, outside.Service{Port: m.port})
+	admin.RegisterTrustServer(r, outside.Service{Port: m.port, HasRootRole: m.hasRootRole})
 }

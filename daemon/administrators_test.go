@@ -14,15 +14,14 @@ import (
 
 func TestAdministrators_FollowReloads(t *testing.T) {
 	o := testOptions(t, shortDir(t))
-	o.Config.Administrators = settings.RootAdministrator
 	r := beginReloading(t, o)
 	alice, err := clientv3.New(clientv3.Config{Endpoints: []string{"https://" + r.d.process.Listeners.Status().Client}, TLS: r.issue(), Logger: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer alice.Close()
-	if _, err := alice.RoleAdd(testContext(t), "a"); err == nil || !strings.Contains(err.Error(), "administrators") {
-		t.Errorf("with administrators = root: %v", err)
+	if _, err := alice.RoleAdd(testContext(t), "a"); err == nil || !strings.Contains(err.Error(), "may not administer") {
+		t.Errorf("by default: %v", err)
 	}
 	if err := r.reloadWith(func(c *settings.Config) { c.Administrators = settings.AnyAdministrator }).Err; err != nil {
 		t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/outside"
@@ -87,13 +88,25 @@ func (m *member) openPKI(ctx context.Context, offline bool) error {
 	return nil
 }
 
-// administrators returns the users with the role root, if authentication is enabled.
-func (m *member) administrators() []string {
-	rules := m.machine.Rules()
-	if !rules.Enabled {
-		return nil
+func (m *member) hasRootRole(user string) bool { return m.machine.Rules().HasRole(user, "root") }
+
+// wildcardNotices reports the connected clients from which a wildcard withholds the role root.
+// There are none until the member serves clients; other members may ask before.
+func (m *member) wildcardNotices() []*admin.Notice {
+	if server := m.activity.server.Load(); server != nil {
+		return m.port.AdministratorNotices(server.WildcardAdministrators())
 	}
-	return slices.DeleteFunc(rules.Users(), func(user string) bool { return !rules.HasRole(user, "root") })
+	return nil
+}
+
+// describeAccess adds what this member's settings change for the clients of a source.
+func (m *member) describeAccess(found *admin.FollowInventory) {
+	found.TrustedCaUsers = m.Config().TrustedCAUsers
+	found.RestrictsAdministration = m.Config().Administrators == settings.RootAdministrator
+	administrators := slices.DeleteFunc(m.machine.Rules().Users(), func(user string) bool { return !m.hasRootRole(user) })
+	for _, n := range m.port.AdministratorNotices(administrators) {
+		found.WildcardAdministrators = append(found.WildcardAdministrators, n.What+"; "+n.Advice)
+	}
 }
 
 // followOutsideFiles polls only while the settings name a file.

@@ -24,12 +24,15 @@ import (
 // name; it is empty for all other callers, and has no effect on permissions.
 // Revocations is the version of the [Revocations] that the caller's certificate was
 // verified against; it is zero if there is no certificate, and before [RevocationFormat].
+// Wildcard is set if a wildcard has let the outside CA give the name, which withholds the
+// role root.
 type Identity struct {
 	Root        bool
 	Name        string
 	Revision    uint64
 	Issuer      string
 	Revocations uint64
+	Wildcard    bool
 }
 
 // commandVersion is the first byte of every command: the format that it
@@ -38,6 +41,9 @@ const commandVersion = 1
 
 // IssuerFormat is the format that a command requires if its [Identity] has an issuer.
 const IssuerFormat = 8
+
+// WildcardFormat is the format that a command requires if its [Identity] has Wildcard set.
+const WildcardFormat = 10
 
 // kind is the type of a command. The numbers are stored in the log: never reuse
 // one.
@@ -107,6 +113,7 @@ const (
 	flagTagged      = 4  // values may be compressed (see compress.go)
 	flagIssuer      = 8  // the issuer follows the auth revision
 	flagRevocations = 16 // the version of the revocations precedes the body
+	flagWildcard    = 32
 )
 
 // ErrCommand: the bytes are not a command of this format.
@@ -127,6 +134,9 @@ func appendPrefix(b []byte, k kind, id Identity) []byte {
 	}
 	if id.Revocations != 0 {
 		version, flags = RevocationFormat, flags|flagRevocations
+	}
+	if id.Wildcard {
+		version, flags = WildcardFormat, flags|flagWildcard
 	}
 	b = append(b, version, byte(k), flags)
 	b = binary.AppendUvarint(b, uint64(len(id.Name)))
@@ -149,7 +159,7 @@ func splitCommand(c []byte) (k kind, id Identity, body []byte, err error) {
 		return 0, Identity{}, nil, fmt.Errorf("%w: %d bytes", ErrCommand, len(c))
 	}
 	f := fieldReader{rest: c[3:]}
-	id = Identity{Root: c[2]&flagRoot != 0, Name: string(f.bytes())}
+	id = Identity{Root: c[2]&flagRoot != 0, Name: string(f.bytes()), Wildcard: c[2]&flagWildcard != 0}
 	if c[2]&flagRevision != 0 {
 		id.Revision = f.uvarint()
 	}

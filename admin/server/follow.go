@@ -28,7 +28,7 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// Follower implements admin.FollowServer. All fields but TrustedCAUsers are required.
+// Follower implements admin.FollowServer. All fields but DescribeAccess are required.
 type Follower struct {
 	admin.UnimplementedFollowServer
 
@@ -40,8 +40,8 @@ type Follower struct {
 	// bytes may be used there.
 	Dir  string
 	Free func() (int64, error)
-	// TrustedCAUsers returns the setting of that name.
-	TrustedCAUsers func() []string
+	// DescribeAccess fills in the fields of an inventory that depend on the member's settings.
+	DescribeAccess func(*admin.FollowInventory)
 }
 
 // Register adds the service to the gRPC server of the Unix socket.

@@ -63,8 +63,8 @@ func (f *Follower) beginGrace(ctx context.Context, fenced bool) error {
 func (f *Follower) inventory() *admin.FollowInventory {
 	rules := f.Machine.Rules()
 	found := &admin.FollowInventory{AuthEnabled: rules.Enabled, GracePeriod: durationpb.New(lease.GracePeriod)}
-	if f.TrustedCAUsers != nil {
-		found.TrustedCaUsers = f.TrustedCAUsers()
+	if f.DescribeAccess != nil {
+		f.DescribeAccess(found)
 	}
 	for _, name := range rules.Users() {
 		if user, _ := rules.User(name); user.NoPassword || len(user.Hash) == 0 {

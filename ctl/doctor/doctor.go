@@ -56,7 +56,6 @@ func Examine(ctx context.Context, s Subject) Findings {
 		e.disk()
 		e.certificates()
 		e.exportedKey()
-		e.administrators(ctx)
 		e.ports(ctx)
 	}
 	e.socketFile()

@@ -5,6 +5,7 @@ package follow
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -68,6 +69,14 @@ func (f *Follower) reportInventory(found *admin.FollowInventory) {
 		f.Report("Users with a password: %d, such as %q; the passwords stay valid, but their clients log in again, and need a certificate or an agent as well",
 			found.PasswordUsers, found.FirstPasswordUsers)
 	}
+	if found.GetAuthEnabled() {
+		for _, message := range found.WildcardAdministrators {
+			f.warn("clients would lose rights: %s", usertext.Line(message))
+		}
+	} else if found.GetRestrictsAdministration() {
+		f.Report("Authentication is off: all clients keep the keys and compaction, but administration, such as a " +
+			"backup with etcdctl, needs the user root, or a user with the role root that trusted-ca-users lists by name")
+	}
 	if ttl := found.GetShortestTtl(); ttl > 0 {
 		f.Report("The shortest TTL of a lease is %v; a take-over with --fence adds a grace period of %v, and any other adds none",
 			time.Duration(ttl)*time.Second, found.GracePeriod.AsDuration())
@@ -78,6 +87,10 @@ func (f *Follower) reportInventory(found *admin.FollowInventory) {
 // move would change. The source stays as it is, and this cluster goes on following.
 func (f *Follower) CheckTakeOver(ctx context.Context) error {
 	state, err := f.prepareTakeOver(ctx, nil)
+	// The report describes this cluster's copy of the users. checkReady returns any other error.
+	if err == nil && errors.Is(f.compareUsers(ctx), errNeedsSnapshot) {
+		state, err = f.load(ctx)
+	}
 	if err == nil {
 		err = f.whileFollowing(ctx, state, func(ctx context.Context) error {
 			if err := f.checkReady(ctx); err != nil {

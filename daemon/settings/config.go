@@ -150,7 +150,7 @@ func Default() Config {
 		BackupS3Credentials:   "keys",
 		ContinuousBackupEvery: 10 * time.Second,
 		ContinuousBackupKeep:  7 * 24 * time.Hour,
-		Administrators:        AnyAdministrator,
+		Administrators:        RootAdministrator,
 	}
 }
 

@@ -131,7 +131,7 @@ func All() []Setting {
 		{"access-log-rules", OnReload, "what to record: all, reads, writes or none, with @USER and :PREFIX if only for them, such as none@backup,writes,reads:secret/; the first that matches decides (default: all)", func(c *Config) any { return &c.AuditLogRules }},
 		{"audit-log", OnReload, "deprecated name of access-log", func(c *Config) any { return &c.AuditLog }},
 		{"audit-log-rules", OnReload, "deprecated name of access-log-rules", func(c *Config) any { return &c.AuditLogRules }},
-		{"administrators", OnReload, "any or root: who may administer the cluster through this member while authentication is off: any client, or only callers on the Unix socket and the user root (default: any)", func(c *Config) any { return &c.Administrators }},
+		{"administrators", OnReload, "root or any: who may administer the cluster through this member while authentication is off: only the Unix socket, the user root and the role root, or any client, as in etcd (default: root)", func(c *Config) any { return &c.Administrators }},
 		{"metrics-users", OnReload, "number of users, up to 1000, whose traffic gets series of its own; everybody who can read the metrics then sees their names (default: 0, no metrics by user)", func(c *Config) any { return &c.MetricsUsers }},
 		{"acme-names", OnReload, "names for which ACME clients get certificates: host names, *.DOMAIN for all subdomains, addresses, networks (default: none, ACME is disabled)", func(c *Config) any { return &c.ACMENames }},
 		{"acme-allow", OnReload, "loopback or link-local networks to which names of ACME clients may resolve (default: none)", func(c *Config) any { return &c.ACMEAllow }},

@@ -40,6 +40,9 @@ type Client struct {
 	// Anonymous means that the certificate only admits the client, and does not authenticate it.
 	Anonymous bool
 
+	// Wildcard means that no pattern which matches the certificate spells its user out.
+	Wildcard bool
+
 	// NotBefore and NotAfter are those of the first certificate to expire that the client sends,
 	// ignoring those with a short lifetime if there are others. They are zero for the cluster CA.
 	NotBefore, NotAfter time.Time

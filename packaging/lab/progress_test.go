@@ -27,19 +27,19 @@ func TestProgress_IsShownForLongCommands(t *testing.T) {
 		m.sh(fmt.Sprintf(`echo 'advertise = %q' > /etc/cleat/cleatd.toml`, m.networkPort.address))
 	}
 	putRandom(t, leader.socketClient(), 24<<20)
-	leader.sh("cleatctl cert issue app --out app")
-	for _, name := range []string{"ca.crt", "app.crt", "app.key"} {
-		joining.writeFile("/root/app/"+name, leader.run("cat", "/root/app/"+name)+"\n")
+	leader.sh("cleatctl cert issue root --out root")
+	for _, name := range []string{"ca.crt", "root.crt", "root.key"} {
+		joining.writeFile("/root/root/"+name, leader.run("cat", "/root/root/"+name)+"\n")
 	}
 	leader.networkPort.limitBandwidth(t)
 	rate := regexp.MustCompile(`: [0-9.]+ [kM]?B of [0-9.]+ [kM]?B \([0-9]+ %\), [0-9.]+ [kM]?B/s, [0-9hms]+ left`)
 
-	saved := joining.runInTerminal("cleatctl --endpoints 10.0.0.1:2379 --cacert app/ca.crt --cert app/app.crt --key app/app.key snapshot save backup.db")
+	saved := joining.runInTerminal("cleatctl --endpoints 10.0.0.1:2379 --cacert root/ca.crt --cert root/root.crt --key root/root.key snapshot save backup.db")
 	wantContains(t, saved, "saving")
 	if !rate.MatchString(saved) {
 		t.Errorf("no rate and remaining time in %q", saved)
 	}
-	quiet := joining.exec("cleatctl", "--endpoints", "10.0.0.1:2379", "--cacert", "app/ca.crt", "--cert", "app/app.crt", "--key", "app/app.key", "snapshot", "save", "again.db")
+	quiet := joining.exec("cleatctl", "--endpoints", "10.0.0.1:2379", "--cacert", "root/ca.crt", "--cert", "root/root.crt", "--key", "root/root.key", "snapshot", "save", "again.db")
 	if quiet.code != 0 || strings.Contains(quiet.stdout+quiet.stderr, "saving") {
 		t.Errorf("progress shown without a terminal: %v", quiet)
 	}

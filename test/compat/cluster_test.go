@@ -322,6 +322,7 @@ func addCleatd(c *cluster, learner bool) *member {
 	flags := testcluster.Joinable(
 		fmt.Sprint("--name=m", len(c.members)),
 		"--election-timeout=1s", // etcd's default: an election changes the outcome of a scenario
+		administerAsEtcd,
 	)
 	m := testcluster.Start(c.TB, slices.Concat(flags, inMemory(c.TB), c.flags)...)
 	var remote endpoint

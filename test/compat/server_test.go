@@ -140,9 +140,12 @@ func startCleatSocket(t testing.TB, flags ...string) endpoint {
 	return endpoint{socket: testcluster.Start(t, flags...).Socket()}
 }
 
+// administerAsEtcd lets alice administer while authentication is off.
+const administerAsEtcd = "--administrators=any"
+
 func startCleatTLS(t testing.TB, flags ...string) endpoint {
 	t.Helper()
-	return tlsEndpoint(t, testcluster.Start(t, flags...))
+	return tlsEndpoint(t, testcluster.Start(t, append([]string{administerAsEtcd}, flags...)...))
 }
 
 // tlsEndpoint issues the client certificate of alice, and returns the member's client port

@@ -35,6 +35,8 @@ func (m member) awaitShown(t *testing.T, line, pattern string) []string {
 func TestActivity_OneSocketShowsTheCluster(t *testing.T) {
 	t.Parallel()
 	one, agent := startAgent(t, joinable...)
+	one.must(t, "user add alice --no-password")
+	one.must(t, "user grant-role alice root") // the agent's user
 	two := startCleatd(t, append([]string{"--name=two"}, joinable...)...)
 	join, address := one.invite(t, "--learner")
 	two.must(t, join+" "+address)

@@ -173,7 +173,7 @@ func TestFollow_AnotherCleat(t *testing.T) {
 	first, second := startCleatd(t), startCleatd(t)
 	source, here := store{t, []string{"--endpoints=unix://" + first.Socket()}, first.Process}, store{t, []string{"--endpoints=unix://" + second.Socket()}, second.Process}
 	source.writeHistory(7)
-	flags := append([]string{"--socket=" + second.Socket(), "follow", "--from=https://" + first.client}, first.issue(t)...)
+	flags := append([]string{"--socket=" + second.Socket(), "follow", "--from=https://" + first.client}, first.IssueCertificate(t, "root").Flags()...)
 	follower := testprocess.Start(t, exec.Command(program(t, cleatctl), flags...))
 	awaitSame(t, source, here)
 	source.writeHistory(25)

@@ -83,7 +83,7 @@ func TestOutage_EveryCommandNamesTheMissingMembers(t *testing.T) {
 	var status struct{ Doors struct{ CA string } }
 	var login struct{ Token string }
 	if err := errors.Join(json.Unmarshal([]byte(one.must(t, "status --json")), &status),
-		json.Unmarshal([]byte(one.must(t, "token create --client alice --json")), &login)); err != nil {
+		json.Unmarshal([]byte(one.must(t, "token create --client alice --role root --json")), &login)); err != nil {
 		t.Fatal(err)
 	}
 	if output, code := o.run(t, "login "+status.Doors.CA+" --token="+login.Token, ""); code != 0 {

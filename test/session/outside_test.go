@@ -411,15 +411,9 @@ func TestOutside_APasswordDecidesWhereCertificatesNameNobody(t *testing.T) {
 	for _, line := range []string{"user add root:pw", "role add root", "user grant-role root root", "user add admin:pw", "user grant-role admin root", "auth enable"} {
 		m.must(t, line)
 	}
-	const warning = `users with the role root: "admin"`
-	m.awaitOutput(t, "status", warning)
-
 	testca.Write(t, settings, []byte(`trusted-ca-users = ["{}"]`))
 	m.Signal(t, syscall.SIGHUP)
 	m.Await(t, "configuration reloaded", 1)
-	if out, _, _ := m.ctl(t, "status"); strings.Contains(out, warning) {
-		t.Error(out)
-	}
 	config := clientv3.Config{Endpoints: []string{m.client}, TLS: p.tls(p.Client(t, "admin")), Logger: zap.NewNop()}
 	put := func() error {
 		c, err := clientv3.New(config)

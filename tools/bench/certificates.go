@@ -23,8 +23,8 @@ import (
 // its own CA. All keys are P-256, like cleat's.
 type credentials struct{ ca, cert, key string }
 
-// The users' names. Only the flood has the last two.
-const benchName, quietName, floodName = "bench", "quiet", "flood"
+// The users' names. The first may administer, and only the flood has the last two.
+const benchName, quietName, floodName = "root", "quiet", "flood"
 
 // of returns the files of a user, which are beside that of the CA.
 func (c credentials) of(user string) credentials {

@@ -185,6 +185,7 @@ cleatctl status reports a difference. A member starts although a file is missing
 A path may contain commas and spaces.`,
 	"trusted-ca-users": `A * matches any text, but in the trust domain or host of a URI it does not reach into the path, unless the pattern ends there.
 A pattern with :// or urn: matches URI names, which are tried first, and any other the common name.
+A user gets the role root only from a pattern that spells its name out.
 A certificate that matches no pattern is refused, unless {} is listed. A user may have up to 512 bytes.
 If FILE contains a comma or a space, write the setting as a list in the configuration file.`,
 	"client-crl-file": `A list applies to the certificates and intermediates of the CA whose name, key ID or signature it has, and closes their connections.
@@ -219,7 +220,8 @@ falls behind, requests continue, and it reports how many entries are lost.`,
 	"audit-log":        `It still works. Giving both names different values in the same source is an error.`,
 	"audit-log-rules":  `It still works. Giving both names different values in the same source is an error.`,
 	"administrators": `Administration is everything that needs the role root when authentication is on: members, alarms, users, roles,
-snapshots, hashes and compaction. With authentication on, this setting has no effect. Set it on all members: each applies its own.`,
+snapshots and hashes. Every client may compact the history while authentication is off. With authentication on, this
+setting has no effect. Each member applies its own.`,
 	"backup-to": `For example "/srv/cleat-backups", on another disk or a network file system. Each file is a snapshot in etcd's format,
 which is read back for verification; "cleatctl backup list" shows them. The directory is made if only it is missing. The unit must
 permit writing to it: ReadWritePaths=/srv/cleat-backups, below [Service] in "systemctl edit cleatd".

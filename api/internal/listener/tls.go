@@ -95,7 +95,7 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 	accepted, id := &admission.Conn{Conn: c}, state.Identity{Name: leaf.Subject.CommonName}
 	open := tlsConn{raw: raw, outside: under.outside, reloads: under.offersMember}
 	if open.outside != nil {
-		id = state.Identity{Name: open.outside.User, Issuer: open.outside.Issuer}
+		id = state.Identity{Name: open.outside.User, Issuer: open.outside.Issuer, Wildcard: open.outside.Wildcard}
 		if open.outside.Anonymous {
 			id = state.Identity{}
 		}

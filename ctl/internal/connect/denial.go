@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -137,7 +138,9 @@ func (d Dialer) lookUpUser(c *cli.Context, existenceOnly bool) grant.User {
 	case existenceOnly:
 		_, err = auth.UserList(ctx, new(pb.AuthUserListRequest))
 	default:
-		user.Permissions, err = readPermissions(ctx, auth, user.Name)
+		var roles []string
+		roles, user.Permissions, err = readPermissions(ctx, auth, user.Name)
+		user.Root = !hasToken && d.Socket == "" && slices.Contains(roles, "root")
 	}
 	user.Unknown = errors.Is(failure.EtcdError(err), rpctypes.ErrUserNotFound)
 	return user
@@ -156,18 +159,19 @@ func (d Dialer) certificateUser() string {
 	return certificates[0].Subject.CommonName
 }
 
-func readPermissions(ctx context.Context, auth pb.AuthClient, user string) ([]*authpb.Permission, error) {
+// readPermissions returns the roles of a user, and their permissions.
+func readPermissions(ctx context.Context, auth pb.AuthClient, user string) ([]string, []*authpb.Permission, error) {
 	response, err := auth.UserGet(ctx, &pb.AuthUserGetRequest{Name: user})
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	var all []*authpb.Permission
 	for _, name := range response.GetRoles() {
 		role, err := auth.RoleGet(ctx, &pb.AuthRoleGetRequest{Role: name})
 		if err != nil {
-			return nil, err
+			return response.GetRoles(), nil, err
 		}
 		all = append(all, role.GetPerm()...)
 	}
-	return all, nil
+	return response.GetRoles(), all, nil
 }

@@ -32,6 +32,7 @@ import (
 type User struct {
 	Name        string               // empty if it could not be determined
 	Unknown     bool                 // the cluster has no user of this name
+	Root        bool                 // it has the role root, and has authenticated with its certificate
 	Namespace   string               // the prefix that an agent adds to the user's keys
 	Permissions []*authpb.Permission // of all its roles; the tenants of an agent may not read them
 }
@@ -62,6 +63,8 @@ func (u User) diagnose(request any, folder string) (problem string, commands []s
 	lacking := u.lacking(needs, folder)
 	_, listsLeases := request.(*pb.LeaseLeasesRequest)
 	switch {
+	case u.Root:
+		return "has the role root, which an outside certificate gets only if trusted-ca-users lists its user by name", nil
 	case len(lacking) > 0:
 		return "may not " + strings.Join(output.Map(lacking, need.describe), ", or "), u.newRole(lacking)
 	case lease != 0:

@@ -107,10 +107,8 @@ func (v *version) skippedBlocks(s source) (all []*admin.Notice) {
 	return all
 }
 
-// AdministratorNotices reports the administrators, who are users with the role root, that an
-// outside CA can name through a wildcard. Whoever gets a certificate with such a name
-// administers the cluster without a password. A pattern that spells a user out shows that
-// this is intended.
+// AdministratorNotices reports those of the administrators, who are users with the role root,
+// that an outside CA can name only through a wildcard. Their certificates do not get that role.
 func (p *Port) AdministratorNotices(administrators []string) (all []*admin.Notice) {
 	for _, s := range p.current.Load().sources {
 		var names, entries []string
@@ -124,9 +122,11 @@ func (p *Port) AdministratorNotices(administrators []string) (all []*admin.Notic
 		}
 		if len(names) > 0 {
 			all = append(all, &admin.Notice{
-				Check:  "trusted-ca-users",
-				What:   fmt.Sprintf("a wildcard lets certificates of the CAs in %s log in without a password as users with the role root: %s", s.paths[0], quoteSome(slices.Compact(names))),
-				Advice: fmt.Sprintf(`narrow trusted-ca-users, or set it to ["{}"] to require passwords; if this is intended, add %s to its patterns (%s)`, quoteSome(entries), patternsOf(s.rules)),
+				Check: "trusted-ca-users",
+				What: fmt.Sprintf("certificates of the CAs in %s match only a wildcard, which does not give "+
+					"these users their role root: %s", s.paths[0], quoteSome(slices.Compact(names))),
+				Advice: fmt.Sprintf("if they need it, add %s to the patterns in trusted-ca-users (%s) on every member",
+					quoteSome(entries), patternsOf(s.rules)),
 			})
 		}
 	}

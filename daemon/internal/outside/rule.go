@@ -22,6 +22,9 @@ const unnamedPattern = "{}"
 //	spiffe://example.org/sa/{*}     the user is the part in braces
 //	root, spiffe://ops/{root}       root is named only where it is spelled out
 //	{}                              see unnamedPattern
+//
+// A user gets the role root only from a pattern that spells it out. Otherwise whoever can
+// get a certificate with a name of their choice would administer the cluster.
 type rule struct {
 	pattern string
 	user    string         // the part of the pattern that stands for the user
@@ -148,6 +151,9 @@ func (r rule) canName(user string) bool {
 	return r.users != nil && r.users.MatchString(user) && (user != "root" || r.user == "root")
 }
 
+// spells reports whether the rule names this user without a wildcard.
+func (r rule) spells(user string) bool { return r.user == user && !strings.Contains(user, "*") }
+
 // spell returns the pattern with this name in place of the part that stands for the user.
 func (r rule) spell(name string) string {
 	if r.pattern == r.user {
@@ -162,6 +168,7 @@ func (r rule) spell(name string) string {
 type user struct {
 	name      string
 	anonymous bool
+	wildcard  bool // see certificate.Client
 }
 
 // userOf returns the user by the first rule that matches a URI name, or else the common name.
@@ -169,19 +176,35 @@ func userOf(rules []rule, leaf *x509.Certificate) (user, error) {
 	for _, uri := range leaf.URIs {
 		for _, r := range rules {
 			if name, matches := r.match(uri.String(), true); matches {
-				return user{name: name}, checkSVID(leaf, uri)
+				return named(rules, leaf, name), checkSVID(leaf, uri)
 			}
 		}
 	}
 	for _, r := range rules {
 		if name, matches := r.match(leaf.Subject.CommonName, false); matches {
-			return user{name: name}, nil
+			return named(rules, leaf, name), nil
 		}
 	}
 	if slices.ContainsFunc(rules, func(r rule) bool { return r.pattern == unnamedPattern }) {
 		return user{anonymous: true}, nil
 	}
 	return user{}, fmt.Errorf("trusted-ca-users allows its CA only %s, and root only if that is listed", patternsOf(rules))
+}
+
+// named returns the user of a certificate. The rule that spells it out may follow the wildcard
+// that has matched first, but must match too: one for a URI name does not list a common name.
+func named(rules []rule, leaf *x509.Certificate, name string) user {
+	listed := slices.ContainsFunc(rules, func(r rule) bool { return r.spells(name) && r.matches(leaf) })
+	return user{name: name, wildcard: !listed}
+}
+
+// matches reports whether the rule matches any name of the certificate.
+func (r rule) matches(leaf *x509.Certificate) bool {
+	_, matches := r.match(leaf.Subject.CommonName, false)
+	return matches || slices.ContainsFunc(leaf.URIs, func(uri *url.URL) bool {
+		_, matches := r.match(uri.String(), true)
+		return matches && checkSVID(leaf, uri) == nil
+	})
 }
 
 // checkSVID returns an error if id is a SPIFFE ID, and its certificate is not a valid leaf

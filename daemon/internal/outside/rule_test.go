@@ -105,6 +105,33 @@ func TestRules_RefuseASigningCertificateAsAnSVID(t *testing.T) {
 	}
 }
 
+func TestRules_ListAUserOnlyByAPatternThatSpellsItOut(t *testing.T) {
+	root := testca.Root(t, "ca")
+	files := []string{file(t, testca.PEM(root)), file(t, testca.PEM(testca.Root(t, "other")))}
+	for _, c := range []struct {
+		rules, names string
+		wildcard     bool
+	}{
+		{"", "ops", true},
+		{"o*", "ops", true},
+		{"o*", "o*", true},
+		{"ops", "ops", false},
+		{"* ops", "ops", false},
+		{"* " + files[1] + "=ops", "ops", true},
+		{"{*}.example.org ops", "ops.example.org", true},
+		{"{*}.example.org {ops}.example.org", "ops.example.org", false},
+		{"* spiffe://a/{ops}", "ops", true},
+		{"spiffe://a/{*} ops", "spiffe://a/ops", true},
+		{"spiffe://a/{*} spiffe://a/{ops}", "spiffe://a/ops", false},
+		{"spiffe://*/{ops}", "spiffe://a/ops", false},
+	} {
+		p := open(t, Config{CAFiles: files, Users: strings.Fields(c.rules)})
+		if client, err := p.Identify(root.Client(t, c.names).Chain); err != nil || client.Wildcard != c.wildcard {
+			t.Errorf("%s by %s: %+v, %v", c.names, c.rules, client, err)
+		}
+	}
+}
+
 func TestRules_ReportAdministratorsBehindAWildcard(t *testing.T) {
 	files := []string{file(t, testca.PEM(testca.Root(t, "ca")))}
 	for patterns, want := range map[string]string{

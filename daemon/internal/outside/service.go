@@ -15,6 +15,8 @@ import (
 type Service struct {
 	admin.UnimplementedTrustServer
 	Port *Port
+	// HasRootRole reports whether a user has the role root.
+	HasRootRole func(user string) bool
 }
 
 // IdentifyCertificate decides about a certificate as a handshake does.
@@ -27,5 +29,7 @@ func (s Service) IdentifyCertificate(_ context.Context, r *admin.IdentifyCertifi
 	if err != nil {
 		return &admin.IdentifyCertificateResponse{Refusal: strings.ToValidUTF8(err.Error(), "?")}, nil
 	}
-	return &admin.IdentifyCertificateResponse{User: client.User, Issuer: client.Issuer}, nil
+	return &admin.IdentifyCertificateResponse{
+		User: client.User, Issuer: client.Issuer, WithholdsRoot: client.Wildcard && s.HasRootRole(client.User),
+	}, nil
 }

@@ -179,7 +179,7 @@ func (p *Port) client(admitted user, chain []*x509.Certificate) *certificate.Cli
 	}
 	first := firstToExpire(chain[:max(1, len(chain)-1)]) // the notices of its file report the trusted CA
 	return &certificate.Client{
-		User: admitted.name, Anonymous: admitted.anonymous, Issuer: issuerOf(chain[0]),
+		User: admitted.name, Anonymous: admitted.anonymous, Wildcard: admitted.wildcard, Issuer: issuerOf(chain[0]),
 		NotBefore: first.NotBefore, NotAfter: first.NotAfter, Check: check,
 	}
 }

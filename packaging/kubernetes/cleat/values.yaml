@@ -52,7 +52,7 @@ clients: []
 
 # Outside CAs whose certificates clients may use. An entry is {secret: NAME} or
 # {configMap: NAME}, with key (default: ca.crt) and users, the patterns of the setting
-# trusted-ca-users (default: every common name but root).
+# trusted-ca-users (default: every common name but root). A wildcard never gives the role root.
 trustedCAs: []
 
 # Their revocation lists: {secret: NAME} or {configMap: NAME}, with key (default: ca.crl).

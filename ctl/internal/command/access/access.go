@@ -45,7 +45,7 @@ Example:
 				Flags:  []cli.Flag{&cli.BoolFlag{Name: "yes", Usage: "Do not ask before connected clients are shut out"}},
 				Action: connect.Action(output.AnyFormat, connect.Choose, authEnable),
 			},
-			{Name: "disable", Usage: "Disable authentication: every client has full access", Description: authDisableHelp, Action: connect.Action(output.AnyFormat, connect.Choose, authDisable)},
+			{Name: "disable", Usage: "Disable authentication: every client may read and write all keys", Description: authDisableHelp, Action: connect.Action(output.AnyFormat, connect.Choose, authDisable)},
 			{Name: "status", Usage: "Show whether authentication is enabled", Description: authStatusHelp, Action: connect.Action(output.HeaderFormats, connect.Choose, authStatus)},
 		},
 	}

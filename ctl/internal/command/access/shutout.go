@@ -67,7 +67,7 @@ func findShutOut(ctx context.Context, s *connect.Session) (warnings []string, _ 
 		warnings = append(warnings, missing.String())
 	}
 	for _, user := range slices.Sorted(maps.Keys(hosts)) {
-		why, err := whyShutOut(ctx, s, user)
+		why, err := whyShutOut(ctx, s, user, hasWildcard(report, user))
 		if err != nil {
 			return warnings, err
 		}
@@ -111,8 +111,17 @@ func isConnected(c *admin.ClientActivity, now time.Time) bool {
 	return c.GetConnections() > 0 || c.GetWatchers() > 0 || c.GetRenewedLeases() > 0 || idle < recentRequest
 }
 
-// whyShutOut returns "" if a user has any permission.
-func whyShutOut(ctx context.Context, s *connect.Session, name string) (string, error) {
+// hasWildcard reports whether a wildcard has named the user of any connected client.
+func hasWildcard(report *admin.ReportResponse, user string) bool {
+	return slices.ContainsFunc(report.GetMembers(), func(m *admin.MemberActivity) bool {
+		return slices.ContainsFunc(m.GetClients(), func(c *admin.ClientActivity) bool {
+			return c.GetWildcard() && c.GetClient().GetUser() == user
+		})
+	})
+}
+
+// whyShutOut returns "" if a user has any permission, and its clients get all of them.
+func whyShutOut(ctx context.Context, s *connect.Session, name string, wildcard bool) (string, error) {
 	if name == "" {
 		return "they have no certificate that names a user", nil
 	}
@@ -120,8 +129,14 @@ func whyShutOut(ctx context.Context, s *connect.Session, name string) (string, e
 	if errors.Is(err, rpctypes.ErrUserNotFound) {
 		return fmt.Sprintf("their user %q does not exist", name), nil
 	}
-	if err != nil || slices.Contains(user.Roles, "root") {
+	if err != nil {
 		return "", err
+	}
+	if slices.Contains(user.Roles, "root") {
+		if wildcard {
+			return fmt.Sprintf("their user %q gets its role root only if trusted-ca-users lists it by name", name), nil
+		}
+		return "", nil
 	}
 	for _, role := range user.Roles {
 		granted, err := s.RoleGet(ctx, role)

@@ -131,7 +131,7 @@ client certificate for the user. The command contains a secret token; the cluste
 stores only its hash.
 
 With --role, the user is created first if it does not exist, without a password, and
-is granted the role.
+is granted the role. A role other than root needs authentication to be enabled.
 
 Examples:
   cleatctl token create --client alice
@@ -198,11 +198,10 @@ func loginTokenRequest(c *cli.Context) (*admin.CreateTokenRequest, error) {
 }
 
 // ensureUserWithRole creates the user if necessary and grants the role. It
-// checks first that the role exists. The role root is built in, and can be granted although
-// RoleGet does not find it.
+// checks first that the role has an effect.
 func ensureUserWithRole(ctx context.Context, s *connect.Session, name, role string) error {
-	if _, err := s.RoleGet(ctx, role); err != nil && role != "root" {
-		return fmt.Errorf("no token was created: role %s: %w", role, err)
+	if err := checkRoleApplies(ctx, s, name, role); err != nil {
+		return fmt.Errorf("no token was created: %w", err)
 	}
 	_, err := s.UserAddWithOptions(ctx, name, "", &clientv3.UserAddOptions{NoPassword: true})
 	if err != nil && !errors.Is(err, rpctypes.ErrUserAlreadyExist) {
@@ -211,8 +210,25 @@ func ensureUserWithRole(ctx context.Context, s *connect.Session, name, role stri
 	if _, err := s.UserGrantRole(ctx, name, role); err != nil {
 		return fmt.Errorf("give user %s the role %s: %w", name, role, err)
 	}
-	if status, err := s.AuthStatus(ctx); err == nil && !status.Enabled {
-		terminal.Note(s.CLI, "authentication is disabled, so %s has full access: enable it with cleatctl auth enable", name)
+	return nil
+}
+
+// checkRoleApplies refuses a role that does not exist, or would not limit its user. The role
+// root is built in, and permits administration also while authentication is off.
+func checkRoleApplies(ctx context.Context, s *connect.Session, name, role string) error {
+	if role == "root" {
+		return nil
+	}
+	if _, err := s.RoleGet(ctx, role); err != nil {
+		return fmt.Errorf("role %s: %w", role, err)
+	}
+	status, err := s.AuthStatus(ctx)
+	if err != nil {
+		return fmt.Errorf("ask whether authentication is enabled: %w", err)
+	}
+	if !status.Enabled {
+		return fmt.Errorf("authentication is off, so the role %s would not limit %s: "+
+			"enable it first with cleatctl auth enable, or omit --role to permit all keys", role, name)
 	}
 	return nil
 }

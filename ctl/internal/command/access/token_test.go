@@ -99,7 +99,7 @@ func TestTokenCreate_PrintsTheLoginCommand(t *testing.T) {
 }
 
 func TestTokenCreate_AddsTheUserWithItsRoleFirst(t *testing.T) {
-	d := &fakeTokenAdmin{roles: []string{"reader"}, users: []string{"old"}, address: "h:1"}
+	d := &fakeTokenAdmin{roles: []string{"reader"}, users: []string{"old"}, address: "h:1", count: true}
 	socket := d.start(t)
 	for _, c := range []struct {
 		line  string
@@ -107,9 +107,9 @@ func TestTokenCreate_AddsTheUserWithItsRoleFirst(t *testing.T) {
 		steps string
 		said  string
 	}{
-		{"--client new --role reader", failure.ExitOK, "user new,new is reader,token", "authentication is disabled, so new has full access: enable it with cleatctl auth enable"},
-		{"--client old --role reader", failure.ExitOK, "old is reader,token", "authentication is disabled"},
-		{"--client old --role root", failure.ExitOK, "old is root,token", "authentication is disabled"},
+		{"--client new --role reader", failure.ExitOK, "user new,new is reader,token", "valid for one login"},
+		{"--client old --role reader", failure.ExitOK, "old is reader,token", "valid for one login"},
+		{"--client old --role root", failure.ExitOK, "old is root,token", "valid for one login"},
 		{"--client new2 --role writer", failure.ExitFailed, "", "no token was created: role writer: "},
 	} {
 		d.steps = nil
@@ -121,9 +121,18 @@ func TestTokenCreate_AddsTheUserWithItsRoleFirst(t *testing.T) {
 			t.Errorf("%s: no advice in %q", c.line, stderr)
 		}
 	}
-	d.count = true
-	if _, _, stderr := ctltest.Run(t, "token", "create", "--client=new", "--role=reader", "--socket", socket); strings.Contains(stderr, "authentication is disabled") {
-		t.Errorf("with authentication: %q", stderr)
+}
+
+func TestTokenCreate_RefusesARoleWithoutEffect(t *testing.T) {
+	d := &fakeTokenAdmin{roles: []string{"reader"}, address: "h:1"}
+	socket := d.start(t)
+	code, _, stderr := ctltest.Run(t, "token", "create", "--client=new", "--role=reader", "--socket", socket)
+	if code != failure.ExitFailed || len(d.steps) > 0 || !strings.Contains(stderr, "cleatctl auth enable") {
+		t.Errorf("the role reader: exit code %d, steps %q, %q", code, d.steps, stderr)
+	}
+	code, _, stderr = ctltest.Run(t, "token", "create", "--client=new", "--role=root", "--socket", socket)
+	if code != failure.ExitOK || strings.Join(d.steps, ",") != "user new,new is root,token" {
+		t.Errorf("the role root: exit code %d, steps %q, %q", code, d.steps, stderr)
 	}
 }
 

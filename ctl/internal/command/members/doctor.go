@@ -122,6 +122,11 @@ func certificateFinding(r *admin.IdentifyCertificateResponse, isCA bool) doctor.
 				"so it needs a password if authentication is enabled", r.GetIssuer())
 		}
 	}
+	if r.GetWithholdsRoot() {
+		f.Grade = doctor.Warning
+		f.What += ", but without that user's role root, because only a wildcard names it"
+		f.Mend = "if it needs the role, list the user by name in trusted-ca-users on every member"
+	}
 	if isCA {
 		f.Mend = "the file begins with a CA's certificate, but a client's must come first"
 	}

@@ -116,6 +116,9 @@ func (c *client) changeRules() {
 	}
 	if !now.enabled || c.chance(85) {
 		c = c.asRoot()
+	} else {
+		user := *c
+		c, user.mayFail = &user, true // if authentication is disabled meanwhile, the refusal is not etcd's
 	}
 	_ = c.administer(r) // checked
 }
