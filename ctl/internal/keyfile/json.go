@@ -84,13 +84,13 @@ func (r *jsonReader) node() (*yaml.Node, error) {
 	tag := ""
 	switch token {
 	case nil:
-		tag = nullTag
+		tag, token = nullTag, "null"
 	case json.Delim('['):
 		return r.collection(yaml.SequenceNode)
 	case json.Delim('{'):
 		return r.collection(yaml.MappingNode)
 	}
-	if _, ok := token.(string); ok {
+	if _, ok := token.(string); ok && tag == "" {
 		tag = "!!str"
 	}
 	text := fmt.Sprint(token)

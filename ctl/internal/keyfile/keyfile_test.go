@@ -200,3 +200,10 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestParse_NamesANullAsItIsWritten(t *testing.T) {
+	_, err := Parse("f", []byte(`{"revision": null, "keys": {}}`))
+	if err == nil || !strings.Contains(err.Error(), `revision "null"`) {
+		t.Errorf("got %v", err)
+	}
+}
