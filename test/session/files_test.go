@@ -5,8 +5,11 @@
 package session
 
 import (
+	"errors"
 	"fmt"
+	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -31,6 +34,19 @@ func TestFiles_Scripts(t *testing.T) {
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){"capture": captureGroup},
 	})
+}
+
+func TestApply_PrintsValuesToATerminal(t *testing.T) {
+	t.Parallel()
+	m, screen := startCleatd(t), openTerminal(t)
+	command := exec.Command(program(t, cleatctl), "--socket="+m.Socket(), "apply", "-", "--prefix", "/")
+	command.Stdin, command.Stdout = strings.NewReader("a: shown\n"), screen.input
+	if err := errors.Join(command.Run(), screen.input.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if text, _ := io.ReadAll(screen); !strings.Contains(string(text), "+ shown") { // it fails after the last byte
+		t.Errorf("the terminal shows %q", text)
+	}
 }
 
 // BenchmarkFiles runs the commands on 100,000 keys with values of 100 bytes.
