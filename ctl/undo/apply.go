@@ -36,7 +36,9 @@ func (u *Undo) Apply(ctx context.Context, d *Difference, maxOps int, force bool)
 	defer slices.SortFunc(d.Changes, keyOrder)
 	writes := make([]guarded.Write, len(d.Changes))
 	for i, c := range d.Changes {
-		writes[i] = guarded.Write{Key: c.Key, Value: c.Old.GetValue(), Delete: c.Old == nil, Seen: c.Seen, Stored: c.stored}
+		writes[i] = guarded.Write{
+			Key: c.Key, Value: c.Old.GetValue(), Delete: c.Old == nil, Seen: c.Seen, Stored: c.stored,
+		}
 	}
 	done, err := writer.Apply(ctx, writes)
 	if err != nil {

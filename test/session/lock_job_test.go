@@ -204,7 +204,8 @@ func TestLock_KillsTheJobBeforeTheNextHolderStarts(t *testing.T) {
 			ours, w := cleatctlAtCleatd(t), newWorker(t)
 			endpoint, cut := linkTo(t, strings.TrimPrefix(ours.endpoint, "unix://"))
 			script := "echo $PPID >$0.guard; (setsid " + w.command() + " &); exec sleep 600"
-			command := exec.Command(ours.path, "--endpoints="+endpoint, "lock", "name", "--", "sh", "-c", script, w.script)
+			command := exec.Command(ours.path, "--endpoints="+endpoint,
+				"lock", "name", "--", "sh", "-c", script, w.script)
 			command.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 			holder := testprocess.Start(t, command)
 			pid := w.awaitStart(t)
@@ -233,7 +234,8 @@ func TestLock_ExtendsTheDeadlineOfItsJob(t *testing.T) {
 	// The job outlasts a lease that is granted after its own, with the same TTL.
 	const script = `lease=$("$@" lease grant 5 | cut -d' ' -f2)
 until "$@" lease timetolive $lease | grep -q expired; do sleep 0.2; done; echo finished`
-	got := ours.output(t, "lock", "name", "--ttl", "5", "--", "sh", "-c", script, "sh", ours.path, "--endpoints="+ours.endpoint)
+	got := ours.output(t, "lock", "name", "--ttl", "5", "--", "sh", "-c", script,
+		"sh", ours.path, "--endpoints="+ours.endpoint)
 	if got != "finished\n(0)" {
 		t.Error(got)
 	}
@@ -242,8 +244,8 @@ until "$@" lease timetolive $lease | grep -q expired; do sleep 0.2; done; echo f
 func TestLock_PassesOnDescriptorsAndBinaryArguments(t *testing.T) {
 	t.Parallel()
 	ours := cleatctlAtCleatd(t)
-	out, err := exec.Command("sh", "-c", `exec "$@" 3>&1`, "sh",
-		ours.path, "--endpoints="+ours.endpoint, "lock", "name", "--", "sh", "-c", `printf %s "$0" >&3`, "\xff").Output()
+	out, err := exec.Command("sh", "-c", `exec "$@" 3>&1`, "sh", ours.path, "--endpoints="+ours.endpoint,
+		"lock", "name", "--", "sh", "-c", `printf %s "$0" >&3`, "\xff").Output()
 	if err != nil || string(out) != "\xff" {
 		t.Errorf("got %q, %v", out, err)
 	}

@@ -107,7 +107,7 @@ func (j Job) Run(ctx context.Context) (Result, error) {
 	wait(last.Done)
 	switch {
 	case !last.Done:
-		return Result{}, fmt.Errorf("%s was killed because the process %s, which watches it, has died", j.Args[0], GuardName)
+		return Result{}, fmt.Errorf("%s was killed because its parent process %s has died", j.Args[0], GuardName)
 	case last.Failure != "":
 		return Result{}, j.notRun(errors.New(last.Failure))
 	}

@@ -48,8 +48,8 @@ func protectDeleted(s *connect.Session, m *plan.Merge, since int64, applied *pla
 func writtenAfter(s *connect.Session, keys []string, revision int64) (map[string]bool, error) {
 	var requests []*admin.ChangesRequest
 	if len(keys) > maxLookups {
-		end := keys[len(keys)-1] + "\x00"
-		requests = append(requests, &admin.ChangesRequest{Key: []byte(keys[0]), RangeEnd: []byte(end), Since: revision + 1})
+		first, end := []byte(keys[0]), []byte(keys[len(keys)-1]+"\x00")
+		requests = append(requests, &admin.ChangesRequest{Key: first, RangeEnd: end, Since: revision + 1})
 	} else {
 		for _, key := range keys {
 			requests = append(requests, &admin.ChangesRequest{Key: []byte(key), Since: revision + 1, Limit: 1})

@@ -53,7 +53,7 @@ Examples:
 }
 
 func keysOnlyFlag() cli.Flag {
-	return &cli.BoolFlag{Name: "keys-only", Usage: "Print no values; --keys-only=false prints them without a terminal too"}
+	return &cli.BoolFlag{Name: "keys-only", Usage: "Print no values; with =false, print them without a terminal too"}
 }
 
 // showsValues keeps values out of logs. A plan or a check for drift prints keys that its user has

@@ -93,10 +93,11 @@ func (h *heldLease) acquire(ctx context.Context, mutex *concurrency.Mutex, name 
 // runCommand runs the job while the lock is held. When it returns, the lock may be released.
 func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, command []string) error {
 	key, program, keepRunning := mutex.Key(), command[0], h.CLI.Bool("keep-running")
+	revision := fmt.Sprint(mutex.Header().GetRevision())
 	lost := make(chan struct{})
 	run := job.Job{
 		Args:   command,
-		Env:    append(os.Environ(), "ETCD_LOCK_KEY="+key, fmt.Sprintf("ETCD_LOCK_REV=%d", mutex.Header().GetRevision())),
+		Env:    append(os.Environ(), "ETCD_LOCK_KEY="+key, "ETCD_LOCK_REV="+revision),
 		Stdout: h.CLI.App.Writer, Stderr: h.CLI.App.ErrWriter,
 		Lost: lost,
 		Signaled: func(received os.Signal) {

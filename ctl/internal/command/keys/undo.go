@@ -345,9 +345,9 @@ func (r *undoReport) print(p *output.Printer, changes []undo.Change) {
 	}
 	p.Linef("Back to %v, from revision %d:", r.undoTarget, r.From)
 	p.Linef("%d deleted since and restored, %d changed since and reverted, %d added since and deleted", r.Restored, r.Reverted, r.Deleted)
+	actions := map[undo.Kind]string{undo.Restore: "restore", undo.Revert: "revert ", undo.Delete: "delete "}
 	for _, c := range changes[:min(len(changes), shownChanges)] {
-		action := map[undo.Kind]string{undo.Restore: "restore", undo.Revert: "revert ", undo.Delete: "delete "}[c.Kind()]
-		p.Linef("  %s %s", action, output.QuoteField(c.Key))
+		p.Linef("  %s %s", actions[c.Kind()], output.QuoteField(c.Key))
 	}
 	if more := len(changes) - shownChanges; more > 0 {
 		p.Linef("  and %d more", more)

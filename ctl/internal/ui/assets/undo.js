@@ -57,5 +57,6 @@ function question({ to }, { steps, leased, atomic, kubernetes }, about) {
 
 function report({ prefix, from }, { keys, transactions }) {
   const back = h("a", { href: address("compare", { prefix, at: from, cluster: "same" }) }, `compare with revision ${from}`);
-  return notice([`Put back ${plural(keys, "key")} in ${plural(transactions, "transaction")}. To take that back, `, back, "."], "ok");
+  const done = `Put back ${plural(keys, "key")} in ${plural(transactions, "transaction")}.`;
+  return notice([`${done} To take that back, `, back, "."], "ok");
 }
