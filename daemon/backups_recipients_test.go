@@ -23,9 +23,6 @@ import (
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
-// formatWithoutAgreement is the last one in which a missing backup-recipients meant plaintext.
-const formatWithoutAgreement = 9
-
 func newRecipient() (*age.X25519Identity, []string) {
 	id, _ := age.GenerateX25519Identity() // crypto/rand does not fail
 	return id, []string{id.Recipient().String()}
@@ -136,6 +133,9 @@ func TestRecipients_ARestoreTakesTheNewest(t *testing.T) {
 	continuously(&o, to)
 	r := beginReloading(t, o)
 	early := r.awaitArchived().Newest.Revision
+	oldID, old := newRecipient()
+	r.setRecipients(old)
+	r.awaitAgreement(old[0])
 	named, err := r.saveManually()
 	must(t, err)
 	id, recipients := newRecipient()
@@ -157,56 +157,43 @@ func TestRecipients_ARestoreTakesTheNewest(t *testing.T) {
 	verifiedRanges(t, own, 1, id)
 	checkNoPlaintext(t, own)
 
-	// Without the identity, the later value is unknown, and the snapshot's own is "none".
-	m, own = restore(RestoreOptions{File: filepath.Join(to, named.Name())})
+	// Without the newest identity, the value of the named snapshot is known to be outdated.
+	m, own = restore(RestoreOptions{File: filepath.Join(to, named.Name()), Identity: []byte(oldID.String())})
 	m.awaitChainFailure("backup-recipients is not set")
-	checkNoPlaintext(t, own)
+	if found, err := os.ReadDir(own); len(found) > 0 || err != nil {
+		t.Errorf("the target has %v, %v", found, err)
+	}
 }
 
-func TestRecipients_OfAnUpgradedCluster(t *testing.T) {
-	startOld := func(t *testing.T, to string, recipients []string) (*testMember, Options) {
+// A cluster of an older version has no value, like these restored ones. test/crash upgrades a real one.
+func TestRecipients_AreNoneWithoutADecisionOnlyIfTheTargetHasPlaintext(t *testing.T) {
+	o, to := usedOptions(t), t.TempDir()
+	continuously(&o, to)
+	r := beginReloading(t, o)
+	r.awaitArchived()
+	saved, err := r.saveManually()
+	must(t, err)
+	copied := filepath.Join(t.TempDir(), "copy.db")
+	must(t, os.Link(filepath.Join(to, saved.Name()), copied))
+	restore := func(target string) *testMember {
 		o := testOptions(t, shortDir(t))
-		continuously(&o, to)
-		o.Config.BackupRecipients = recipients
-		old := o
-		old.newestFormat = formatWithoutAgreement
-		m := startMember(t, old)
-		m.awaitWrite()
-		testprocess.Eventually(t, "the old format", func() error {
-			return want(m.member().machine.Format(), formatWithoutAgreement)
-		})
-		return m, o
-	}
-	t.Run("plaintext continues", func(t *testing.T) {
-		m, o := startOld(t, t.TempDir(), nil)
-		m.awaitArchived()
-		must(t, m.shutdown())
-		m = startMember(t, o)
-		m.awaitAgreement(settings.NoEncryption)
-		m.awaitArchived()
-		if ranges := verifiedRanges(t, o.Config.ContinuousBackupTo, 1); len(ranges) != 1 || ranges[0].Bases != 1 {
-			t.Errorf("the chain has %+v, want one base", ranges)
-		}
-	})
-	t.Run("a later target needs recipients", func(t *testing.T) {
-		m, o := startOld(t, "", nil)
-		must(t, m.shutdown())
-		r := beginReloading(t, o)
-		r.awaitAgreement("null")
-		must(t, r.reloadWith(func(c *settings.Config) { c.ContinuousBackupTo = t.TempDir() }).Err)
-		r.awaitChainFailure("backup-recipients is not set")
-	})
-	t.Run("a lost setting does not end the encryption", func(t *testing.T) {
-		_, recipients := newRecipient()
-		m, o := startOld(t, t.TempDir(), recipients)
-		m.awaitArchived()
-		must(t, m.shutdown())
+		continuously(&o, target)
 		o.Config.BackupRecipients = nil
-		m = startMember(t, o)
-		m.awaitWrite()
-		m.awaitChainFailure("is encrypted")
-		checkNoPlaintext(t, o.Config.ContinuousBackupTo)
-	})
+		_, err := Restore(o, RestoreOptions{File: copied})
+		must(t, err)
+		return startMember(t, o)
+	}
+
+	m := restore(to)
+	m.awaitArchived()
+	m.awaitAgreement(settings.NoEncryption)
+	must(t, m.shutdown())
+	restore(t.TempDir()).awaitChainFailure("backup-recipients is not set")
+
+	_, recipients := newRecipient()
+	r.setRecipients(recipients)
+	r.awaitArchived()
+	restore(to).awaitChainFailure("backup-recipients is not set")
 }
 
 func TestRecipients_ALearnerWithOthersSavesItsLastWritesForTheClusters(t *testing.T) {

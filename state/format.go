@@ -32,11 +32,7 @@ const firstFormat = 1
 // ErrFormat: a member does not support the cluster's format.
 var ErrFormat = errors.New("state: unsupported format")
 
-// metaRaisedFrom holds the format that the cluster had before its present one.
-var metaFormat, metaRaisedFrom = []byte("format"), []byte("raised-from")
-
-// raisedFromFormat is the first format that has metaRaisedFrom.
-const raisedFromFormat = 10
+var metaFormat = []byte("format")
 
 // FormatCommand returns the command that raises the cluster's format. The
 // result is ErrFormat if a member does not support it.
@@ -66,12 +62,7 @@ func (a *applier) raiseFormat(body []byte) (Reply, error) {
 	if format >= compressedFormat {
 		a.batch.Upgrade()
 	}
-	return a.updateCluster(func() {
-		a.batch.Set(tableMeta, metaFormat, body)
-		if format >= raisedFromFormat {
-			a.batch.Set(tableMeta, metaRaisedFrom, binary.BigEndian.AppendUint32(nil, c.format))
-		}
-	})
+	return a.updateCluster(func() { a.batch.Set(tableMeta, metaFormat, body) })
 }
 
 // outdatedError stops a member that is too old for the cluster. It is an
@@ -101,11 +92,9 @@ func (c *cluster) commonFormat() uint32 {
 	return least
 }
 
-func readFormat(s scanner) (uint32, error) { return readFormatAt(s, metaFormat) }
-
-func readFormatAt(s scanner, key []byte) (uint32, error) {
+func readFormat(s scanner) (uint32, error) {
 	format := uint32(firstFormat)
-	err := s.Scan(tableMeta, key, func(_, value []byte) error {
+	err := s.Scan(tableMeta, metaFormat, func(_, value []byte) error {
 		if len(value) != 4 {
 			return fmt.Errorf("state: format of %d bytes", len(value))
 		}
@@ -121,14 +110,6 @@ func FormatOf(s *kv.Store) (uint32, error) { return readFormat(s) }
 // Format returns the cluster's format. Only commands that require no newer one
 // may be proposed.
 func (m *Machine) Format() uint32 { return m.cluster.Load().format }
-
-// Predates reports whether the cluster has a format below the given one, or had it until its last
-// upgrade. Format 1 does not count, because a new or restored cluster has it for a moment.
-func (m *Machine) Predates(format uint32) bool {
-	c := m.cluster.Load()
-	isOlder := func(f uint32) bool { return f > firstFormat && f < format }
-	return isOlder(c.format) || isOlder(c.raisedFrom)
-}
 
 // MaxFormat returns the newest format that this member supports.
 func (m *Machine) MaxFormat() uint32 { return m.maxFormat }

@@ -317,8 +317,6 @@ type cluster struct {
 	loading bool   // see Machine.Loading
 	alarms  []Alarm
 	changed chan struct{} // closed when a newer copy replaces this one
-
-	raisedFrom uint32 // the cluster's previous format; 1 if that is unknown
 }
 
 // scanner reads side tables: of the store, of a view, or of the current batch.
@@ -330,10 +328,6 @@ func readCluster(s scanner) (*cluster, error) {
 	c := &cluster{members: map[uint64]Member{}, removed: map[uint64]bool{}, changed: make(chan struct{})}
 	var err error
 	c.format, err = readFormat(s)
-	if err != nil {
-		return nil, err
-	}
-	c.raisedFrom, err = readFormatAt(s, metaRaisedFrom)
 	if err != nil {
 		return nil, err
 	}

@@ -275,7 +275,7 @@ func (l *loader) environ(environ []string) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
-		if !serviceVariable.MatchString(name) {
+		if values[name] != "" && !serviceVariable.MatchString(name) {
 			advice := cmp.Or(etcdflags.Advice(name), "correct or unset it; cleatd --help lists all")
 			l.report("variable "+name, "", "unknown setting; %s", advice)
 		}

@@ -240,7 +240,7 @@ and another takes over when that one fails. "cleatctl status" shows how many sec
 of the identities decrypts a backup, and without one nobody can restore it.
 
 The cluster has one value, which all members use, and saves no backups until it has one. The value changes when all voters that have
-this setting agree on another. Removing the setting changes nothing. "cleatctl snapshot save" does not encrypt.`,
+this setting agree on another. Encryption ends only if every voter has "none". "cleatctl snapshot save" does not encrypt.`,
 	"backup-s3-credentials": `keys are static: see backup-to. web-identity exchanges the token in AWS_WEB_IDENTITY_TOKEN_FILE for temporary keys
 of AWS_ROLE_ARN, at AWS_ENDPOINT_URL_STS (default: Amazon's for a bucket there, otherwise backup-s3-endpoint). instance-role gets them
 from the metadata service of EC2, or from the agent of ECS or EKS Pod Identity. No other value contacts a metadata service, and none

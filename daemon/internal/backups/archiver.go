@@ -203,17 +203,10 @@ func (a *archiver) hasNothingToSave(ctx context.Context) bool {
 
 // updateKeys sets a.keys to the recipients in effect. After a change, they can restore nothing until
 // the next base, which needsBase then asks for.
-func (a *archiver) updateKeys() error {
-	c := a.settings.Config()
-	recipients, err := a.recipients(c)
+func (a *archiver) updateKeys(ctx context.Context) error {
+	recipients, err := a.findRecipients(ctx, a.settings.Config())
 	if err != nil {
 		return err
-	}
-	// An upgrade yields "none" also if all members have lost their setting, so that value alone
-	// does not end the encryption of a chain.
-	tip := a.chain.Tip()
-	if recipients.IsNone() && tip != nil && tip.Encrypted && !Recipients(c.Recipients()).IsNone() {
-		return fmt.Errorf("%v is encrypted, and %w: %s", a.chain.ID, errNoRecipients, setRecipients)
 	}
 	if !slices.Equal(a.keys, recipients.Keys()) {
 		a.keys, a.restorable = recipients.Keys(), nil
@@ -255,7 +248,7 @@ func (a *archiver) now() time.Time {
 // writePiecesTo sets a.keys to the recipients of head, and a.tip to nil if the log no longer has
 // what follows it.
 func (a *archiver) writePiecesTo(ctx context.Context, head state.Head, now time.Time) error {
-	if err := a.updateKeys(); err != nil { // head may be after a change
+	if err := a.updateKeys(ctx); err != nil { // head may be after a change
 		return err
 	}
 	if a.tip == nil || head.Index <= a.tip.To.Index {

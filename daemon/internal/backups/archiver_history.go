@@ -70,7 +70,7 @@ func (a *archiver) look(ctx context.Context) (err error) {
 	}
 	a.compared = replacements
 	a.checkVanished(ctx)
-	if err := a.updateKeys(); err != nil {
+	if err := a.updateKeys(ctx); err != nil {
 		return err
 	}
 

@@ -64,6 +64,8 @@ type Service struct {
 	snapshotSlot chan struct{}                 // full while a snapshot is made
 	metrics      atomic.Pointer[backupMetrics] // nil until Run
 	failure      atomic.Pointer[string]        // of the last backup; nil: it succeeded
+
+	plaintextTargets atomic.Pointer[[]string] // see hasPlaintextTargets
 }
 
 // New returns a service that writes temporary files to dir, above the reserve.

@@ -14,20 +14,17 @@ import (
 
 // A cluster has one value of backup-recipients, which all members use for all their backups. Each
 // member declares its own setting in the ledger, and the value changes when all voters that have
-// the setting agree on another one. A voter that is down counts with its last declaration.
+// the setting agree on another one. A voter that is down counts with its last declaration. Until
+// the cluster has a value, which needs recipientsFormat, each member uses its own setting.
 //
-// A member writes plaintext only if an operator has asked for it:
+// No omission leads to plaintext:
 //
-//   - A missing setting is no vote. So neither a forgotten line nor a new machine changes the
-//     value, and a cluster that has no value saves no backups.
-//   - One mistyped setting changes nothing while another voter has the right one.
+//   - A missing setting is no vote, and a cluster without a value saves no backups. The exception
+//     is one whose backups are in plaintext already; see recipients_target.go.
+//   - Keys change to "none" only if every voter says so. Otherwise a "none" that was outvoted would
+//     win when the other voters lose their setting.
 //   - A member whose own setting has keys never writes plaintext, even if the value is "none".
-//   - A restored cluster inherits the newest value; package source chooses it.
-//
-// The exception is a cluster of a version in which a missing setting meant plaintext. Until it has
-// a value, each member uses its own setting, and plaintext if no member has one. It gets its value
-// once, when the format has risen and all members have declared. That is "none" only if it has a
-// target by then and no member has keys, so a target that is added later needs a decision.
+//   - A restored cluster inherits the newest keys, which package source chooses, but never "none".
 
 // recipientsFormat is the first format in which a cluster has a value.
 const recipientsFormat = 10
@@ -56,7 +53,7 @@ func (r Recipients) Keys() chain.Keys {
 
 // Agreement is the cluster's value, as the ledger stores it.
 type Agreement struct {
-	// Recipients is empty if an upgrade has found no value, or a restore could not trust the one it found.
+	// Recipients is empty if a restore has dropped the value.
 	Recipients Recipients `json:"recipients"`
 
 	// Version counts the changes, across restores. It is zero if the cluster never had a value.
@@ -76,11 +73,6 @@ func (a Agreement) Item() state.LedgerItem {
 	return state.LedgerItem{Bucket: ledgerBucket, Key: []byte(agreementKey), Value: value}
 }
 
-// IsAgreement reports whether an item is from [Agreement.Item].
-func IsAgreement(i state.LedgerItem) bool {
-	return i.Bucket == ledgerBucket && string(i.Key) == agreementKey
-}
-
 // AgreementOf returns the value in a ledger, or the zero Agreement if it has no valid one.
 func AgreementOf(ledger state.LedgerCopy) Agreement {
 	var a Agreement
@@ -90,45 +82,34 @@ func AgreementOf(ledger state.LedgerCopy) Agreement {
 	return a
 }
 
-// declaration is what a member publishes of its settings.
-type declaration struct {
-	Recipients Recipients `json:"recipients"`
-	HasTarget  bool       `json:"has_target"`
-}
-
-func declarationOf(c *settings.Config) declaration {
-	return declaration{Recipients: c.Recipients(), HasTarget: snapshotPlace(c) != ""}
-}
-
 // ballot has all that decides the recipients, as one member sees it.
 type ballot struct {
 	agreed   Agreement
-	declared map[uint64]declaration // by member; it also has former members
+	declared map[uint64]Recipients // the settings, by member; it also has those of former members
 	voters   []uint64
 	members  []uint64 // voters and learners
 
-	// upgrading means that a version before recipientsFormat has run the cluster, and that the
-	// cluster has had no value since.
-	upgrading bool
+	// foundPlaintext means that this member's targets have the cluster's backups in plaintext.
+	foundPlaintext bool
 }
 
 // result returns the value that the cluster has, or gets next. It is empty if there is none.
 func (b ballot) result() Recipients {
-	if votes := b.settingsOf(b.voters); len(votes) == 1 {
-		return votes[0]
-	}
-	if !b.upgrading {
-		return b.agreed.Recipients
-	}
-	all := b.settingsOf(b.members)
-	hasTarget := slices.ContainsFunc(b.members, func(id uint64) bool { return b.declared[id].HasTarget })
+	current := b.agreed.Recipients
+	isEncrypted := len(current.Keys()) > 0
+	votes, all := b.settingsOf(b.voters), b.settingsOf(b.members)
+	hasAbstention := slices.ContainsFunc(b.voters, func(id uint64) bool { return len(b.declared[id]) == 0 })
 	switch {
-	case len(all) == 1: // only learners have made backups
+	case len(votes) == 1 && votes[0].IsNone() && isEncrypted && hasAbstention:
+		return current
+	case len(votes) == 1:
+		return votes[0]
+	case len(all) == 1 && !all[0].IsNone(): // only learners have the setting, as if they alone make backups
 		return all[0]
-	case len(all) == 0 && hasTarget:
+	case len(all) == 0 && len(current) == 0 && b.foundPlaintext:
 		return unencrypted
 	}
-	return nil
+	return current
 }
 
 // inEffect returns the recipients of the backups of a member with the given setting. It does not
@@ -137,7 +118,7 @@ func (b ballot) result() Recipients {
 func (b ballot) inEffect(own Recipients) (Recipients, error) {
 	result := b.result()
 	switch {
-	case len(own) > 0 && (b.upgrading || len(result) == 0):
+	case len(own) > 0 && len(b.agreed.Recipients) == 0:
 		return own, nil
 	case len(result) == 0:
 		return nil, errNoRecipients
@@ -147,23 +128,10 @@ func (b ballot) inEffect(own Recipients) (Recipients, error) {
 	return result, nil
 }
 
-// next returns the value to store, or false if the ledger needs no change yet.
-func (b ballot) next() (Agreement, bool) {
-	next := Agreement{Recipients: b.result(), Version: b.agreed.Version + 1}
-	if !b.upgrading {
-		return next, !slices.Equal(next.Recipients, b.agreed.Recipients)
-	}
-	isMissing := func(id uint64) bool {
-		_, declared := b.declared[id]
-		return !declared
-	}
-	return next, !slices.ContainsFunc(b.members, isMissing) // the missing one may have keys
-}
-
 // settingsOf returns the distinct settings of those members that have one.
 func (b ballot) settingsOf(members []uint64) (distinct []Recipients) {
 	for _, id := range members {
-		r := b.declared[id].Recipients
+		r := b.declared[id]
 		isKnown := slices.ContainsFunc(distinct, func(other Recipients) bool { return slices.Equal(other, r) })
 		if len(r) > 0 && !isKnown {
 			distinct = append(distinct, r)

@@ -21,18 +21,30 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// ballotPoll is the time until a failed write is repeated, and until a change of raft's voters,
-// which the state machine does not announce, is noticed.
-const ballotPoll = 5 * time.Second
+const (
+	// ballotPoll is the time until a failed write is repeated, and until a change of raft's voters,
+	// which the state machine does not announce, is noticed.
+	ballotPoll = 5 * time.Second
+
+	// targetPoll is how often a member without recipients looks at its targets, and for how long.
+	targetPoll = time.Minute
+)
 
 // RunAgreement keeps this member's declaration in the ledger, and stores the cluster's value when
 // it changes; see recipients.go. Every member runs it, also one that makes no backups.
 func (s *Service) RunAgreement(ctx context.Context) error {
 	poll := time.NewTicker(ballotPoll)
 	defer poll.Stop()
+	var looked time.Time
 	for {
 		current := s.settings.Current()
 		ledgerChanged, membersChanged := s.Machine.LedgerChanged(ledgerBucket), s.Machine.MembersChanged()
+		if time.Since(looked) > targetPoll { // the next snapshot may not be due for hours
+			looked = time.Now()
+			lookCtx, cancel := context.WithTimeout(ctx, targetPoll)
+			_, _ = s.findRecipients(lookCtx, &current.Config) // the backups report the error
+			cancel()
+		}
 		_ = s.vote(ctx, &current.Config) // it fails without a quorum, and the next poll tries again
 		select {
 		case <-ctx.Done():
@@ -47,19 +59,16 @@ func (s *Service) RunAgreement(ctx context.Context) error {
 
 // vote makes the next write that the ledger needs, if any. That write wakes RunAgreement again.
 func (s *Service) vote(ctx context.Context, c *settings.Config) error {
-	b, err := s.readBallot()
+	b, err := s.readBallot(c)
 	if err != nil {
 		return err
 	}
-	own := declarationOf(c)
-	stored, hasDeclared := b.declared[s.Self]
-	isOutdated := !slices.Equal(own.Recipients, stored.Recipients)
-	if isOutdated || b.upgrading && (!hasDeclared || own.HasTarget != stored.HasTarget) {
+	if own := c.Recipients(); !slices.Equal(own, b.declared[s.Self]) {
 		value, _ := json.Marshal(own) // strings cannot fail
 		return s.writeLedger(ctx, state.Op{Key: fmt.Appendf(nil, "%s%x", declarationPrefix, s.Self), Value: value})
 	}
-	next, isDue := b.next()
-	if !isDue || s.Machine.Format() < recipientsFormat {
+	next := Agreement{Recipients: b.result(), Version: b.agreed.Version + 1}
+	if slices.Equal(next.Recipients, b.agreed.Recipients) || s.Machine.Format() < recipientsFormat {
 		return nil
 	}
 	// The condition keeps a member that lags from undoing a later change.
@@ -72,12 +81,12 @@ func (s *Service) vote(ctx context.Context, c *settings.Config) error {
 }
 
 // readBallot returns the ballot of the applied state.
-func (s *Service) readBallot() (ballot, error) {
+func (s *Service) readBallot(c *settings.Config) (ballot, error) {
 	items, err := s.Machine.LedgerList(time.Time{}, ledgerBucket, []byte(ballotPrefix))
 	if err != nil {
 		return ballot{}, err
 	}
-	b := ballot{declared: map[uint64]declaration{}}
+	b := ballot{declared: map[uint64]Recipients{}, foundPlaintext: s.hasPlaintextTargets(c)}
 	for _, item := range items {
 		if err := b.decode(item); err != nil {
 			return ballot{}, fmt.Errorf("read the ledger item %q: %w", item.Key, err)
@@ -89,7 +98,6 @@ func (s *Service) readBallot() (ballot, error) {
 			b.voters = append(b.voters, m.ID)
 		}
 	}
-	b.upgrading = b.agreed.Version == 0 && s.Machine.Predates(recipientsFormat)
 	return b, nil
 }
 
@@ -102,17 +110,17 @@ func (b *ballot) decode(item state.Item) error {
 	if err != nil {
 		return err
 	}
-	var d declaration
-	err = json.Unmarshal(item.Value, &d)
-	b.declared[id] = d
+	var setting Recipients
+	err = json.Unmarshal(item.Value, &setting)
+	b.declared[id] = setting
 	return err
 }
 
 // ballotWith is readBallot with this member's settings, which the ledger may not have yet.
 func (s *Service) ballotWith(c *settings.Config) (ballot, error) {
-	b, err := s.readBallot()
+	b, err := s.readBallot(c)
 	if err == nil {
-		b.declared[s.Self] = declarationOf(c)
+		b.declared[s.Self] = c.Recipients()
 	}
 	return b, err
 }
@@ -161,11 +169,11 @@ func (s *Service) Notices() []*admin.Notice {
 	}
 	var others []string
 	for _, id := range b.voters {
-		if r := b.declared[id].Recipients; len(r) > 0 && !slices.Equal(r, own) {
+		if r := b.declared[id]; !slices.Equal(r, own) && (len(r) > 0 || own.IsNone()) {
 			others = append(others, s.MemberName(id))
 		}
 	}
-	isAgreed := slices.Equal(own, b.result()) || len(b.result()) == 0 && len(others) == 0
+	isAgreed := slices.Equal(own, b.result()) || len(b.result()) == 0 && len(b.settingsOf(b.members)) == 1
 	if len(own) == 0 || isAgreed {
 		return nil
 	}

@@ -70,7 +70,7 @@ func (s *Service) makeBackup(
 			return archive.Backup{}, err
 		}
 	}
-	if _, err := s.recipients(c); err != nil { // before the work of a snapshot
+	if _, err := s.findRecipients(ctx, c); err != nil { // before the work of a snapshot
 		return archive.Backup{}, err
 	}
 	snapshot, revision, err := s.TakeSnapshot(ctx)

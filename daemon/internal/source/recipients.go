@@ -5,7 +5,6 @@ package source
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"github.com/cleatd/cleat/daemon/internal/backups"
 )
@@ -18,8 +17,8 @@ import (
 // settings of its own. So it is the one with the highest version in the chosen history, its
 // successors and the replaced member. Step 8 has read the last ledgers of all these.
 //
-// A later value may be in a backup that the identities cannot decrypt. So "none" is not inherited
-// from a source that has any encrypted backup. The cluster then needs the setting.
+// If one of those is unreadable, as for lack of the new identity, it may have a later value. The
+// cluster then gets none, and needs the setting.
 func (r *restore) chooseRecipients(ctx context.Context, chosen *candidate, atMoment *ledger) backups.Agreement {
 	considered := slices.Concat([]*candidate{chosen}, r.chosenHistory)
 	// A renamed file does not show its cluster, so the member counts if it has the same CA.
@@ -37,6 +36,7 @@ func (r *restore) chooseRecipients(ctx context.Context, chosen *candidate, atMom
 			ledgers = append(ledgers, c.ledger)
 		}
 	}
+	mayLackNewest := slices.ContainsFunc(ledgers, func(l *ledger) bool { return l.partial })
 	if hasMember {
 		ledgers = append(ledgers, r.Member.ledgers...)
 	}
@@ -47,16 +47,8 @@ func (r *restore) chooseRecipients(ctx context.Context, chosen *candidate, atMom
 			newest = a
 		}
 	}
-	if newest.Recipients.IsNone() && slices.ContainsFunc(r.backups, (*candidate).endsEncrypted) {
+	if mayLackNewest {
 		newest.Recipients = nil
 	}
 	return newest
-}
-
-// endsEncrypted reports whether a snapshot, or the last object of a chain, has an encrypted one's name.
-func (c *candidate) endsEncrypted() bool {
-	if c.isChain() {
-		return c.chain.Tip() != nil && c.chain.Tip().Encrypted
-	}
-	return strings.HasSuffix(c.name, ".age")
 }
