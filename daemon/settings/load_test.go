@@ -49,7 +49,7 @@ func TestLoad_EverySettingFromEverySource(t *testing.T) {
 		"access-log": "/a", "access-log-rules": "reads:secret/,none@prom",
 		"audit-log": "/a", "audit-log-rules": "reads:secret/,none@prom",
 		"backup-to": "/b", "backup-every": "2m0s", "backup-keep": "1 daily",
-		"backup-s3-endpoint": "https://s3.example.org:9000", "backup-s3-region": "eu-central-1", "backup-s3-addressing": "path", "administrators": "root", "backup-s3-ca-file": "/ca",
+		"backup-s3-endpoint": "https://s3.example.org:9000", "backup-s3-region": "eu-central-1", "backup-s3-addressing": "path", "administrators": "any", "backup-s3-ca-file": "/ca",
 		"continuous-backup-to": "/b", "continuous-backup-every": "1s", "continuous-backup-keep": "30d", "backup-s3-credentials": "web-identity",
 		"backup-recipients": "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
 		"acme-names":        "*.example.internal,10.0.0.0/8", "acme-allow": "127.0.0.0/8", "acme-deny": "10.1.2.3", "metrics-users": "5",
