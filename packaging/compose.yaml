@@ -3,7 +3,7 @@
 # Three members that find one another. docs/start/containers.md explains how to use it.
 
 x-member: &member
-  image: cleat:0.1.0
+  image: cleat:0.2.0
   restart: unless-stopped
   secrets: [cluster-token]
 

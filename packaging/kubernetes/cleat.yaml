@@ -124,7 +124,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: cleatd
-          image: ghcr.io/cleatd/cleat:0.1.0
+          image: ghcr.io/cleatd/cleat:0.2.0
           env:
             - name: CLEATD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }

@@ -4,7 +4,7 @@ replicas: 3
 
 # Each release publishes its image under this name. For a build of your own, push the result
 # of make image to a registry, and name it here.
-image: ghcr.io/cleatd/cleat:0.1.0
+image: ghcr.io/cleatd/cleat:0.2.0
 imagePullSecrets: []
 
 # Settings of cleatd by their names, such as auto-compaction-retention: 7d. In a value,

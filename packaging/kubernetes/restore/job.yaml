@@ -38,7 +38,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: restore
-          image: ghcr.io/cleatd/cleat:0.1.0
+          image: ghcr.io/cleatd/cleat:0.2.0
           command:
             - cleatd
             - restore
