@@ -103,7 +103,8 @@ func (m *member) wildcardNotices() []*admin.Notice {
 func (m *member) describeAccess(found *admin.FollowInventory) {
 	found.TrustedCaUsers = m.Config().TrustedCAUsers
 	found.RestrictsAdministration = m.Config().Administrators == settings.RootAdministrator
-	administrators := slices.DeleteFunc(m.machine.Rules().Users(), func(user string) bool { return !m.hasRootRole(user) })
+	users := m.machine.Rules().Users()
+	administrators := slices.DeleteFunc(users, func(user string) bool { return !m.hasRootRole(user) })
 	for _, n := range m.port.AdministratorNotices(administrators) {
 		found.WildcardAdministrators = append(found.WildcardAdministrators, n.What+"; "+n.Advice)
 	}

@@ -239,7 +239,7 @@ func (s *site) readAtClientPort(ctx context.Context) error {
 }
 
 func (s *site) readAtAgentPort(ctx context.Context) error {
-	return s.read(ctx, strings.TrimPrefix(s.Config.ListenAgent, "app@"), insecure.NewCredentials())
+	return s.read(ctx, strings.TrimPrefix(s.Config.ListenAgent, "root@"), insecure.NewCredentials())
 }
 
 func (s *site) fetch(ctx context.Context, method, url, body string) (string, error) {

@@ -84,7 +84,7 @@ func (o *origins) newSite(t *testing.T) *site {
 	for _, address := range []*string{&c.ListenCA, &c.ListenMetrics, &c.ListenAgent} {
 		*address = testprocess.FreeAddress(t, 24_000)
 	}
-	c.ListenAgent = "app@" + c.ListenAgent
+	c.ListenAgent = "root@" + c.ListenAgent
 	mkdir(t, c.DataDir)
 	return s
 }
@@ -152,7 +152,7 @@ func (o *origins) loadingSite(t *testing.T) *site {
 func (o *origins) startAgent(t *testing.T) (*site, *testMember) {
 	s := o.newSite(t)
 	m := startMember(t, s.Options)
-	m.becomeAgent(o.running, "app")
+	m.becomeAgent(o.running, "root") // who may save snapshots
 	return s, m
 }
 

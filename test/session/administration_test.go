@@ -30,7 +30,8 @@ func TestAdministration_NeedsTheRoleRootWithoutAuthentication(t *testing.T) {
 	ops.must(t, m.createToken(t, "--client ops --role root"))
 	app.must(t, "put k v")
 	app.must(t, "compaction 2")
-	for _, line := range []string{"snapshot save " + t.TempDir() + "/s.db", "role add r", "user grant-role ops r", "locks"} {
+	save := "snapshot save " + t.TempDir() + "/s.db"
+	for _, line := range []string{save, "role add r", "user grant-role ops r", "locks"} {
 		if _, stderr, ok := app.ctl(t, line); ok || !strings.Contains(stderr, `"app" may not administer`) {
 			t.Errorf("%s as app: %s", line, stderr)
 		}

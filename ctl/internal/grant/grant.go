@@ -64,7 +64,8 @@ func (u User) diagnose(request any, folder string) (problem string, commands []s
 	_, listsLeases := request.(*pb.LeaseLeasesRequest)
 	switch {
 	case u.Root:
-		return "has the role root, which an outside certificate gets only if trusted-ca-users lists its user by name", nil
+		return "has the role root, which an outside certificate gets only if " +
+			"trusted-ca-users lists its user by name", nil
 	case len(lacking) > 0:
 		return "may not " + strings.Join(output.Map(lacking, need.describe), ", or "), u.newRole(lacking)
 	case lease != 0:

@@ -60,9 +60,9 @@ func (t *Trial) Config() (settings.Config, error) {
 	}
 	flags := map[string]string{
 		"name": settings.MemberName(name), "data-dir": dir,
-		"reserve-bytes":             "0",                       // and so no ballast: a nearly full disk still has room for a test
-		"auto-compaction-retention": "0",                       // etcd's default
-		"administrators":            settings.AnyAdministrator, // its clients have no certificates
+		"reserve-bytes":             "0", // and so no ballast: a nearly full disk still has room for a test
+		"auto-compaction-retention": "0", // etcd's default
+		"administrators":            settings.AnyAdministrator,
 	}
 	for flag, value := range t.values {
 		switch _, notNumber := strconv.Atoi(value); {

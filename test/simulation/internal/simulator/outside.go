@@ -54,7 +54,8 @@ func newOutsideCA(p *plan) *outsideCA {
 
 // configure adds a member's settings.
 func (o *outsideCA) configure(settings map[string]string) {
-	settings["trusted-ca-file"], settings["trusted-ca-users"] = o.root.file, "root,"+outsideUser // which may get the role root
+	settings["trusted-ca-file"] = o.root.file
+	settings["trusted-ca-users"] = "*,root," + outsideUser // which may get the role root
 	settings["cert-file"], settings["key-file"] = o.server.file, o.server.file+".key"
 }
 
