@@ -147,7 +147,7 @@ func clientEndpoints(machine *state.Machine) []string {
 func (m *member) closeRevokedConnections(ctx context.Context) error {
 	for {
 		revoked, removed := m.pki.RevocationsChanged(), m.machine.MembersChanged()
-		m.server.CloseRevoked(m.pki.Revoked)
+		m.server.CloseRevoked(m.pki.RevokedClient)
 		m.ca.CloseRevoked(m.pki.Revoked)
 		if m.peers != nil {
 			m.peers.CloseRevoked(m.pki.Revoked)
