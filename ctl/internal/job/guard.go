@@ -99,7 +99,7 @@ func (g *guard) watch(orders <-chan order, exited <-chan *os.ProcessState) {
 				return
 			}
 			if !open {
-				o.Lost, orders = true, nil
+				o.Lost, orders = Freed, nil
 			}
 			g.obey(o)
 		case state := <-exited:
@@ -134,10 +134,12 @@ func (g *guard) watch(orders <-chan order, exited <-chan *os.ProcessState) {
 }
 
 func (g *guard) obey(o order) {
-	g.stopping = g.stopping || o.Stop || o.Lost
+	g.stopping = g.stopping || o.Stop || o.Lost != 0
 	switch {
 	case g.lost || g.deadline == 0:
-	case o.Lost:
+	case o.Lost == Unconfirmed:
+		g.lost = true
+	case o.Lost == Freed:
 		g.lost, g.deadline = true, min(g.deadline, sharedClock()+grace)
 	default:
 		g.deadline = o.Deadline

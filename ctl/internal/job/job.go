@@ -38,6 +38,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -52,11 +53,23 @@ type Job struct {
 
 	Deadline func() time.Time // when the job is killed; nil: never
 	Extended <-chan struct{}  // it receives when Deadline has moved
-	Lost     <-chan struct{}  // closing it stops the job, and kills it after a short grace period
+	Lost     <-chan Loss      // it stops the job
 
+	// These run in goroutines of their own, so that a blocked message does not delay an extension.
 	Signaled  func(os.Signal)        // a signal to cleatctl stops the job
 	Lingering func(running []string) // these processes have not exited some time after SIGTERM
 }
+
+// Loss says how a lock was lost. After either kind, the deadline is no longer extended.
+type Loss int
+
+const (
+	// Freed means that the next holder may have the lock. The job is killed after a short grace period.
+	Freed Loss = iota + 1
+
+	// Unconfirmed means that the lease lasts until the deadline, and so may the job's cleanup.
+	Unconfirmed
+)
 
 // Result says how the command has exited.
 type Result struct {
@@ -125,13 +138,15 @@ func (j Job) supervise(guard *gob.Encoder, reports <-chan report, signals chan o
 		_ = guard.Encode(o) // if the guard is gone, reports is closed
 	}
 	send(order{Args: j.Args})
+	var messages sync.WaitGroup
+	defer messages.Wait()
 	var interrupted time.Time
 	for {
 		select {
 		case <-j.Extended:
 			send(order{})
-		case <-j.Lost:
-			send(order{Lost: true})
+		case loss := <-j.Lost:
+			send(order{Lost: loss})
 			j.Lost, signals = nil, nil
 		case received := <-signals:
 			if mayBeTyped(received) { // the terminal has signaled the command too, which may clean up or carry on
@@ -139,14 +154,14 @@ func (j Job) supervise(guard *gob.Encoder, reports <-chan report, signals chan o
 				continue
 			}
 			send(order{Stop: true})
-			j.Signaled(received)
+			messages.Go(func() { j.Signaled(received) })
 			signals = nil
 		case r, open := <-reports:
 			switch {
 			case r.Done || !open:
 				return r
 			case len(r.Lingering) > 0:
-				j.Lingering(r.Lingering)
+				messages.Go(func() { j.Lingering(r.Lingering) })
 			case signals != nil:
 				// A signal to the whole group can make the command exit before the channel has
 				// received it. Stop waits for the signals that are in flight.

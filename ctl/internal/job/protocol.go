@@ -20,7 +20,7 @@ type order struct {
 	Deadline time.Duration
 
 	Stop    bool // terminate the job
-	Lost    bool // terminate the job, and kill it after the grace period
+	Lost    Loss // terminate the job, and stop extending its deadline; zero: the lock is held
 	Release bool // the command has exited by itself, so leave its descendants alone
 }
 

@@ -94,7 +94,7 @@ func (h *heldLease) acquire(ctx context.Context, mutex *concurrency.Mutex, name 
 func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, command []string) error {
 	key, program, keepRunning := mutex.Key(), command[0], h.CLI.Bool("keep-running")
 	revision := fmt.Sprint(mutex.Header().GetRevision())
-	lost := make(chan struct{})
+	lost := make(chan job.Loss, 1)
 	run := job.Job{
 		Args:   command,
 		Env:    append(os.Environ(), "ETCD_LOCK_KEY="+key, "ETCD_LOCK_REV="+revision),
@@ -119,7 +119,7 @@ func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, co
 		case keepRunning:
 			terminal.Note(h.CLI, "%v: another client may acquire the lock while %s still runs", loss, program)
 		default:
-			close(lost)
+			lost <- kindOf(loss)
 			terminal.Note(h.CLI, "%v: stopping %s", loss, program)
 		}
 	})
@@ -141,4 +141,11 @@ func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, co
 		return fmt.Errorf("%s was lost before %s exited", key, program)
 	}
 	return nil
+}
+
+func kindOf(loss error) job.Loss {
+	if errors.Is(loss, errUnconfirmed) {
+		return job.Unconfirmed
+	}
+	return job.Freed
 }
