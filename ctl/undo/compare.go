@@ -235,6 +235,7 @@ func (u *Undo) Changed(ctx context.Context, d *Difference) ([]string, error) {
 	var changed []string
 	for _, e := range now {
 		if _, written := slices.BinarySearchFunc(d.Changes, Change{Key: e.key}, keyOrder); e.leased && !written {
+			delete(revisions, e.key)
 			continue
 		}
 		if revisions[e.key] != e.mod {
