@@ -36,16 +36,20 @@ func TestFiles_Scripts(t *testing.T) {
 	})
 }
 
-func TestApply_PrintsValuesToATerminal(t *testing.T) {
+func TestApply_PrintsValuesToATerminalUnlessInCI(t *testing.T) {
 	t.Parallel()
-	m, screen := startCleatd(t), openTerminal(t)
-	command := exec.Command(program(t, cleatctl), "--socket="+m.Socket(), "apply", "-", "--prefix", "/")
-	command.Stdin, command.Stdout = strings.NewReader("a: shown\n"), screen.input
-	if err := errors.Join(command.Run(), screen.input.Close()); err != nil {
-		t.Fatal(err)
-	}
-	if text, _ := io.ReadAll(screen); !strings.Contains(string(text), "+ shown") { // it fails after the last byte
-		t.Errorf("the terminal shows %q", text)
+	m := startCleatd(t)
+	for ci, isShown := range map[string]bool{"": true, "true": false} {
+		screen := openTerminal(t)
+		command := exec.Command(program(t, cleatctl), "--socket="+m.Socket(), "apply", "-", "--prefix", "/ci="+ci+"/")
+		command.Stdin, command.Stdout = strings.NewReader("a: value\n"), screen.input
+		command.Env = append(os.Environ(), "CI="+ci)
+		if err := errors.Join(command.Run(), screen.input.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if text, _ := io.ReadAll(screen); strings.Contains(string(text), "+ value") != isShown { // it fails after the last byte
+			t.Errorf("with CI=%s the terminal shows %q", ci, text)
+		}
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"os"
 
 	"github.com/urfave/cli/v2"
 	"golang.org/x/text/unicode/norm"
@@ -64,7 +65,8 @@ func showsValues(c *cli.Context) bool {
 		return !c.Bool("keys-only")
 	}
 	isRead := comparesStores(c) && !c.Bool("exit-code")
-	return isRead || terminal.IsTerminal(c.App.Writer)
+	isCI := os.Getenv("CI") != "" // some runners give their jobs a terminal
+	return isRead || terminal.IsTerminal(c.App.Writer) && !isCI
 }
 
 func comparesStores(c *cli.Context) bool { return c.IsSet("with") || c.IsSet("at") }
@@ -183,6 +185,9 @@ func printCounts(s *connect.Session, n changeCounts) error {
 		return nil
 	case n.total() == 0:
 		return s.Out.Printf("No changes")
+	}
+	if !showsValues(s.CLI) && !s.CLI.IsSet("keys-only") && terminal.StderrIsTerminal(s.CLI) {
+		terminal.Note(s.CLI, "the values are hidden: add --keys-only=false to print them")
 	}
 	return s.Out.Printf("%d added, %d changed, %d deleted", n.Added, n.Changed, n.Deleted)
 }
