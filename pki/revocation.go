@@ -53,7 +53,8 @@ func (a *Authority) Revoke(ctx context.Context, r RevokeRequest) (RevokeResult, 
 	}
 	// Revoking a root by mistake would shut out all of its clients for good.
 	if certificate.IsSelfSigned(c) {
-		return RevokeResult{}, fmt.Errorf("%w: %q is a root: to refuse its clients, remove it from trusted-ca-file", ErrCertificateUnknown, c.Subject)
+		return RevokeResult{}, fmt.Errorf("%w: %q is a root: to refuse its clients, remove it from trusted-ca-file",
+			ErrCertificateUnknown, c.Subject)
 	}
 	revoked, err := a.issued.RevokeOutside(ctx, c, r)
 	return RevokeResult{Certificates: revoked}, err

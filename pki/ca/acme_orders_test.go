@@ -233,7 +233,8 @@ func TestACMEOrders_EndWithTheRevocationOfANameThatTheyHaveProved(t *testing.T) 
 		return order
 	}
 	before := proved()
-	if done, err := s.authority.Revoke(t.Context(), pki.RevokeRequest{Which: "127.0.0.2"}); err != nil || done.Tokens != 1 {
+	done, err := s.authority.Revoke(t.Context(), pki.RevokeRequest{Which: "127.0.0.2"})
+	if err != nil || done.Tokens != 1 {
 		t.Fatalf("%+v, %v", done, err)
 	}
 	if serial, err := finalize(t.Context(), t, s, before); err == nil {

@@ -139,7 +139,8 @@ func (g *Registry) conclude(ctx context.Context, s selection, r RevokeRequest, n
 	result := Result{Certificates: unexpired(s.certificates, g.confirmed(time.Now())), Tokens: len(s.tokenOps)}
 	if result.Tokens > 0 {
 		g.audit.Record(ctx, audit.Event{
-			Kind: audit.Revoke, Message: "tokens revoked", Name: name, By: r.By, Detail: fmt.Sprint(result.Tokens, " in all"),
+			Kind: audit.Revoke, Message: "tokens revoked", Name: name, By: r.By,
+			Detail: fmt.Sprint(result.Tokens, " in all"),
 		})
 	}
 	if s.untraced {
@@ -191,12 +192,13 @@ func (g *Registry) revoke(
 	return true, nil
 }
 
-// newRecord returns the record of a revocation, without the word of an administrator.
+// newRecord returns the record of a revocation whose reason an administrator may replace.
 func newRecord(leaf *x509.Certificate, code int, reason string, now time.Time) revocationRecord {
-	return revocationRecord{WithRenewals: code != reasonCodes[superseded], RevokedCertificateInfo: db.RevokedCertificateInfo{
+	info := db.RevokedCertificateInfo{
 		Serial: leaf.SerialNumber.String(), ProvisionerID: string(profile.Of(leaf)), ReasonCode: code, Reason: reason,
 		RevokedAt: now.UTC(), ExpiresAt: leaf.NotAfter,
-	}}
+	}
+	return revocationRecord{RevokedCertificateInfo: info, WithRenewals: code != reasonCodes[superseded]}
 }
 
 // op stores the record, and requires that there is none.
@@ -255,7 +257,8 @@ func (g *Registry) RevokeCertificate(ctx context.Context, leaf *x509.Certificate
 			return err
 		}
 		if revoked {
-			return fmt.Errorf("%w: %s of %s", ErrAlreadyRevoked, leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName))
+			return fmt.Errorf("%w: %s of %s", ErrAlreadyRevoked,
+				leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName))
 		}
 		done, err := g.revokeForHolder(ctx, leaf, code, reason, by)
 		if err != nil {
@@ -269,7 +272,9 @@ func (g *Registry) RevokeCertificate(ctx context.Context, leaf *x509.Certificate
 }
 
 // revokeForHolder returns false if another request has interfered.
-func (g *Registry) revokeForHolder(ctx context.Context, leaf *x509.Certificate, code int, reason, by string) (bool, error) {
+func (g *Registry) revokeForHolder(
+	ctx context.Context, leaf *x509.Certificate, code int, reason, by string,
+) (bool, error) {
 	release, err := g.hold(ctx, profile.Name(leaf), false)
 	if err != nil {
 		return false, err

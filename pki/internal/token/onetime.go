@@ -165,7 +165,8 @@ func (o *OneTime) Verify(token, path string) (OneTimeToken, error) {
 	if err != nil {
 		return OneTimeToken{}, err
 	}
-	out := OneTimeToken{Profile: p, Subject: claims.Subject, Hosts: claims.Hosts, id: claims.ID, keyID: parsed.Headers[0].KeyID}
+	out := OneTimeToken{Profile: p, Subject: claims.Subject, Hosts: claims.Hosts, id: claims.ID}
+	out.keyID = parsed.Headers[0].KeyID
 	if claims.Expiry == nil || claims.ID == "" || claims.Subject == "" {
 		return out, fmt.Errorf("%w: it lacks exp, jti or sub", ErrTokenFormat)
 	}

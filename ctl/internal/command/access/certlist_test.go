@@ -243,7 +243,9 @@ func TestCertRevoke_TakesEveryCertificateOfAFileButItsChain(t *testing.T) {
 // untracedRevoker cannot trace the renewals of any certificate.
 type untracedRevoker struct{ fakeCertAdmin }
 
-func (*untracedRevoker) RevokeCertificate(context.Context, *admin.RevokeCertificateRequest) (*admin.RevokeCertificateResponse, error) {
+func (*untracedRevoker) RevokeCertificate(
+	context.Context, *admin.RevokeCertificateRequest,
+) (*admin.RevokeCertificateResponse, error) {
 	return &admin.RevokeCertificateResponse{UntracedName: "alice"}, nil
 }
 
