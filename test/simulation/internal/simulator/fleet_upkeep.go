@@ -117,10 +117,11 @@ func rotate(i *injection) func() {
 			c.rotateKey(i.dice)
 			return
 		}
+		old := c.issueBeforeRotation(i.dice)
 		c.fleet.rotates = true
 		_, _ = c.ask(i.dice, "ca", "rotate", pick(i.dice, "--root", "--intermediate"), "--no-wait")
 		for sleep(i.duration(100*time.Millisecond, 3*time.Second), healed) {
-			if c.endRotation(i.dice) {
+			if i.endRotation(old) {
 				return
 			}
 		}
@@ -132,7 +133,9 @@ func rotate(i *injection) func() {
 }
 
 // endRotation drops one of the two CAs. That would cut off agents, and end invitations.
-func (c *cluster) endRotation(d dice) (over bool) {
+// old is a certificate from before the rotation, or nil.
+func (i *injection) endRotation(old *revocation) (over bool) {
+	c, d := i.cluster, i.dice
 	if c.plan.agents > 0 || slices.ContainsFunc(c.members(), func(m *machine) bool { return m.fleet.job != nil }) {
 		return false
 	}
@@ -140,6 +143,5 @@ func (c *cluster) endRotation(d dice) (over bool) {
 		_, _ = c.ask(d, "ca", "rotate", "--abort", "--no-wait")
 		return false
 	}
-	_, err := c.ask(d, "ca", "rotate", "--finish", "--force", "--no-wait")
-	return says(err, "none is in progress")
+	return says(i.finishRotation(old), "none is in progress")
 }

@@ -34,7 +34,9 @@ const (
 	stateRevokedLagging = "a member that lags accepts the connection of a revoked certificate"
 )
 
-var revocationStates = []string{stateRevokedOutside, stateRevokedLagging}
+var revocationStates = []string{
+	stateRevokedOutside, stateRevokedLagging, stateRenewedMeanwhile, stateCADropped,
+}
 
 // revokedKey is what the holder deletes. It never exists, so the model is not concerned.
 var revokedKey = []byte("simulator/revoked")
@@ -49,6 +51,8 @@ const validUser = "auditor"
 type revocations struct {
 	valid        *credential // nil: none
 	acknowledged []*revocation
+	thefts       int      // that have begun
+	ended        []*theft // by an acknowledged revocation, and not checked yet
 }
 
 // revocation is one that the cluster has acknowledged.
@@ -71,6 +75,7 @@ func (c *cluster) beginRevocations() {
 	})
 	c.checkLedger() // otherwise a later refusal would prove nothing
 	c.requireSoon(ruleStaysRevoked, func() error { return c.revoke(d, false) })
+	c.requireSoon(ruleStaysWithdrawn, func() error { return c.revokeStolen(d) })
 	if c.outside != nil {
 		c.requireSoon(ruleStaysRevoked, func() error { return c.revoke(d, true) })
 	}
@@ -85,6 +90,10 @@ func (c *cluster) revokeDuring(e episode, done <-chan struct{}) {
 	for range 3 {
 		if !sleep(time.Duration(d.Float64()*float64(span)), done) {
 			return
+		}
+		if d.oneIn(2) {
+			_ = c.revokeStolen(d) // any fault may prevent it
+			continue
 		}
 		_ = c.revoke(d, c.outside != nil && d.oneIn(2)) // any fault may prevent it
 	}
@@ -114,6 +123,14 @@ func (c *cluster) revoke(d dice, outside bool) error {
 	if err != nil {
 		return err
 	}
+	return c.withdraw(r, func() error {
+		_, err := c.ask(d, "cert", "revoke", r.file)
+		return err
+	})
+}
+
+// withdraw connects with a certificate to all members, and uses it once end has made it invalid.
+func (c *cluster) withdraw(r *revocation, end func() error) error {
 	members := c.members()
 	conns := make([]*grpc.ClientConn, len(members))
 	for i, m := range members {
@@ -121,7 +138,7 @@ func (c *cluster) revoke(d dice, outside bool) error {
 		conns[i].Connect()
 	}
 	time.Sleep(2 * time.Millisecond) // for the handshakes
-	_, err = c.ask(d, "cert", "revoke", r.file)
+	err := end()
 	if err != nil || c.clientsFinished {
 		for _, conn := range conns {
 			_ = conn.Close() // it fails only if it is closed
@@ -130,7 +147,7 @@ func (c *cluster) revoke(d dice, outside bool) error {
 	}
 	r.revision = c.newestRevision(c.home)
 	c.revocations.acknowledged = append(c.revocations.acknowledged, r)
-	if outside {
+	if r.outside {
 		c.reach(stateRevokedOutside)
 	}
 	for i, m := range members {
@@ -147,7 +164,7 @@ func (m *machine) useNewestRevoked() {
 	}
 }
 
-// useRevoked writes, reads and watches with a revoked certificate, and closes the connection.
+// useRevoked writes, reads, watches and renews with a revoked certificate, and closes the connection.
 // A successor of the cluster may lack the revocation, and has another ID.
 func (m *machine) useRevoked(r *revocation, conn *grpc.ClientConn) {
 	defer conn.Close()
@@ -166,6 +183,9 @@ func (m *machine) useRevoked(r *revocation, conn *grpc.ClientConn) {
 		read, _ := client.Range(ctx, &pb.RangeRequest{Key: revokedKey}) // a failure has no header
 		forbid("a linearizable read", read.GetHeader())
 	})
+	if !r.outside {
+		requests.Go(func() { m.renewRevoked(ctx, r) })
+	}
 	stream, err := openWatch(ctx, conn, &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: r.revision + 1})
 	for err == nil {
 		var response *pb.WatchResponse
@@ -205,6 +225,7 @@ func (m *member) checkRevokedWrites(entries []raft.Entry, results [][]byte) {
 
 // checkLedger tries the first and the last certificates at each member of a healthy cluster.
 func (c *cluster) checkLedger() {
+	c.checkThefts()
 	all := c.revocations.acknowledged
 	if len(all) > 4 {
 		all = slices.Concat(all[:2], all[len(all)-2:])
