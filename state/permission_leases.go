@@ -38,11 +38,13 @@ func (w *leaseWriters) add(rules *auth.Rules, id int64, user string) {
 	}
 }
 
-// attached forgets the users who may not write a new key of a lease.
+// attached forgets the users who may not write a new key of a lease. The role root does not count:
+// a caller that has its rights is never remembered, so the entry is that of one behind a wildcard.
 func (w *leaseWriters) attached(id int64, key []byte) {
 	if users := w.users[id]; len(users) > 0 {
 		w.users[id] = slices.DeleteFunc(users, func(user string) bool {
-			return w.rules.CheckWrite(auth.Caller{Name: user, Revision: w.rules.Revision}, key, nil) != nil
+			caller := auth.Caller{Name: user, Revision: w.rules.Revision, Wildcard: true}
+			return w.rules.CheckWrite(caller, key, nil) != nil
 		})
 	}
 }

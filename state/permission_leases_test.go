@@ -34,10 +34,20 @@ func TestLeaseWriters_CostDoesNotGrowWithPermissions(t *testing.T) {
 }
 
 func TestLeaseWriters_AgreeWithACheckOfEveryKey(t *testing.T) {
-	m, random := newAuthMachine(t), rand.New(rand.NewPCG(1, 2))
+	t.Run("an ordinary user", func(t *testing.T) { checkLeaseWriters(t, newAuthMachine(t), false) })
+	t.Run("an administrator behind a wildcard", func(t *testing.T) {
+		m := newAuthMachine(t)
+		mustApply(t, m, m.AppliedIndex()+1, MemberSetCommand(administrator, Member{ID: 1, Name: "one", Format: Format}),
+			FormatCommand(Format), AuthCommand(administrator, &pb.AuthUserGrantRoleRequest{User: "alice", Role: "root"}))
+		checkLeaseWriters(t, m, true)
+	})
+}
+
+func checkLeaseWriters(t *testing.T, m *Machine, wildcard bool) {
+	random := rand.New(rand.NewPCG(1, 2))
 	denied := 0
 	for i := range 3000 {
-		id, alice := 1+random.Int64N(2), Identity{Name: "alice", Revision: m.Rules().Revision}
+		id, alice := 1+random.Int64N(2), Identity{Name: "alice", Revision: m.Rules().Revision, Wildcard: wildcard}
 		other := [][]byte{
 			LeaseGrantCommand(administrator, &pb.LeaseGrantRequest{ID: id, TTL: 10}),
 			LeaseRevokeCommand(administrator, &pb.LeaseRevokeRequest{ID: id}),
