@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -229,6 +230,15 @@ func checkRoleApplies(ctx context.Context, s *connect.Session, name, role string
 	if !status.Enabled {
 		return fmt.Errorf("authentication is off, so the role %s would not limit %s: "+
 			"enable it first with cleatctl auth enable, or omit --role to permit all keys", role, name)
+	}
+	user, err := s.UserGet(ctx, name)
+	switch {
+	case errors.Is(err, rpctypes.ErrUserNotFound):
+	case err != nil:
+		return fmt.Errorf("user %s: %w", name, err)
+	case slices.Contains(user.Roles, "root"):
+		return fmt.Errorf("%s has the role root, so the role %s would not limit it: "+
+			"choose another name, or omit --role to log in an administrator", name, role)
 	}
 	return nil
 }

@@ -66,6 +66,13 @@ func (d *fakeTokenAdmin) UserGrantRole(_ context.Context, r *pb.AuthUserGrantRol
 	return &pb.AuthUserGrantRoleResponse{}, nil
 }
 
+func (d *fakeTokenAdmin) UserGet(_ context.Context, r *pb.AuthUserGetRequest) (*pb.AuthUserGetResponse, error) {
+	if r.GetName() != "ops" {
+		return nil, rpctypes.ErrGRPCUserNotFound
+	}
+	return &pb.AuthUserGetResponse{Roles: []string{"root"}}, nil
+}
+
 func (d *fakeTokenAdmin) AuthStatus(context.Context, *pb.AuthStatusRequest) (*pb.AuthStatusResponse, error) {
 	return &pb.AuthStatusResponse{Enabled: d.count}, nil
 }
@@ -133,6 +140,14 @@ func TestTokenCreate_RefusesARoleWithoutEffect(t *testing.T) {
 	code, _, stderr = ctltest.Run(t, "token", "create", "--client=new", "--role=root", "--socket", socket)
 	if code != failure.ExitOK || strings.Join(d.steps, ",") != "user new,new is root,token" {
 		t.Errorf("the role root: exit code %d, steps %q, %q", code, d.steps, stderr)
+	}
+}
+
+func TestTokenCreate_RefusesARoleForAnAdministrator(t *testing.T) {
+	d := &fakeTokenAdmin{roles: []string{"reader"}, address: "h:1", count: true}
+	code, _, stderr := ctltest.Run(t, "token", "create", "--client=ops", "--role=reader", "--socket", d.start(t))
+	if code != failure.ExitFailed || len(d.steps) > 0 || !strings.Contains(stderr, "has the role root") {
+		t.Errorf("exit code %d, steps %q, %q", code, d.steps, stderr)
 	}
 }
 
