@@ -38,7 +38,7 @@ type Access struct {
 type certificateUse int
 
 const (
-	unknownUse    certificateUse = iota // authentication is off, so all clients have all rights
+	unknownUse    certificateUse = iota // authentication is off, so all clients may use all keys
 	admissionOnly                       // the password decides
 	login                               // the common name is the user
 )

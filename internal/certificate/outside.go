@@ -40,7 +40,7 @@ type Client struct {
 	// Anonymous means that the certificate only admits the client, and does not authenticate it.
 	Anonymous bool
 
-	// Wildcard means that no pattern which matches the certificate spells its user out.
+	// Wildcard means that every pattern which gives the certificate its user has a wildcard.
 	Wildcard bool
 
 	// NotBefore and NotAfter are those of the first certificate to expire that the client sends,

@@ -115,7 +115,10 @@ func (p *Port) AdministratorNotices(administrators []string) (all []*admin.Notic
 		for _, name := range administrators {
 			for _, r := range s.rules {
 				spelled := r.spell(name)
-				if r.canName(name) && !slices.ContainsFunc(s.rules, func(r rule) bool { return r.pattern == spelled }) {
+				isListed := slices.ContainsFunc(s.rules, func(other rule) bool {
+					return other.spells(name) && (other.pattern == spelled || strings.Contains(spelled, "*"))
+				})
+				if r.canName(name) && !isListed {
 					names, entries = append(names, name), append(entries, s.paths[0]+"="+spelled)
 				}
 			}
@@ -125,7 +128,8 @@ func (p *Port) AdministratorNotices(administrators []string) (all []*admin.Notic
 				Check: "trusted-ca-users",
 				What: fmt.Sprintf("certificates of the CAs in %s match only a wildcard, which does not give "+
 					"these users their role root: %s", s.paths[0], quoteSome(slices.Compact(names))),
-				Advice: fmt.Sprintf("if they need it, add %s to the patterns in trusted-ca-users (%s) on every member",
+				Advice: fmt.Sprintf("if they need it, add %s to the patterns in trusted-ca-users (%s) on every member, "+
+					"with the actual text in place of any *",
 					quoteSome(entries), patternsOf(s.rules)),
 			})
 		}

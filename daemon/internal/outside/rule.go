@@ -23,7 +23,7 @@ const unnamedPattern = "{}"
 //	root, spiffe://ops/{root}       root is named only where it is spelled out
 //	{}                              see unnamedPattern
 //
-// A user gets the role root only from a pattern that spells it out. Otherwise whoever can
+// A user gets the role root only from a pattern without a wildcard. Otherwise whoever can
 // get a certificate with a name of their choice would administer the cluster.
 type rule struct {
 	pattern string
@@ -151,8 +151,8 @@ func (r rule) canName(user string) bool {
 	return r.users != nil && r.users.MatchString(user) && (user != "root" || r.user == "root")
 }
 
-// spells reports whether the rule names this user without a wildcard.
-func (r rule) spells(user string) bool { return r.user == user && !strings.Contains(user, "*") }
+// spells reports whether the rule names this user without a wildcard, also outside of the braces.
+func (r rule) spells(user string) bool { return r.user == user && !strings.Contains(r.pattern, "*") }
 
 // spell returns the pattern with this name in place of the part that stands for the user.
 func (r rule) spell(name string) string {

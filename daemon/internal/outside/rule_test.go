@@ -123,7 +123,8 @@ func TestRules_ListAUserOnlyByAPatternThatSpellsItOut(t *testing.T) {
 		{"* spiffe://a/{ops}", "ops", true},
 		{"spiffe://a/{*} ops", "spiffe://a/ops", true},
 		{"spiffe://a/{*} spiffe://a/{ops}", "spiffe://a/ops", false},
-		{"spiffe://*/{ops}", "spiffe://a/ops", false},
+		{"spiffe://*/{ops}", "spiffe://a/ops", true},
+		{"spiffe://*/{ops} spiffe://a/{ops}", "spiffe://a/ops", false},
 	} {
 		p := open(t, Config{CAFiles: files, Users: strings.Fields(c.rules)})
 		if client, err := p.Identify(root.Client(t, c.names).Chain); err != nil || client.Wildcard != c.wildcard {
@@ -135,14 +136,15 @@ func TestRules_ListAUserOnlyByAPatternThatSpellsItOut(t *testing.T) {
 func TestRules_ReportAdministratorsBehindAWildcard(t *testing.T) {
 	files := []string{file(t, testca.PEM(testca.Root(t, "ca")))}
 	for patterns, want := range map[string]string{
-		"":                                   `"admin", "spiffe://a/ops"`,
-		"* admin":                            `"spiffe://a/ops"`,
-		"a* spiffe://ops/{admin}":            `"admin"`,
-		"spiffe://a/{a*} spiffe://a/{admin}": "",
-		"spiffe://a/*":                       `"spiffe://a/ops"`,
-		"{a*}.example.org":                   `"admin"`,
-		"app-* root spiffe://b/* {}":         "",
-		"spiffe://*/operator/{admin}":        "",
+		"":                                      `"admin", "spiffe://a/ops"`,
+		"* admin":                               `"spiffe://a/ops"`,
+		"a* spiffe://ops/{admin}":               `"admin"`,
+		"spiffe://a/{a*} spiffe://a/{admin}":    "",
+		"spiffe://a/*":                          `"spiffe://a/ops"`,
+		"{a*}.example.org":                      `"admin"`,
+		"app-* root spiffe://b/* {}":            "",
+		"spiffe://*/operator/{admin}":           `"admin"`,
+		"spiffe://*/{admin} spiffe://b/{admin}": "",
 	} {
 		got := ""
 		for _, n := range open(t, Config{CAFiles: files, Users: strings.Fields(patterns)}).AdministratorNotices([]string{"admin", "root", "spiffe://a/ops"}) {
