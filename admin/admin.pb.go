@@ -5457,8 +5457,8 @@ type RevokeCertificateRequest struct {
 	// to revoke.
 	Certificate string `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// reason is a reason of revocation lists, such as "key-compromise"; empty for
-	// "unspecified". A certificate is revoked with its renewals, unless the reason
-	// is "superseded".
+	// "unspecified". A certificate is revoked with its earlier and later renewals,
+	// unless the reason is "superseded".
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	// der replaces certificate: a certificate that the CA's key has signed,
 	// whether or not the cluster has a record of it, or one of an outside CA.
@@ -5537,8 +5537,8 @@ type RevokeCertificateResponse struct {
 	// were revoked with a name.
 	Tokens int32 `protobuf:"varint,2,opt,name=tokens,proto3" json:"tokens,omitempty"`
 	// untraced_name is the name of the revoked certificate, if other valid
-	// certificates of that name may be renewals of it whose predecessors the
-	// cluster has not recorded. Revoking the name covers them.
+	// certificates of that name may be renewals that the cluster cannot trace.
+	// Revoking the name covers them.
 	UntracedName  string `protobuf:"bytes,3,opt,name=untraced_name,json=untracedName,proto3" json:"untraced_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

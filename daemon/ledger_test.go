@@ -101,8 +101,9 @@ func TestLedgerExpiry_DeletesOnlyExpiredRecords(t *testing.T) {
 		{2 * hour, []string{"pki/acme_account_orders", "pki/acme_nonces"}},
 		{26 * hour, []string{"pki/acme_orders", "pki/tokens"}},
 		{80 * day, []string{"pki/member-certs"}},
-		{100 * day, []string{"pki/audit", "pki/predecessors", "pki/revoked_x509_certs", "pki/x509_certs", "pki/x509_certs_data"}},
+		{100 * day, []string{"pki/audit", "pki/families", "pki/revoked_x509_certs", "pki/x509_certs", "pki/x509_certs_data"}},
 		{401 * day, []string{"pki/acme_accounts"}},
+		{460 * day, []string{"pki/closed_families"}},
 	} {
 		now := began.Add(c.after)
 		if err := m.member().clock.deleteExpired(testContext(t), now); err != nil {

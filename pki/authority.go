@@ -218,11 +218,7 @@ func (a *Authority) issue(ctx context.Context, csr *x509.CertificateRequest, p P
 	if err != nil {
 		return nil, err
 	}
-	chain, err := a.issueDraft(ctx, func() (draft, error) {
-		d, err := a.signDraft(ctx, csr, p, s, ttl)
-		d.byAdministrator = true
-		return d, err
-	})
+	chain, err := a.issueDraft(ctx, func() (draft, error) { return a.signDraft(ctx, csr, p, s, ttl) })
 	if err != nil {
 		return nil, err
 	}

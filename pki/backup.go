@@ -38,8 +38,8 @@ type Backup struct {
 	crls    map[string]*big.Int  // the number of each issuer's list
 	keys    map[string][]byte    // the items of clusterkey.Bucket
 
-	renewals *revocation.Renewals
-	grants   map[[2]string]bool // the bucket and the key of each grant, and of each spent one
+	relatives *revocation.Relatives
+	facts     map[[2]string]bool // the bucket and the key of each grant, spent grant and closed family
 }
 
 // NewBackup returns a Backup to which items are given by Scan.
@@ -47,7 +47,7 @@ func NewBackup() *Backup {
 	return &Backup{
 		holders: map[string]string{}, issued: map[string]bool{}, revoked: map[string]time.Time{}, outside: map[string]bool{},
 		issuers: map[string]bool{}, crls: map[string]*big.Int{}, keys: map[string][]byte{},
-		renewals: revocation.NewRenewals(), grants: map[[2]string]bool{},
+		relatives: revocation.NewRelatives(), facts: map[[2]string]bool{},
 	}
 }
 
@@ -56,7 +56,7 @@ func NewBackup() *Backup {
 // nor does what concerns the old members.
 func Restorable(bucket string) bool {
 	switch bucket {
-	case token.Bucket, clusterkey.Bucket, revocation.HoldsBucket:
+	case token.Bucket, clusterkey.Bucket:
 		return false
 	}
 	return strings.HasPrefix(bucket, ledger.Prefix)
@@ -67,10 +67,10 @@ func RestorableWithoutCA(bucket string) bool { return bucket == revocation.Outsi
 
 // Scan reads one item. It does not keep the slices.
 func (b *Backup) Scan(bucket string, key, value []byte, now time.Time) {
-	b.renewals.Scan(bucket, key, value)
+	b.relatives.Scan(bucket, key, value)
 	switch bucket {
-	case token.GrantsBucket, token.SpentBucket:
-		b.grants[[2]string{bucket, string(key)}] = true
+	case token.GrantsBucket, token.SpentBucket, revocation.ClosedBucket:
+		b.facts[[2]string{bucket, string(key)}] = true
 	case ledger.CABucket:
 		if string(key) == ledger.CAKey {
 			b.scanCA(value)

@@ -24,7 +24,7 @@ import (
 //   - the number of the issuer's CRL, because a verifier keeps the list with the highest one.
 //
 // The other certificates are added, too: they work, and are revoked by the names in their records,
-// or with their predecessors. One copy may have revoked a certificate that another has renewed, so
+// or with their families. One copy may have revoked a certificate that another has renewed, so
 // the renewals are revoked once all copies are merged.
 //
 // One-time tokens and ACME orders outlive a restore, so what is known of them is added as well: a
@@ -62,14 +62,11 @@ func (b *Backup) Lacks(other *Backup, bucket string, key, value []byte) bool {
 	own, has := b.revoked[string(key)]
 	switch bucket {
 	case stepdb.RevokedBucket: // a record without an expiry covers all certificates with the number
-		if has && own.IsZero() == other.revoked[string(key)].IsZero() {
-			return b.SameCA(other) && other.renewals.Ends(key) && !b.renewals.Ends(key)
-		}
-		return b.SameCA(other) && (!has || !own.IsZero())
-	case stepdb.CertificatesBucket, stepdb.DataBucket, revocation.PredecessorsBucket:
+		return b.SameCA(other) && (!has || !own.IsZero() && other.revoked[string(key)].IsZero())
+	case stepdb.CertificatesBucket, stepdb.DataBucket, revocation.FamiliesBucket:
 		return !b.issued[string(key)] && b.SameCA(other)
-	case token.GrantsBucket, token.SpentBucket:
-		return !b.grants[[2]string{bucket, string(key)}] && b.SameCA(other)
+	case token.GrantsBucket, token.SpentBucket, revocation.ClosedBucket:
+		return !b.facts[[2]string{bucket, string(key)}] && b.SameCA(other)
 	case revocation.CRLBucket:
 		number := b.crls[string(key)]
 		if number == nil {
@@ -82,7 +79,7 @@ func (b *Backup) Lacks(other *Backup, bucket string, key, value []byte) bool {
 
 // RevokeRenewals returns the items that revoke the renewals of revoked certificates, as far as
 // the ledger lacks them.
-func (b *Backup) RevokeRenewals() []Op { return b.renewals.Revoke() }
+func (b *Backup) RevokeRenewals() []Op { return b.relatives.Revoke() }
 
 // IsRevocation reports whether each item of a bucket stands for one revoked certificate.
 func IsRevocation(bucket string) bool {

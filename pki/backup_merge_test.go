@@ -53,7 +53,7 @@ func TestBackup_LacksRevocationsAndCertificates(t *testing.T) {
 		}
 	}
 	want := []string{
-		revocation.CRLBucket, revocation.PredecessorsBucket, revocation.PredecessorsBucket, stepdb.RevokedBucket,
+		revocation.ClosedBucket, revocation.CRLBucket, revocation.FamiliesBucket, revocation.FamiliesBucket, stepdb.RevokedBucket,
 		stepdb.CertificatesBucket, stepdb.CertificatesBucket, stepdb.DataBucket, stepdb.DataBucket,
 	}
 	slices.Sort(lacking)

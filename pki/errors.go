@@ -65,9 +65,6 @@ var (
 	// ErrCertificateExpired means that a certificate need not be revoked, since it
 	// has expired.
 	ErrCertificateExpired = revocation.ErrCertificateExpired
-	// ErrRevoking means that a name gets no certificate at the moment, because one of its
-	// certificates is being revoked. The request had no effect, and may be repeated.
-	ErrRevoking = revocation.ErrRevoking
 	// ErrRevocationReason means that a revocation list cannot express the reason.
 	ErrRevocationReason = revocation.ErrRevocationReason
 	// ErrNoCRL means that an issuer has no revocation list yet.

@@ -3,6 +3,7 @@
 package pki
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"fmt"
@@ -19,7 +20,7 @@ import (
 // conditions repeat the verdict where the ledger is applied:
 //
 //   - The token is unchanged, or the predecessor is not revoked.
-//   - No revocation holds the name; package revocation has the argument.
+//   - No revocation has closed the certificate's family; package revocation has the argument.
 //   - No rotation has dropped a generation that the member trusted. Otherwise a lagging member would
 //     exchange a certificate or a token of the dropped generation for a certificate of the new one.
 //
@@ -30,8 +31,8 @@ type draft struct {
 	chain []*x509.Certificate
 	ops   []Op // record the certificate, and require or spend its token
 
-	predecessor     *x509.Certificate // nil: it is no renewal
-	byAdministrator bool              // it needs no credential, so no revocation can be meant for it
+	predecessor *x509.Certificate // nil: it is no renewal
+	family      revocation.Family // empty: that of the predecessor, or else a new one
 }
 
 // issueDraft records the draft that prepare returns, and returns its chain. prepare checks the
@@ -57,28 +58,36 @@ func (a *Authority) issueDraft(ctx context.Context, prepare func() (draft, error
 	}
 }
 
-// commitDraft returns false if a condition has failed. This member then has the current CA. The
-// error is ErrRevoking, or the ledger's.
-func (a *Authority) commitDraft(ctx context.Context, trusted *issuer, d draft) (bool, error) {
-	leaf := d.chain[0]
-	ops := slices.Concat(d.ops, revocation.RecordPredecessor(leaf, d.predecessor))
+// commitDraft returns false if a condition has failed. This member then has the current CA. If the
+// family is closed, the error is a [*Refusal] for a renewal, and ErrTokenRevoked for a login.
+func (a *Authority) commitDraft(ctx context.Context, trusted *issuer, d draft) (done bool, err error) {
+	leaf, ops := d.chain[0], slices.Clip(d.ops)
+	family := cmp.Or(d.family, revocation.NewFamily(leaf))
+	if d.predecessor != nil {
+		family, err = a.issued.FamilyOf(ctx, d.predecessor)
+		if err != nil {
+			return false, err
+		}
+		ops = append(ops, revocation.Unrevoked(d.predecessor))
+	}
+	ops = append(ops, family.Join(leaf)...)
 	for _, g := range trusted.generations {
 		ops = append(ops, revocation.Undropped(g.intermediate))
 	}
-	if !d.byAdministrator {
-		ops = append(ops, revocation.Unheld(profile.Name(leaf)))
-	}
-	done, err := a.config.Ledger.Commit(ctx, ops)
+	done, err = a.config.Ledger.Commit(ctx, ops)
 	if err != nil {
 		return false, fmt.Errorf("record certificate %s: %w", leaf.SerialNumber, err)
 	}
 	if done {
 		return true, nil
 	}
-	if !d.byAdministrator {
-		if err := a.issued.CheckUnheld(ctx, profile.Name(leaf)); err != nil {
-			return false, err
-		}
+	switch isClosed, err := a.issued.IsClosed(ctx, family); {
+	case err != nil:
+		return false, err
+	case isClosed && d.predecessor != nil:
+		return false, refuseCertificate(d.predecessor, ReasonRevoked, "was revoked")
+	case isClosed:
+		return false, fmt.Errorf("%w for this key, with the certificate that it gave", ErrTokenRevoked)
 	}
 	return false, a.refreshCA(ctx)
 }

@@ -163,16 +163,16 @@ func TestIssuance_DoesNotOutrunARevocation(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a, l := openInterleaved(t)
 			issue(t, a, Client, named("alice"))
-			early, late := handOut(t, a), handOut(t, a)
-			var errs []error
+			use, issued := handOut(t, a), 0
 			l.before = func([]Op) error {
-				_, err := early()
-				early, errs = late, append(errs, err)
+				if _, err := use(); err == nil {
+					issued++
+				}
 				return nil
 			}
 			mustRevoke(t, a, RevokeRequest{Which: "alice"})
-			if len(errs) != 2 || errs[0] != nil || !errors.Is(errs[1], ErrRevoking) {
-				t.Errorf("before the hold and during it: %v", errs)
+			if issued == 0 {
+				t.Error("no certificate was issued during the revocation")
 			}
 			if valid := validOfAlice(t, a); len(valid) > 0 {
 				t.Errorf("%v are valid", valid)
@@ -206,41 +206,58 @@ func TestIssuance_DoesNotOutrunTheRevocationOfACertificate(t *testing.T) {
 	}
 }
 
-// A member whose clock is ahead takes the hold for expired.
-func TestIssuance_ThatMissesTheHoldRestartsTheRevocation(t *testing.T) {
-	a, l := openInterleaved(t)
-	stolen := issue(t, a, Client, named("alice")).Leaf
-	commits := 0
-	l.before = func([]Op) error {
-		commits++
-		if commits != 2 {
-			return nil
-		}
-		_, err := l.Commit(t.Context(), []Op{{Bucket: revocation.HoldsBucket, Key: []byte("alice")}})
-		mustRenew(t, a, stolen)
-		return err
-	}
-	if done := mustRevoke(t, a, RevokeRequest{Which: "alice"}); len(done.Certificates) != 2 {
-		t.Errorf("%d of 2 certificates are revoked", len(done.Certificates))
-	}
-}
-
-func TestIssuance_ResumesWhenAnInterruptedRevocationIsRepeated(t *testing.T) {
+func TestRevocation_ThatIsInterruptedBlocksOnlyItsFamily(t *testing.T) {
 	a, l := openInterleaved(t)
 	stolen, other := issue(t, a, Client, named("alice")).Leaf, issue(t, a, Client, named("alice")).Leaf
 	l.before = func(ops []Op) error {
-		if len(ops) > 1 {
+		if ops[0].Bucket != revocation.ClosedBucket {
 			return context.Canceled
 		}
 		return nil
 	}
-	if _, err := a.Revoke(t.Context(), RevokeRequest{DER: stolen.Raw}); !errors.Is(err, context.Canceled) {
+	if err := a.RevokeCertificate(t.Context(), stolen, 1, "", "its holder"); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
 	l.before = nil
-	issue(t, a, Client, named("alice")) // an administrator need not wait
-	mustRevoke(t, a, RevokeRequest{DER: stolen.Raw})
 	mustRenew(t, a, other)
+	if _, err := renew(t, a, stolen); RefusalReason(err) != ReasonRevoked {
+		t.Errorf("a renewal in the closed family: %v", err)
+	}
+	if done := mustRevoke(t, a, RevokeRequest{DER: stolen.Raw}); len(done.Certificates) != 1 {
+		t.Errorf("the repetition revokes %d certificates", len(done.Certificates))
+	}
+}
+
+func TestRevocation_EndsTheRepetitionOfALogin(t *testing.T) {
+	a := open(t, testConfig(t))
+	token := createToken(t, a, TokenRequest{Client: "alice", Uses: 2})
+	r := loginRequest(t, token, "")
+	chain, err := a.Login(t.Context(), r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	mustRevoke(t, a, RevokeRequest{DER: chain[0].Raw})
+	if _, err := a.Login(t.Context(), r); !errors.Is(err, ErrTokenRevoked) {
+		t.Errorf("the revoked key logs in again: %v", err)
+	}
+	if _, err := a.Login(t.Context(), loginRequest(t, token, "")); err != nil {
+		t.Errorf("another key: %v", err)
+	}
+}
+
+func TestRevocation_ByTheHolderCoversTheFamilyOfASupersededCertificate(t *testing.T) {
+	a := open(t, testConfig(t))
+	stolen := issue(t, a, Client, named("alice")).Leaf
+	mustRenew(t, a, stolen)
+	for i, c := range []struct {
+		code, valid int
+		err         error
+	}{{4, 1, nil}, {1, 0, nil}, {1, 0, ErrAlreadyRevoked}} {
+		err := a.RevokeCertificate(t.Context(), stolen, c.code, "", "a token")
+		if valid := validOfAlice(t, a); !errors.Is(err, c.err) || len(valid) != c.valid {
+			t.Errorf("step %d: %v, and %v are valid", i, err, valid)
+		}
+	}
 }
 
 func TestIssuance_EndsWithTheRotationAtAMemberThatLags(t *testing.T) {
@@ -319,7 +336,7 @@ func TestRevocation_CoversTheRenewalsOfADroppedGeneration(t *testing.T) {
 	}
 }
 
-func TestRevocation_CoversRenewalsUnlessSuperseded(t *testing.T) {
+func TestRevocation_CoversTheFamilyUnlessSuperseded(t *testing.T) {
 	a := open(t, testConfig(t))
 	first, other := issue(t, a, Client, named("alice")).Leaf, issue(t, a, Client, named("alice")).Leaf
 	stolen := mustRenew(t, a, first)
@@ -336,9 +353,7 @@ func TestRevocation_CoversRenewalsUnlessSuperseded(t *testing.T) {
 	}
 	token := createToken(t, a, TokenRequest{Client: "alice"})
 	done := mustRevoke(t, a, RevokeRequest{Which: stolen.SerialNumber.String()})
-	got, want := validOfAlice(t, a), []string{first.SerialNumber.String(), other.SerialNumber.String()}
-	slices.Sort(got)
-	slices.Sort(want)
+	got, want := validOfAlice(t, a), []string{other.SerialNumber.String()}
 	if !slices.Equal(got, want) || done.Untraced != "" {
 		t.Errorf("%v are valid, want %v; untraced: %q", got, want, done.Untraced)
 	}
@@ -361,12 +376,12 @@ func TestRevocation_CoversTheRenewalsOfAnExpiredCertificate(t *testing.T) {
 	})
 }
 
-func TestRevocation_NamesTheHolderIfAPredecessorIsNotRecorded(t *testing.T) {
+func TestRevocation_NamesTheHolderIfAFamilyIsNotRecorded(t *testing.T) {
 	c := testConfig(t)
 	a := open(t, c)
 	stolen := issue(t, a, Client, named("alice")).Leaf
 	serial := mustRenew(t, a, stolen).SerialNumber.String()
-	forget := Op{Bucket: revocation.PredecessorsBucket, Key: []byte(serial)} // as if 0.1.0 had renewed it
+	forget := Op{Bucket: revocation.FamiliesBucket, Key: []byte(serial)} // as if 0.1.0 had renewed it
 	if _, err := c.Ledger.Commit(t.Context(), []Op{forget}); err != nil {
 		t.Fatal(err)
 	}

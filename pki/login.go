@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/revocation"
 	"github.com/cleatd/cleat/pki/internal/token"
 )
 
@@ -23,7 +24,7 @@ type LoginRequest struct {
 
 // Login redeems a login token for a certificate with the name in the token. A
 // repeated request with the same key counts once. The error is one of token.Table.Redeem's,
-// or ErrRevoking, ErrCertificateRequest, ErrPublicKey, or ErrName if the request contains
+// or ErrCertificateRequest, ErrPublicKey, or ErrName if the request contains
 // another name; then no use is counted.
 func (a *Authority) Login(ctx context.Context, r LoginRequest) ([]*x509.Certificate, error) {
 	csr, err := profile.ParseRequest(r.CSR)
@@ -37,7 +38,7 @@ func (a *Authority) Login(ctx context.Context, r LoginRequest) ([]*x509.Certific
 			return draft{}, err
 		}
 		d, err := a.signClient(ctx, csr, info.Client, cmp.Or(info.CertTTL, a.config.ClientTTL))
-		d.ops = append(d.ops, use)
+		d.ops, d.family = append(d.ops, use), revocation.LoginFamily(r.Token.ID(), redemption.Key)
 		return d, err
 	})
 	if err != nil {
@@ -50,7 +51,7 @@ func (a *Authority) Login(ctx context.Context, r LoginRequest) ([]*x509.Certific
 // RenewClient issues a certificate that replaces the one that a client has shown in
 // a handshake. It has the same name and TTL, and the key of the request, which may
 // be new. The error is a [*Refusal] if the certificate is not a valid client
-// certificate (see VerifyIssued), ErrRevoking, ErrCertificateRequest, ErrPublicKey, or
+// certificate (see VerifyIssued), ErrCertificateRequest, ErrPublicKey, or
 // ErrName if the request contains another name.
 func (a *Authority) RenewClient(ctx context.Context, shown *x509.Certificate, request []byte) ([]*x509.Certificate, error) {
 	csr, err := profile.ParseRequest(request)

@@ -30,8 +30,9 @@ func RevocationReasons() []string { return revocation.Reasons() }
 // RevocationReasons. Verifiers read removeFromCRL (8) in a full list as "not revoked".
 func CheckReasonCode(code int) error { return revocation.CheckReasonCode(code) }
 
-// Revoke revokes all certificates and tokens of a name, or one certificate with its renewals.
-// The reason "superseded" spares the renewals. Each member refuses the certificates, and
+// Revoke revokes all certificates and tokens of a name, or one certificate with its family:
+// those that it renews, and all their renewals. The reason "superseded" spares the family.
+// Each member refuses the certificates, and
 // closes their connections, as soon as its state has the revocation. An earlier revocation
 // keeps its time. It keeps its reason if an administrator gave it, or if this request
 // gives none.
@@ -90,9 +91,9 @@ func (a *Authority) RevokeMember(ctx context.Context, member uint64) error {
 	return a.issued.RevokeMember(ctx, member)
 }
 
-// RevokeCertificate revokes a certificate with its renewals, as Revoke does, for its holder
+// RevokeCertificate revokes a certificate with its family, as Revoke does, for its holder
 // or for the bearer of a token; the caller has checked the permission. The code is that of
-// the reason in RFC 5280. The error is ErrRevocationReason, ErrAlreadyRevoked, ErrRevoking,
+// the reason in RFC 5280. The error is ErrRevocationReason, ErrAlreadyRevoked,
 // or the ledger's.
 func (a *Authority) RevokeCertificate(ctx context.Context, leaf *x509.Certificate, code int, reason, by string) error {
 	return a.issued.RevokeCertificate(ctx, leaf, code, reason, by)

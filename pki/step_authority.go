@@ -83,7 +83,7 @@ func (renewableProfile) AuthorizeRenew(context.Context, *x509.Certificate) error
 // the same names, profile and TTL. The key is the same unless another is given.
 // Members renew their certificates themselves, not here. The error is that of
 // VerifyIssued, ErrPublicKey, ErrProfile, ErrTTL if the CA has expired or the
-// renewal is throttled, ErrRevoking, or the ledger's.
+// renewal is throttled, or the ledger's.
 func (e *StepAuthority) Renew(ctx context.Context, held *x509.Certificate, key crypto.PublicKey) ([]*x509.Certificate, error) {
 	chain, err := e.pki.issueDraft(ctx, func() (draft, error) {
 		chain, err := e.signRenewal(ctx, held, key)
@@ -171,7 +171,7 @@ func orderGrant(order string) string { return "ACME order " + order }
 // RecordOrdered records the certificate of an ACME order in one commit with ops. The
 // certificate must not reach the client before. It returns false if a condition has failed;
 // the caller then tries again. The error is ErrTokenRevoked if a name was revoked since the
-// order proved it, ErrRevoking, or the ledger's.
+// order proved it, or the ledger's.
 func (e *StepAuthority) RecordOrdered(
 	ctx context.Context, leaf *x509.Certificate, order string, expires time.Time, ops ...Op,
 ) (bool, error) {

@@ -103,7 +103,7 @@ func (a *Authority) OneTimeTokenKey(p Profile) (*jose.JSONWebKey, error) {
 
 // IssueForToken uses the token and records its certificate in one commit. A request that
 // is refused does not use the token, so that the client can correct the request. The
-// error is ErrTokenUsed, ErrTokenRevoked, ErrTokenUnknown, ErrRevoking, or one of Issue's.
+// error is ErrTokenUsed, ErrTokenRevoked, ErrTokenUnknown, or one of Issue's.
 func (a *Authority) IssueForToken(ctx context.Context, t OneTimeToken, csr *x509.CertificateRequest, ttl time.Duration) ([]*x509.Certificate, error) {
 	s, err := profile.CheckRequest(csr, t.Profile)
 	if err != nil {

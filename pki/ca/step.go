@@ -350,7 +350,6 @@ var statusCodes = []struct {
 	{pki.ErrTokenExpired, http.StatusUnauthorized},
 	{pki.ErrTokenUsed, http.StatusUnauthorized},
 	{pki.ErrTokenRevoked, http.StatusUnauthorized},
-	{pki.ErrRevoking, http.StatusServiceUnavailable},
 	{pki.ErrClock, http.StatusUnauthorized},
 	{pki.ErrAlreadyRevoked, http.StatusBadRequest},
 	{pki.ErrRevocationReason, http.StatusBadRequest},

@@ -48,52 +48,45 @@ func ReadSaved(dir string, now time.Time) (ops []ledger.Op) {
 	return ops
 }
 
-// Renewals finds the renewals of revoked certificates in a ledger that a restore has merged from
-// several. It is not safe for concurrent use.
-type Renewals struct {
-	predecessors predecessors
-	expiries     map[string]time.Time        // of the certificates
-	revoked      map[string]revocationRecord // the zero record if it is corrupt
+// Relatives finds the valid certificates of closed families in a ledger that a restore has merged
+// from several. It is not safe for concurrent use.
+type Relatives struct {
+	families families
+	closed   map[Family]revocationRecord // the zero record if it is corrupt
+	expiries map[string]time.Time        // of the certificates
+	revoked  map[string]bool
 }
 
-// NewRenewals returns a Renewals to which items are given by Scan.
-func NewRenewals() *Renewals {
-	return &Renewals{predecessors{}, map[string]time.Time{}, map[string]revocationRecord{}}
+// NewRelatives returns a Relatives to which items are given by Scan.
+func NewRelatives() *Relatives {
+	return &Relatives{families{}, map[Family]revocationRecord{}, map[string]time.Time{}, map[string]bool{}}
 }
 
 // Scan reads one item of any bucket. It does not keep the slices.
-func (r *Renewals) Scan(bucket string, key, value []byte) {
+func (r *Relatives) Scan(bucket string, key, value []byte) {
 	switch bucket {
-	case PredecessorsBucket:
-		r.predecessors[string(key)] = string(value)
+	case FamiliesBucket:
+		r.families[string(key)] = Family(value)
+	case ClosedBucket:
+		r.closed[Family(key)], _ = decodeRevocation(ledger.Item{Key: key, Value: value}) // it is closed anyway
 	case stepdb.CertificatesBucket:
 		if leaf, err := x509.ParseCertificate(value); err == nil {
 			r.expiries[string(key)] = leaf.NotAfter
 		}
 	case stepdb.RevokedBucket:
-		r.revoked[string(key)], _ = decodeRevocation(ledger.Item{Key: key, Value: value}) // it is revoked anyway
+		r.revoked[string(key)] = true
 	}
 }
 
-// Ends reports whether the ledger has a revocation of the serial number that covers its renewals.
-func (r *Renewals) Ends(serial []byte) bool { return r.revoked[string(serial)].WithRenewals }
-
-// Revoke returns the missing revocations. Each has the time and the reason of its ancestor's.
-func (r *Renewals) Revoke() (ops []ledger.Op) {
-	var ancestors []string
-	for _, serial := range slices.Sorted(maps.Keys(r.revoked)) {
-		if r.revoked[serial].WithRenewals {
-			ancestors = append(ancestors, serial)
+// Revoke returns the missing revocations. Each has the time and the reason of its family's. A
+// certificate that had expired by that time needs none.
+func (r *Relatives) Revoke() (ops []ledger.Op) {
+	for _, serial := range slices.Sorted(maps.Keys(r.expiries)) {
+		record, isClosed := r.closed[r.families.of(serial)]
+		if isClosed && !r.revoked[serial] && r.expiries[serial].After(record.RevokedAt) {
+			record.Serial, record.ExpiresAt = serial, r.expiries[serial]
+			ops = append(ops, record.op())
 		}
-	}
-	renewals := r.predecessors.renewals(ancestors...)
-	for _, serial := range slices.Sorted(maps.Keys(renewals)) {
-		if _, revoked := r.revoked[serial]; revoked || r.expiries[serial].IsZero() {
-			continue
-		}
-		record := r.revoked[renewals[serial]]
-		record.Serial, record.ExpiresAt = serial, r.expiries[serial]
-		ops = append(ops, record.op())
 	}
 	return ops
 }

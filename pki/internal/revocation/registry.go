@@ -8,7 +8,7 @@
 //
 // The invariant: a revocation is final. No request undoes it, and a member that has
 // seen it keeps it across restarts, also if its replica is older afterwards. What was
-// revoked cannot be exchanged for a new certificate (hold.go).
+// revoked cannot be exchanged for a new certificate (family.go).
 //
 // Package pki checks the Set at each handshake, and exports this package's types under
 // the same names. The records are smallstep's (package stepdb).
@@ -53,7 +53,7 @@ type CA interface {
 
 // Tokens are the credentials other than certificates for which a name gets a certificate.
 type Tokens interface {
-	// RevokeName returns an operation for each one of a name, which revokes it.
+	// RevokeName returns an operation for each one of a name, which revokes it unconditionally.
 	RevokeName(ctx context.Context, name string) ([]ledger.Op, error)
 }
 
@@ -158,7 +158,7 @@ func (g *Registry) Find(ctx context.Context, which string) ([]IssuedCertificate,
 		i, err := issuedCertificate(serial, raw, revoked)
 		return []IssuedCertificate{i}, err
 	}
-	found, err := g.List(ctx, func(i IssuedCertificate) bool { return which != "" && i.Name() == which })
+	found, err := g.List(ctx, func(i IssuedCertificate) bool { return i.hasName(which) })
 	if err == nil && len(found) == 0 {
 		err = fmt.Errorf("%w: no certificate has the serial number or name %s; cleatctl cert list shows them",
 			ErrCertificateUnknown, profile.QuoteName(which))

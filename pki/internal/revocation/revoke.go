@@ -23,7 +23,10 @@ import (
 
 const (
 	unspecified = "unspecified"
-	superseded  = "superseded" // the only reason that spares the renewals
+	superseded  = "superseded" // the only reason that spares the rest of a family
+
+	// batchSize keeps a commit far below the limit of a command, however many renewals a thief has made.
+	batchSize = 1000
 )
 
 // reasonCodes are the reasons in RFC 5280 that apply to certificates of users and
@@ -57,7 +60,6 @@ func CheckReasonCode(code int) error {
 type revocationRecord struct {
 	db.RevokedCertificateInfo
 	ByAdministrator bool `json:",omitempty"` // nobody replaces the reason
-	WithRenewals    bool `json:",omitempty"` // its renewals are revoked too, also those that a restore finds
 }
 
 // decodeRevocation decodes a record. Earlier versions stored reasons that have no
@@ -100,105 +102,123 @@ type Result struct {
 	Certificates []IssuedCertificate // including those that were revoked before
 	Tokens       int                 // of a name: login tokens, one-time tokens and ACME orders
 
-	// Untraced is the certificate's name, if other valid certificates of that name may be
-	// renewals of it whose predecessors are not recorded.
+	// Untraced is the certificate's name, if other valid certificates of that name may be of its
+	// family without a record of that.
 	Untraced string
 }
 
+// cause is why a certificate is revoked, and by whom.
+type cause struct {
+	code            int
+	reason, by      string
+	byAdministrator bool
+}
+
+func (r RevokeRequest) cause() cause { return cause{reasonCodes[r.Reason], r.Reason, r.By, true} }
+
+// record returns the record of a revocation, without its certificate.
+func (why cause) record(now time.Time) revocationRecord {
+	info := db.RevokedCertificateInfo{ReasonCode: why.code, Reason: why.reason, RevokedAt: now.UTC()}
+	return revocationRecord{RevokedCertificateInfo: info, ByAdministrator: why.byAdministrator}
+}
+
+// replaces reports whether the cause changes the record of a certificate that is revoked already.
+func (why cause) replaces(c IssuedCertificate) bool {
+	addsReason := !c.Revoked.final && why.reason != unspecified
+	extends := c.unrecorded && revocationExpiry(c.Revoked.record) != 0
+	return why.byAdministrator && (addsReason || extends)
+}
+
 // Revoke revokes what an administrator selects: a name with its tokens, or one certificate
-// with its renewals.
+// with its family.
 func (g *Registry) Revoke(ctx context.Context, r RevokeRequest) (Result, error) {
 	if err := r.checkReason(); err != nil {
 		return Result{}, err
 	}
-	name, err := g.nameOf(ctx, r)
+	s, err := g.selectFor(ctx, r)
+	if s.tokens > 0 {
+		g.audit.Record(ctx, audit.Event{
+			Kind: audit.Revoke, Message: "tokens revoked", Name: strings.TrimSpace(r.Which), By: r.By,
+			Detail: fmt.Sprint(s.tokens, " in all"),
+		})
+	}
 	if err != nil {
 		return Result{}, err
 	}
-	for { // an attempt fails only if another request has revoked something, or the hold has expired
-		release, err := g.hold(ctx, name, true)
-		if err != nil {
-			return Result{}, err
-		}
-		s, err := g.selectFor(ctx, r, name)
-		if err != nil {
-			return Result{}, err
-		}
-		done, err := g.revoke(ctx, s.certificates, r, append(s.tokenOps, release)...)
-		if err != nil {
-			return Result{}, err
-		}
-		if done {
-			return g.conclude(ctx, s, r, name)
-		}
+	certs, _, err := g.revokeAll(ctx, s.list, r.cause())
+	if err != nil {
+		return Result{}, err
 	}
-}
-
-// conclude records the tokens of a committed selection in the audit log, and returns the result.
-func (g *Registry) conclude(ctx context.Context, s selection, r RevokeRequest, name string) (Result, error) {
-	result := Result{Certificates: unexpired(s.certificates, g.confirmed(time.Now())), Tokens: len(s.tokenOps)}
-	if result.Tokens > 0 {
-		g.audit.Record(ctx, audit.Event{
-			Kind: audit.Revoke, Message: "tokens revoked", Name: name, By: r.By,
-			Detail: fmt.Sprint(result.Tokens, " in all"),
-		})
-	}
-	if s.untraced {
-		result.Untraced = name
-	}
+	result := Result{Certificates: unexpired(certs, g.confirmed(time.Now())), Tokens: s.tokens, Untraced: s.untraced}
 	switch {
 	case len(result.Certificates) > 0 || result.Tokens > 0:
 		return result, nil
-	case s.untraced:
+	case s.untraced != "":
 		return result, fmt.Errorf("%w, and its renewals cannot be traced: if it was stolen, revoke the name %s",
-			ErrCertificateExpired, profile.QuoteName(name))
+			ErrCertificateExpired, profile.QuoteName(s.untraced))
 	}
 	return result, fmt.Errorf("%w: nobody accepts it any more, so there is nothing to revoke", ErrCertificateExpired)
 }
 
-// revoke records the revocations in one commit with ops, and updates certs. It returns false
-// if a condition has failed, such as when another request revoked one of them meanwhile.
-func (g *Registry) revoke(
-	ctx context.Context, certs []IssuedCertificate, r RevokeRequest, ops ...ledger.Op,
-) (bool, error) {
+// revokeAll revokes the listed certificates, and returns them and whether it has changed any. It
+// includes those that have just expired, because a member's clock may be behind.
+func (g *Registry) revokeAll(
+	ctx context.Context, list func() ([]IssuedCertificate, error), why cause,
+) (certs []IssuedCertificate, changed bool, err error) {
+	for range ledger.MaxAttempts {
+		certs, err = list()
+		if err != nil {
+			return nil, changed, err
+		}
+		certs = unexpired(certs, g.confirmed(time.Now()).Add(-profile.MaxClockDifference))
+		complete := true
+		for batch := range slices.Chunk(certs, batchSize) {
+			n, done, err := g.revoke(ctx, batch, why)
+			if err != nil {
+				return nil, changed, err
+			}
+			changed, complete = changed || n > 0, complete && done
+		}
+		if complete {
+			return certs, changed, nil
+		}
+	}
+	return nil, changed, ledger.ErrConflict
+}
+
+// revoke records the revocations in one commit, updates certs, and returns how many it has changed.
+// done is false if another request has revoked one of them meanwhile.
+func (g *Registry) revoke(ctx context.Context, certs []IssuedCertificate, why cause) (n int, done bool, err error) {
 	now := time.Now()
+	var ops []ledger.Op
 	var changed []int
 	for i, c := range certs {
-		if c.Revoked != nil && (c.Revoked.final || r.Reason == unspecified) && (!c.unrecorded || revocationExpiry(c.Revoked.record) == 0) {
+		if c.Revoked != nil && !why.replaces(c) {
 			continue
 		}
-		op := revokeOp(c, r.Reason, now)
+		op := revokeOp(c, why, now)
 		ops, changed = append(ops, op), append(changed, i)
 		if c.mustRecord {
 			ops = append(ops, stepdb.Set(stepdb.CertificatesBucket, op.Key, c.Raw))
 		}
 	}
 	if len(ops) == 0 {
-		return true, nil
+		return 0, true, nil
 	}
 	if done, err := g.ledger.Commit(ctx, ops); err != nil || !done {
-		return false, err
+		return 0, false, err
 	}
 	for _, i := range changed {
 		what, since := "certificate revoked", now.UTC()
 		if earlier := certs[i].Revoked; earlier != nil {
 			what, since = "reason of a revocation replaced", earlier.Time
 		}
-		certs[i].Revoked = &Revocation{Time: since, Code: reasonCodes[r.Reason], Reason: r.Reason, final: true}
+		certs[i].Revoked = &Revocation{Time: since, Code: why.code, Reason: why.reason, final: why.byAdministrator}
 		e := profile.Event(audit.Revoke, what, certs[i].Certificate)
-		e.By, e.Reason = r.By, r.Reason
+		e.By, e.Reason = why.by, why.reason
 		g.audit.Record(ctx, e)
 	}
-	return true, nil
-}
-
-// newRecord returns the record of a revocation whose reason an administrator may replace.
-func newRecord(leaf *x509.Certificate, code int, reason string, now time.Time) revocationRecord {
-	info := db.RevokedCertificateInfo{
-		Serial: leaf.SerialNumber.String(), ProvisionerID: string(profile.Of(leaf)), ReasonCode: code, Reason: reason,
-		RevokedAt: now.UTC(), ExpiresAt: leaf.NotAfter,
-	}
-	return revocationRecord{RevokedCertificateInfo: info, WithRenewals: code != reasonCodes[superseded]}
+	return len(changed), true, nil
 }
 
 // op stores the record, and requires that there is none.
@@ -208,11 +228,10 @@ func (r revocationRecord) op() ledger.Op {
 	return op
 }
 
-// revokeOp records an administrator's revocation, or adds its reason to an existing
-// one.
-func revokeOp(c IssuedCertificate, reason string, now time.Time) ledger.Op {
-	record := newRecord(c.Certificate, reasonCodes[reason], reason, now)
-	record.ByAdministrator, record.ProvisionerID = true, string(c.Profile)
+// revokeOp records a revocation, or adds its reason to an existing one.
+func revokeOp(c IssuedCertificate, why cause, now time.Time) ledger.Op {
+	record := why.record(now)
+	record.Serial, record.ProvisionerID, record.ExpiresAt = c.SerialNumber.String(), string(c.Profile), c.NotAfter
 	if c.Revoked != nil {
 		record.RevokedAt = c.Revoked.Time
 	}
@@ -232,76 +251,35 @@ func (g *Registry) RevokeMember(ctx context.Context, member uint64) error {
 }
 
 func (g *Registry) revokeMatching(ctx context.Context, fits func(IssuedCertificate) bool) error {
-	for range ledger.MaxAttempts {
-		passed := g.confirmed(time.Now())
-		found, err := g.List(ctx, func(i IssuedCertificate) bool { return i.Revoked == nil && passed.Before(i.NotAfter) && fits(i) })
-		if err != nil {
-			return err
-		}
-		if done, err := g.revoke(ctx, found, RevokeRequest{Reason: "cessation-of-operation"}); err != nil || done {
-			return err
-		}
+	list := func() ([]IssuedCertificate, error) {
+		return g.List(ctx, func(i IssuedCertificate) bool { return i.Revoked == nil && fits(i) })
 	}
-	return ledger.ErrConflict
+	_, _, err := g.revokeAll(ctx, list, RevokeRequest{Reason: "cessation-of-operation"}.cause())
+	return err
 }
 
-// RevokeCertificate revokes a certificate with its renewals, for its holder or the bearer of
-// a token.
+// RevokeCertificate revokes a certificate with its family, for its holder or the bearer of a token.
+// The family is revoked also if the certificate was superseded before, which a thief may have done.
 func (g *Registry) RevokeCertificate(ctx context.Context, leaf *x509.Certificate, code int, reason, by string) error {
 	if err := CheckReasonCode(code); err != nil {
 		return err
 	}
-	for range ledger.MaxAttempts {
-		_, revoked, err := g.Lookup(ctx, leaf.SerialNumber)
-		if err != nil {
-			return err
-		}
-		if revoked {
-			return fmt.Errorf("%w: %s of %s", ErrAlreadyRevoked,
-				leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName))
-		}
-		done, err := g.revokeForHolder(ctx, leaf, code, reason, by)
-		if err != nil {
-			return fmt.Errorf("revoke certificate %s: %w", leaf.SerialNumber, err)
-		}
-		if done {
-			return nil
-		}
+	c, why := IssuedCertificate{Certificate: leaf, Profile: profile.Of(leaf)}, cause{code: code, reason: reason, by: by}
+	find := func() ([]IssuedCertificate, error) {
+		revoked, err := g.listRevocations(ctx)
+		c.Revoked = revoked[leaf.SerialNumber.String()]
+		return []IssuedCertificate{c}, err
 	}
-	return ledger.ErrConflict
-}
-
-// revokeForHolder returns false if another request has interfered.
-func (g *Registry) revokeForHolder(
-	ctx context.Context, leaf *x509.Certificate, code int, reason, by string,
-) (bool, error) {
-	release, err := g.hold(ctx, profile.Name(leaf), false)
-	if err != nil {
-		return false, err
+	s, err := g.selectFamily(ctx, c, find, why)
+	changed := false
+	if err == nil {
+		_, changed, err = g.revokeAll(ctx, s.list, why)
 	}
-	certs := []IssuedCertificate{{Certificate: leaf}}
-	if code != reasonCodes[superseded] {
-		renewals, _, err := g.renewalsOf(ctx, certs[0])
-		if err != nil {
-			return false, err
-		}
-		certs = append(certs, slices.DeleteFunc(renewals, func(c IssuedCertificate) bool { return c.Revoked != nil })...)
+	switch {
+	case err != nil:
+		return fmt.Errorf("revoke certificate %s: %w", leaf.SerialNumber, err)
+	case !changed && c.Revoked != nil:
+		return fmt.Errorf("%w: %s of %s", ErrAlreadyRevoked, leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName))
 	}
-	ops := []ledger.Op{release}
-	for _, c := range certs {
-		ops = append(ops, newRecord(c.Certificate, code, reason, time.Now()).op())
-	}
-	done, err := g.ledger.Commit(ctx, ops)
-	if err == nil && !done {
-		_, err = g.ledger.Commit(ctx, []ledger.Op{release}) // the next attempt would wait for it
-	}
-	if !done {
-		return false, err
-	}
-	for _, c := range certs {
-		e := profile.Event(audit.Revoke, "certificate revoked", c.Certificate)
-		e.By, e.Reason = by, reason
-		g.audit.Record(ctx, e)
-	}
-	return true, nil
+	return nil
 }

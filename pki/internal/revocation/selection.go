@@ -5,95 +5,112 @@ package revocation
 import (
 	"context"
 	"errors"
+	"net"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
-// selection is what an administrator's request revokes.
+// selection is what a revocation covers. No certificate can be added to it any more.
 type selection struct {
-	certificates []IssuedCertificate
-	tokenOps     []ledger.Op // revoke the tokens of a name
-	untraced     bool        // see Result.Untraced
+	// list returns the certificates with their present revocations.
+	list func() ([]IssuedCertificate, error)
+
+	tokens   int    // that were revoked with a name
+	untraced string // see Result.Untraced
 }
 
-// nameOf returns the name that a request must hold. A name is known if it has a certificate
-// or a token.
-func (g *Registry) nameOf(ctx context.Context, r RevokeRequest) (string, error) {
-	found, err := g.findRevocable(ctx, r)
-	if err == nil {
-		return found[0].Name(), nil
-	}
-	if !errors.Is(err, ErrCertificateUnknown) || !r.mayBeName() {
-		return "", err
-	}
-	name := strings.TrimSpace(r.Which)
-	ops, failed := g.tokens.RevokeName(ctx, name)
-	if failed != nil || len(ops) > 0 {
-		return name, failed
-	}
-	return "", err
-}
-
-func (r RevokeRequest) mayBeName() bool { return len(r.DER) == 0 && !r.Unrecorded }
-
-// selectFor reads what a request revokes. The caller holds the name.
-func (g *Registry) selectFor(ctx context.Context, r RevokeRequest, name string) (s selection, err error) {
-	if r.mayBeName() && strings.TrimSpace(r.Which) == name {
-		s.certificates, err = g.List(ctx, func(i IssuedCertificate) bool { return i.Name() == name })
-		if err != nil {
+// selectFor closes what an administrator's request covers.
+func (g *Registry) selectFor(ctx context.Context, r RevokeRequest) (selection, error) {
+	which := strings.TrimSpace(r.Which)
+	find := func() ([]IssuedCertificate, error) { return g.findRevocable(ctx, r) }
+	found, err := find()
+	mayBeName := len(r.DER) == 0 && !r.Unrecorded
+	switch {
+	case mayBeName && errors.Is(err, ErrCertificateUnknown): // the name may have only tokens
+		s, failed := g.selectName(ctx, which, r.cause())
+		if failed == nil && s.tokens == 0 {
 			return s, err
 		}
-		s.certificates = g.renewable(s.certificates)
-		s.tokenOps, err = g.tokens.RevokeName(ctx, name)
-		return s, err
+		return s, failed
+	case err != nil:
+		return selection{}, err
+	case mayBeName && found[0].hasName(which):
+		return g.selectName(ctx, which, r.cause())
 	}
-	found, err := g.findRevocable(ctx, r)
+	return g.selectFamily(ctx, found[0], find, r.cause())
+}
+
+// selectName revokes the tokens of a name first, because each could begin another family.
+func (g *Registry) selectName(ctx context.Context, name string, why cause) (s selection, err error) {
+	ops, err := g.tokens.RevokeName(ctx, name)
+	if err == nil && len(ops) > 0 {
+		_, err = g.ledger.Commit(ctx, ops) // they have no condition
+	}
 	if err != nil {
 		return s, err
 	}
-	var renewals []IssuedCertificate
-	if r.Reason != superseded {
-		renewals, s.untraced, err = g.renewalsOf(ctx, found[0])
+	s.tokens = len(ops)
+	s.list = func() ([]IssuedCertificate, error) {
+		return g.List(ctx, func(i IssuedCertificate) bool { return i.hasName(name) })
 	}
-	s.certificates = append(g.renewable(found), renewals...)
+	certs, err := s.list()
+	if err != nil {
+		return s, err
+	}
+	return s, g.closeFamilies(ctx, certs, why)
+}
+
+// selectFamily selects a certificate with its family, or alone if it is superseded. find returns it
+// with its present revocation; the ledger need not have the certificate itself.
+func (g *Registry) selectFamily(
+	ctx context.Context, c IssuedCertificate, find func() ([]IssuedCertificate, error), why cause,
+) (selection, error) {
+	if why.code == reasonCodes[superseded] {
+		return selection{list: find}, nil
+	}
+	if err := g.closeFamilies(ctx, []IssuedCertificate{c}, why); err != nil {
+		return selection{}, err
+	}
+	all, err := g.listFamilies(ctx)
+	if err != nil {
+		return selection{}, err
+	}
+	familyOf := func(i IssuedCertificate) Family { return all.of(i.SerialNumber.String()) }
+	isRelative := func(i IssuedCertificate) bool {
+		return familyOf(i) == familyOf(c) && i.SerialNumber.Cmp(c.SerialNumber) != 0
+	}
+	s := selection{list: func() ([]IssuedCertificate, error) {
+		self, err := find()
+		if err != nil {
+			return nil, err
+		}
+		relatives, err := g.List(ctx, isRelative)
+		return append(self, relatives...), err
+	}}
+
+	// A namesake may be a relative all the same if version 0.1.0 has issued one of its ancestors,
+	// or if c has expired so long ago that its own record is gone.
+	now := g.confirmed(time.Now())
+	isForgotten := c.mustRecord && now.After(c.NotAfter)
+	doubtful, err := g.List(ctx, func(i IssuedCertificate) bool {
+		isValid := i.Revoked == nil && now.Before(i.NotAfter)
+		isOther := i.Member == 0 && i.Name() == c.Name() && familyOf(i) != familyOf(c)
+		return isValid && isOther && (isForgotten || !familyOf(i).isRecorded())
+	})
+	if len(doubtful) > 0 {
+		s.untraced = c.Name()
+	}
 	return s, err
 }
 
-// renewalsOf returns the renewable certificates that descend from one, also through expired and
-// revoked ones. untraced is whether a valid certificate that is not among them may descend from it.
-func (g *Registry) renewalsOf(
-	ctx context.Context, c IssuedCertificate,
-) (renewals []IssuedCertificate, untraced bool, err error) {
-	known, err := g.listPredecessors(ctx)
-	if err != nil {
-		return nil, false, err
-	}
-	namesakes, err := g.List(ctx, func(i IssuedCertificate) bool { return i.Name() == c.Name() })
-	if err != nil {
-		return nil, false, err
-	}
-	descends := known.renewals(c.SerialNumber.String())
-	var others []IssuedCertificate
-	for _, n := range namesakes {
-		switch {
-		case descends[n.SerialNumber.String()] != "":
-			renewals = append(renewals, n)
-		case n.Revoked == nil && !n.Equal(c.Certificate):
-			others = append(others, n)
-		}
-	}
-	untraced = len(unexpired(others, g.confirmed(time.Now()))) > 0 && known.mayMissRenewals(c, namesakes)
-	return g.renewable(renewals), untraced, nil
-}
-
-// renewable deletes the certificates that nobody renews any more. One that has just expired stays:
-// its renewal may be in flight, or a member's clock may be behind.
-func (g *Registry) renewable(certs []IssuedCertificate) []IssuedCertificate {
-	return unexpired(certs, g.confirmed(time.Now()).Add(-profile.MaxClockDifference))
+// hasName reports whether the certificate is of a user or a member, or of any of a server's hosts.
+func (i IssuedCertificate) hasName(name string) bool {
+	isAddress := func(ip net.IP) bool { return ip.String() == name }
+	isHost := slices.Contains(i.DNSNames, name) || slices.ContainsFunc(i.IPAddresses, isAddress)
+	return name != "" && (i.Name() == name || i.Profile == profile.Server && isHost)
 }
 
 // unexpired deletes the certificates that have expired at a time.

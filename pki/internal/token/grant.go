@@ -83,7 +83,9 @@ func (t *Table) RevokeName(ctx context.Context, name string) ([]ledger.Op, error
 		}
 		if r.Client != "" && r.Client == name && r.Revoked.IsZero() {
 			r.Revoked = time.Now().UTC()
-			ops = append(ops, r.op(string(item.Key), item.Value))
+			op := r.op(string(item.Key), item.Value)
+			op.If, op.Old = ledger.Always, nil // a thief who logs in meanwhile must not make it fail
+			ops = append(ops, op)
 		}
 	}
 	return ops, nil

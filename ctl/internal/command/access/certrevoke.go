@@ -39,7 +39,7 @@ func certRevokeCommand() *cli.Command {
 		ArgsUsage: "SERIAL|NAME|FILE",
 		Description: `All members reject a revoked certificate and close its connections. This cannot be
 undone. NAME revokes all certificates and tokens of that name. SERIAL and FILE revoke a
-certificate and its renewals; with --reason superseded the renewals stay valid. A
+certificate with its earlier and later renewals, unless the reason is superseded. A
 member whose certificate is revoked issues itself a new one; to shut a member out, use
 "cleatctl member remove".
 
@@ -88,7 +88,7 @@ func certRevoke(c *cli.Context) error {
 		request := &admin.RevokeCertificateRequest{Certificate: which, Reason: reason, Unrecorded: c.Bool("unrecorded")}
 		response, untraced, err := revokeByNameOrFile(ctx, s.Admin(), request)
 		for _, name := range untraced {
-			terminal.Note(c, "other certificates of %q may be renewals whose predecessors are not recorded; "+
+			terminal.Note(c, "other certificates of %q may be renewals that cannot be traced; "+
 				"after a theft, revoke that name", name)
 		}
 		if err != nil {
