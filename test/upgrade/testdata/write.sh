@@ -114,9 +114,12 @@ for log in wal boltdb; do
 	rm -rf "$out/$log".* "${work:?}"/*
 	if [ "$2" -lt 8 ]; then
 		start
-	else
+	elif [ "$2" -lt 10 ]; then
 		outside_ca
 		start --trusted-ca-file "$work/outside.crt"
+	else # the ledger gets the recipients
+		outside_ca
+		start --trusted-ca-file "$work/outside.crt" --backup-recipients none
 	fi
 	revisions early
 	head -c 5000 /dev/zero | tr '\0' v | ctl put large
