@@ -46,7 +46,7 @@ func (c *caller) checkAdmin() error {
 	switch {
 	case !c.rules.Enabled && !c.authorizer.rootOnly.Load():
 		return nil
-	case c.rules.WithholdsRootRole(id):
+	case c.rules.WithholdsRootRole(id), id.Wildcard && id.Name == "root":
 		return wildcardError(id.Name)
 	case c.rules.Enabled:
 		return c.rules.CheckAdmin(id)

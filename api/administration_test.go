@@ -228,3 +228,23 @@ func TestWildcard_WithholdsTheRoleRootInEveryFormat(t *testing.T) {
 		}
 	}
 }
+
+// Without authentication, the name root is enough, and no such user need exist.
+func TestWildcard_DoesNotNameAnAdministratorRoot(t *testing.T) {
+	s := startRevoking(t, state.Format)
+	s.RestrictAdministration(true)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	go func() { _ = s.ServeTrusted(l, state.Identity{Name: "root", Wildcard: true}) }() // until the server closes
+	conn, err := grpc.NewClient(l.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	_, err = pb.NewAuthClient(conn).RoleAdd(t.Context(), &pb.AuthRoleAddRequest{Name: "r"})
+	if status.Code(err) != codes.PermissionDenied {
+		t.Errorf("got %v, want a denial", err)
+	}
+}
