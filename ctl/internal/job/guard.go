@@ -136,11 +136,11 @@ func (g *guard) watch(orders <-chan order, exited <-chan *os.ProcessState) {
 func (g *guard) obey(o order) {
 	g.stopping = g.stopping || o.Stop || o.Lost != 0
 	switch {
-	case g.lost || g.deadline == 0:
-	case o.Lost == Unconfirmed:
-		g.lost = true
+	case g.deadline == 0:
 	case o.Lost == Freed:
 		g.lost, g.deadline = true, min(g.deadline, sharedClock()+grace)
+	case o.Lost == Unconfirmed || g.lost:
+		g.lost = true
 	default:
 		g.deadline = o.Deadline
 	}

@@ -21,6 +21,10 @@ func TestGuard_ShortensTheDeadlineOnlyIfTheLockIsFreed(t *testing.T) {
 		if !g.stopping || g.deadline > deadline || (g.deadline == deadline) != isKept {
 			t.Errorf("loss %d moves the deadline by %v; stopping: %t", loss, g.deadline-deadline, g.stopping)
 		}
+		g.obey(order{Lost: Freed})
+		if g.deadline >= deadline {
+			t.Errorf("after loss %d, the death of cleatctl does not shorten the deadline", loss)
+		}
 	}
 }
 

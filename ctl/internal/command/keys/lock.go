@@ -144,7 +144,7 @@ func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, co
 }
 
 func kindOf(loss error) job.Loss {
-	if errors.Is(loss, errUnconfirmed) {
+	if errors.Is(loss, errUnconfirmed) || errors.Is(loss, errRefused) {
 		return job.Unconfirmed
 	}
 	return job.Freed

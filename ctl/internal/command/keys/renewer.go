@@ -20,6 +20,7 @@ import (
 
 var (
 	errUnconfirmed = errors.New("the cluster has not confirmed a renewal")
+	errRefused     = errors.New("its lease cannot be renewed")
 	errLeaseGone   = errors.New("its lease expired or was revoked")
 )
 
@@ -160,7 +161,7 @@ func (r *renewer) timeLeft() (time.Duration, error) {
 	case left > 0:
 		return left, nil
 	case r.refusal != nil:
-		return 0, fmt.Errorf("its lease cannot be renewed: %w", r.refusal)
+		return 0, fmt.Errorf("%w: %w", errRefused, r.refusal)
 	}
 	return 0, fmt.Errorf("%w for %s", errUnconfirmed, limit)
 }
