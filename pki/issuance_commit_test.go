@@ -388,6 +388,10 @@ func TestRevocation_NamesTheHolderIfAFamilyIsNotRecorded(t *testing.T) {
 	if done := mustRevoke(t, a, RevokeRequest{DER: stolen.Raw}); done.Untraced != "alice" {
 		t.Errorf("untraced: %q", done.Untraced)
 	}
+	issue(t, a, Client, named("alice"))
+	if done := mustRevoke(t, a, RevokeRequest{Which: serial}); done.Untraced != "alice" {
+		t.Errorf("untraced for the renewal: %q", done.Untraced)
+	}
 	mustRevoke(t, a, RevokeRequest{Which: "alice"})
 	if done := mustRevoke(t, a, RevokeRequest{DER: stolen.Raw}); done.Untraced != "" {
 		t.Errorf("untraced after the revocation of the name: %q", done.Untraced)

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
@@ -151,6 +152,22 @@ func TestRevocation_OfAMemberCertificateCausesARenewalAtTheStart(t *testing.T) {
 	}
 	if anew := open(t, c); leafOf(anew).Equal(before) {
 		t.Error("the member uses the revoked certificate")
+	}
+}
+
+func TestRevocation_OfAMemberCertificateCoversItsOthers(t *testing.T) {
+	c := configWithReplica(t)
+	a := open(t, c)
+	first := leafOf(a)
+	mustRevoke(t, a, RevokeRequest{DER: first.Raw, Reason: "superseded"})
+	anew := open(t, c)
+	run(t, anew)
+	testprocess.Eventually(t, "the new certificate is recorded", func() error {
+		_, err := a.FindIssued(t.Context(), leafOf(anew).SerialNumber.String())
+		return err
+	})
+	if done := mustRevoke(t, a, RevokeRequest{DER: first.Raw}); len(done.Certificates) < 2 {
+		t.Errorf("%d of the member's certificates are revoked", len(done.Certificates))
 	}
 }
 

@@ -259,7 +259,7 @@ func (g *Registry) revokeMatching(ctx context.Context, fits func(IssuedCertifica
 }
 
 // RevokeCertificate revokes a certificate with its family, for its holder or the bearer of a token.
-// The family is revoked also if the certificate was superseded before, which a thief may have done.
+// The family is revoked also if the certificate was superseded before; only a token can ask for that.
 func (g *Registry) RevokeCertificate(ctx context.Context, leaf *x509.Certificate, code int, reason, by string) error {
 	if err := CheckReasonCode(code); err != nil {
 		return err

@@ -80,7 +80,8 @@ func (g *Registry) selectFamily(
 	}
 	familyOf := func(i IssuedCertificate) Family { return all.of(i.SerialNumber.String()) }
 	isRelative := func(i IssuedCertificate) bool {
-		return familyOf(i) == familyOf(c) && i.SerialNumber.Cmp(c.SerialNumber) != 0
+		isOfMember := c.Member != 0 && i.Member == c.Member // members record no family
+		return (isOfMember || familyOf(i) == familyOf(c)) && i.SerialNumber.Cmp(c.SerialNumber) != 0
 	}
 	s := selection{list: func() ([]IssuedCertificate, error) {
 		self, err := find()
@@ -91,14 +92,15 @@ func (g *Registry) selectFamily(
 		return append(self, relatives...), err
 	}}
 
-	// A namesake may be a relative all the same if version 0.1.0 has issued one of its ancestors,
-	// or if c has expired so long ago that its own record is gone.
+	// A namesake may be a relative all the same if the family of either is not recorded: version
+	// 0.1.0 has issued one of its ancestors, or c has expired so long ago that its record is gone.
 	now := g.confirmed(time.Now())
-	isForgotten := c.mustRecord && now.After(c.NotAfter)
+	isSignedElsewhere := c.mustRecord && now.Before(c.NotAfter) // nobody renews such a one
+	isUntraced := !familyOf(c).isRecorded() && !isSignedElsewhere
 	doubtful, err := g.List(ctx, func(i IssuedCertificate) bool {
 		isValid := i.Revoked == nil && now.Before(i.NotAfter)
 		isOther := i.Member == 0 && i.Name() == c.Name() && familyOf(i) != familyOf(c)
-		return isValid && isOther && (isForgotten || !familyOf(i).isRecorded())
+		return isValid && isOther && (isUntraced || !familyOf(i).isRecorded())
 	})
 	if len(doubtful) > 0 {
 		s.untraced = c.Name()
