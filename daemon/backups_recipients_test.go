@@ -186,7 +186,11 @@ func TestRecipients_AreNoneWithoutADecisionOnlyIfTheTargetHasPlaintext(t *testin
 
 	m := restore(to)
 	m.awaitArchived()
-	m.awaitAgreement(settings.NoEncryption)
+	other := *m.d.process.Config()
+	other.BackupTo = t.TempDir()
+	if _, err := m.member().backups.Save(testContext(t), &other, new(atomic.Int64), new(atomic.Int64)); err == nil {
+		t.Error("the plaintext of one target has decided for another")
+	}
 	must(t, m.shutdown())
 	restore(t.TempDir()).awaitChainFailure("backup-recipients is not set")
 

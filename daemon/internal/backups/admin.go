@@ -155,7 +155,8 @@ func (s *Service) chains(ctx context.Context) (store objects.Store, all []chain.
 // foreign writers. It never waits for a target.
 func (s *Service) Status() *admin.BackupSchedule {
 	c, response := s.settings.Config(), s.Schedule()
-	if recipients, err := s.recipients(c); err == nil && snapshotPlace(c) != "" { // Notices reports the error
+	recipients, err := s.recipients(c, snapshotPlace(c))
+	if err == nil && snapshotPlace(c) != "" { // Notices reports the error
 		response.IdentityUnproven = s.isUnproven(recipients.Keys())
 		response.Recipients = describeRecipients(recipients.Keys())
 	}

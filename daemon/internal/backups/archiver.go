@@ -204,7 +204,7 @@ func (a *archiver) hasNothingToSave(ctx context.Context) bool {
 // updateKeys sets a.keys to the recipients in effect. After a change, they can restore nothing until
 // the next base, which needsBase then asks for.
 func (a *archiver) updateKeys(ctx context.Context) error {
-	recipients, err := a.findRecipients(ctx, a.settings.Config())
+	recipients, err := a.findRecipients(ctx, a.settings.Config(), a.config.ContinuousBackupTo)
 	if err != nil {
 		return err
 	}

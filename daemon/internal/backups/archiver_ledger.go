@@ -38,9 +38,8 @@ func (s *Service) readLedger(key []byte) string {
 // path may be a different disk on each machine.
 func (a *archiver) targetKey() []byte { return fmt.Appendf(nil, "target/%x/%x", a.ClusterID, a.Self) }
 
-// target includes the server, which a bucket's URL does not name.
 func (a *archiver) target() string {
-	return fmt.Sprintf("%x", sha256.Sum256([]byte(a.config.ContinuousBackupTo+" "+a.config.BackupS3Endpoint)))
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(targetID(a.config, a.config.ContinuousBackupTo))))
 }
 
 func (a *archiver) recordTarget(ctx context.Context) {

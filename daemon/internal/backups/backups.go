@@ -28,6 +28,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -65,7 +66,7 @@ type Service struct {
 	metrics      atomic.Pointer[backupMetrics] // nil until Run
 	failure      atomic.Pointer[string]        // of the last backup; nil: it succeeded
 
-	plaintextTargets atomic.Pointer[[]string] // see hasPlaintextTargets
+	plaintextTargets sync.Map // by targetID; those in which findRecipients has found plaintext
 }
 
 // New returns a service that writes temporary files to dir, above the reserve.

@@ -52,7 +52,8 @@ func (s *Service) isUnproven(recipients []string) bool {
 // prove reports whether an identity fits the present recipients, and records that it does.
 // It decrypts a probe, because the newest backup may be for earlier recipients.
 func (s *Service) prove(ctx context.Context, ids []age.Identity) (proven bool, warning string) {
-	inEffect, err := s.recipients(s.settings.Config())
+	c := s.settings.Config()
+	inEffect, err := s.recipients(c, snapshotPlace(c))
 	recipients := inEffect.Keys()
 	if err != nil || len(recipients) == 0 || len(ids) == 0 {
 		return false, ""

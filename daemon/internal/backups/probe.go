@@ -25,7 +25,7 @@ func (s *Service) hasStoredNothing(ctx context.Context) bool {
 // real backup would stay behind as another history if the member then joined a cluster.
 func (v *verification) probeTargets(ctx context.Context) error {
 	c := v.settings.Config()
-	recipients, err := v.findRecipients(ctx, c)
+	recipients, err := v.recipients(c, snapshotPlace(c))
 	switch {
 	case err != nil:
 		return adviseOnRecipients(err)

@@ -20,11 +20,12 @@ import (
 // No omission leads to plaintext:
 //
 //   - A missing setting is no vote, and a cluster without a value saves no backups. The exception
-//     is one whose backups are in plaintext already; see recipients_target.go.
+//     is a target that has its backups in plaintext already; see recipients_target.go.
 //   - Keys change to "none" only if every voter says so. Otherwise a "none" that was outvoted would
 //     win when the other voters lose their setting.
 //   - A member whose own setting has keys never writes plaintext, even if the value is "none".
-//   - A restored cluster inherits the newest keys, which package source chooses, but never "none".
+//   - "none" lasts only while a member has the setting. So neither the restore of an old snapshot nor
+//     the recovery of a member that lagged brings it back. Package source chooses the keys of a restore.
 
 // recipientsFormat is the first format in which a cluster has a value.
 const recipientsFormat = 10
@@ -53,7 +54,7 @@ func (r Recipients) Keys() chain.Keys {
 
 // Agreement is the cluster's value, as the ledger stores it.
 type Agreement struct {
-	// Recipients is empty if a restore has dropped the value.
+	// Recipients is empty if the cluster has lost its value.
 	Recipients Recipients `json:"recipients"`
 
 	// Version counts the changes, across restores. It is zero if the cluster never had a value.
@@ -88,9 +89,6 @@ type ballot struct {
 	declared map[uint64]Recipients // the settings, by member; it also has those of former members
 	voters   []uint64
 	members  []uint64 // voters and learners
-
-	// foundPlaintext means that this member's targets have the cluster's backups in plaintext.
-	foundPlaintext bool
 }
 
 // result returns the value that the cluster has, or gets next. It is empty if there is none.
@@ -106,8 +104,8 @@ func (b ballot) result() Recipients {
 		return votes[0]
 	case len(all) == 1 && !all[0].IsNone(): // only learners have the setting, as if they alone make backups
 		return all[0]
-	case len(all) == 0 && len(current) == 0 && b.foundPlaintext:
-		return unencrypted
+	case len(all) == 0 && !isEncrypted:
+		return nil
 	}
 	return current
 }
@@ -115,11 +113,13 @@ func (b ballot) result() Recipients {
 // inEffect returns the recipients of the backups of a member with the given setting. It does not
 // wait until the ledger has the result: the member that stops last must save its writes without a
 // quorum, and a restored member must not begin with the recipients that its setting replaces.
-func (b ballot) inEffect(own Recipients) (Recipients, error) {
+func (b ballot) inEffect(own Recipients, targetHasPlaintext bool) (Recipients, error) {
 	result := b.result()
 	switch {
 	case len(own) > 0 && len(b.agreed.Recipients) == 0:
 		return own, nil
+	case len(result) == 0 && len(b.settingsOf(b.members)) == 0 && targetHasPlaintext:
+		return unencrypted, nil
 	case len(result) == 0:
 		return nil, errNoRecipients
 	case result.IsNone() && len(own.Keys()) > 0:

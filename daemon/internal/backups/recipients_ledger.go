@@ -41,9 +41,7 @@ func (s *Service) RunAgreement(ctx context.Context) error {
 		ledgerChanged, membersChanged := s.Machine.LedgerChanged(ledgerBucket), s.Machine.MembersChanged()
 		if time.Since(looked) > targetPoll { // the next snapshot may not be due for hours
 			looked = time.Now()
-			lookCtx, cancel := context.WithTimeout(ctx, targetPoll)
-			_, _ = s.findRecipients(lookCtx, &current.Config) // the backups report the error
-			cancel()
+			s.lookAtTargets(ctx, &current.Config)
 		}
 		_ = s.vote(ctx, &current.Config) // it fails without a quorum, and the next poll tries again
 		select {
@@ -57,9 +55,17 @@ func (s *Service) RunAgreement(ctx context.Context) error {
 	}
 }
 
+func (s *Service) lookAtTargets(ctx context.Context, c *settings.Config) {
+	for _, target := range targets(c) {
+		ctx, cancel := context.WithTimeout(ctx, targetPoll)
+		_, _ = s.findRecipients(ctx, c, target) // the backups report the error
+		cancel()
+	}
+}
+
 // vote makes the next write that the ledger needs, if any. That write wakes RunAgreement again.
 func (s *Service) vote(ctx context.Context, c *settings.Config) error {
-	b, err := s.readBallot(c)
+	b, err := s.readBallot()
 	if err != nil {
 		return err
 	}
@@ -81,12 +87,12 @@ func (s *Service) vote(ctx context.Context, c *settings.Config) error {
 }
 
 // readBallot returns the ballot of the applied state.
-func (s *Service) readBallot(c *settings.Config) (ballot, error) {
+func (s *Service) readBallot() (ballot, error) {
 	items, err := s.Machine.LedgerList(time.Time{}, ledgerBucket, []byte(ballotPrefix))
 	if err != nil {
 		return ballot{}, err
 	}
-	b := ballot{declared: map[uint64]Recipients{}, foundPlaintext: s.hasPlaintextTargets(c)}
+	b := ballot{declared: map[uint64]Recipients{}}
 	for _, item := range items {
 		if err := b.decode(item); err != nil {
 			return ballot{}, fmt.Errorf("read the ledger item %q: %w", item.Key, err)
@@ -118,21 +124,22 @@ func (b *ballot) decode(item state.Item) error {
 
 // ballotWith is readBallot with this member's settings, which the ledger may not have yet.
 func (s *Service) ballotWith(c *settings.Config) (ballot, error) {
-	b, err := s.readBallot(c)
+	b, err := s.readBallot()
 	if err == nil {
 		b.declared[s.Self] = c.Recipients()
 	}
 	return b, err
 }
 
-// recipients returns those of the next backup. A writer calls it after it has chosen the state to
-// save, so that nothing that was committed after a change is encrypted to the earlier recipients.
-func (s *Service) recipients(c *settings.Config) (Recipients, error) {
+// recipients returns those of the next backup to a target. A writer calls it after it has chosen the
+// state to save, so that nothing that was committed after a change is for the earlier recipients.
+func (s *Service) recipients(c *settings.Config, target string) (Recipients, error) {
 	b, err := s.ballotWith(c)
 	if err != nil {
 		return nil, err
 	}
-	return b.inEffect(c.Recipients())
+	_, hasPlaintext := s.plaintextTargets.Load(targetID(c, target))
+	return b.inEffect(c.Recipients(), hasPlaintext)
 }
 
 // lacksRecipients reports whether an error is from [ballot.inEffect].
@@ -160,12 +167,14 @@ func (s *Service) Notices() []*admin.Notice {
 		return nil
 	}
 	own := Recipients(c.Recipients())
-	_, err = b.inEffect(own)
-	isStopped := err != nil && snapshotPlace(c) != ""
+	stopped := slices.DeleteFunc(targets(c), func(target string) bool {
+		_, err := s.recipients(c, target)
+		return !lacksRecipients(err)
+	})
+	isStopped := len(stopped) > 0
 	if isStopped && len(own) == 0 {
-		return []*admin.Notice{{
-			Check: "backup", Fault: true, What: "it saves no backups, because " + err.Error(), Advice: setRecipients,
-		}}
+		what := fmt.Sprintf("it saves no backups to %s, because %v", strings.Join(stopped, " or "), errNoRecipients)
+		return []*admin.Notice{{Check: "backup", Fault: true, What: what, Advice: setRecipients}}
 	}
 	var others []string
 	for _, id := range b.voters {

@@ -15,38 +15,40 @@ import (
 
 // Before data format 10, a missing backup-recipients meant plaintext. Such a cluster must keep its
 // backup through an upgrade, and through a restore. But a missing setting may also be a line that
-// was lost, or belong to a target that was added with the upgrade. Only the target tells these
-// apart, so a cluster without a value or a setting gets "none" only if its backups are in plaintext
-// already. An empty or unreachable target proves nothing.
+// was lost, or belong to a target that was added later. Only the target tells these apart. So while
+// no member has the setting and the cluster has no keys, a member continues in plaintext in each
+// target that has the cluster's backups in plaintext. That is never stored as the cluster's value,
+// because it says nothing about other targets.
 
-// findRecipients is [Service.recipients], but looks at the targets if there are none. It returns
+// findRecipients is [Service.recipients], but looks at the target if that may decide. It returns
 // the error of a target that it cannot list.
-func (s *Service) findRecipients(ctx context.Context, c *settings.Config) (Recipients, error) {
-	recipients, err := s.recipients(c)
-	if !errors.Is(err, errNoRecipients) || snapshotPlace(c) == "" {
+func (s *Service) findRecipients(ctx context.Context, c *settings.Config, target string) (Recipients, error) {
+	recipients, err := s.recipients(c, target)
+	if !errors.Is(err, errNoRecipients) {
 		return recipients, err
 	}
-	lineage, err := s.lineage()
+	ancestors, err := s.ancestors()
 	if err != nil {
 		return nil, err
 	}
-	ends, err := listEnds(ctx, c)
+	ends, err := listEnds(ctx, c, target)
 	if err != nil {
 		return nil, err
 	}
-	if continuesPlaintext(ends, s.ClusterID, lineage) {
-		s.plaintextTargets.Store(new(targets(c)))
+	if continuesPlaintext(ends, s.ClusterID, ancestors) {
+		s.plaintextTargets.Store(targetID(c, target), true)
 	}
-	return s.recipients(c)
+	return s.recipients(c, target)
 }
 
-// hasPlaintextTargets reports whether findRecipients has found plaintext in the targets of c.
-func (s *Service) hasPlaintextTargets(c *settings.Config) bool {
-	found := s.plaintextTargets.Load()
-	return found != nil && slices.Equal(*found, targets(c))
-}
+// targetID includes the server, which a bucket's URL does not name.
+func targetID(c *settings.Config, target string) string { return target + " " + c.BackupS3Endpoint }
 
-func (s *Service) lineage() (state.Lineage, error) {
+// ancestors returns the lineage, except at a second site, which makes a decision of its own.
+func (s *Service) ancestors() (state.Lineage, error) {
+	if s.Machine.Source() != 0 {
+		return nil, nil
+	}
 	view, err := s.Machine.BackgroundView()
 	if err != nil {
 		return nil, err
@@ -63,28 +65,26 @@ type backupEnd struct {
 	encrypted bool
 }
 
-// listEnds returns the backups of all clusters in a member's targets.
-func listEnds(ctx context.Context, c *settings.Config) (ends []backupEnd, err error) {
-	for _, target := range targets(c) {
-		store, err := OpenObjects(c, target)
+// listEnds returns the backups of all clusters in a target.
+func listEnds(ctx context.Context, c *settings.Config, target string) (ends []backupEnd, err error) {
+	store, err := OpenObjects(c, target)
+	if err != nil {
+		return nil, err
+	}
+	chains, snapshots, err := listTarget(ctx, store)
+	if err != nil {
+		return nil, err
+	}
+	for _, b := range snapshots {
+		ends = append(ends, backupEnd{cluster: b.Cluster, revision: b.Revision, encrypted: b.Encrypted})
+	}
+	for _, id := range chains {
+		listed, err := chain.Open(ctx, store, id)
 		if err != nil {
 			return nil, err
 		}
-		chains, snapshots, err := listTarget(ctx, store)
-		if err != nil {
-			return nil, err
-		}
-		for _, b := range snapshots {
-			ends = append(ends, backupEnd{cluster: b.Cluster, revision: b.Revision, encrypted: b.Encrypted})
-		}
-		for _, id := range chains {
-			listed, err := chain.Open(ctx, store, id)
-			if err != nil {
-				return nil, err
-			}
-			if tip := listed.Tip(); tip != nil {
-				ends = append(ends, backupEnd{id.Cluster, tip.Revision, true, tip.Encrypted})
-			}
+		if tip := listed.Tip(); tip != nil {
+			ends = append(ends, backupEnd{id.Cluster, tip.Revision, true, tip.Encrypted})
 		}
 	}
 	return ends, nil

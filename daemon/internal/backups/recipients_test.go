@@ -10,11 +10,11 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// ballotOf takes the cluster's value, or "found" for none with plaintext in the target, and a word
+// ballotOf takes the cluster's value, or "found" for no value and plaintext in the target, and a word
 // for each member: its setting, or "-". Learners follow a "|".
 func ballotOf(agreed, members string) ballot {
-	b := ballot{declared: map[uint64]Recipients{}, foundPlaintext: agreed == "found"}
-	if agreed != "" && !b.foundPlaintext {
+	b := ballot{declared: map[uint64]Recipients{}}
+	if agreed != "" && agreed != "found" {
 		b.agreed = Agreement{Recipients: Recipients{agreed}, Version: 1}
 	}
 	voters, learners, _ := strings.Cut(members, "|")
@@ -53,11 +53,12 @@ func TestBallot_DecidesTheRecipients(t *testing.T) {
 		{"a member with keys writes no plaintext", "none", "a none", "none", "", errNoPlaintext},
 		{"without a value, a member uses its setting", "", "a b", "", "a", nil},
 		{"and one without a setting waits", "found", "- a b", "", "", errNoRecipients},
-		{"plaintext backups continue", "found", "- - -", "none", "none", nil},
+		{"plaintext in a target continues, and is not stored", "found", "- - -", "", "none", nil},
+		{"none needs a member that has the setting", "none", "- -", "", "", errNoRecipients},
 		{"unless a member has keys", "found", "- - | a", "a", "a", nil},
 	} {
 		b := ballotOf(c.agreed, c.members)
-		used, err := b.inEffect(b.declared[0])
+		used, err := b.inEffect(b.declared[0], c.agreed == "found")
 		if strings.Join(b.result(), "") != c.result || strings.Join(used, "") != c.used || !errors.Is(err, c.err) {
 			t.Errorf("%s: got %q and %q, %v; want %q and %q, %v", c.name, b.result(), used, err, c.result, c.used, c.err)
 		}

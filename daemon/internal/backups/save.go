@@ -70,7 +70,7 @@ func (s *Service) makeBackup(
 			return archive.Backup{}, err
 		}
 	}
-	if _, err := s.findRecipients(ctx, c); err != nil { // before the work of a snapshot
+	if _, err := s.findRecipients(ctx, c, snapshotPlace(c)); err != nil { // before the work of a snapshot
 		return archive.Backup{}, err
 	}
 	snapshot, revision, err := s.TakeSnapshot(ctx)
@@ -79,7 +79,7 @@ func (s *Service) makeBackup(
 	}
 	defer func() { err = errors.Join(err, snapshot.Close()) }()
 
-	recipients, err := s.recipients(c)
+	recipients, err := s.recipients(c, snapshotPlace(c))
 	if err != nil {
 		return archive.Backup{}, err
 	}

@@ -79,9 +79,6 @@ func (r *restorer) ledgerItems() (items []state.LedgerItem) {
 	}
 	items = append(items, r.snapshot.Proofs...)
 	if agreed := backups.AgreementOf(r.snapshot.Ledger); agreed.Version > 0 {
-		if agreed.Recipients.IsNone() { // a copied snapshot does not show that its cluster got keys later
-			agreed.Recipients = nil
-		}
 		items = append(items, agreed.Item())
 	}
 	for item := range r.snapshot.Ledger.Items {
