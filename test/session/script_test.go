@@ -166,7 +166,7 @@ func TestScripts_SameOutputWithCleatctl(t *testing.T) {
 		"cleatd": func() string { return startCleatd(t, "--bcrypt-cost=4").Endpoint() },
 		"etcd":   func() string { return startEtcd(t) },
 		"agent": func() string {
-			_, agent := startAgent(t, "--bcrypt-cost=4")
+			_, agent := startAgent(t, "--bcrypt-cost=4", "--administrators=any") // the script manages users
 			return agent.Endpoint()
 		},
 	} {

@@ -63,7 +63,7 @@ func (j Job) startGuard() (connection io.ReadWriteCloser, wait func(done bool), 
 		for !done {
 			orphans.kill()
 			done = len(orphans.sweep()) == 0
-			time.Sleep(clockTick)
+			time.Sleep(clockTick) // the killed processes need a moment to exit
 		}
 	}, nil
 }

@@ -44,7 +44,7 @@ var unencrypted = Recipients{settings.NoEncryption}
 // IsNone reports whether r asks for plaintext.
 func (r Recipients) IsNone() bool { return slices.Equal(r, unencrypted) }
 
-// Keys returns the public keys, of which "none" has none.
+// Keys returns the public keys, or nil for "none".
 func (r Recipients) Keys() chain.Keys {
 	if r.IsNone() {
 		return nil
