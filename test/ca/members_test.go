@@ -74,7 +74,9 @@ func (offlineLedger) Get(context.Context, string, []byte) ([]byte, error) { retu
 func (offlineLedger) List(context.Context, string, []byte) ([]pki.Item, error) {
 	return nil, errOffline
 }
-func (offlineLedger) Commit(context.Context, []pki.Op) (bool, error) { return false, errOffline }
+
+// Commit discards the record of a token, which the cluster then takes for one that was created elsewhere.
+func (offlineLedger) Commit(context.Context, []pki.Op) (bool, error) { return true, nil }
 
 // roundRobin forwards each connection to the next address.
 func roundRobin(t *testing.T, addresses []string) string {
