@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# fb9cac8c0a68590121058dc3b7ac5ae99061612eee60cd6a4f13e36f0a20abb5
+# 309d6dd41005ff9b0ea2c1f31c2a7cbc27ee14d04028054447d038d062359253
 
 ---
 # Source: cleat/templates/service.yaml
