@@ -205,16 +205,7 @@ func TestWildcard_WithholdsTheRoleRootInEveryFormat(t *testing.T) {
 	for _, format := range []uint32{state.WildcardFormat - 1, state.WildcardFormat} {
 		s := startRevoking(t, format)
 		s.enableAuth(t)
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		go func() { _ = s.ServeTrusted(l, state.Identity{Name: "alice", Wildcard: true}) }() // until the server closes
-		conn, err := grpc.NewClient(l.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
+		conn := dialBehindWildcard(t, s.Server, "alice")
 		wantStatus(t, "a put that her role permits", putKey(t.Context(), conn, "a"), nil)
 		grant := &pb.AuthUserGrantRoleRequest{User: "alice", Role: "root"}
 		s.apply(t, state.AuthCommand(state.Identity{Root: true}, grant))
@@ -233,18 +224,25 @@ func TestWildcard_WithholdsTheRoleRootInEveryFormat(t *testing.T) {
 func TestWildcard_DoesNotNameAnAdministratorRoot(t *testing.T) {
 	s := startRevoking(t, state.Format)
 	s.RestrictAdministration(true)
+	conn := dialBehindWildcard(t, s.Server, "root")
+	_, err := pb.NewAuthClient(conn).RoleAdd(t.Context(), &pb.AuthRoleAddRequest{Name: "r"})
+	if status.Code(err) != codes.PermissionDenied {
+		t.Errorf("got %v, want a denial", err)
+	}
+}
+
+// dialBehindWildcard connects as a user that only a wildcard has named.
+func dialBehindWildcard(t *testing.T, s *Server, user string) *grpc.ClientConn {
+	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	go func() { _ = s.ServeTrusted(l, state.Identity{Name: "root", Wildcard: true}) }() // until the server closes
+	go func() { _ = s.ServeTrusted(l, state.Identity{Name: user, Wildcard: true}) }() // until the server closes
 	conn, err := grpc.NewClient(l.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer conn.Close()
-	_, err = pb.NewAuthClient(conn).RoleAdd(t.Context(), &pb.AuthRoleAddRequest{Name: "r"})
-	if status.Code(err) != codes.PermissionDenied {
-		t.Errorf("got %v, want a denial", err)
-	}
+	t.Cleanup(func() { _ = conn.Close() }) // the test is over
+	return conn
 }
