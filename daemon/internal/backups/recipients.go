@@ -19,8 +19,8 @@ import (
 //
 // No omission leads to plaintext:
 //
-//   - A missing setting is no vote, and a cluster without a value saves no backups. The exception
-//     is a target that has its backups in plaintext already; see recipients_target.go.
+//   - A missing setting is no vote, and without a setting or a value a member saves no backups. The
+//     exception is a target that has the cluster's backups in plaintext; see recipients_target.go.
 //   - Keys change to "none" only if every voter says so. Otherwise a "none" that was outvoted would
 //     win when the other voters lose their setting.
 //   - A member whose own setting has keys never writes plaintext, even if the value is "none".
@@ -102,7 +102,7 @@ func (b ballot) result() Recipients {
 		return current
 	case len(votes) == 1:
 		return votes[0]
-	case len(all) == 1 && !all[0].IsNone(): // only learners have the setting, as if they alone make backups
+	case len(all) == 1 && !all[0].IsNone(): // only learners have the setting, and may be the ones that make backups
 		return all[0]
 	case len(all) == 0 && !isEncrypted:
 		return nil

@@ -18,7 +18,7 @@ import (
 // successors and the replaced member. Step 8 has read the last ledgers of all these.
 //
 // If one of those is unreadable, as for lack of the new identity, it may have a later value. The
-// cluster then gets none, and needs the setting.
+// cluster then has no value, and needs the setting.
 func (r *restore) chooseRecipients(ctx context.Context, chosen *candidate, atMoment *ledger) backups.Agreement {
 	considered := slices.Concat([]*candidate{chosen}, r.chosenHistory)
 	// A renamed file does not show its cluster, so the member counts if it has the same CA.
