@@ -23,7 +23,7 @@ import (
 
 // Format is the newest format of the replicated state that this program
 // supports.
-const Format = 10
+const Format = 11
 
 // firstFormat is the format of a new cluster, and of a member that announces
 // none.
