@@ -1311,8 +1311,11 @@ type RecoverRequest struct {
 	// force_new_cluster confirms that writes which this member has not received
 	// may be lost.
 	ForceNewCluster bool `protobuf:"varint,1,opt,name=force_new_cluster,json=forceNewCluster,proto3" json:"force_new_cluster,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// ignore_newer_backup recovers the member although a backup of its cluster has
+	// changes that its log lacks. Without it, that fails with FAILED_PRECONDITION.
+	IgnoreNewerBackup bool `protobuf:"varint,2,opt,name=ignore_newer_backup,json=ignoreNewerBackup,proto3" json:"ignore_newer_backup,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *RecoverRequest) Reset() {
@@ -1352,6 +1355,13 @@ func (x *RecoverRequest) GetForceNewCluster() bool {
 	return false
 }
 
+func (x *RecoverRequest) GetIgnoreNewerBackup() bool {
+	if x != nil {
+		return x.IgnoreNewerBackup
+	}
+	return false
+}
+
 type RecoverResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	MemberId      uint64                 `protobuf:"fixed64,1,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
@@ -1360,6 +1370,7 @@ type RecoverResponse struct {
 	Removed       []*Member              `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`                    // the other members of the old cluster
 	LastTerm      uint64                 `protobuf:"varint,5,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"` // of the last entry of this member's log
 	LastIndex     uint64                 `protobuf:"varint,6,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
+	Warnings      []string               `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"` // what the backups may have and the new cluster lacks
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1434,6 +1445,13 @@ func (x *RecoverResponse) GetLastIndex() uint64 {
 		return x.LastIndex
 	}
 	return 0
+}
+
+func (x *RecoverResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type ReloadRequest struct {
@@ -7525,9 +7543,10 @@ const file_admin_proto_rawDesc = "" +
 	"\vnew_cluster\x18\x01 \x01(\bR\n" +
 	"newCluster\"+\n" +
 	"\x13LogOutAgentResponse\x12\x14\n" +
-	"\x05users\x18\x01 \x03(\tR\x05users\"<\n" +
+	"\x05users\x18\x01 \x03(\tR\x05users\"l\n" +
 	"\x0eRecoverRequest\x12*\n" +
-	"\x11force_new_cluster\x18\x01 \x01(\bR\x0fforceNewCluster\"\xda\x01\n" +
+	"\x11force_new_cluster\x18\x01 \x01(\bR\x0fforceNewCluster\x12.\n" +
+	"\x13ignore_newer_backup\x18\x02 \x01(\bR\x11ignoreNewerBackup\"\xf6\x01\n" +
 	"\x0fRecoverResponse\x12\x1b\n" +
 	"\tmember_id\x18\x01 \x01(\x06R\bmemberId\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12 \n" +
@@ -7535,7 +7554,8 @@ const file_admin_proto_rawDesc = "" +
 	"\aremoved\x18\x04 \x03(\v2\x16.cleat.admin.v1.MemberR\aremoved\x12\x1b\n" +
 	"\tlast_term\x18\x05 \x01(\x04R\blastTerm\x12\x1d\n" +
 	"\n" +
-	"last_index\x18\x06 \x01(\x04R\tlastIndex\"\x0f\n" +
+	"last_index\x18\x06 \x01(\x04R\tlastIndex\x12\x1a\n" +
+	"\bwarnings\x18\a \x03(\tR\bwarnings\"\x0f\n" +
 	"\rReloadRequest\"v\n" +
 	"\x0eReloadResponse\x121\n" +
 	"\achanged\x18\x01 \x03(\v2\x17.cleat.admin.v1.SettingR\achanged\x121\n" +
