@@ -820,7 +820,10 @@ type TakeOverRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// fenced says that the source accepts no more writes, but may still confirm renewals. Its
 	// leases then get a grace period.
-	Fenced        bool `protobuf:"varint,1,opt,name=fenced,proto3" json:"fenced,omitempty"`
+	Fenced bool `protobuf:"varint,1,opt,name=fenced,proto3" json:"fenced,omitempty"`
+	// complete says that this cluster has every change of the source, as it has behind a fence.
+	// Without either, it begins a new history: it raises its revision, and compacts up to there.
+	Complete      bool `protobuf:"varint,2,opt,name=complete,proto3" json:"complete,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -858,6 +861,13 @@ func (*TakeOverRequest) Descriptor() ([]byte, []int) {
 func (x *TakeOverRequest) GetFenced() bool {
 	if x != nil {
 		return x.Fenced
+	}
+	return false
+}
+
+func (x *TakeOverRequest) GetComplete() bool {
+	if x != nil {
+		return x.Complete
 	}
 	return false
 }
@@ -922,9 +932,10 @@ const file_follow_proto_rawDesc = "" +
 	"\vSourceLease\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12\x10\n" +
 	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\x12\x1c\n" +
-	"\tremaining\x18\x03 \x01(\x03R\tremaining\")\n" +
+	"\tremaining\x18\x03 \x01(\x03R\tremaining\"E\n" +
 	"\x0fTakeOverRequest\x12\x16\n" +
-	"\x06fenced\x18\x01 \x01(\bR\x06fenced2\xf0\x02\n" +
+	"\x06fenced\x18\x01 \x01(\bR\x06fenced\x12\x1a\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete2\xf0\x02\n" +
 	"\x06Follow\x12H\n" +
 	"\x05State\x12\".cleat.admin.v1.FollowStateRequest\x1a\x1b.cleat.admin.v1.FollowState\x12B\n" +
 	"\x04Load\x12\x1b.cleat.admin.v1.LoadRequest\x1a\x1b.cleat.admin.v1.FollowState(\x01\x12D\n" +

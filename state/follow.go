@@ -59,6 +59,17 @@ func FollowCommand(source uint64) []byte {
 // accepts changes, and leases expire.
 func TakeOverCommand() []byte { return followCommand(kindTakeOver) }
 
+// forcedFormat is the format that [ForcedTakeOverCommand] requires.
+const forcedFormat = 11
+
+// ForcedTakeOverCommand is [TakeOverCommand] for a cluster that may lack changes of its source. It
+// begins a new history at the revision first; see [FirstRevision].
+func ForcedTakeOverCommand(first int64) []byte {
+	b := binary.BigEndian.AppendUint64(TakeOverCommand(), uint64(first))
+	b[0] = forcedFormat
+	return b
+}
+
 // ReplayCommand returns the command that repeats changes of the source. after is the
 // revision that the cluster must have, otherwise the result is ErrConflict. Changes
 // are in the order of their revisions; those of one revision belong to one command.
@@ -201,7 +212,7 @@ func (a *applier) dispatchFollow(k kind, body []byte) (Reply, error) {
 	case kindReplayRules:
 		return a.replayRules(body)
 	}
-	return a.takeOver()
+	return a.takeOver(body)
 }
 
 func (a *applier) follow(body []byte) (Reply, error) {
@@ -222,7 +233,11 @@ func (a *applier) follow(body []byte) (Reply, error) {
 	return a.updateCluster(func() { a.batch.Set(tableMeta, metaFollow, body) })
 }
 
-func (a *applier) takeOver() (Reply, error) {
+func (a *applier) takeOver(body []byte) (Reply, error) {
+	isForced := len(body) == 8
+	if !isForced && len(body) != 0 {
+		return Reply{}, fmt.Errorf("%w: take-over of %d bytes", ErrCommand, len(body))
+	}
 	if err := a.deleteAll(tableMeta, metaPart); err != nil {
 		return Reply{}, err
 	}
@@ -233,6 +248,11 @@ func (a *applier) takeOver() (Reply, error) {
 	}
 	if a.format >= lineageFormat {
 		if err := a.recordAncestor(readPresentSource); err != nil {
+			return Reply{}, err
+		}
+	}
+	if isForced {
+		if err := a.beginHistory(int64(binary.BigEndian.Uint64(body))); err != nil {
 			return Reply{}, err
 		}
 	}

@@ -34,13 +34,13 @@ func TestLineage_KeepsTheLastRevisionOfEachFormerCluster(t *testing.T) {
 	wantLineage(t, m, "while it follows", Lineage{1: 5, 42: 5})
 	mustFollow(t, m, SuccessorCommand(42, 43), TakeOverCommand(), put)
 	wantLineage(t, m, "after a take-over", Lineage{1: 6, 43: 5})
-	mustFollow(t, m, RecoverCommand(2, 1), put)
-	wantLineage(t, m, "after a recovery", Lineage{1: 6, 2: 7, 43: 5})
+	mustFollow(t, m, RecoverCommand(2, 1, 100), put)
+	wantLineage(t, m, "after a recovery", Lineage{1: 6, 2: 101, 43: 5})
 }
 
 // Members of earlier versions apply the same take-over, and must get the same state.
 func TestLineage_HasOnlyRecoveriesInEarlierFormats(t *testing.T) {
 	m := newFollower(t)
-	mustFollow(t, m, FormCommand(1), TakeOverCommand(), RecoverCommand(2, 1))
-	wantLineage(t, m, "after a take-over and a recovery", Lineage{1: 1, 2: 1})
+	mustFollow(t, m, FormCommand(1), TakeOverCommand(), RecoverCommand(2, 1, 100))
+	wantLineage(t, m, "after a take-over and a recovery", Lineage{1: 1, 2: 100})
 }

@@ -262,16 +262,19 @@ func (a *applier) memberRemove(body []byte) (Reply, error) {
 // cluster whose only member is self; all other members count as removed. It is
 // for a member that continues alone after the majority was lost. It is applied
 // directly and never proposed.
-func RecoverCommand(cluster, self uint64) []byte {
+//
+// The cluster begins a new history at the revision first; see [FirstRevision]. One that follows
+// another keeps its revision: it gets the lost changes again, with the same revisions.
+func RecoverCommand(cluster, self uint64, first int64) []byte {
 	b := binary.BigEndian.AppendUint64(appendPrefix(nil, kindRecover, Identity{Root: true}), cluster)
-	return append(b, memberKey(self)...)
+	return binary.BigEndian.AppendUint64(append(b, memberKey(self)...), uint64(first))
 }
 
 func (a *applier) recoverCluster(body []byte) (Reply, error) {
-	if len(body) != 16 || binary.BigEndian.Uint64(body) == 0 {
+	if len(body) != 24 || binary.BigEndian.Uint64(body) == 0 {
 		return Reply{}, fmt.Errorf("%w: recovery of %d bytes", ErrCommand, len(body))
 	}
-	self, _, err := cutMemberID(body[8:])
+	self, _, err := cutMemberID(body[8:16])
 	if err != nil {
 		return Reply{}, err
 	}
@@ -281,6 +284,11 @@ func (a *applier) recoverCluster(body []byte) (Reply, error) {
 	}
 	if err := a.recordAncestor(readClusterID); err != nil {
 		return Reply{}, err
+	}
+	if a.source == 0 {
+		if err := a.beginHistory(int64(binary.BigEndian.Uint64(body[16:]))); err != nil {
+			return Reply{}, err
+		}
 	}
 	return a.updateCluster(func() {
 		a.batch.Set(tableMeta, metaCluster, body[:8])

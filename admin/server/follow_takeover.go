@@ -6,6 +6,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -29,7 +30,11 @@ func (f *Follower) TakeOver(ctx context.Context, r *admin.TakeOverRequest) (*adm
 	if err := f.beginGrace(ctx, r.GetFenced()); err != nil {
 		return nil, err
 	}
-	if err := f.propose(ctx, state.TakeOverCommand()); err != nil {
+	command := state.TakeOverCommand()
+	if !r.GetFenced() && !r.GetComplete() {
+		command = state.ForcedTakeOverCommand(state.FirstRevision(f.Machine.Store().Revision(), time.Now()))
+	}
+	if err := f.propose(ctx, command); err != nil {
 		return nil, err
 	}
 	return f.State(ctx, nil)

@@ -79,6 +79,7 @@ func (f *Follower) TakeOverWithoutSource(ctx context.Context) error {
 	state, err := f.calls.TakeOver(ctx, &admin.TakeOverRequest{})
 	if err == nil {
 		f.Report("This cluster has taken over at revision %d; later changes of the source are missing", state.Revision)
+		f.Report("The revision was raised and the history compacted, so that no client sees a revision twice")
 	}
 	return err
 }
@@ -249,7 +250,7 @@ func (f *Follower) acceptWrites(ctx context.Context, fenced bool) (*admin.Follow
 		return nil, err
 	}
 	ctx = context.WithoutCancel(ctx)
-	state, err := f.calls.TakeOver(ctx, &admin.TakeOverRequest{Fenced: fenced})
+	state, err := f.calls.TakeOver(ctx, &admin.TakeOverRequest{Fenced: fenced, Complete: true})
 	if err == nil || errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader) { // which proposes nothing
 		return state, err
 	}

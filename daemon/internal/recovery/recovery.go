@@ -5,7 +5,8 @@
 //
 // The member keeps its ID and its data, and applies its whole log, including the entries that it
 // does not know to be committed. The cluster gets a new ID, so that the other members cannot take
-// part in it if they come back. Writes that the member has not received are lost.
+// part in it if they come back. Writes that the member has not received are lost, so the cluster
+// begins a new history; see [state.FirstRevision].
 //
 // There are two ways in, which end in the same steps:
 //
@@ -36,6 +37,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
@@ -172,7 +174,8 @@ func (m stoppedMember) forceNewCluster() (Result, error) {
 		return Result{}, err
 	}
 	r := Result{Cluster: cluster.NewID(), Member: m.Dir.MemberID()}
-	recorder := &memberRecorder{Machine: m.replica(), dir: m.Dir, command: state.RecoverCommand(r.Cluster, r.Member)}
+	command := state.RecoverCommand(r.Cluster, r.Member, state.FirstRevision(m.Store.Revision(), time.Now()))
+	recorder := &memberRecorder{Machine: m.replica(), dir: m.Dir, command: command}
 	done, err := raft.Recover(m.RaftConfig(), recorder, recorder.command)
 	if recorder.err != nil { // raft knows only that the command was not applied
 		return Result{}, recorder.err
