@@ -100,9 +100,16 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 // CheckBump fails with [ErrOtherHistory] if the source was restored with a raised revision since
 // the store's, and lacks keys of the store. etcd keeps its cluster ID through such a restore.
 // [Replay] would take the keys that the backup lacked for deleted ones, and delete their last copy.
-func CheckBump(s *file.Reader, f Contents, store *kv.Store) error {
+//
+// A cleat that may have lost changes has a new ID, which follow accepts only if the lineage covers
+// the store. So a snapshot whose lineage names the source needs no check.
+func CheckBump(s *file.Reader, f Contents, store *kv.Store, source uint64) error {
 	if f.Bumped <= store.Revision() {
 		return nil
+	}
+	lineage, err := ReadLineage(s, f.Revision)
+	if err != nil || lineage[source] >= store.Revision() {
+		return err
 	}
 	lost, err := lostDeletions(s, f.Compacted, store)
 	if err != nil || len(lost) == 0 {

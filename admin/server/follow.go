@@ -5,6 +5,7 @@ package server
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -186,7 +187,11 @@ func (f *Follower) replaySnapshot(ctx context.Context, snapshot *file.Reader) er
 			"it comes from a member of the source that lags or is empty")
 	}
 	if !f.Machine.Loading() { // an interrupted first load may have stopped before an old bump
-		if err := backup.CheckBump(snapshot, found, f.Machine.Store()); err != nil {
+		successor, err := f.Machine.SourceSuccessor()
+		if err != nil {
+			return err
+		}
+		if err := backup.CheckBump(snapshot, found, f.Machine.Store(), cmp.Or(successor, f.Machine.Source())); err != nil {
 			return err
 		}
 	}

@@ -9,6 +9,8 @@ import (
 	"fmt"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/internal/clusterpin"
@@ -60,14 +62,14 @@ func (f *Follower) connect(ctx context.Context) (*admin.FollowState, error) {
 	return state, nil
 }
 
-// followSuccessor accepts the cluster that has replaced the source, if it has this cluster's
-// keys at this cluster's revision: it was then recovered or restored without a loss, or has
-// taken over. Anything less is a refusal, because this cluster may have the last copy. After
-// any other failure the source stays the same, and the next response brings the follower here again.
+// followSuccessor accepts the cluster that has replaced the source, as by a recovery, a restore or
+// a take-over, if it has kept all that this cluster has. Anything less is a refusal, because this
+// cluster may have the last copy. After any other failure the source stays the same, and the next
+// response brings the follower here again.
 func (f *Follower) followSuccessor(ctx context.Context, changed changedSource) error {
 	f.sourceID.Store(changed.To)
-	err := f.checkContinues(ctx)
-	if IsRefusal(err) || errors.Is(err, errSourceCompacted) {
+	err := f.checkContinues(ctx, changed.From)
+	if IsRefusal(err) {
 		// The cause is only text: a divergence would be recorded against the former source.
 		return refusal{fmt.Errorf("%v, and this cluster cannot resume from it: %v", changed, err)}
 	}
@@ -87,11 +89,11 @@ func (f *Follower) followSuccessor(ctx context.Context, changed changedSource) e
 	return nil
 }
 
-// checkContinues compares the keys at this cluster's revision. It fails if the source has
-// compacted that revision, and must not load a snapshot instead: a restore of an older backup
-// with a raised and compacted revision looks the same, and the load would take the keys that it
+// checkContinues compares the keys at this cluster's revision. If the source has compacted that
+// revision, as every new history does, its lineage must say that it has kept the former cluster's
+// changes up to there. A snapshot cannot show that: its load would take the keys that the source
 // has lost for deleted ones, and delete their last copy.
-func (f *Follower) checkContinues(ctx context.Context) error {
+func (f *Follower) checkContinues(ctx context.Context, former uint64) error {
 	if err := f.checkNotBehind(ctx); err != nil {
 		return err
 	}
@@ -102,7 +104,40 @@ func (f *Follower) checkContinues(ctx context.Context) error {
 	if state.Revision <= 1 {
 		return refusal{errors.New("there are no keys to compare: follow again with an empty cluster")}
 	}
-	return f.compareKeys(ctx, state.Revision)
+	if err := f.compareKeys(ctx, state.Revision); !errors.Is(err, errSourceCompacted) {
+		return err
+	}
+	kept, err := f.keptRevision(ctx, former)
+	if err != nil || kept >= state.Revision {
+		return err
+	}
+	if kept == 0 {
+		return refusal{errSourceCompacted}
+	}
+	return refusal{fmt.Errorf("it has kept the changes only up to revision %d, and this cluster has the last copy up to %d: "+
+		"save a snapshot of this cluster, then follow again with an empty one; "+
+		"or stop the source, and take over with cleatctl follow --take-over --force", kept, state.Revision)}
+}
+
+// keptRevision returns the revision up to which the source has kept the changes of a former
+// cluster, or zero.
+func (f *Follower) keptRevision(ctx context.Context, former uint64) (int64, error) {
+	lineage, err := admin.NewSourceClient(f.sourceConn()).Lineage(ctx, new(admin.LineageRequest))
+	if status.Code(err) == codes.Unimplemented { // etcd
+		return 0, nil
+	}
+	if err != nil {
+		return 0, fmt.Errorf("ask the source for its lineage: %w", err)
+	}
+	if lineage.ClusterId != f.sourceID.Load() {
+		return 0, errors.New("the source's endpoints belong to more than one cluster")
+	}
+	for _, kept := range lineage.Histories {
+		if kept.ClusterId == former {
+			return kept.Revision, nil
+		}
+	}
+	return 0, nil
 }
 
 // confirmedState is the state of this cluster after a linearizable read, which needs a quorum.
