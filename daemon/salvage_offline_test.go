@@ -370,7 +370,7 @@ func TestSalvageCommand_WarnsOfAnOutdatedMemberAndANewerFormat(t *testing.T) {
 	replaceIn(t, filepath.Join(o.Config.DataDir, "member.json"), `"format": 1`, `"format": 3`)
 	r, err := salvageDir(t, o.Config.DataDir)
 	must(t, err)
-	for _, says := range []string{"it has diverged", "install a newer cleatd", "--bump-revision"} {
+	for _, says := range []string{"it has diverged", "install a newer cleatd"} {
 		if !strings.Contains(r.String(), says) {
 			t.Errorf("the report does not say %q:\n%s", says, r)
 		}
@@ -392,7 +392,7 @@ func TestSalvageCommand_WarnsOfAJoinerThatHasNotCaughtUp(t *testing.T) {
 	write(t, filepath.Join(early.Config.DataDir, "member.json"), string(identity))
 	r, err := salvageDir(t, early.Config.DataDir)
 	must(t, err)
-	for _, says := range []string{"had not caught up", "Other members", "--bump-revision"} {
+	for _, says := range []string{"had not caught up", "Other members"} {
 		if r.Whole() || !strings.Contains(r.String(), says) {
 			t.Errorf("the report does not say %q:\n%s", says, r)
 		}

@@ -66,10 +66,9 @@ the newest backup. A certificate stays revoked if a backup in the same place or 
 replaced member has its revocation. --output writes the moment as an etcd snapshot
 instead, and changes no member.
 
-Clients that remember revisions, such as Kubernetes, must not see one twice. With --at
-or a continuous backup, the new cluster therefore starts far above the revisions of all
-backups, with the earlier ones compacted; --bump-revision 0 keeps the history instead.
-For a whole snapshot, use --bump-revision and --mark-compacted.
+Clients that remember revisions, such as Kubernetes, must not see one twice. The new
+cluster therefore starts far above all earlier revisions, which are compacted.
+--bump-revision 0 keeps the revision and the history, for a migration from a stopped etcd.
 
 Stop all old members first. The command asks before it replaces this machine's member,
 whose data moves to kept/ once the new member is complete; the disk needs space for
@@ -86,14 +85,14 @@ AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or under sudo from
 
 Examples:
   sudo systemctl stop cleatd.service 'cleatd*.socket'
-  sudo cleatd restore backup.db --bump-revision 1000000000 --mark-compacted
+  sudo cleatd restore backup.db
   sudo cleatd restore s3://backups/cleat --identity identity.txt --cluster-key cluster-key.age
   cleatd restore /mnt/backups --at 'yesterday 14:00' --output yesterday.db`,
 		Flags: withSettings(nil,
 			&cli.StringFlag{Name: atFlag, Usage: "restore the keys as they were at `TIME|REVISION`, such as '10 minutes ago' or 14:00", Action: refuseEmpty(atFlag)},
 			&cli.StringFlag{Name: identityFlag, Usage: "decrypt the backup with the age identity in `FILE` (- for standard input)", Action: refuseEmpty(identityFlag)},
 			&cli.StringFlag{Name: outputFlag, Usage: "write an etcd snapshot to the new `FILE` instead of creating a member", Action: refuseEmpty(outputFlag)},
-			&cli.Int64Flag{Name: bumpFlag, Usage: "raise the revision of the snapshot by `N`"},
+			&cli.Int64Flag{Name: bumpFlag, DefaultText: "far above all earlier revisions", Usage: "raise the revision of the snapshot by `N`; 0 keeps it"},
 			&cli.StringFlag{Name: clusterKeyFlag, Usage: "keep the CA of the snapshot, which the cluster key in `FILE` decrypts", Action: refuseEmpty(clusterKeyFlag)},
 			&cli.StringFlag{Name: passphraseFlag, Usage: "read the passphrase of the cluster key from the first line of `FILE`", Action: refuseEmpty(passphraseFlag)},
 			&cli.BoolFlag{Name: compactFlag, DisableDefaultText: true, Usage: "mark earlier revisions as compacted (requires --" + bumpFlag + ")"},
@@ -220,8 +219,8 @@ func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
 	}
 	printWarnings(r.DatedLater, r.Warnings)
 	if !c.Bool(jsonFlag) {
-		_, err = fmt.Fprintf(c.App.Writer, "Wrote %s from %s to %s. The file is not encrypted. Restore it with --%s and --%s if clients remember revisions.\n",
-			source.Describe(r.Reached), r.Name, path, bumpFlag, compactFlag)
+		_, err = fmt.Fprintf(c.App.Writer, "Wrote %s from %s to %s. The file is not encrypted.\n",
+			source.Describe(r.Reached), r.Name, path)
 		return err
 	}
 	result := map[string]any{"file": path, "source": r.Name, "cluster_id": "", "revision": r.Reached.Revision}

@@ -7,8 +7,6 @@ import (
 	"time"
 )
 
-// Package daemon has released the types in this file through aliases, so their fields must stay.
-
 // Options configures a restore.
 type Options struct {
 	// File is a snapshot of etcd or cleat, a chain of continuous backups, or a directory of
@@ -18,13 +16,16 @@ type Options struct {
 	File          string
 	SkipHashCheck bool      // accept a file without a checksum, such as a copy of etcd's database
 	Progress      *Progress // may be nil
-	BumpRevision  int64     // added to the snapshot's revision; all earlier revisions are compacted
 
-	// AtRevision or AtTime selects an earlier moment than the latest. Then, and for a chain or a
-	// directory that has one, a BumpRevision of zero means far above all backups, unless KeepHistory is set.
-	AtRevision  int64
-	AtTime      time.Time
-	KeepHistory bool
+	// The new cluster begins far above all earlier revisions, which are compacted. BumpRevision
+	// chooses the distance from the snapshot's revision. If it is zero, KeepHistory keeps both the
+	// revision and the history.
+	BumpRevision int64
+	KeepHistory  bool
+
+	// AtRevision or AtTime selects an earlier moment than the latest.
+	AtRevision int64
+	AtTime     time.Time
 
 	Identity []byte // the content of the age identity file that decrypts the backup
 

@@ -36,6 +36,7 @@ import (
 	"fmt"
 	"os"
 	"sync"
+	"time"
 
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/file"
@@ -47,6 +48,7 @@ import (
 	"github.com/cleatd/cleat/internal/agefile"
 	"github.com/cleatd/cleat/internal/usertext"
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/state"
 )
 
 // restorer has what the steps of one restore find out.
@@ -168,7 +170,7 @@ func (r *restorer) checkSnapshot() (err error) {
 	if err != nil {
 		return err
 	}
-	r.bump, err = r.chooseBump()
+	r.bump, err = r.chooseBump(time.Now())
 	if err != nil {
 		return err
 	}
@@ -178,27 +180,33 @@ func (r *restorer) checkSnapshot() (err error) {
 	return nil
 }
 
-// maxStart keeps revisions far from an overflow. The start is derived from the names of files,
-// which may have any number.
-const maxStart = 1 << 60
-
-// chooseBump returns what is added to the revision of the snapshot.
+// chooseBump returns what is added to the revision of the snapshot. The restored cluster begins a
+// new history, as [state.FirstRevision] explains, unless the administrator keeps the revision.
 //
-// Clients may have seen later revisions than the restored one. If the new cluster used those
-// numbers for other changes, a watch that resumes would silently skip them, and a cache would stay
-// stale. A bump avoids the numbers and compacts the history, so such a watch fails and its client
-// reads again. Package source proposes the first revision of the new cluster, or zero if the
-// snapshot is to keep its revision. The administrator's choice overrides that.
-func (r *restorer) chooseBump() (int64, error) {
-	chosenByAdministrator := r.options.BumpRevision != 0 || r.options.KeepHistory
-	start := r.snapshot.Start
-	if chosenByAdministrator || start <= 0 {
-		return r.options.BumpRevision, nil
+// An amount that the administrator has chosen counts only if it leads above all known revisions. A
+// script with a fixed amount would otherwise repeat those of an earlier restore.
+func (r *restorer) chooseBump(now time.Time) (int64, error) {
+	chosen, revision := r.options.BumpRevision, r.contents.Revision
+	known := max(r.snapshot.Highest, revision)
+	if chosen == 0 && r.options.KeepHistory || chosen > known-revision {
+		return chosen, nil
 	}
-	if start > maxStart {
-		return 0, fmt.Errorf("%w to %d", backup.ErrRevisionBump, start)
+	if known > state.MaxKnownRevision {
+		return 0, fmt.Errorf("%w above %d", backup.ErrRevisionBump, known)
 	}
-	return max(start-r.contents.Revision, 1), nil
+	if chosen > 0 {
+		r.warn("--bump-revision %d does not lead above revision %d, which was used already, so the revision is raised further",
+			chosen, known)
+	}
+	if known >= state.ClockRevision(now) {
+		r.warn("revision %d is too high for the time of this machine, so a clock may be wrong: "+
+			"the revisions of an earlier restore that saved no backup may repeat", known)
+	}
+	return state.FirstRevision(known, now) - revision, nil
+}
+
+func (r *restorer) warn(format string, args ...any) {
+	r.snapshot.Warnings = append(r.snapshot.Warnings, fmt.Sprintf(format, args...))
 }
 
 // caveats returns what a person must know before the old member is replaced.

@@ -104,17 +104,11 @@ func (r *Report) listLosses(text *lines) {
 	}
 }
 
-// restoreCommand returns the command that restores the snapshot. If clients may have seen later
-// revisions than it has, the command raises the revision. They would otherwise see the same
-// revisions again for other changes, and take their stale caches for current.
+// restoreCommand returns the command that restores the snapshot.
 func (r *Report) restoreCommand() string {
 	command := "cleatd restore " + shellWord(r.File)
 	if r.ClusterKey != "" {
 		command += " --cluster-key " + shellWord(r.ClusterKey)
-	}
-	hasLatestRevision := r.Whole() && r.Alone
-	if !hasLatestRevision {
-		command += " --bump-revision 1000000000 --mark-compacted"
 	}
 	return command
 }

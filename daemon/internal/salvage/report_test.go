@@ -32,7 +32,7 @@ func TestReport_QuotesKeysAndPaths(t *testing.T) {
 	r.Lost.add(kv.Range{Key: []byte("a\x1b\n")})
 	r.Lost.add(kv.Range{Key: []byte("b\x00"), End: []byte("c")})
 	quoted := []string{
-		`cleatd restore './-it'\''s $(here)' --bump-revision`,
+		`cleatd restore './-it'\''s $(here)'`,
 		`"a\x1b\n"`,
 		`after "b" and before "c"`,
 	}

@@ -74,10 +74,8 @@
 //     (mergeRevocations): those at the end of every history, drills included, and those in the
 //     replaced directory. An unreadable backup causes a warning.
 //  9. The recipients of later backups are the newest ones, whatever the moment (chooseRecipients).
-//  10. The first revision is at least 10⁹ above the end of every history, and above the member's
-//     (startRevision). The exception is a snapshot that is restored without a moment, and is either
-//     named or in a directory without a chain. It keeps its revision, so revisions may repeat.
-//     Package restore lets --bump-revision override this step.
+//  10. The highest revision of the member and of all histories is noted (highestKnown). Package
+//     restore begins the new cluster above it.
 //
 // # Example
 //

@@ -218,7 +218,7 @@ var fixableErrors = []struct {
 	{file.ErrNotSnapshot, "; use an uncompressed file from cleatctl snapshot save or etcdctl snapshot save"},
 	{file.ErrDamaged, "; copy it again, or use an older one"},
 	{backup.ErrNewerVersion, "; install a newer cleatd"},
-	{backup.ErrRevisionBump, "; use a smaller --bump-revision"},
+	{backup.ErrRevisionBump, "; choose a smaller amount with --bump-revision, or move the backup with that revision away"},
 	{pki.ErrNoCA, ": it is from etcd or an old version of cleat; " +
 		"without --cluster-key the new cluster creates a new CA"},
 	{pki.ErrClusterKey, "; --cluster-key needs the key that was in use when the newest backup was saved"},

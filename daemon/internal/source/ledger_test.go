@@ -65,9 +65,6 @@ func TestWrite_HasTheRevocationsOfAllHistoriesWithItsCA(t *testing.T) {
 		if w.ledger != "A1235" || w.Revision != 2 || len(w.Warnings) != 1 || !strings.Contains(w.Warnings[0], corrupt) {
 			t.Errorf("%s at %v: revision %d with ledger %s, %q", r.Name, r.At, w.Revision, w.ledger, w.Warnings)
 		}
-		if bumped := w.Start != 0; bumped != (r.At != Moment{}) {
-			t.Errorf("%s at %v starts at %d", r.Name, r.At, w.Start)
-		}
 	}
 }
 

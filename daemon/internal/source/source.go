@@ -10,7 +10,6 @@ import (
 	"slices"
 	"sync/atomic"
 	"syscall"
-	"time"
 
 	"filippo.io/age"
 
@@ -78,7 +77,7 @@ type Result struct {
 	DatedLater string // a snapshot that was passed over although its name has a later time
 	Cluster    uint64 // that saved the backup; zero if the name does not tell
 	Reached    Moment // zero for a snapshot without At
-	Start      int64  // the first revision of the new cluster; zero if the snapshot keeps its own
+	Highest    int64  // the highest revision of the replaced member, and of all backups in the source
 	Warnings   []string
 
 	// Ledger replaces that of the snapshot. These are zero with KeysOnly.
@@ -136,7 +135,7 @@ func Open(ctx context.Context, request Request) (_ *Result, err error) {
 		}
 	}
 	r.warnIfMemberIsAhead(chosen, result)
-	result.Start = r.startRevision(chosen, time.Now()) // step 10
+	result.Highest = r.highestKnown(chosen) // step 10
 	result.Warnings = r.warnings
 	return result, nil
 }

@@ -162,7 +162,7 @@ func TestWrite_ConsidersTheNeighboursOfANamedSnapshot(t *testing.T) {
 		t.Errorf("of two clusters: %v", err)
 	}
 	w, err := write(t, Request{Name: named, At: Moment{Revision: 3}})
-	if err != nil || w.Start <= 5000+minStep || !strings.Contains(fmt.Sprint(w.Warnings), other) {
+	if err != nil || w.Highest != 5000 || !strings.Contains(fmt.Sprint(w.Warnings), other) {
 		t.Errorf("%+v, %v", w.Result, err)
 	}
 	w, err = write(t, Request{Name: named, At: Moment{Revision: 3}, KeysOnly: true})
@@ -224,13 +224,13 @@ func TestWrite_LedgerOfAnEncryptedOrCorruptSnapshot(t *testing.T) {
 		t.Errorf("only the keys: %+v with ledger %s, %v", w.Result, w.ledger, err)
 	}
 	r := Request{Name: dir, At: Moment{Revision: 3}, Identities: []age.Identity{right}}
-	if w, err := write(t, r); err != nil || w.ledger != "8" || w.Start <= minStep || w.Warnings != nil {
+	if w, err := write(t, r); err != nil || w.ledger != "8" || w.Warnings != nil {
 		t.Errorf("%+v with ledger %s, %v", w.Result, w.ledger, err)
 	}
 	encrypted[len(encrypted)/2]++
 	must(t, os.WriteFile(newest, encrypted, 0o600))
 	w, err = write(t, r)
-	if err != nil || w.ledger != "6" || w.Start <= minStep ||
+	if err != nil || w.ledger != "6" ||
 		!strings.Contains(fmt.Sprint(w.Warnings), filepath.Base(newest)) {
 		t.Errorf("with a corrupt newest snapshot: %+v with ledger %s, %v", w.Result, w.ledger, err)
 	}

@@ -207,7 +207,8 @@ func snapshotRestoreCommand() *cli.Command {
 		Usage:     "Restore a snapshot to an empty data directory",
 		ArgsUsage: "FILE",
 		Description: `Runs "cleatd restore" on this machine. The restored data starts a new cluster with
-one member. Snapshots of etcd and continuous backups can be restored, too.
+one member. Snapshots of etcd and continuous backups can be restored, too. Unlike
+etcdutl, it raises the revision and compacts the history, unless --bump-revision is 0.
 
 Stop cleatd.service and its socket units first; without --discard, the data directory
 must be empty. --yes is the same as --discard: it replaces the member that is there.
@@ -222,12 +223,12 @@ To keep the cluster's CA, give the file that "cleatctl ca key export" wrote as
 Examples:
   export CLEATD_CONFIG=/etc/cleat/cleatd.toml
   runuser -u cleat -- cleatctl snapshot restore backup.db --cluster-key cluster-key.age
-  runuser -u cleat -- cleatctl snapshot restore backup.db --bump-revision 1000000000 --mark-compacted`,
+  runuser -u cleat -- cleatctl snapshot restore etcd.db --bump-revision 0`,
 		Flags: append(ignoredRestoreFlags(),
 			&cli.StringFlag{Name: "data-dir", Usage: "Restore to the empty directory `DIR`"},
 			&cli.StringFlag{Name: "at", Usage: "Restore the keys as they were at `TIME|REVISION`"},
 			&cli.StringFlag{Name: "identity", Usage: "Decrypt the backup with the age identity in `FILE`"},
-			&cli.Int64Flag{Name: "bump-revision", DefaultText: "none", Usage: "Start `N` revisions after the snapshot's revision"},
+			&cli.Int64Flag{Name: "bump-revision", DefaultText: "far above all earlier revisions", Usage: "Start `N` revisions after the snapshot's revision; 0 keeps it, with the history"},
 			&cli.BoolFlag{Name: "mark-compacted", Usage: "Mark the revisions before the new one as compacted; requires --bump-revision"},
 			&cli.StringFlag{Name: "cluster-key", Usage: "Keep the CA, whose cluster key was exported to `FILE`"},
 			&cli.StringFlag{Name: "passphrase-file", Usage: "Read the passphrase of --cluster-key from the first line of `FILE`"},
