@@ -5032,6 +5032,8 @@ type Database struct {
 	Quota         int64                  `protobuf:"varint,5,opt,name=quota,proto3" json:"quota,omitempty"`                         // 0: no quota
 	Source        uint64                 `protobuf:"fixed64,6,opt,name=source,proto3" json:"source,omitempty"`                      // the ID of the cluster that this one follows; 0: none
 	SourceLag     *durationpb.Duration   `protobuf:"bytes,7,opt,name=source_lag,json=sourceLag,proto3" json:"source_lag,omitempty"` // since it last had all changes of that one; absent: unknown
+	FencedBy      uint64                 `protobuf:"fixed64,8,opt,name=fenced_by,json=fencedBy,proto3" json:"fenced_by,omitempty"`  // the ID of the cluster whose take-over has fenced this one; 0: none
+	Closed        bool                   `protobuf:"varint,9,opt,name=closed,proto3" json:"closed,omitempty"`                       // the fence also refuses linearizable reads, watches and renewals
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5113,6 +5115,20 @@ func (x *Database) GetSourceLag() *durationpb.Duration {
 		return x.SourceLag
 	}
 	return nil
+}
+
+func (x *Database) GetFencedBy() uint64 {
+	if x != nil {
+		return x.FencedBy
+	}
+	return 0
+}
+
+func (x *Database) GetClosed() bool {
+	if x != nil {
+		return x.Closed
+	}
+	return false
 }
 
 // Space is the disk space of the data directory.
@@ -7847,7 +7863,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x06member\x18\x01 \x01(\x06R\x06member\x12\x1b\n" +
 	"\tlog_bytes\x18\x02 \x01(\x03R\blogBytes\x12)\n" +
 	"\x10checkpoint_bytes\x18\x03 \x01(\x03R\x0fcheckpointBytes\x12\x16\n" +
-	"\x06losing\x18\x04 \x01(\bR\x06losing\"\xe0\x01\n" +
+	"\x06losing\x18\x04 \x01(\bR\x06losing\"\x95\x02\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\x03R\x04size\x12\x1e\n" +
 	"\vsize_in_use\x18\x02 \x01(\x03R\tsizeInUse\x12\x1a\n" +
@@ -7856,7 +7872,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x05quota\x18\x05 \x01(\x03R\x05quota\x12\x16\n" +
 	"\x06source\x18\x06 \x01(\x06R\x06source\x128\n" +
 	"\n" +
-	"source_lag\x18\a \x01(\v2\x19.google.protobuf.DurationR\tsourceLag\"_\n" +
+	"source_lag\x18\a \x01(\v2\x19.google.protobuf.DurationR\tsourceLag\x12\x1b\n" +
+	"\tfenced_by\x18\b \x01(\x06R\bfencedBy\x12\x16\n" +
+	"\x06closed\x18\t \x01(\bR\x06closed\"_\n" +
 	"\x05Space\x12\x0e\n" +
 	"\x02ok\x18\x01 \x01(\bR\x02ok\x12\x12\n" +
 	"\x04free\x18\x02 \x01(\x04R\x04free\x12\x18\n" +

@@ -24,6 +24,200 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type FenceRequest_Action int32
+
+const (
+	FenceRequest_GET FenceRequest_Action = 0
+	// RAISE fences a cluster that has no fence. It then refuses changes of keys, leases, users
+	// and roles, and revocations of outside certificates.
+	FenceRequest_RAISE FenceRequest_Action = 1
+	// CLOSE closes the cluster if its fence has the given index. It then also refuses
+	// linearizable reads, watches and renewals.
+	FenceRequest_CLOSE FenceRequest_Action = 2
+	// LIFT removes the successor's fence, unless the cluster is closed.
+	FenceRequest_LIFT FenceRequest_Action = 3
+	// FORCE_LIFT removes the successor's fence, even if the cluster is closed.
+	FenceRequest_FORCE_LIFT FenceRequest_Action = 4
+)
+
+// Enum value maps for FenceRequest_Action.
+var (
+	FenceRequest_Action_name = map[int32]string{
+		0: "GET",
+		1: "RAISE",
+		2: "CLOSE",
+		3: "LIFT",
+		4: "FORCE_LIFT",
+	}
+	FenceRequest_Action_value = map[string]int32{
+		"GET":        0,
+		"RAISE":      1,
+		"CLOSE":      2,
+		"LIFT":       3,
+		"FORCE_LIFT": 4,
+	}
+)
+
+func (x FenceRequest_Action) Enum() *FenceRequest_Action {
+	p := new(FenceRequest_Action)
+	*p = x
+	return p
+}
+
+func (x FenceRequest_Action) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (FenceRequest_Action) Descriptor() protoreflect.EnumDescriptor {
+	return file_follow_proto_enumTypes[0].Descriptor()
+}
+
+func (FenceRequest_Action) Type() protoreflect.EnumType {
+	return &file_follow_proto_enumTypes[0]
+}
+
+func (x FenceRequest_Action) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use FenceRequest_Action.Descriptor instead.
+func (FenceRequest_Action) EnumDescriptor() ([]byte, []int) {
+	return file_follow_proto_rawDescGZIP(), []int{0, 0}
+}
+
+type FenceRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Action FenceRequest_Action    `protobuf:"varint,1,opt,name=action,proto3,enum=cleat.admin.v1.FenceRequest_Action" json:"action,omitempty"`
+	// cluster_id is the cluster that the request is meant for; 0: any.
+	ClusterId uint64 `protobuf:"fixed64,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// successor is the ID of the cluster that takes over. Every action but GET needs it.
+	Successor uint64 `protobuf:"fixed64,3,opt,name=successor,proto3" json:"successor,omitempty"`
+	// index is that of the response to RAISE.
+	Index         uint64 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FenceRequest) Reset() {
+	*x = FenceRequest{}
+	mi := &file_follow_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FenceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FenceRequest) ProtoMessage() {}
+
+func (x *FenceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_follow_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FenceRequest.ProtoReflect.Descriptor instead.
+func (*FenceRequest) Descriptor() ([]byte, []int) {
+	return file_follow_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *FenceRequest) GetAction() FenceRequest_Action {
+	if x != nil {
+		return x.Action
+	}
+	return FenceRequest_GET
+}
+
+func (x *FenceRequest) GetClusterId() uint64 {
+	if x != nil {
+		return x.ClusterId
+	}
+	return 0
+}
+
+func (x *FenceRequest) GetSuccessor() uint64 {
+	if x != nil {
+		return x.Successor
+	}
+	return 0
+}
+
+func (x *FenceRequest) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+type FenceResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// successor is the ID of the cluster that has raised the fence; 0: there is no fence.
+	Successor uint64 `protobuf:"fixed64,1,opt,name=successor,proto3" json:"successor,omitempty"`
+	// index is that of the log entry that has raised it.
+	Index         uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	Closed        bool   `protobuf:"varint,3,opt,name=closed,proto3" json:"closed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FenceResponse) Reset() {
+	*x = FenceResponse{}
+	mi := &file_follow_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FenceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FenceResponse) ProtoMessage() {}
+
+func (x *FenceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_follow_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FenceResponse.ProtoReflect.Descriptor instead.
+func (*FenceResponse) Descriptor() ([]byte, []int) {
+	return file_follow_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *FenceResponse) GetSuccessor() uint64 {
+	if x != nil {
+		return x.Successor
+	}
+	return 0
+}
+
+func (x *FenceResponse) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *FenceResponse) GetClosed() bool {
+	if x != nil {
+		return x.Closed
+	}
+	return false
+}
+
 type LineageRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -32,7 +226,7 @@ type LineageRequest struct {
 
 func (x *LineageRequest) Reset() {
 	*x = LineageRequest{}
-	mi := &file_follow_proto_msgTypes[0]
+	mi := &file_follow_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -44,7 +238,7 @@ func (x *LineageRequest) String() string {
 func (*LineageRequest) ProtoMessage() {}
 
 func (x *LineageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[0]
+	mi := &file_follow_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -57,7 +251,7 @@ func (x *LineageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LineageRequest.ProtoReflect.Descriptor instead.
 func (*LineageRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{0}
+	return file_follow_proto_rawDescGZIP(), []int{2}
 }
 
 type LineageResponse struct {
@@ -72,7 +266,7 @@ type LineageResponse struct {
 
 func (x *LineageResponse) Reset() {
 	*x = LineageResponse{}
-	mi := &file_follow_proto_msgTypes[1]
+	mi := &file_follow_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -84,7 +278,7 @@ func (x *LineageResponse) String() string {
 func (*LineageResponse) ProtoMessage() {}
 
 func (x *LineageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[1]
+	mi := &file_follow_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -97,7 +291,7 @@ func (x *LineageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LineageResponse.ProtoReflect.Descriptor instead.
 func (*LineageResponse) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{1}
+	return file_follow_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *LineageResponse) GetClusterId() uint64 {
@@ -125,7 +319,7 @@ type KeptHistory struct {
 
 func (x *KeptHistory) Reset() {
 	*x = KeptHistory{}
-	mi := &file_follow_proto_msgTypes[2]
+	mi := &file_follow_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -137,7 +331,7 @@ func (x *KeptHistory) String() string {
 func (*KeptHistory) ProtoMessage() {}
 
 func (x *KeptHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[2]
+	mi := &file_follow_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -150,7 +344,7 @@ func (x *KeptHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptHistory.ProtoReflect.Descriptor instead.
 func (*KeptHistory) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{2}
+	return file_follow_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *KeptHistory) GetClusterId() uint64 {
@@ -177,7 +371,7 @@ type SourceRevocationsRequest struct {
 
 func (x *SourceRevocationsRequest) Reset() {
 	*x = SourceRevocationsRequest{}
-	mi := &file_follow_proto_msgTypes[3]
+	mi := &file_follow_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -189,7 +383,7 @@ func (x *SourceRevocationsRequest) String() string {
 func (*SourceRevocationsRequest) ProtoMessage() {}
 
 func (x *SourceRevocationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[3]
+	mi := &file_follow_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -202,7 +396,7 @@ func (x *SourceRevocationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceRevocationsRequest.ProtoReflect.Descriptor instead.
 func (*SourceRevocationsRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{3}
+	return file_follow_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SourceRevocationsRequest) GetKnown() []byte {
@@ -223,7 +417,7 @@ type SourceRevocationsResponse struct {
 
 func (x *SourceRevocationsResponse) Reset() {
 	*x = SourceRevocationsResponse{}
-	mi := &file_follow_proto_msgTypes[4]
+	mi := &file_follow_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -235,7 +429,7 @@ func (x *SourceRevocationsResponse) String() string {
 func (*SourceRevocationsResponse) ProtoMessage() {}
 
 func (x *SourceRevocationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[4]
+	mi := &file_follow_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -248,7 +442,7 @@ func (x *SourceRevocationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceRevocationsResponse.ProtoReflect.Descriptor instead.
 func (*SourceRevocationsResponse) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{4}
+	return file_follow_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *SourceRevocationsResponse) GetDigest() []byte {
@@ -275,7 +469,7 @@ type FollowStateRequest struct {
 
 func (x *FollowStateRequest) Reset() {
 	*x = FollowStateRequest{}
-	mi := &file_follow_proto_msgTypes[5]
+	mi := &file_follow_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -287,7 +481,7 @@ func (x *FollowStateRequest) String() string {
 func (*FollowStateRequest) ProtoMessage() {}
 
 func (x *FollowStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[5]
+	mi := &file_follow_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -300,7 +494,7 @@ func (x *FollowStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowStateRequest.ProtoReflect.Descriptor instead.
 func (*FollowStateRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{5}
+	return file_follow_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *FollowStateRequest) GetInventory() bool {
@@ -337,7 +531,7 @@ type FollowState struct {
 
 func (x *FollowState) Reset() {
 	*x = FollowState{}
-	mi := &file_follow_proto_msgTypes[6]
+	mi := &file_follow_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -349,7 +543,7 @@ func (x *FollowState) String() string {
 func (*FollowState) ProtoMessage() {}
 
 func (x *FollowState) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[6]
+	mi := &file_follow_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -362,7 +556,7 @@ func (x *FollowState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowState.ProtoReflect.Descriptor instead.
 func (*FollowState) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{6}
+	return file_follow_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FollowState) GetSource() uint64 {
@@ -454,7 +648,7 @@ type FollowInventory struct {
 
 func (x *FollowInventory) Reset() {
 	*x = FollowInventory{}
-	mi := &file_follow_proto_msgTypes[7]
+	mi := &file_follow_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -466,7 +660,7 @@ func (x *FollowInventory) String() string {
 func (*FollowInventory) ProtoMessage() {}
 
 func (x *FollowInventory) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[7]
+	mi := &file_follow_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -479,7 +673,7 @@ func (x *FollowInventory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowInventory.ProtoReflect.Descriptor instead.
 func (*FollowInventory) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{7}
+	return file_follow_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FollowInventory) GetAuthEnabled() bool {
@@ -551,7 +745,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_follow_proto_msgTypes[8]
+	mi := &file_follow_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -563,7 +757,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[8]
+	mi := &file_follow_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -576,7 +770,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{8}
+	return file_follow_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *LoadRequest) GetSource() uint64 {
@@ -620,7 +814,7 @@ type ReplayRequest struct {
 
 func (x *ReplayRequest) Reset() {
 	*x = ReplayRequest{}
-	mi := &file_follow_proto_msgTypes[9]
+	mi := &file_follow_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -632,7 +826,7 @@ func (x *ReplayRequest) String() string {
 func (*ReplayRequest) ProtoMessage() {}
 
 func (x *ReplayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[9]
+	mi := &file_follow_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -645,7 +839,7 @@ func (x *ReplayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRequest.ProtoReflect.Descriptor instead.
 func (*ReplayRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{9}
+	return file_follow_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReplayRequest) GetAfter() int64 {
@@ -721,7 +915,7 @@ type ReplayPart struct {
 
 func (x *ReplayPart) Reset() {
 	*x = ReplayPart{}
-	mi := &file_follow_proto_msgTypes[10]
+	mi := &file_follow_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -733,7 +927,7 @@ func (x *ReplayPart) String() string {
 func (*ReplayPart) ProtoMessage() {}
 
 func (x *ReplayPart) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[10]
+	mi := &file_follow_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -746,7 +940,7 @@ func (x *ReplayPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayPart.ProtoReflect.Descriptor instead.
 func (*ReplayPart) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{10}
+	return file_follow_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReplayPart) GetData() []byte {
@@ -767,7 +961,7 @@ type SourceLease struct {
 
 func (x *SourceLease) Reset() {
 	*x = SourceLease{}
-	mi := &file_follow_proto_msgTypes[11]
+	mi := &file_follow_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -779,7 +973,7 @@ func (x *SourceLease) String() string {
 func (*SourceLease) ProtoMessage() {}
 
 func (x *SourceLease) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[11]
+	mi := &file_follow_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -792,7 +986,7 @@ func (x *SourceLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceLease.ProtoReflect.Descriptor instead.
 func (*SourceLease) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{11}
+	return file_follow_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SourceLease) GetId() int64 {
@@ -818,8 +1012,8 @@ func (x *SourceLease) GetRemaining() int64 {
 
 type TakeOverRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// fenced says that the source accepts no more writes, but may still confirm renewals. Its
-	// leases then get a grace period.
+	// fenced says that the source accepts no more writes, but may have confirmed renewals that
+	// this cluster lacks. Its leases then get a grace period.
 	Fenced bool `protobuf:"varint,1,opt,name=fenced,proto3" json:"fenced,omitempty"`
 	// complete says that this cluster has every change of the source, as it has behind a fence.
 	// Without either, it begins a new history: it raises its revision, and compacts up to there.
@@ -830,7 +1024,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_follow_proto_msgTypes[12]
+	mi := &file_follow_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -842,7 +1036,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[12]
+	mi := &file_follow_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -855,7 +1049,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{12}
+	return file_follow_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TakeOverRequest) GetFenced() bool {
@@ -876,7 +1070,24 @@ var File_follow_proto protoreflect.FileDescriptor
 
 const file_follow_proto_rawDesc = "" +
 	"\n" +
-	"\ffollow.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\"\x10\n" +
+	"\ffollow.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\"\xe1\x01\n" +
+	"\fFenceRequest\x12;\n" +
+	"\x06action\x18\x01 \x01(\x0e2#.cleat.admin.v1.FenceRequest.ActionR\x06action\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x02 \x01(\x06R\tclusterId\x12\x1c\n" +
+	"\tsuccessor\x18\x03 \x01(\x06R\tsuccessor\x12\x14\n" +
+	"\x05index\x18\x04 \x01(\x04R\x05index\"A\n" +
+	"\x06Action\x12\a\n" +
+	"\x03GET\x10\x00\x12\t\n" +
+	"\x05RAISE\x10\x01\x12\t\n" +
+	"\x05CLOSE\x10\x02\x12\b\n" +
+	"\x04LIFT\x10\x03\x12\x0e\n" +
+	"\n" +
+	"FORCE_LIFT\x10\x04\"[\n" +
+	"\rFenceResponse\x12\x1c\n" +
+	"\tsuccessor\x18\x01 \x01(\x06R\tsuccessor\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x16\n" +
+	"\x06closed\x18\x03 \x01(\bR\x06closed\"\x10\n" +
 	"\x0eLineageRequest\"k\n" +
 	"\x0fLineageResponse\x12\x1d\n" +
 	"\n" +
@@ -941,10 +1152,11 @@ const file_follow_proto_rawDesc = "" +
 	"\x04Load\x12\x1b.cleat.admin.v1.LoadRequest\x1a\x1b.cleat.admin.v1.FollowState(\x01\x12D\n" +
 	"\x06Replay\x12\x1d.cleat.admin.v1.ReplayRequest\x1a\x1b.cleat.admin.v1.FollowState\x12H\n" +
 	"\vReplayParts\x12\x1a.cleat.admin.v1.ReplayPart\x1a\x1b.cleat.admin.v1.FollowState(\x01\x12H\n" +
-	"\bTakeOver\x12\x1f.cleat.admin.v1.TakeOverRequest\x1a\x1b.cleat.admin.v1.FollowState2\xb8\x01\n" +
+	"\bTakeOver\x12\x1f.cleat.admin.v1.TakeOverRequest\x1a\x1b.cleat.admin.v1.FollowState2\xfe\x01\n" +
 	"\x06Source\x12b\n" +
 	"\vRevocations\x12(.cleat.admin.v1.SourceRevocationsRequest\x1a).cleat.admin.v1.SourceRevocationsResponse\x12J\n" +
-	"\aLineage\x12\x1e.cleat.admin.v1.LineageRequest\x1a\x1f.cleat.admin.v1.LineageResponseB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
+	"\aLineage\x12\x1e.cleat.admin.v1.LineageRequest\x1a\x1f.cleat.admin.v1.LineageResponse\x12D\n" +
+	"\x05Fence\x12\x1c.cleat.admin.v1.FenceRequest\x1a\x1d.cleat.admin.v1.FenceResponseB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
 
 var (
 	file_follow_proto_rawDescOnce sync.Once
@@ -958,50 +1170,57 @@ func file_follow_proto_rawDescGZIP() []byte {
 	return file_follow_proto_rawDescData
 }
 
-var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_follow_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_follow_proto_goTypes = []any{
-	(*LineageRequest)(nil),            // 0: cleat.admin.v1.LineageRequest
-	(*LineageResponse)(nil),           // 1: cleat.admin.v1.LineageResponse
-	(*KeptHistory)(nil),               // 2: cleat.admin.v1.KeptHistory
-	(*SourceRevocationsRequest)(nil),  // 3: cleat.admin.v1.SourceRevocationsRequest
-	(*SourceRevocationsResponse)(nil), // 4: cleat.admin.v1.SourceRevocationsResponse
-	(*FollowStateRequest)(nil),        // 5: cleat.admin.v1.FollowStateRequest
-	(*FollowState)(nil),               // 6: cleat.admin.v1.FollowState
-	(*FollowInventory)(nil),           // 7: cleat.admin.v1.FollowInventory
-	(*LoadRequest)(nil),               // 8: cleat.admin.v1.LoadRequest
-	(*ReplayRequest)(nil),             // 9: cleat.admin.v1.ReplayRequest
-	(*ReplayPart)(nil),                // 10: cleat.admin.v1.ReplayPart
-	(*SourceLease)(nil),               // 11: cleat.admin.v1.SourceLease
-	(*TakeOverRequest)(nil),           // 12: cleat.admin.v1.TakeOverRequest
-	(*durationpb.Duration)(nil),       // 13: google.protobuf.Duration
+	(FenceRequest_Action)(0),          // 0: cleat.admin.v1.FenceRequest.Action
+	(*FenceRequest)(nil),              // 1: cleat.admin.v1.FenceRequest
+	(*FenceResponse)(nil),             // 2: cleat.admin.v1.FenceResponse
+	(*LineageRequest)(nil),            // 3: cleat.admin.v1.LineageRequest
+	(*LineageResponse)(nil),           // 4: cleat.admin.v1.LineageResponse
+	(*KeptHistory)(nil),               // 5: cleat.admin.v1.KeptHistory
+	(*SourceRevocationsRequest)(nil),  // 6: cleat.admin.v1.SourceRevocationsRequest
+	(*SourceRevocationsResponse)(nil), // 7: cleat.admin.v1.SourceRevocationsResponse
+	(*FollowStateRequest)(nil),        // 8: cleat.admin.v1.FollowStateRequest
+	(*FollowState)(nil),               // 9: cleat.admin.v1.FollowState
+	(*FollowInventory)(nil),           // 10: cleat.admin.v1.FollowInventory
+	(*LoadRequest)(nil),               // 11: cleat.admin.v1.LoadRequest
+	(*ReplayRequest)(nil),             // 12: cleat.admin.v1.ReplayRequest
+	(*ReplayPart)(nil),                // 13: cleat.admin.v1.ReplayPart
+	(*SourceLease)(nil),               // 14: cleat.admin.v1.SourceLease
+	(*TakeOverRequest)(nil),           // 15: cleat.admin.v1.TakeOverRequest
+	(*durationpb.Duration)(nil),       // 16: google.protobuf.Duration
 }
 var file_follow_proto_depIdxs = []int32{
-	2,  // 0: cleat.admin.v1.LineageResponse.histories:type_name -> cleat.admin.v1.KeptHistory
-	13, // 1: cleat.admin.v1.FollowState.lag:type_name -> google.protobuf.Duration
-	13, // 2: cleat.admin.v1.FollowState.lease_grace:type_name -> google.protobuf.Duration
-	7,  // 3: cleat.admin.v1.FollowState.inventory:type_name -> cleat.admin.v1.FollowInventory
-	13, // 4: cleat.admin.v1.FollowInventory.grace_period:type_name -> google.protobuf.Duration
-	11, // 5: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
-	13, // 6: cleat.admin.v1.ReplayRequest.lag:type_name -> google.protobuf.Duration
-	5,  // 7: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
-	8,  // 8: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
-	9,  // 9: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
-	10, // 10: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
-	12, // 11: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
-	3,  // 12: cleat.admin.v1.Source.Revocations:input_type -> cleat.admin.v1.SourceRevocationsRequest
-	0,  // 13: cleat.admin.v1.Source.Lineage:input_type -> cleat.admin.v1.LineageRequest
-	6,  // 14: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
-	6,  // 15: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
-	6,  // 16: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
-	6,  // 17: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
-	6,  // 18: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
-	4,  // 19: cleat.admin.v1.Source.Revocations:output_type -> cleat.admin.v1.SourceRevocationsResponse
-	1,  // 20: cleat.admin.v1.Source.Lineage:output_type -> cleat.admin.v1.LineageResponse
-	14, // [14:21] is the sub-list for method output_type
-	7,  // [7:14] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	0,  // 0: cleat.admin.v1.FenceRequest.action:type_name -> cleat.admin.v1.FenceRequest.Action
+	5,  // 1: cleat.admin.v1.LineageResponse.histories:type_name -> cleat.admin.v1.KeptHistory
+	16, // 2: cleat.admin.v1.FollowState.lag:type_name -> google.protobuf.Duration
+	16, // 3: cleat.admin.v1.FollowState.lease_grace:type_name -> google.protobuf.Duration
+	10, // 4: cleat.admin.v1.FollowState.inventory:type_name -> cleat.admin.v1.FollowInventory
+	16, // 5: cleat.admin.v1.FollowInventory.grace_period:type_name -> google.protobuf.Duration
+	14, // 6: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
+	16, // 7: cleat.admin.v1.ReplayRequest.lag:type_name -> google.protobuf.Duration
+	8,  // 8: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
+	11, // 9: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
+	12, // 10: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
+	13, // 11: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
+	15, // 12: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
+	6,  // 13: cleat.admin.v1.Source.Revocations:input_type -> cleat.admin.v1.SourceRevocationsRequest
+	3,  // 14: cleat.admin.v1.Source.Lineage:input_type -> cleat.admin.v1.LineageRequest
+	1,  // 15: cleat.admin.v1.Source.Fence:input_type -> cleat.admin.v1.FenceRequest
+	9,  // 16: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
+	9,  // 17: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
+	9,  // 18: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
+	9,  // 19: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
+	9,  // 20: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
+	7,  // 21: cleat.admin.v1.Source.Revocations:output_type -> cleat.admin.v1.SourceRevocationsResponse
+	4,  // 22: cleat.admin.v1.Source.Lineage:output_type -> cleat.admin.v1.LineageResponse
+	2,  // 23: cleat.admin.v1.Source.Fence:output_type -> cleat.admin.v1.FenceResponse
+	16, // [16:24] is the sub-list for method output_type
+	8,  // [8:16] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_follow_proto_init() }
@@ -1014,13 +1233,14 @@ func file_follow_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_follow_proto_rawDesc), len(file_follow_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   13,
+			NumEnums:      1,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
 		GoTypes:           file_follow_proto_goTypes,
 		DependencyIndexes: file_follow_proto_depIdxs,
+		EnumInfos:         file_follow_proto_enumTypes,
 		MessageInfos:      file_follow_proto_msgTypes,
 	}.Build()
 	File_follow_proto = out.File

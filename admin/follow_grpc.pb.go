@@ -288,6 +288,7 @@ var Follow_ServiceDesc = grpc.ServiceDesc{
 const (
 	Source_Revocations_FullMethodName = "/cleat.admin.v1.Source/Revocations"
 	Source_Lineage_FullMethodName     = "/cleat.admin.v1.Source/Lineage"
+	Source_Fence_FullMethodName       = "/cleat.admin.v1.Source/Fence"
 )
 
 // SourceClient is the client API for Source service.
@@ -302,6 +303,10 @@ type SourceClient interface {
 	Revocations(ctx context.Context, in *SourceRevocationsRequest, opts ...grpc.CallOption) (*SourceRevocationsResponse, error)
 	// Lineage returns the clusters whose history this one continues, to any user.
 	Lineage(ctx context.Context, in *LineageRequest, opts ...grpc.CallOption) (*LineageResponse, error)
+	// Fence reads or changes the fence of a take-over, for administrators. It returns the fence
+	// that the cluster has afterwards, also if the action's condition does not hold. Each action
+	// is idempotent. The result is Unimplemented before data format 11.
+	Fence(ctx context.Context, in *FenceRequest, opts ...grpc.CallOption) (*FenceResponse, error)
 }
 
 type sourceClient struct {
@@ -332,6 +337,16 @@ func (c *sourceClient) Lineage(ctx context.Context, in *LineageRequest, opts ...
 	return out, nil
 }
 
+func (c *sourceClient) Fence(ctx context.Context, in *FenceRequest, opts ...grpc.CallOption) (*FenceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FenceResponse)
+	err := c.cc.Invoke(ctx, Source_Fence_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // SourceServer is the server API for Source service.
 // All implementations must embed UnimplementedSourceServer
 // for forward compatibility.
@@ -344,6 +359,10 @@ type SourceServer interface {
 	Revocations(context.Context, *SourceRevocationsRequest) (*SourceRevocationsResponse, error)
 	// Lineage returns the clusters whose history this one continues, to any user.
 	Lineage(context.Context, *LineageRequest) (*LineageResponse, error)
+	// Fence reads or changes the fence of a take-over, for administrators. It returns the fence
+	// that the cluster has afterwards, also if the action's condition does not hold. Each action
+	// is idempotent. The result is Unimplemented before data format 11.
+	Fence(context.Context, *FenceRequest) (*FenceResponse, error)
 	mustEmbedUnimplementedSourceServer()
 }
 
@@ -359,6 +378,9 @@ func (UnimplementedSourceServer) Revocations(context.Context, *SourceRevocations
 }
 func (UnimplementedSourceServer) Lineage(context.Context, *LineageRequest) (*LineageResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Lineage not implemented")
+}
+func (UnimplementedSourceServer) Fence(context.Context, *FenceRequest) (*FenceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Fence not implemented")
 }
 func (UnimplementedSourceServer) mustEmbedUnimplementedSourceServer() {}
 func (UnimplementedSourceServer) testEmbeddedByValue()                {}
@@ -417,6 +439,24 @@ func _Source_Lineage_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Source_Fence_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FenceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SourceServer).Fence(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Source_Fence_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SourceServer).Fence(ctx, req.(*FenceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Source_ServiceDesc is the grpc.ServiceDesc for Source service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -431,6 +471,10 @@ var Source_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Lineage",
 			Handler:    _Source_Lineage_Handler,
+		},
+		{
+			MethodName: "Fence",
+			Handler:    _Source_Fence_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
