@@ -524,7 +524,10 @@ type FollowState struct {
 	// take-over; absent: none.
 	LeaseGrace *durationpb.Duration `protobuf:"bytes,8,opt,name=lease_grace,json=leaseGrace,proto3" json:"lease_grace,omitempty"`
 	// inventory is absent unless the request asks for it, and in earlier versions.
-	Inventory     *FollowInventory `protobuf:"bytes,9,opt,name=inventory,proto3" json:"inventory,omitempty"`
+	Inventory *FollowInventory `protobuf:"bytes,9,opt,name=inventory,proto3" json:"inventory,omitempty"`
+	// room is the free space of this member above its reserve, in bytes; 0 while it refuses
+	// growth for any reason, and in earlier versions.
+	Room          int64 `protobuf:"varint,10,opt,name=room,proto3" json:"room,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -620,6 +623,13 @@ func (x *FollowState) GetInventory() *FollowInventory {
 		return x.Inventory
 	}
 	return nil
+}
+
+func (x *FollowState) GetRoom() int64 {
+	if x != nil {
+		return x.Room
+	}
+	return 0
 }
 
 // FollowInventory has what matters to the source's clients when they move to this member.
@@ -1103,7 +1113,7 @@ const file_follow_proto_rawDesc = "" +
 	"\x06digest\x18\x01 \x01(\fR\x06digest\x12\x18\n" +
 	"\arecords\x18\x02 \x03(\fR\arecords\"2\n" +
 	"\x12FollowStateRequest\x12\x1c\n" +
-	"\tinventory\x18\x01 \x01(\bR\tinventory\"\xdb\x02\n" +
+	"\tinventory\x18\x01 \x01(\bR\tinventory\"\xef\x02\n" +
 	"\vFollowState\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x1c\n" +
@@ -1114,7 +1124,9 @@ const file_follow_proto_rawDesc = "" +
 	"\tsuccessor\x18\a \x01(\x06R\tsuccessor\x12:\n" +
 	"\vlease_grace\x18\b \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"leaseGrace\x12=\n" +
-	"\tinventory\x18\t \x01(\v2\x1f.cleat.admin.v1.FollowInventoryR\tinventory\"\x8c\x03\n" +
+	"\tinventory\x18\t \x01(\v2\x1f.cleat.admin.v1.FollowInventoryR\tinventory\x12\x12\n" +
+	"\x04room\x18\n" +
+	" \x01(\x03R\x04room\"\x8c\x03\n" +
 	"\x0fFollowInventory\x12!\n" +
 	"\fauth_enabled\x18\x01 \x01(\bR\vauthEnabled\x12%\n" +
 	"\x0epassword_users\x18\x02 \x01(\x03R\rpasswordUsers\x120\n" +

@@ -35,6 +35,9 @@ const (
 // Follow lets this cluster follow another one, its source: it repeats every change
 // with the same revision, and refuses all others until it takes over. The caller
 // reads from the source. It is available only on the Unix socket, to root.
+//
+// Changes that do not fit are refused with ResourceExhausted, like the writes of clients.
+// Those that the call has made before remain.
 type FollowClient interface {
 	// State returns how far this cluster has got.
 	State(ctx context.Context, in *FollowStateRequest, opts ...grpc.CallOption) (*FollowState, error)
@@ -122,6 +125,9 @@ func (c *followClient) TakeOver(ctx context.Context, in *TakeOverRequest, opts .
 // Follow lets this cluster follow another one, its source: it repeats every change
 // with the same revision, and refuses all others until it takes over. The caller
 // reads from the source. It is available only on the Unix socket, to root.
+//
+// Changes that do not fit are refused with ResourceExhausted, like the writes of clients.
+// Those that the call has made before remain.
 type FollowServer interface {
 	// State returns how far this cluster has got.
 	State(context.Context, *FollowStateRequest) (*FollowState, error)
