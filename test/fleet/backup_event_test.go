@@ -391,7 +391,7 @@ func (s *site) saveSnapshot() {
 // cluster save a write of its own in the target.
 func (s *site) drillCarelessly() {
 	m := s.rehearse(nil, s.backupSettings("first"))
-	s.current().afterDrill = len(s.current().changes) + 1
+	s.lastPromised().drilled, s.current().drilled = true, true // it has restored one of the two
 	s.eventually("the drill writes", func() error { return m.put("drill") })
 	s.note("the drill is cluster %s", identityOf(m.dataDir()).Cluster)
 	_ = poll(patience, func() error { // no rule needs its backup
@@ -402,11 +402,8 @@ func (s *site) drillCarelessly() {
 		return nil
 	})
 	m.kill()
-	awaitNextSecond()
 }
 
-// awaitNextSecond separates two histories. The names of backups have whole seconds, and a
-// restore refuses to choose between histories that it cannot order.
 func awaitNextSecond() { <-time.After(time.Until(time.Now().Truncate(time.Second).Add(time.Second))) }
 
 // restore replaces production by a cluster on one machine, with the "latest" state, that of
@@ -414,7 +411,6 @@ func awaitNextSecond() { <-time.After(time.Until(time.Now().Truncate(time.Second
 // ("snapshot") or with it ("snapshot-at"). It kills the members that still run.
 func (s *site) restore(m *machine, kind string) {
 	s.powerLoss()
-	awaitNextSecond()
 	r := s.latest()
 	if kind != "latest" {
 		r = s.earlier(kind)
@@ -425,7 +421,6 @@ func (s *site) restore(m *machine, kind string) {
 // recover makes a member a cluster of one, and kills the others.
 func (s *site) recover(m *machine) {
 	s.powerLoss()
-	awaitNextSecond()
 	old := s.current()
 	s.must(m.cleatd("recover", "--force-new-cluster"))
 	m.launch()

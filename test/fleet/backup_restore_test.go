@@ -104,7 +104,7 @@ func (s *site) restoreOn(m, original *machine, r request) restored {
 }
 
 var (
-	chainName  = regexp.MustCompile(`cleat-([0-9a-f]{16})-chain\d+`)
+	listedName = regexp.MustCompile(`(?m)^  (cleat-([0-9a-f]{16})-\S+): `)
 	sourceName = regexp.MustCompile(`cleat-([0-9a-f]{16})-`)
 	advisedAt  = regexp.MustCompile(`(?:--at|can be restored is revision) (\d+)`)
 )
@@ -122,16 +122,16 @@ func (s *site) runRestore(m *machine, r request) request {
 		if err == nil {
 			return s.allowNewer(r, output)
 		}
-		advice, chain := advisedAt.FindStringSubmatch(err.Error()), listedChain(err.Error(), r.cluster)
+		advice, listed := advisedAt.FindStringSubmatch(err.Error()), listedBackup(err.Error(), r.cluster)
 		switch {
 		case r.mistyped && r.at == "" && advice != nil:
 			r.at, r.from = advice[1], r.upTo(r.lastWrite(r.from))
 			s.note("the restore on machine %s advises revision %s", m, r.at)
-		case r.source == s.target() && chain != "":
-			if isOwn && !r.mistyped && (r.afterDrill == 0 || r.promised >= r.afterDrill) {
+		case r.source == s.target() && listed != "":
+			if isOwn && !r.mistyped && !r.drilled {
 				s.t.Errorf("rule 5: the data directory names cluster %s, but the restore refuses: %v", r.cluster, err)
 			}
-			r.source = filepath.Join(s.target(), chain)
+			r.source = filepath.Join(s.target(), listed)
 		default:
 			s.t.Fatalf("rule 5: the restore of cluster %s from %s at %q fails: %v", r.cluster, r.source, r.at, err)
 		}
@@ -148,11 +148,11 @@ func (h *history) lastWrite(n int) int64 {
 	return 0
 }
 
-// listedChain returns the first chain of a cluster in a message, or "".
-func listedChain(message, cluster string) string {
-	for _, match := range chainName.FindAllStringSubmatch(message, -1) {
-		if match[1] == cluster {
-			return match[0]
+// listedBackup returns the first backup of a cluster that a refusal lists, or "".
+func listedBackup(message, cluster string) string {
+	for _, match := range listedName.FindAllStringSubmatch(message, -1) {
+		if match[2] == cluster {
+			return match[1]
 		}
 	}
 	return ""

@@ -73,10 +73,7 @@ type history struct {
 
 	promised int  // number of changes that its backup must have; -1: status has promised nothing
 	mistyped bool // the backup may end in objects for the wrong recipient
-
-	// afterDrill is the number of changes from which on its backup is newer than that of the
-	// last careless drill. Until then, that drill looks like a cluster that has replaced it.
-	afterDrill int
+	drilled  bool // a careless drill may have saved a history that descends from this one
 }
 
 // change adds or deletes an item, which is a key or a user. A revocation has none.

@@ -38,6 +38,6 @@ func ClusterOf(path string) (cluster uint64, superseded bool) {
 	if err := d.readMember(); err != nil {
 		return 0, false
 	}
-	_, superseded, _ = d.ReadNote(SupersededNote) // if it is unreadable, a restore decides by the times
+	_, superseded, _ = d.ReadNote(SupersededNote) // if it is unreadable, a restore decides by the lineage
 	return d.ClusterID(), superseded
 }

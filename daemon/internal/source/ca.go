@@ -9,21 +9,21 @@ import (
 	"slices"
 
 	"github.com/cleatd/cleat/internal/agefile"
-	"github.com/cleatd/cleat/state"
 )
 
-// chooseCA is step 7. It returns the ledger that has the CA of the restored cluster.
+// chooseCA is step 4. It returns the ledger that has the CA of the restored cluster.
 //
 // The CA must not go back with the keys. An administrator rotates it to invalidate a whole
 // generation of certificates, perhaps because its key has leaked. The CA of an earlier moment would
 // accept them again, and would reject the certificates that clients have got since.
 //
-// The CA must not come from a drill either. If a drill rotates its copy of the CA, production's
-// clients never learn of it, and a cluster with that CA could reject them all.
+// The CA must not come from just any later history either. If a drill rotates its copy of the CA,
+// production's clients never learn of it, and a cluster with that CA could reject them all. Only
+// the user knows which cluster was a drill, and says so by the data directory and by a name.
 //
-// So there are three sources: the chosen history, its successors, and the replaced member. Each
-// overrides the one before it if preferNewer agrees. The returned ledger is partial or unreadable
-// only if no complete one qualifies.
+// So there are three sources: the chosen history, those through which the replaced member descends
+// from it, and that member. Each overrides the one before it if preferNewer agrees. The returned
+// ledger is partial or unreadable only if no complete one qualifies.
 func (r *restore) chooseCA(ctx context.Context, chosen *candidate) (*ledger, error) {
 	clusterKeyIsUnknown := r.Opens == nil
 	if r.isNamedAndAsSaved(chosen) && clusterKeyIsUnknown {
@@ -35,16 +35,12 @@ func (r *restore) chooseCA(ctx context.Context, chosen *candidate) (*ledger, err
 	if err != nil {
 		return nil, err
 	}
-	if !chosen.hasKnownCluster() {
-		// A renamed file shows neither its cluster nor its time, so no history is known to be its
-		// successor, and the member is not known to be a drill.
-		return r.preferRotationOfMember(l), nil
-	}
-	successors, memberIsInSuccession := r.succession(ctx, chosen, l.items.Ancestors())
-	for _, h := range successors {
+	line, memberDescends := r.lineToMember(ctx, chosen)
+	for _, h := range line {
 		l = r.preferNewer(l, r.newestCompleteLedger(ctx, h.backups))
 	}
-	if memberIsInSuccession {
+	// A renamed file does not show its cluster, so the member counts if it continues the file's CA.
+	if memberDescends || !chosen.hasKnownCluster() {
 		l = r.preferRotationOfMember(l)
 	}
 	return l, nil
@@ -75,44 +71,9 @@ func (r *restore) caOfChosenHistory(ctx context.Context, chosen *candidate) (*le
 	return r.newestCompleteLedger(ctx, fromChosenOn), nil
 }
 
-// succession returns the histories that followed that of the chosen backup, in their order. Each is
-// related to the chosen cluster, whose ancestors are given, and began after the one before it had
-// stopped. hasMember reports whether the replaced member is of one of these clusters, or followed them.
-//
-// Of two clusters that ran side by side, only the one that is considered first can be a successor.
-// The member's lineage comes first, and then the others by their start. A forked history is
-// skipped, because it is not known which of its branches has the right CA.
-func (r *restore) succession(
-	ctx context.Context, chosen *candidate, ancestors state.Lineage,
-) (successors []history, hasMember bool) {
-	r.learnAncestors(ctx)
-	lineage := r.lineage()
-	slices.Reverse(lineage) // the oldest first
-	byStart := r.histories()
-	slices.SortStableFunc(byStart, func(a, b history) int { return a.start().Time.Compare(b.start().Time) })
-
-	lastStop := r.lastActive(r.historyOf(chosen))
-	hasMember = r.Member.Cluster == chosen.cluster
-	examined := map[uint64]bool{chosen.cluster: true}
-	for _, h := range slices.Concat(lineage, byStart) {
-		ranBeside := !beganAfter(r.firstActive(h), lastStop)
-		if examined[h.cluster] || ranBeside || h.isForked() {
-			continue
-		}
-		examined[h.cluster] = true
-		l := r.newestCompleteLedger(ctx, h.backups)
-		if areRelated(h.cluster, l.items.Ancestors(), chosen.cluster, ancestors) {
-			successors = append(successors, h)
-			lastStop = r.lastActive(h)
-			hasMember = hasMember || h.cluster == r.Member.Cluster
-		}
-	}
-	return successors, hasMember || beganAfter(r.Member.began, lastStop)
-}
-
 // preferRotationOfMember returns the member's ledger instead of l if the member has rotated the CA
 // since. That rotation may be in no backup, as when a restored cluster is restored again before it
-// has saved one. Without a rotation, l stays, and step 8 adds the member's revocations to it.
+// has saved one. Without a rotation, l stays, and step 5 adds the member's revocations to it.
 func (r *restore) preferRotationOfMember(l *ledger) *ledger {
 	if len(r.Member.ledgers) == 0 {
 		return l
@@ -145,7 +106,7 @@ func (r *restore) opensOnly(older, newer *ledger) bool {
 	return r.Opens != nil && r.Opens(older.ca) && !r.Opens(newer.ca)
 }
 
-// checkSecretsEarly takes step 7 ahead of time, so that a wrong cluster key or a missing identity
+// checkSecretsEarly takes step 4 ahead of time, so that a wrong cluster key or a missing identity
 // is reported before a replay or a truncation, which may take an hour. It also reads the ledger of
 // a chosen snapshot, which result has open. A replay checks the identity for its own objects.
 func (r *restore) checkSecretsEarly(ctx context.Context, chosen *candidate, result *Result) (err error) {

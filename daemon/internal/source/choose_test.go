@@ -5,6 +5,9 @@ package source
 import (
 	"errors"
 	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -43,195 +46,98 @@ func restoreOf(request Request, spans ...span) *restore {
 
 func TestChoose_History(t *testing.T) {
 	of1 := state.Lineage{1: 15}
-	production := span{1, 10, 0, 100, nil}
-	drill, longDrill := span{2, 2e9, 50, 110, of1}, span{2, 2e9, 50, 300, of1}
-	successor, foreign := span{3, 3e9, 120, 200, of1}, span{4, 5, 20, 100, nil}
-	siblings := []span{production, successor, {6, 4e9, 210, 220, of1}}
+	first, stranger := span{1, 10, 0, 100, nil}, span{4, 5, 20, 100, nil}
+	drill, restored := span{2, 2e9, 50, 110, of1}, span{3, 3e9, 120, 200, of1}
+	two, siblings := []span{first, restored}, []span{first, restored, {6, 4e9, 210, 220, of1}}
+	generations := []span{first, restored, {7, 4e9, 210, 220, state.Lineage{1: 15, 3: 3e9 + 10}}}
+	const descends, gap = "descends from", "is between the last backup"
 	for name, c := range map[string]struct {
 		member Member
 		at     Moment
 		spans  []span
-		want   uint64 // zero: it refuses
+		want   uint64
+		asks   string
 	}{
-		"no member": {
-			Member{}, Moment{}, []span{production, drill}, 0,
-		},
-		"an unknown cluster": {
-			Member{Cluster: 9}, Moment{}, []span{production, drill}, 0,
-		},
-		"a drill that outlasts production": {
-			Member{Cluster: 1}, Moment{}, []span{production, drill}, 1,
-		},
-		"one that outlasts it by hours": {
-			Member{Cluster: 1}, Moment{}, []span{production, longDrill}, 0,
-		},
-		"a drill while production was idle": {
-			Member{Cluster: 1, active: minute(190)}, Moment{}, []span{production, successor}, 1,
-		},
-		"a foreign writer": {
-			Member{Cluster: 1}, Moment{}, []span{production, foreign}, 1,
-		},
-		"a member from before a restore": {
-			Member{Cluster: 1}, Moment{}, []span{production, successor}, 0,
-		},
+		"the only history":            {spans: []span{first}, want: 1},
+		"the only one, of a stranger": {member: Member{Cluster: 9}, spans: []span{first}, want: 1},
+		"no member":                   {spans: two, asks: "2 clusters; append"},
+		"an unknown cluster":          {member: Member{Cluster: 9}, spans: two, asks: "2 clusters; append"},
+		"beside a stranger":           {member: Member{Cluster: 1}, spans: []span{first, stranger}, want: 1},
+		"a restored member":           {member: Member{Cluster: 3}, spans: two, want: 3},
+		"beside an earlier drill":     {member: Member{Cluster: 3}, spans: []span{first, drill, restored}, want: 3},
+		"a member before a restore":   {member: Member{Cluster: 1}, spans: two, asks: descends},
+		"a member with a drill":       {member: Member{Cluster: 1}, spans: []span{first, drill}, asks: descends},
 		"a superseded member": {
-			Member{Cluster: 1, Superseded: true}, Moment{}, []span{production, drill}, 0,
+			member: Member{Cluster: 3, Superseded: true}, spans: siblings, asks: "has superseded",
 		},
-		"an old member, and its own moment": {
-			Member{Cluster: 1}, Moment{Revision: 12}, []span{production, successor}, 1,
+		"no backup of its own": {
+			member: Member{Cluster: 9, Ancestors: state.Lineage{1: 15, 3: 3e9}}, spans: two, want: 3,
 		},
-		"an old member, and a later moment": {
-			Member{Cluster: 1}, Moment{Time: minute(150)}, []span{production, successor}, 0,
+		"none, and the same revision of two ancestors": {
+			member: Member{Cluster: 9, Ancestors: state.Lineage{1: 15, 3: 15}}, spans: two, want: 3,
 		},
-		"undo, whatever else there is": {
-			Member{Cluster: 1, Running: true}, Moment{}, []span{production, longDrill, successor}, 1,
+		"none, but a sibling has":  {member: Member{Cluster: 9, Ancestors: of1}, spans: two, asks: descends},
+		"undo beside a descendant": {member: Member{Cluster: 1, Running: true}, spans: two, want: 1},
+		"undo without an own backup": {
+			member: Member{Cluster: 9, Ancestors: of1, Running: true}, spans: two, asks: descends,
 		},
-		"a restored member": {
-			Member{Cluster: 3}, Moment{}, []span{production, drill, successor}, 3,
+		"its own revision":      {member: Member{Cluster: 3}, at: Moment{Revision: 3e9}, spans: two, want: 3},
+		"an inherited revision": {member: Member{Cluster: 6}, at: Moment{Revision: 12}, spans: siblings, want: 1},
+		"one of a grandparent":  {member: Member{Cluster: 7}, at: Moment{Revision: 12}, spans: generations, want: 1},
+		"a discarded revision": {
+			member: Member{Cluster: 3}, at: Moment{Revision: 18}, spans: two, asks: "has not inherited revision 18",
 		},
-		"one that has saved no backup": {
-			Member{Cluster: 9, Ancestors: of1}, Moment{}, []span{production, drill}, 1,
+		"a revision that only its snapshots can have": {
+			member: Member{Cluster: 3}, at: Moment{Revision: 3e9 - 1}, spans: two, want: 3,
 		},
-		"its parent, not its grandparent": {
-			Member{Cluster: 9, Ancestors: state.Lineage{1: 15, 3: 3e9}}, Moment{}, []span{production, successor}, 3,
-		},
-		"a drill without backups, outdated": {
-			Member{Cluster: 9, Ancestors: of1, active: minute(300)}, Moment{}, []span{production, successor}, 0,
-		},
-		"the directory of an earlier drill": {
-			Member{Cluster: 2}, Moment{}, []span{production, {2, 2e9, 50, 60, of1}}, 0,
-		},
-		"a cluster founded on a lost disk": {
-			Member{Cluster: 5}, Moment{}, []span{production, {5, 2, 110, 120, nil}}, 0,
-		},
-		"a drill that outlived production": {
-			Member{Cluster: 2}, Moment{}, []span{production, drill}, 0,
-		},
-		"the same, and a time that both have": {
-			Member{Cluster: 2}, Moment{Time: minute(70)}, []span{production, drill}, 0,
-		},
-		"a drill that saved its backups late": {
-			Member{Cluster: 3, began: minute(90)}, Moment{}, []span{production, successor}, 0,
-		},
-		"an overlap of weeks ago": {
-			Member{Cluster: 2}, Moment{}, []span{production, {2, 2e9, 50, 20000, of1}}, 2,
-		},
-		"a restore within a second": {
-			Member{Cluster: 3}, Moment{}, []span{production, {3, 3e9, 100, 200, of1}}, 3,
-		},
-		"a time in a sibling": {
-			Member{Cluster: 6}, Moment{Time: minute(150)}, siblings, 0,
-		},
-		"a time after its last write": {
-			Member{Cluster: 6, Ancestors: state.Lineage{1: 4e9}}, Moment{Time: minute(205)}, siblings, 0,
-		},
-		"undo to a time in a sibling": {
-			Member{Cluster: 6, Running: true}, Moment{Time: minute(150)}, siblings, 0,
-		},
-		"undo to a revision in a sibling": {
-			Member{Cluster: 6, Running: true}, Moment{Revision: 3e9 + 5}, siblings, 0,
-		},
-		"a time before both siblings": {
-			Member{Cluster: 6}, Moment{Time: minute(90)}, siblings, 1,
-		},
-		"undo to an idle time, with a drill": {
-			Member{Cluster: 1, Running: true}, Moment{Time: minute(105)}, []span{production, drill}, 1,
-		},
-		"a lost disk, and a revision of both": {
-			Member{Cluster: 5}, Moment{Revision: 11}, []span{production, {5, 2, 110, 120, nil}}, 0,
-		},
-		"a lost disk, and an earlier time": {
-			Member{Cluster: 5}, Moment{Time: minute(105)}, []span{production, {5, 2, 110, 120, nil}}, 0,
-		},
-		"a revision before the restore": {
-			Member{Cluster: 3}, Moment{Revision: 12}, []span{production, successor}, 1,
-		},
-		"a revision that the restore undid": {
-			Member{Cluster: 3}, Moment{Revision: 18}, []span{production, successor}, 1,
-		},
-		"a time before the restore": {
-			Member{Cluster: 3, Running: true}, Moment{Time: minute(90)}, []span{production, successor}, 1,
-		},
-		"a time whose backups were deleted": {
-			Member{Cluster: 3}, Moment{Time: minute(110)}, []span{production, successor}, 0,
-		},
-		"a time in an outage without writes": {
-			Member{Cluster: 3, began: minute(105), Ancestors: state.Lineage{1: 20}}, Moment{Time: minute(110)},
-			[]span{production, {3, 20, 120, 200, of1}}, 1,
-		},
-		"a time before the first backup": {
-			Member{Cluster: 3, began: minute(105), Ancestors: state.Lineage{1: 30}}, Moment{Time: minute(110)},
-			[]span{production, {3, 30, 120, 200, of1}}, 0,
-		},
-		"a revision that both clusters have": {
-			Member{Cluster: 3}, Moment{Revision: 18}, []span{production, {3, 30, 120, 200, of1}}, 3,
+		"its own time":        {member: Member{Cluster: 3}, at: Moment{Time: minute(150)}, spans: two, want: 3},
+		"a parent's time":     {member: Member{Cluster: 7}, at: Moment{Time: minute(150)}, spans: generations, want: 3},
+		"a time between both": {member: Member{Cluster: 3}, at: Moment{Time: minute(110)}, spans: two, asks: gap},
+		"undo to a sibling's time": {
+			member: Member{Cluster: 6, Running: true}, at: Moment{Time: minute(150)}, spans: siblings, asks: gap,
 		},
 	} {
-		chosen, err := restoreOf(Request{Member: c.member, At: c.at}, c.spans...).chooseBackup(t.Context())
-		if c.want == 0 && !errors.Is(err, ErrWhich) || c.want != 0 && (err != nil || chosen.cluster != c.want) {
-			t.Errorf("%s: %+v, %v, want cluster %d", name, chosen, err, c.want)
-		}
-	}
-}
-
-// The cases are those of the example in the package comment, with minutes since 09:00.
-func TestChoose_ExampleOfThePackageComment(t *testing.T) {
-	const a, b, d = 0xa, 0xb, 0xd
-	spans := []span{
-		{a, 10, 0, 120, nil},
-		{d, 2e9, 60, 90, state.Lineage{a: 12}},
-		{b, 3e9, 150, 240, state.Lineage{a: 20}},
-	}
-	for _, c := range []struct {
-		member  uint64
-		at      Moment
-		want    uint64
-		refusal string
-	}{
-		{member: b, want: b},
-		{member: b, at: Moment{Time: minute(75)}, want: a},
-		{member: b, at: Moment{Time: minute(135)}, refusal: "is between the last backup"},
-		{member: a, at: Moment{Time: minute(75)}, want: a},
-		{member: a, refusal: "may have replaced this member's"},
-		{member: d, refusal: "may have replaced this member's"}, // the first of two reasons
-		{member: 0, refusal: "of 3 clusters; append"},
-	} {
-		r := restoreOf(Request{Member: Member{Cluster: c.member}, At: c.at}, spans...)
-		chosen, err := r.chooseBackup(t.Context())
-		if c.refusal != "" {
-			if !errors.Is(err, ErrWhich) || !strings.Contains(err.Error(), c.refusal) {
-				t.Errorf("%+v: %v", c, err)
+		for _, spans := range append(withWrongClocks(c.spans, c.at), c.spans) {
+			chosen, err := restoreOf(Request{Member: c.member, At: c.at}, spans...).chooseBackup(t.Context())
+			asks := errors.Is(err, ErrWhich) && strings.Contains(err.Error(), c.asks)
+			if c.asks != "" && !asks || c.asks == "" && (err != nil || chosen.cluster != c.want) {
+				t.Errorf("%s, of %v: %+v, %v", name, spans, chosen, err)
 			}
-			continue
-		}
-		must(t, err)
-		successors, _ := r.succession(t.Context(), chosen, chosen.ledger.items.Ancestors())
-		withCA := chosen.cluster
-		for _, h := range successors {
-			withCA = h.cluster
-		}
-		if chosen.cluster != c.want || withCA != b {
-			t.Errorf("%+v: the keys of cluster %x, and the CA of %x", c, chosen.cluster, withCA)
 		}
 	}
 }
 
-func TestMergeRevocations_ReadsEveryHistory(t *testing.T) {
-	r := restoreOf(Request{}, span{1, 10, 0, 100, nil}, span{2, 2e9, 120, 200, nil}, span{3, 5, 130, 140, nil},
-		span{4, 4e9, 0, 1, nil})
-	read := map[uint64]bool{}
-	for _, c := range r.backupsWithLastRevocations(t.Context(), highestRevision(r.historyOf(&candidate{cluster: 2}).backups)) {
-		read[c.cluster] = true
+// withWrongClocks returns copies of the spans in which one cluster's clock is weeks ahead or behind.
+// It returns none for a request that asks for a time.
+func withWrongClocks(spans []span, at Moment) (all [][]span) {
+	if !at.Time.IsZero() {
+		return nil
 	}
-	if len(read) != 4 {
-		t.Errorf("it reads the clusters %v", read)
+	for i := range spans {
+		for _, minutes := range []int{-30000, 30000} {
+			shifted := slices.Clone(spans)
+			shifted[i].first += minutes
+			shifted[i].last += minutes
+			all = append(all, shifted)
+		}
 	}
-	if last := r.backupsWithLastRevocations(t.Context(), &candidate{ledger: newLedger("etcd.db", nil)}); last != nil {
-		t.Errorf("beside a snapshot of etcd, it reads %v", last)
+	return all
+}
+
+func TestChoose_AsksIfAnUnreadableHistoryMayDescendFromTheMembers(t *testing.T) {
+	for unreadable, asks := range map[uint64]bool{1: false, 2: true} {
+		r := restoreOf(Request{Member: Member{Cluster: 3}},
+			span{1, 10, 0, 100, nil}, span{2, 2e9, 50, 60, nil}, span{3, 3e9, 120, 200, state.Lineage{1: 15}})
+		newest := highestRevision(r.historyOf(&candidate{cluster: unreadable}).backups)
+		newest.ledger = unreadableLedger(newest.name, fs.ErrPermission)
+		_, err := r.chooseBackup(t.Context())
+		if errors.Is(err, ErrWhich) != asks || asks && !strings.Contains(err.Error(), "B; cannot be read") {
+			t.Errorf("cluster %d is unreadable: %v", unreadable, err)
+		}
 	}
 }
 
-func TestChoose_DescribesHistoriesByTime(t *testing.T) {
+func TestChoose_ListsTheLatestHistoryFirst(t *testing.T) {
 	spans := []span{{1, 10, 0, 100, nil}, {2, 2e9, 50, 60, state.Lineage{1: 15}}}
 	_, err := restoreOf(Request{}, spans...).chooseBackup(t.Context())
 	lines := strings.Split(fmt.Sprint(err), "\n")
@@ -239,20 +145,38 @@ func TestChoose_DescribesHistoriesByTime(t *testing.T) {
 		!strings.HasSuffix(lines[2], "continues revision 15 of cluster 0000000000000001") {
 		t.Error(err)
 	}
-	r := restoreOf(Request{Member: Member{Cluster: 1}}, spans...)
-	_, err = r.chooseBackup(t.Context())
-	if err != nil || !strings.Contains(fmt.Sprint(r.warnings), "cleat-0000000000000002-") {
-		t.Errorf("the drill is passed over silently: %q, %v", r.warnings, err)
+}
+
+// The newest snapshot of the history has compacted the moment.
+func TestChoose_ListsTheBackupThatHasTheMoment(t *testing.T) {
+	dir := t.TempDir()
+	saveHistory(t, dir, 2, 10, true)
+	saveHistory(t, dir, 14, 20, true)
+	saveLedger(t, dir, 8, 3, nil)
+	for _, at := range []Moment{{Revision: 6}, {Time: timeOf(6)}} {
+		_, err := write(t, Request{Name: dir, At: at})
+		_, list, _ := strings.Cut(fmt.Sprint(err), "\n  ")
+		name, _, _ := strings.Cut(list, ":")
+		w, err := write(t, Request{Name: filepath.Join(dir, name), At: at})
+		if err != nil || w.Revision != 6 || w.ledger != "20" {
+			t.Errorf("%s at %v: %+v with ledger %s, %v", name, at, w.Result, w.ledger, err)
+		}
 	}
-	r = restoreOf(Request{Member: Member{Cluster: 2}}, spans[0], span{2, 2e9, 120, 200, state.Lineage{1: 15}})
-	_, err = r.chooseBackup(t.Context())
-	if err != nil || !strings.Contains(fmt.Sprint(r.warnings), "cleat-0000000000000001-") {
-		t.Errorf("the parent's later writes are passed over silently: %q, %v", r.warnings, err)
-	}
-	r = restoreOf(Request{Member: Member{Cluster: 3, Ancestors: state.Lineage{1: 15, 2: 2e9 + 10}}}, spans[0],
-		span{2, 2e9, 120, 200, nil}, span{3, 3e9, 220, 230, nil})
-	_, err = r.chooseBackup(t.Context())
-	if err != nil || !strings.Contains(fmt.Sprint(r.warnings), "cleat-0000000000000001-") {
-		t.Errorf("the grandparent's later writes are passed over silently: %q, %v", r.warnings, err)
+}
+
+func TestChoose_NamesTheWritesThatItPassesOver(t *testing.T) {
+	for name, c := range map[string]struct {
+		ancestors state.Lineage
+		warns     bool
+	}{
+		"a stranger":                   {nil, true},
+		"a parent with later writes":   {state.Lineage{1: 15}, true},
+		"a parent that was taken over": {state.Lineage{1: 20}, false},
+	} {
+		r := restoreOf(Request{Member: Member{Cluster: 2}}, span{1, 10, 0, 100, nil}, span{2, 2e9, 50, 60, c.ancestors})
+		_, err := r.chooseBackup(t.Context())
+		if err != nil || strings.Contains(fmt.Sprint(r.warnings), "cleat-0000000000000001-") != c.warns {
+			t.Errorf("%s: %q, %v", name, r.warnings, err)
+		}
 	}
 }

@@ -30,7 +30,7 @@ func (r *restore) severalClustersError(ctx context.Context, reason string) error
 	if reason != "" {
 		reason = ", and " + reason
 	}
-	choices := r.describeChoices(ctx, r.backups)
+	choices := r.describeChoices(ctx, r.histories()...)
 	return fmt.Errorf("%w: %s has those of %d clusters%s; append the name of one. The latest is first:%s",
 		ErrWhich, r.Name, len(r.histories()), reason, choices)
 }
@@ -40,7 +40,7 @@ func (r *restore) forkError(ctx context.Context, h history) error {
 	const forked = "%w: %s has those of a cluster that went back to an earlier revision; append the name of one:%s"
 	const orDeleteMarkers = "\nif only one member ran from an old disk image and the cluster lost nothing, " +
 		"delete these markers there instead: %s"
-	choices := r.describeChoices(ctx, h.backups)
+	choices := r.describeChoices(ctx, h)
 	if countChains(h.backups) > 1 {
 		return fmt.Errorf(forked, ErrWhich, r.Name, choices)
 	}
@@ -53,26 +53,18 @@ func (r *restore) forkError(ctx context.Context, h history) error {
 	return fmt.Errorf(forked+orDeleteMarkers, ErrWhich, r.Name, choices, strings.Join(markers, ", "))
 }
 
-// describeChoices returns a line for each chain, and for the newest snapshot of each branch of each
-// history. The latest is first.
-func (r *restore) describeChoices(ctx context.Context, ordered []*candidate) (text string) {
-	type branch struct {
-		cluster  uint64
-		diverged bool
+// describeChoices returns a line for each branch of the histories, the latest first. A line names
+// the backup that has the moment, so that the same command succeeds with that name.
+func (r *restore) describeChoices(ctx context.Context, histories ...history) (text string) {
+	var branches [][]*candidate
+	for _, h := range histories {
+		branches = append(branches, h.branches()...)
 	}
-	var choices []*candidate
-	seen := map[branch]bool{}
-	for _, c := range slices.Backward(ordered) {
-		b := branch{c.cluster, c.diverged}
-		if c.isChain() {
-			choices = append(choices, c)
-		} else if !seen[b] {
-			seen[b] = true
-			choices = append(choices, c)
-		}
-	}
-	slices.SortStableFunc(choices, func(a, b *candidate) int { return b.end.Time.Compare(a.end.Time) })
-	for _, c := range choices {
+	slices.SortStableFunc(branches, func(a, b []*candidate) int {
+		return latestDated(b).end.Time.Compare(latestDated(a).end.Time)
+	})
+	for _, branch := range branches {
+		c := r.chooseByMoment(branch)
 		text += "\n  " + c.name + ": " + r.describeBackup(ctx, c)
 	}
 	return text
@@ -101,7 +93,11 @@ func (r *restore) describeParent(ctx context.Context, c *candidate) string {
 	if c.ledger == nil && c.size > maxDescribed {
 		return ""
 	}
-	ancestors := r.readLedger(ctx, c).items.Ancestors()
+	l := r.readLedger(ctx, c)
+	if l.isUnreadable() {
+		return "; cannot be read"
+	}
+	ancestors := l.items.Ancestors()
 	var highest int64
 	for _, inherited := range ancestors {
 		highest = max(highest, inherited)
@@ -119,35 +115,22 @@ func (r *restore) describeParent(ctx context.Context, c *candidate) string {
 	return fmt.Sprintf("; continues revision %d of cluster %s", highest, strings.Join(parents, " and "))
 }
 
-// warnOfOtherHistories names the histories with writes that the member's cluster lacks. It is the
-// last safeguard if a wrong clock has defeated step 3.
+// warnOfOtherHistories names the histories with writes that the member's cluster has not inherited.
+// The data directory may be that of a drill, or of an empty cluster that started on a lost disk.
 func (r *restore) warnOfOtherHistories(chosen history) {
 	if r.Member.Running {
 		return
 	}
 	var others []string
 	for _, h := range r.histories() {
-		if h.cluster == chosen.cluster {
-			continue
-		}
-		if !r.Member.hasInLineage(h.cluster) || r.hasRecentDiscardedWrites(h, chosen) {
-			others = append(others, fmt.Sprintf("%s (up to %s)", highestRevision(h.backups).name, h.end()))
+		if h.cluster != chosen.cluster && h.end().Revision > r.Member.inheritedFrom(h.cluster) {
+			others = append(others, fmt.Sprintf("%s (up to %s)", r.chooseByMoment(h.backups).name, h.end()))
 		}
 	}
 	if len(others) > 0 {
-		r.warn("chose cluster %016x, whose history this member has, and passed over others, such as those of "+
-			"drills or from before a restore: %s; to restore one of them, append its name",
-			chosen.cluster, strings.Join(others, ", "))
+		r.warn("chose cluster %016x, whose history this member has, and passed over backups with other writes: "+
+			"%s; to restore one of them, append its name", chosen.cluster, strings.Join(others, ", "))
 	}
-}
-
-// hasRecentDiscardedWrites reports whether an ancestor has recent writes that the member's cluster
-// did not inherit. A restore to an earlier moment discards such writes on purpose, but the drill of
-// a cluster that was idle at the time looks the same.
-func (r *restore) hasRecentDiscardedWrites(ancestor, chosen history) bool {
-	hasDiscarded := ancestor.end().Revision > r.Member.inheritedFrom(ancestor.cluster)
-	isRecent := chosen.lastTime().Sub(ancestor.lastTime()) <= obsoleteAfter
-	return hasDiscarded && isRecent
 }
 
 // noteLaterDate sets r.datedLater if a snapshot with a lower revision than the chosen snapshot has
@@ -160,7 +143,7 @@ func (r *restore) noteLaterDate(h history, chosen *candidate) {
 	}
 }
 
-// suggestAlternatives adds what can be restored instead to an error of step 6.
+// suggestAlternatives adds what can be restored instead to an error of step 3.
 func (r *restore) suggestAlternatives(err error, chosen *candidate) error {
 	if errors.Is(err, chain.ErrOutOfRange) {
 		return fmt.Errorf("%w%s", err, r.describeOtherMoments(chosen))
@@ -173,7 +156,7 @@ func (r *restore) suggestAlternatives(err error, chosen *candidate) error {
 
 // describeOtherMoments continues the error about a moment that the chosen backup lacks.
 func (r *restore) describeOtherMoments(chosen *candidate) string {
-	var chains, earlierSnapshot, lineage string
+	var chains, earlierSnapshot, otherClusters string
 	for _, c := range r.chosenHistory {
 		if c == chosen {
 			continue
@@ -185,15 +168,15 @@ func (r *restore) describeOtherMoments(chosen *candidate) string {
 		}
 	}
 	for _, h := range r.histories() {
-		if h.cluster != chosen.cluster && r.Member.hasInLineage(h.cluster) {
-			lineage += fmt.Sprintf("; %s, of the same lineage, ends at %s", highestRevision(h.backups).name, h.end())
+		if h.cluster != chosen.cluster {
+			otherClusters += fmt.Sprintf("; %s is of another cluster, whose backups are from %s to %s",
+				r.chooseByMoment(h.backups).name, h.start(), h.end())
 		}
 	}
-	return chains + earlierSnapshot + lineage
+	return chains + earlierSnapshot + otherClusters
 }
 
-// adviseOnBrokenChain names the latest state that can be restored instead. It gives --at for a
-// snapshot, too, because that raises the revision (step 10).
+// adviseOnBrokenChain names the latest state that can be restored instead.
 func (r *restore) adviseOnBrokenChain(err *chain.BrokenError) error {
 	advice := "choose another moment or another backup"
 	if err.Latest.Revision != 0 {

@@ -38,10 +38,6 @@ func (h history) end() Moment { return highestRevision(h.backups).end }
 // revision of the cluster went back.
 func (h history) lastTime() time.Time { return latestDated(h.backups).end.Time }
 
-func (h history) spansRevision(revision int64) bool {
-	return h.start().Revision <= revision && revision <= h.end().Revision
-}
-
 // isForked reports whether the backups are of more than one branch of the cluster's changes. A
 // cluster that finds its state contradicted by its backups begins another chain, and marks the
 // snapshots of the abandoned branch as diverged.
@@ -49,6 +45,24 @@ func (h history) isForked() bool {
 	diverged := len(filter(h.backups, func(c *candidate) bool { return c.diverged }))
 	partlyDiverged := diverged > 0 && diverged < len(h.backups)
 	return partlyDiverged || countChains(h.backups) > 1
+}
+
+// branches returns the backups of each branch. Of a forked history, it is not known which snapshots
+// belong to which chain, so each chain stands alone.
+func (h history) branches() (all [][]*candidate) {
+	if !h.isForked() {
+		return [][]*candidate{h.backups}
+	}
+	for _, c := range filter(h.backups, (*candidate).isChain) {
+		all = append(all, []*candidate{c})
+	}
+	for _, diverged := range []bool{false, true} {
+		snapshots := filter(h.backups, func(c *candidate) bool { return !c.isChain() && c.diverged == diverged })
+		if len(snapshots) > 0 {
+			all = append(all, snapshots)
+		}
+	}
+	return all
 }
 
 // histories groups the backups by cluster. The history with the latest backup is first.
@@ -78,70 +92,40 @@ func (r *restore) historyOf(c *candidate) history {
 	return history{cluster: c.cluster, backups: []*candidate{c}}
 }
 
-// learnAncestors reads the member's ancestors from the newest backup of its cluster, if the caller
-// did not know them and there is another history that could be one. If that backup is unreadable,
-// the member counts as having no ancestors.
-func (r *restore) learnAncestors(ctx context.Context) {
-	all := r.histories()
-	if r.Member.Ancestors != nil || len(all) < 2 {
-		return
-	}
-	for _, h := range all {
-		if h.cluster == r.Member.Cluster {
-			r.Member.Ancestors = r.readLedger(ctx, highestRevision(h.backups)).items.Ancestors()
-		}
-	}
-}
-
 // lineage returns the histories of the member's cluster and of its ancestors, the youngest first.
-// Of two ancestors, the younger is the one from which the member has inherited the higher revision.
-// The caller has called learnAncestors.
-func (r *restore) lineage() (lineage []history) {
-	for _, h := range r.histories() {
-		if r.Member.hasInLineage(h.cluster) {
-			lineage = append(lineage, h)
-		}
+// Of two ancestors, the younger is the one from which the member has inherited the higher revision,
+// or else the one that begins later.
+//
+// If the caller of Open did not know the ancestors, they are read from the newest backup of the
+// member's cluster. If that is unreadable, the member counts as having none.
+func (r *restore) lineage(ctx context.Context) []history {
+	all := r.histories()
+	own := slices.IndexFunc(all, func(h history) bool { return h.cluster == r.Member.Cluster })
+	if r.Member.Ancestors == nil && own >= 0 && len(all) > 1 {
+		r.Member.Ancestors = r.readLedger(ctx, highestRevision(all[own].backups)).items.Ancestors()
 	}
+	lineage := slices.DeleteFunc(all, func(h history) bool { return !r.Member.hasInLineage(h.cluster) })
 	slices.SortStableFunc(lineage, func(a, b history) int {
-		return cmp.Compare(r.Member.inheritedFrom(b.cluster), r.Member.inheritedFrom(a.cluster))
+		return cmp.Or(cmp.Compare(r.Member.inheritedFrom(b.cluster), r.Member.inheritedFrom(a.cluster)),
+			cmp.Compare(b.start().Revision, a.start().Revision))
 	})
 	return lineage
 }
 
-// youngest returns the first history of a lineage that is not empty. That is the member's own, or
-// its closest ancestor's if the member's cluster has saved no backup.
-func (r *restore) youngest() history { return r.lineage()[0] }
-
-// firstActive returns the earliest time at which the cluster of a history is known to have existed.
-// For the member's cluster, the data directory may show an earlier one than the backups.
-func (r *restore) firstActive(h history) time.Time {
-	first := h.start().Time
-	memberKnows := h.cluster == r.Member.Cluster && !r.Member.began.IsZero()
-	if memberKnows && r.Member.began.Before(first) {
-		return r.Member.began
+// lineToMember returns the histories through which the member descends from the cluster of a
+// backup, the oldest first and without that cluster's. descends reports whether the member is of
+// that cluster or of a descendant. A forked history is left out, because it is not known which of
+// its branches the member continues.
+func (r *restore) lineToMember(ctx context.Context, from *candidate) (line []history, descends bool) {
+	lineage := r.lineage(ctx)
+	if !from.hasKnownCluster() || !r.Member.hasInLineage(from.cluster) {
+		return nil, false
 	}
-	return first
+	end := slices.IndexFunc(lineage, func(h history) bool { return h.cluster == from.cluster })
+	line = slices.DeleteFunc(lineage[:max(end, 0)], history.isForked)
+	slices.Reverse(line)
+	return line, true
 }
-
-// lastActive returns the latest time at which the cluster of a history is known to have run. An
-// idle cluster saves no backups, so for the member's cluster the data directory counts, too.
-func (r *restore) lastActive(h history) time.Time {
-	if h.cluster == r.Member.Cluster {
-		return later(h.lastTime(), r.Member.active)
-	}
-	return h.lastTime()
-}
-
-// beganAfter reports whether a cluster that began at one time came after a cluster that stopped at
-// another, so that they did not run side by side.
-//
-// This is the only test that tells a successor from a drill, because both are created by the same
-// command from the same backups. A drill that is mistaken for a successor would replace
-// production's keys (step 3) or its CA (step 7).
-//
-// The names of backups have whole seconds, and a restore may take less than one. So an overlap of
-// less than a second does not count.
-func beganAfter(began, stopped time.Time) bool { return stopped.Sub(began) < time.Second }
 
 // areRelated reports whether two clusters are the same, one is an ancestor of the other, or they
 // have an ancestor in common. An ID of zero for b means that it is unknown, and equals no other.
@@ -157,11 +141,4 @@ func areRelated(a uint64, ancestorsOfA state.Lineage, b uint64, ancestorsOfB sta
 		}
 	}
 	return isInLineageOfB(a)
-}
-
-func later(a, b time.Time) time.Time {
-	if b.After(a) {
-		return b
-	}
-	return a
 }

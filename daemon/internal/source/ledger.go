@@ -44,7 +44,7 @@ func newLedger(name string, items state.LedgerCopy) *ledger {
 
 func (l *ledger) isUnreadable() bool { return l.items == nil }
 
-// buildLedger takes steps 7 to 9 for a result that has its snapshot.
+// buildLedger takes steps 4 to 6 for a result that has its snapshot.
 func (r *restore) buildLedger(ctx context.Context, chosen *candidate, result *Result) error {
 	atMoment, err := snapshotLedger(result.Name, result.Reader)
 	if err != nil {
@@ -53,7 +53,7 @@ func (r *restore) buildLedger(ctx context.Context, chosen *candidate, result *Re
 	if chosen.ledger == nil && r.wantsEndOf(chosen) {
 		chosen.ledger = atMoment // the replay has reached the end, so the chain need not be read again
 	}
-	withCA, err := r.chooseCA(ctx, chosen) // step 7
+	withCA, err := r.chooseCA(ctx, chosen) // step 4
 	if err != nil {
 		return err
 	}
@@ -64,8 +64,10 @@ func (r *restore) buildLedger(ctx context.Context, chosen *candidate, result *Re
 	if withCA != atMoment && !isOfChosenHistory {
 		r.warn("the CA and its cluster key are those of %s, which is later than the restored history", withCA.name)
 	}
-	merged, added := r.mergeRevocations(ctx, withCA, chosen) // step 8
-	agreed := r.chooseRecipients(ctx, chosen, atMoment)      // step 9
+	related := r.relatedLedgers(ctx, withCA, chosen)
+	merged, added := r.mergeRevocations(withCA, related) // step 5
+	agreed := r.chooseRecipients(ctx, chosen, atMoment)  // step 6
+	r.warnOfLaterRecipients(agreed, related)
 	if agreed.Version > 0 {
 		merged.items.Set(agreed.Item())
 	}

@@ -3,6 +3,7 @@
 package source
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/state"
 )
@@ -68,74 +70,81 @@ func TestWrite_HasTheRevocationsOfAllHistoriesWithItsCA(t *testing.T) {
 	}
 }
 
-// generation is a ledger of a descendant of cluster 1, after some rotations of the CA.
-func generation(version int) state.LedgerCopy {
+// generation is a ledger after some rotations of the CA, each with a change of the recipients.
+func generation(version int, ancestors ...uint64) state.LedgerCopy {
 	items := ledgerWith("A")
 	record := fmt.Appendf(nil, `{"format":1,"version":%d,"intermediate":"AAA%[1]d"}`, version)
 	items.Set(state.LedgerItem{Bucket: "pki/ca", Key: []byte("current"), Value: record})
-	_ = state.Lineage{1: 15}.Encode(func(key, value []byte) error {
-		items.Set(state.LedgerItem{Bucket: "lineage", Key: key, Value: value})
-		return nil
-	})
+	items.Set(backups.Agreement{Recipients: backups.Recipients{fmt.Sprint(version)}, Version: uint64(version)}.Item())
+	for _, cluster := range ancestors {
+		_ = state.Lineage{cluster: 10 * int64(cluster)}.Encode(func(key, value []byte) error {
+			items.Set(state.LedgerItem{Bucket: "lineage", Key: key, Value: value})
+			return nil
+		})
+	}
 	return items
 }
 
-func TestChooseCA_OnlyOfASuccessor(t *testing.T) {
-	production, drill, successor := span{1, 10, 0, 100, nil}, span{2, 2e9, 50, 110, nil}, span{3, 3e9, 120, 200, nil}
-	beside := span{4, 4e9, 150, 300, nil}
-	rotated := []*ledger{newLedger("9", generation(9))}
+// The clusters 2 and 3 were both restored from cluster 1. Each has the generation of its ID.
+func TestWrite_TakesTheCAAndTheRecipientsFromTheLineToTheMember(t *testing.T) {
+	dir := t.TempDir()
+	first := saveLedger(t, dir, 1, 10, generation(1))
+	second := saveLedger(t, dir, 2, 20, generation(2, 1))
+	third := saveLedger(t, dir, 3, 30, generation(3, 1))
+	rotated := []*ledger{newLedger("directory", generation(9))}
 	for name, c := range map[string]struct {
+		source string
 		member Member
-		spans  []span
-		want   string
+		want   int // zero: it asks
 	}{
-		"a drill": {
-			Member{}, []span{drill}, "1",
-		},
-		"the directory of a drill": {
-			Member{Cluster: 2, ledgers: rotated}, []span{drill}, "1",
-		},
-		"one that saved no backup": {
-			Member{Cluster: 9, began: minute(50), active: minute(110), ledgers: rotated}, nil, "1",
-		},
-		"a drill of an idle cluster": {
-			Member{Cluster: 1, active: minute(130)}, []span{successor}, "1",
-		},
-		"a successor": {
-			Member{}, []span{drill, successor}, "3",
-		},
-		"a drill of the successor": {
-			Member{}, []span{successor, beside}, "3",
-		},
-		"its directory": {
-			Member{Cluster: 4, Ancestors: state.Lineage{1: 15, 3: 3e9}, began: minute(150), ledgers: rotated},
-			[]span{successor, beside}, "3",
-		},
-		"the successor's directory": {
-			Member{Cluster: 3, began: minute(120), ledgers: rotated}, []span{successor}, "9",
-		},
-		"a successor without backups": {
-			Member{Cluster: 9, began: minute(101), ledgers: rotated}, []span{drill}, "9",
-		},
+		"a new machine":               {first, Member{}, 1},
+		"a member of that cluster":    {first, Member{Cluster: 1}, 1},
+		"a member of a descendant":    {first, Member{Cluster: 2}, 2},
+		"a member that has rotated":   {first, Member{Cluster: 2, ledgers: rotated}, 9},
+		"the same without a backup":   {first, Member{Cluster: 8, Ancestors: state.Lineage{1: 10}, ledgers: rotated}, 9},
+		"a member of a sibling":       {second, Member{Cluster: 3, ledgers: rotated}, 2},
+		"a member of an ancestor":     {third, Member{Cluster: 1}, 3},
+		"no name":                     {dir, Member{Cluster: 3}, 3},
+		"no name, and a later CA":     {dir, Member{Cluster: 2}, 0},
+		"no name, and the latest own": {dir, Member{Cluster: 2, ledgers: rotated}, 9},
 	} {
-		r := restoreOf(Request{Member: c.member}, append(c.spans, production)...)
-		for _, b := range r.backups {
-			b.ledger = newLedger(fmt.Sprint(b.cluster), generation(int(b.cluster)))
+		r := Request{Name: c.source, Member: c.member, Opens: func(*pki.Backup) bool { return true }}
+		w, err := write(t, r)
+		if c.want == 0 {
+			if !errors.Is(err, ErrWhich) || !strings.Contains(err.Error(), "0003 has a later CA") {
+				t.Errorf("%s: %v", name, err)
+			}
+			continue
 		}
-		r.chosenHistory = r.historyOf(&candidate{cluster: 1}).backups
-		if l, err := r.chooseCA(t.Context(), r.chosenHistory[1]); err != nil || l.name != c.want {
-			t.Errorf("%s: the CA of cluster %s, want %s: %v", name, l.name, c.want, err)
+		must(t, err)
+		ca, agreed := w.Ledger.Get("pki/ca", []byte("current")), backups.AgreementOf(w.Ledger)
+		if !bytes.Equal(ca, generation(c.want).Get("pki/ca", []byte("current"))) || agreed.Version != uint64(c.want) {
+			t.Errorf("%s: the CA %s and the recipients %v, want those of generation %d", name, ca, agreed, c.want)
+		}
+		for _, text := range []string{"rotate the CA again", "has changed backup-recipients"} {
+			if isOutdated := c.want < 3; strings.Contains(fmt.Sprint(w.Warnings), text) != isOutdated {
+				t.Errorf("%s: of %q, the warnings are %q", name, text, w.Warnings)
+			}
 		}
 	}
 }
 
+func TestRelatedLedgers_AreNoneBesideASnapshotOfEtcd(t *testing.T) {
+	r := restoreOf(Request{}, span{1, 10, 0, 100, nil})
+	r.backups[1].ledger = unreadableLedger("backup", fs.ErrPermission)
+	etcd := &candidate{ledger: newLedger("etcd.db", nil)}
+	if related := r.relatedLedgers(t.Context(), etcd.ledger, etcd); related != nil || r.warnings != nil {
+		t.Errorf("%v, %q", related, r.warnings)
+	}
+}
+
 // A recovery from a lagging member lacks the last revocations of its parent.
-func TestMergeRevocations_WarnsOfAnUnreadableAncestor(t *testing.T) {
+func TestRelatedLedgers_WarnsOfAnUnreadableAncestor(t *testing.T) {
 	r := restoreOf(Request{}, span{1, 10, 0, 100, nil}, span{2, 2e9, 120, 200, state.Lineage{1: 15}})
 	parent := highestRevision(r.historyOf(&candidate{cluster: 1}).backups)
 	chosen := highestRevision(r.historyOf(&candidate{cluster: 2}).backups)
 	parent.ledger.partial, parent.ledger.err = true, fs.ErrPermission
-	r.mergeRevocations(t.Context(), chosen.ledger, chosen)
+	r.relatedLedgers(t.Context(), chosen.ledger, chosen)
 	if !strings.Contains(fmt.Sprint(r.warnings), parent.name) {
 		t.Errorf("the warnings are %q", r.warnings)
 	}

@@ -28,9 +28,7 @@ type Member struct {
 	// These are only known of a replaced directory.
 	Voters   int // of its cluster
 	revision int64
-	began    time.Time // the cluster existed by then; may be zero
 	changed  time.Time // of its last revision; may be zero
-	active   time.Time // the cluster still committed entries then
 	warning  string    // why the directory could not be read completely, or ""
 
 	// ledgers begins with that of the member's store, if it has a store or a log. The others are
@@ -44,9 +42,6 @@ type Member struct {
 func ReadMember(ctx context.Context, dir *datadir.Dir) (m Member, err error) {
 	path := dir.Path()
 	m.Cluster, m.Superseded = datadir.ClusterOf(path)
-	if info, err := os.Stat(filepath.Join(path, "member.json")); err == nil { // it has the cluster's ID
-		m.began = info.ModTime()
-	}
 	if exists(filepath.Join(path, "state")) || exists(filepath.Join(path, "raft")) {
 		ctx, stop := interruptible(ctx)
 		defer stop()
@@ -71,7 +66,6 @@ func (m *Member) readStore(ctx context.Context, path string) error {
 	m.Voters = summary.Voters
 	m.revision = summary.Revision
 	m.changed = summary.Changed
-	m.active = later(summary.Changed, summary.Ledger.Clock())
 	own := newLedger(path, summary.Ledger)
 	m.ledgers = append(m.ledgers, own)
 	if err != nil {

@@ -4,10 +4,7 @@ package source
 
 import "github.com/cleatd/cleat/state"
 
-const (
-	minStep     = 1e9
-	maxRevision = state.MaxKnownRevision
-)
+const maxRevision = state.MaxKnownRevision
 
 // highestKnown returns the highest revision that the replaced member or any backup in the source
 // has. The restored cluster must begin above it.

@@ -5,13 +5,14 @@ package source
 import (
 	"context"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/state"
 )
 
-// mergeRevocations is step 8. It returns a copy of withCA, the ledger of step 7, with the
+// mergeRevocations is step 5. It returns a copy of withCA, the ledger of step 4, with the
 // revocations and the certificates of the other ledgers, and how many revocations it has added.
 //
 // A certificate that was revoked after the moment must stay revoked, or the restore would let
@@ -24,31 +25,16 @@ import (
 // The records of issued certificates are merged so that each one that still works can be listed
 // and revoked. [pki.Backup.Lacks] decides which items count. From a ledger with another CA, those
 // are only the revocations of outside certificates.
-func (r *restore) mergeRevocations(ctx context.Context, withCA *ledger, chosen *candidate) (_ *ledger, added int) {
+func (r *restore) mergeRevocations(withCA *ledger, related []*ledger) (_ *ledger, added int) {
 	merged := newLedger(withCA.name, maps.Clone(withCA.items))
 	warnedOfRotation := false
-	merge := func(other *ledger) {
+	for _, other := range related {
 		if !warnedOfRotation && other.ca.RotatedSince(merged.ca) {
 			warnedOfRotation = true
-			r.warn("%s has rotated the CA, but the restored cluster has an earlier one, and accepts its "+
-				"certificates: if that was no drill, rotate the CA again", other.name)
+			r.warn("%s has rotated the CA, but the restored cluster has the earlier one, and accepts its "+
+				"certificates: to retire that one, rotate the CA again", other.name)
 		}
 		added += merged.addMissing(other)
-	}
-	ancestors := withCA.items.Ancestors()
-	sources := append(r.backupsWithLastRevocations(ctx, chosen), chosen)
-	for _, c := range sources {
-		other := r.readLedger(ctx, c)
-		if other.err != nil {
-			r.warn("the CA may lack the last changes in %s, so repeat recent revocations: %v", other.name, other.err)
-		}
-		// A stranger that shares the directory must not revoke this cluster's outside certificates.
-		if other.ca.SameCA(merged.ca) || areRelated(c.cluster, other.items.Ancestors(), chosen.cluster, ancestors) {
-			merge(other)
-		}
-	}
-	for _, other := range r.Member.ledgers {
-		merge(other)
 	}
 	for _, op := range merged.ca.RevokeRenewals() {
 		merged.items.Set(Item(op))
@@ -79,25 +65,40 @@ func (l *ledger) addMissing(other *ledger) (revocations int) {
 	return revocations
 }
 
-// backupsWithLastRevocations returns the backups at the end of each branch of each history. Earlier
-// ones need not be read, because a cluster keeps a revocation while the certificate is valid. A
-// backup may be in the list more than once.
-func (r *restore) backupsWithLastRevocations(ctx context.Context, chosen *candidate) (last []*candidate) {
+// relatedLedgers returns the member's ledgers, and the last ones of each history that shares the CA
+// or an ancestor with the chosen backup. A stranger that shares the directory must not revoke this
+// cluster's outside certificates.
+func (r *restore) relatedLedgers(ctx context.Context, withCA *ledger, chosen *candidate) (related []*ledger) {
+	var sources []*candidate
 	isFromEtcd := !chosen.hasKnownCluster() && len(chosen.ledger.items) == 0
-	if isFromEtcd {
-		return nil
+	if !isFromEtcd {
+		for _, h := range r.histories() {
+			sources = append(sources, r.lastBackups(ctx, h)...)
+		}
 	}
-	for _, h := range r.histories() {
-		chains := filter(h.backups, (*candidate).isChain)
-		snapshots := filter(h.backups, func(c *candidate) bool { return !c.isChain() && !c.diverged })
-		diverged := filter(h.backups, func(c *candidate) bool { return !c.isChain() && c.diverged })
-		snapshots = r.withoutThoseBeforeChain(ctx, snapshots, chains)
+	ancestors := withCA.items.Ancestors()
+	for _, c := range append(sources, chosen) {
+		l := r.readLedger(ctx, c)
+		if l.err != nil {
+			r.warn("the restored cluster may lack the last changes in %s, so repeat recent revocations, and "+
+				"changes of the CA and of backup-recipients: %v", l.name, l.err)
+		}
+		if l.ca.SameCA(withCA.ca) || areRelated(c.cluster, l.items.Ancestors(), chosen.cluster, ancestors) {
+			related = append(related, l)
+		}
+	}
+	return append(related, r.Member.ledgers...)
+}
 
-		last = append(last, chains...)
-		last = append(last, r.lastSnapshots(ctx, snapshots)...)
-		last = append(last, r.lastSnapshots(ctx, diverged)...)
-	}
-	return last
+// lastBackups returns the backups at the end of each branch of a history. Earlier ones need not be
+// read, because a cluster keeps a revocation while the certificate is valid. A backup may be in the
+// list more than once.
+func (r *restore) lastBackups(ctx context.Context, h history) []*candidate {
+	chains := filter(h.backups, (*candidate).isChain)
+	snapshots := filter(h.backups, func(c *candidate) bool { return !c.isChain() && !c.diverged })
+	diverged := filter(h.backups, func(c *candidate) bool { return !c.isChain() && c.diverged })
+	snapshots = r.withoutThoseBeforeChain(ctx, snapshots, chains)
+	return slices.Concat(chains, r.lastSnapshots(ctx, snapshots), r.lastSnapshots(ctx, diverged))
 }
 
 // withoutThoseBeforeChain omits the snapshots that the history's chain makes redundant: those that

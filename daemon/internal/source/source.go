@@ -47,7 +47,7 @@ type Request struct {
 	SkipHashCheck bool
 	Member        Member
 	ClusterKey    []byte           // must open the CA; may be nil
-	KeysOnly      bool             // the result needs no ledger, so steps 7 to 9 are skipped
+	KeysOnly      bool             // the result needs no ledger, so steps 4 to 6 are skipped
 	Config        *settings.Config // for a bucket
 	Done, Total   *atomic.Int64    // progress in bytes; Total includes two reads of the result
 
@@ -114,7 +114,7 @@ func Open(ctx context.Context, request Request) (_ *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	chosen, err := r.chooseBackup(ctx) // steps 2 to 5
+	chosen, err := r.chooseBackup(ctx) // step 2
 	if err != nil {
 		return nil, err
 	}
@@ -124,23 +124,23 @@ func Open(ctx context.Context, request Request) (_ *Result, err error) {
 			result.Close()
 		}
 	}()
-	err = r.readKeys(ctx, chosen, result) // step 6
+	err = r.readKeys(ctx, chosen, result) // step 3
 	if err != nil {
 		return nil, err
 	}
 	if !r.KeysOnly {
-		err = r.buildLedger(ctx, chosen, result) // steps 7 to 9
+		err = r.buildLedger(ctx, chosen, result) // steps 4 to 6
 		if err != nil {
 			return nil, err
 		}
 	}
 	r.warnIfMemberIsAhead(chosen, result)
-	result.Highest = r.highestKnown(chosen) // step 10
+	result.Highest = r.highestKnown(chosen) // step 7
 	result.Warnings = r.warnings
 	return result, nil
 }
 
-// readKeys is step 6. It sets the result's snapshot to the state of the chosen backup at the moment.
+// readKeys is step 3. It sets the result's snapshot to the state of the chosen backup at the moment.
 func (r *restore) readKeys(ctx context.Context, chosen *candidate, result *Result) (err error) {
 	if !chosen.isChain() {
 		result.snapshot, err = r.openSnapshot(ctx, chosen, resultReads)

@@ -24,7 +24,7 @@ import (
 // truncate returns a copy of the snapshot of c without the revisions after the requested moment.
 // Users, roles and leases have no revisions, and stay as they were saved.
 //
-// It also corrects c.end by the contents of the snapshot, for step 10.
+// It also corrects c.end by the contents of the snapshot, for step 7.
 func (r *restore) truncate(saved snapshot, c *candidate) (_ snapshot, reached Moment, err error) {
 	contents, err := backup.Check(saved.Reader, 0)
 	if err != nil {
