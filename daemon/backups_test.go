@@ -186,7 +186,7 @@ func TestBackups_FromTheFutureAreNeitherRestoredNorPreferred(t *testing.T) {
 	}
 	saved := m.putAndBackUp(&c)
 	r, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: c.BackupTo})
-	if err != nil || r.Revision != saved.Revision || r.DatedLater != future.Name() {
+	if err != nil || r.SourceRevision != saved.Revision || r.DatedLater != future.Name() {
 		t.Errorf("%+v, %v, want revision %d", r, err, saved.Revision)
 	}
 	c.BackupKeep = "1 hourly"
@@ -234,7 +234,7 @@ func TestBackups_KeepWhatAnOldDiskImageHasLost(t *testing.T) {
 	if err := os.Remove(filepath.Join(c.BackupTo, marker)); err != nil {
 		t.Fatal(err)
 	}
-	if r, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: c.BackupTo}); err != nil || r.Revision != last.Revision {
+	if r, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: c.BackupTo}); err != nil || r.SourceRevision != last.Revision {
 		t.Errorf("a restore without the marker: %+v, %v, want revision %d", r, err, last.Revision)
 	}
 }
@@ -270,7 +270,7 @@ func TestBackups_WithKeysThatCannotDelete(t *testing.T) {
 		t.Errorf("a restore ignores backup-s3-addressing: %v", err)
 	}
 	o.Config.BackupS3Addressing = "path"
-	if r, err := Restore(o, RestoreOptions{File: c.BackupTo}); err != nil || r.Revision != last.Revision {
+	if r, err := Restore(o, RestoreOptions{File: c.BackupTo}); err != nil || r.SourceRevision != last.Revision {
 		t.Errorf("%+v, %v, want revision %d", r, err, last.Revision)
 	}
 }

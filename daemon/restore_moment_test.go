@@ -196,8 +196,8 @@ func TestRestore_GoesBackWithoutRevivingCertificatesOrRevisions(t *testing.T) {
 		Name: h.chains, At: source.Moment{Revision: h.good}, Identities: []age.Identity{h.identity}, Done: new(atomic.Int64), Total: new(atomic.Int64),
 	}, output)
 	must(t, err)
-	if done := h.check(t, RestoreOptions{File: output}); done.Revision != h.good {
-		t.Errorf("a whole snapshot is bumped: %+v", done)
+	if done := h.check(t, RestoreOptions{File: output}); done.Revision <= seen {
+		t.Errorf("a whole snapshot repeats revisions: %+v", done)
 	}
 
 	latest := RestoreOptions{File: h.chains, Identity: []byte(h.identity.String())}
