@@ -142,7 +142,7 @@ func TestContinuous_BeginsAnotherChainAfterAnOldDiskImage(t *testing.T) {
 func TestContinuous_BeginsAfterARecoveryWithoutAWrite(t *testing.T) {
 	o := usedOptions(t)
 	continuously(&o, t.TempDir())
-	_, err := Recover(o)
+	_, err := Recover(o, RecoverOptions{})
 	must(t, err)
 	m := startMember(t, o)
 	testprocess.Eventually(t, "the first base", func() error {

@@ -39,7 +39,7 @@ func recoverAt(t *testing.T, path string) *testMember {
 	t.Helper()
 	o := advertisedOptions(t, "recovered")
 	o.Config.DataDir = path
-	_, err := Recover(o)
+	_, err := Recover(o, RecoverOptions{})
 	must(t, err)
 	return startMember(t, o)
 }
@@ -268,7 +268,7 @@ func TestRejoin_KeepsTheLastCopyForARecovery(t *testing.T) {
 	stop := startWaiting(t, options[1], "cannot join the cluster")
 	startUntilLogged(t, options[0], "has the data of a cluster that removed it")
 	stop()
-	_, err := Recover(options[1])
+	_, err := Recover(options[1], RecoverOptions{})
 	must(t, err)
 	startMember(t, options[1]).has("k")
 	startMember(t, options[0]).has("k")
@@ -292,7 +292,7 @@ func TestOpen_RefusesAMemberWithoutItsLog(t *testing.T) {
 		if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "is missing") {
 			t.Errorf("member %d starts with %v", i, err)
 		}
-		if _, err := Recover(o); !errors.Is(err, ErrConfig) {
+		if _, err := Recover(o, RecoverOptions{}); !errors.Is(err, ErrConfig) {
 			t.Errorf("member %d is recovered with %v", i, err)
 		}
 	}

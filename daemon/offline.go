@@ -30,16 +30,23 @@ func Restore(o Options, r RestoreOptions) (RestoreResult, error) {
 	return restore.Run(newProcess(o), r)
 }
 
+// RecoverOptions configures a recovery.
+type RecoverOptions = recovery.Options
+
+// IgnoreBackupFlag is the flag that a refusal names for RecoverOptions.IgnoreNewerBackup.
+const IgnoreBackupFlag = recovery.IgnoreBackupFlag
+
 // RecoverResult describes the cluster after a recovery.
 type RecoverResult = recovery.Result
 
 // Recover turns a stopped member into a new cluster of one, after the majority
 // of its cluster is permanently lost. Writes that the member has not received
-// are lost; one that has not caught up since it joined is refused. Recover can be
-// interrupted and repeated; a member that it has begun to change does not start
-// until then. Errors that the administrator can fix wrap ErrConfig.
-func Recover(o Options) (RecoverResult, error) {
-	return recovery.Stopped(newProcess(o))
+// are lost; one that has not caught up since it joined is refused, and so is one
+// whose backup is ahead of its log. Recover can be interrupted and repeated; a
+// member that it has begun to change does not start until then.
+// Errors that the administrator can fix wrap ErrConfig.
+func Recover(o Options, r RecoverOptions) (RecoverResult, error) {
+	return recovery.Stopped(newProcess(o), r)
 }
 
 // ReadLogEnd returns the end of a stopped member's log, by which the member to

@@ -124,7 +124,7 @@ func recoverFirst(t *testing.T, members []*testMember) (options []Options) {
 		options = append(options, m.restartOptions())
 		_ = m.shutdown() // the last members cannot transfer leadership
 	}
-	_, err := Recover(options[0])
+	_, err := Recover(options[0], RecoverOptions{})
 	must(t, err)
 	return options
 }
@@ -192,7 +192,7 @@ func TestRecover_CopyStopsNobody(t *testing.T) {
 	o := members[2].restartOptions()
 	must(t, members[2].shutdown())
 	o = copyOptions(t, o)
-	_, err := Recover(o) // a repetition must not forget the old members
+	_, err := Recover(o, RecoverOptions{}) // a repetition must not forget the old members
 	must(t, err)
 	recoverAt(t, o.Config.DataDir).awaitFinding(doctor.Fault, "before a recovery")
 	must(t, members[0].put("k", 10))
@@ -203,7 +203,7 @@ func TestRecover_RemovedMemberStopsNobody(t *testing.T) {
 	options := equalOptions(t, "one", "two")
 	members := startRejoining(t, options)
 	members[0].remove(members[1])
-	_, err := Recover(options[1])
+	_, err := Recover(options[1], RecoverOptions{})
 	must(t, err)
 	recovered := startMember(t, options[1])
 	if recovered.member().detector.Supersedes(1, 2, "") {

@@ -62,7 +62,7 @@ func TestDivergence_StopsTheMemberBeforeALinearizableRead(t *testing.T) {
 	if !errors.Is(err, ErrConfig) || strings.Contains(err.Error(), again.Config.DataDir) {
 		t.Errorf("the start of a copy: %v; want a refusal that does not advise to change the original", err)
 	}
-	_, err = Recover(copied)
+	_, err = Recover(copied, RecoverOptions{})
 	must(t, err)
 	startMember(t, copied).has("k")
 }

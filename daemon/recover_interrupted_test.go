@@ -114,7 +114,7 @@ func TestRecover_RunningMemberExitsWithAdviceOnCorruption(t *testing.T) {
 	d := newProcess(o)
 	must(t, d.OpenDataDir())
 	d.Fail(errors.New("an error of the stopped member"))
-	err := recovery.Restart(d).Prepare()
+	err := recovery.Restart(d, RecoverOptions{}).Prepare()
 	must(t, d.Dir.Close())
 	if !errors.Is(err, kv.ErrCorruptFile) || !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd salvage") {
 		t.Errorf("it exited with %v", err)
@@ -129,7 +129,7 @@ func TestRecover_UnfinishedRecoveryOfARemovedMemberRefusesTheStart(t *testing.T)
 	o := options[1]
 	obstacle := filepath.Join(o.Config.DataDir, datadir.RecoveredNote)
 	must(t, os.Mkdir(obstacle, 0o700))
-	if _, err := Recover(o); err == nil || !exists(filepath.Join(o.Config.DataDir, "raft", "recovering")) {
+	if _, err := Recover(o, RecoverOptions{}); err == nil || !exists(filepath.Join(o.Config.DataDir, "raft", "recovering")) {
 		t.Fatalf("the recovery was not interrupted: %v", err)
 	}
 	must(t, os.Remove(obstacle))
@@ -152,7 +152,7 @@ func TestRecover_RemovedMemberInterruptedAtTheLastStepIsToldToFinish(t *testing.
 	one.remove(two)
 	obstacle := filepath.Join(o.Config.DataDir, "member.json.tmp")
 	must(t, os.Mkdir(obstacle, 0o700))
-	if _, err := Recover(o); err == nil || !strings.Contains(err.Error(), "member.json") {
+	if _, err := Recover(o, RecoverOptions{}); err == nil || !strings.Contains(err.Error(), "member.json") {
 		t.Fatalf("the recovery was not interrupted at its last step: %v", err)
 	}
 	must(t, os.Remove(obstacle))
@@ -163,7 +163,7 @@ func TestRecover_RemovedMemberInterruptedAtTheLastStepIsToldToFinish(t *testing.
 	if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd recover") || strings.Contains(err.Error(), "remove this member") {
 		t.Errorf("open: %v", err)
 	}
-	_, err = Recover(o)
+	_, err = Recover(o, RecoverOptions{})
 	must(t, err)
 	startMember(t, o).checkWorks()
 }
@@ -175,11 +175,11 @@ func TestReadLogEnd_WorksAfterARepeatedRecovery(t *testing.T) {
 	must(t, m.put("k", 10), m.shutdown())
 	obstacle, faulty := filepath.Join(o.Config.DataDir, "raft", "installed"), o
 	faulty.faults.state = duringRecovery(o.Config.DataDir, func(errorfs.Op) error { return os.MkdirAll(obstacle, 0o700) })
-	if _, err := Recover(faulty); err == nil || !strings.Contains(err.Error(), "rename") {
+	if _, err := Recover(faulty, RecoverOptions{}); err == nil || !strings.Contains(err.Error(), "rename") {
 		t.Fatalf("the recovery was not interrupted after its snapshot: %v", err)
 	}
 	must(t, os.Remove(obstacle))
-	_, err := Recover(o)
+	_, err := Recover(o, RecoverOptions{})
 	must(t, err)
 	if _, err := ReadLogEnd(o); err != nil {
 		t.Errorf("after a successful recovery: %v", err)

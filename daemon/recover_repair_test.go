@@ -75,7 +75,7 @@ func TestRecover_RefusesAMemberThatHasNotCaughtUp(t *testing.T) {
 	if found := doctor.Advise(s, s.Time.AsTime()); !s.Raft.Incomplete || slices.ContainsFunc(found, advisesRecovery) {
 		t.Errorf("its status has %v and %v", s.Raft, found)
 	}
-	if _, err := Recover(o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), recovery.IncompleteMember) {
+	if _, err := Recover(o, RecoverOptions{}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), recovery.IncompleteMember) {
 		t.Errorf("while it is stopped: %v", err)
 	}
 
@@ -92,7 +92,7 @@ func TestRecover_AcceptsAMemberWhoseLogHasItsAdmission(t *testing.T) {
 			return m
 		},
 		"stopped": func(t *testing.T, o Options) *testMember {
-			must(t, second(Recover(o)))
+			must(t, second(Recover(o, RecoverOptions{})))
 			return startMember(t, o)
 		},
 	} {

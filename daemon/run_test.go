@@ -78,7 +78,7 @@ func TestRestart_SaysToRepeatARecoveryThatHasNotBegun(t *testing.T) {
 	m := startMember(t, o)
 	must(t, m.put("k", 10))
 	broken.Store(true)
-	m.d.process.Restarts <- recovery.Restart(m.d.process)
+	m.d.process.Restarts <- recovery.Restart(m.d.process, RecoverOptions{})
 	if err := m.awaitExit(); err == nil || !strings.Contains(err.Error(), "the recovery has not begun") {
 		t.Errorf("it exited with %v", err)
 	}

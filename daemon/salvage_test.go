@@ -106,7 +106,7 @@ func TestSalvage_WorksAfterAFailedRecovery(t *testing.T) {
 	if err := d.OpenDataDir(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := recovery.Apply(d); err == nil || len(d.Fatal) == 0 {
+	if _, err := recovery.Apply(d, RecoverOptions{}); err == nil || len(d.Fatal) == 0 {
 		t.Fatalf("the recovery did not find the corruption: %v", err)
 	}
 	if err := d.Dir.Close(); err != nil {
@@ -140,7 +140,7 @@ func TestSalvage_NeedsNoQuorumAndKeepsTheMemberOutOfItsCluster(t *testing.T) {
 	if _, err := Open(t.Context(), o); !errors.Is(err, raft.ErrRecovering) {
 		t.Errorf("a normal start: %v", err)
 	}
-	if _, err := Recover(o); err != nil {
+	if _, err := Recover(o, RecoverOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	startMember(t, o).checkWorks()

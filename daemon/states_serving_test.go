@@ -321,7 +321,7 @@ func (s *site) connectAsPeer(ctx context.Context) error {
 }
 
 func (s *site) recoverCopy(context.Context) error {
-	r, err := Recover(s.toRecover)
+	r, err := Recover(s.toRecover, RecoverOptions{})
 	if err != nil {
 		return err
 	}

@@ -106,7 +106,10 @@ func commandFirst(app *cli.App, args []string) []string {
 }
 
 // switches are the flags without a value.
-var switches = []string{compactFlag, skipHashFlag, jsonFlag, forceFlag, discardFlag, yesFlag, noWaitFlag, "help", "h", "version", "v"}
+var switches = []string{
+	compactFlag, skipHashFlag, jsonFlag, forceFlag, ignoreBackupFlag, discardFlag, yesFlag, noWaitFlag,
+	"help", "h", "version", "v",
+}
 
 // overriddenFlags returns the flags that are repeated with another value. The last one
 // counts, as in etcd: units and charts append overrides.

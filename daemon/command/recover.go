@@ -16,10 +16,14 @@ import (
 	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/usertext"
 	"github.com/cleatd/cleat/state"
 )
 
-const forceFlag = "force-new-cluster"
+const (
+	forceFlag        = "force-new-cluster"
+	ignoreBackupFlag = daemon.IgnoreBackupFlag
+)
 
 func (b Build) recoverCommand() *cli.Command {
 	return &cli.Command{
@@ -37,6 +41,10 @@ highest index. Without --force-new-cluster the command shows both and changes
 nothing; cleatctl status shows them for running members. If the lost members had an
 older version, install it here first to keep a downgrade possible.
 
+The command refuses if a backup of the cluster has changes that this member's log lacks,
+and prints the command that restores it. A target that cannot be read only causes a
+warning. The new cluster keeps the revocations of the backups that are not encrypted.
+
 While cleatd runs, use cleatctl recover instead.
 
 ` + offlineHelp + `
@@ -44,7 +52,14 @@ While cleatd runs, use cleatctl recover instead.
 Example:
   sudo systemctl stop cleatd.service 'cleatd*.socket'
   sudo cleatd recover --force-new-cluster`,
-		Flags:        withSettings(nil, &cli.BoolFlag{Name: forceFlag, Usage: "confirm that writes may be lost"}),
+		Flags: withSettings(nil,
+			&cli.BoolFlag{Name: forceFlag, Usage: "confirm that writes may be lost"},
+			&cli.BoolFlag{
+				Name:               ignoreBackupFlag,
+				DisableDefaultText: true,
+				Usage:              "recover even if a backup has changes that this member lacks",
+			},
+		),
 		OnUsageError: usageError,
 		Action:       b.recoverMember,
 	}
@@ -68,7 +83,10 @@ func (b Build) recoverMember(c *cli.Context) error {
 	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted recovery can be repeated
 	var r daemon.RecoverResult
 	err = m.change(func() (err error) {
-		r, err = daemon.Recover(o)
+		r, err = daemon.Recover(o, daemon.RecoverOptions{
+			IgnoreNewerBackup: c.Bool(ignoreBackupFlag),
+			Warn:              func(text string) { fmt.Fprintln(c.App.ErrWriter, warningPrefix+usertext.Line(text)) },
+		})
 		if err == nil {
 			printRecovered(c.App.Writer, m, r)
 		}

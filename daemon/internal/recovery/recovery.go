@@ -14,13 +14,18 @@
 //	cleatctl recover ─ [Running.Recover] ─ asks the others ─ restart ─┤
 //	                                                                  ▼
 //	    1. refuse a member that has never had its cluster's data
-//	    2. keep a removed member from joining its old cluster again
-//	    3. apply the log, note the old members, apply the command with the new cluster ID
-//	    4. write the new cluster ID to member.json
+//	    2. refuse a member whose backup is ahead of its log (backups.go)
+//	    3. keep a removed member from joining its old cluster again
+//	    4. apply the log, note the old members, and apply one entry with the revocations
+//	       of the backups and the new cluster ID
+//	    5. write the new cluster ID to member.json
+//
+// A running member takes step 2 before its restart, so that it can respond with the result.
 //
 // The invariant: the new cluster has every entry of this member's log, however often the steps
 // are interrupted and repeated. A member that they have begun to change does not start until they
-// are complete.
+// are complete. So a repetition is never refused for its backup. It reads the revocations again,
+// unless the new cluster is durable, which then has them.
 //
 // Only a running member can ask the others, so only its recovery is refused while the cluster
 // commits, or while a reachable member has a newer log (logs.go). For a stopped member, the
@@ -33,6 +38,7 @@ package recovery
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"log/slog"
 	"os"
@@ -48,6 +54,18 @@ import (
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
+
+// Options configures a recovery. It is released as daemon.RecoverOptions.
+type Options struct {
+	// IgnoreNewerBackup recovers a member although a backup has changes that its log lacks.
+	IgnoreNewerBackup bool
+
+	// Warn is told what the backups may have and the new cluster will lack. It is called before the
+	// member is changed, so that no interruption suppresses a warning. It may be nil.
+	Warn func(string)
+
+	survey *survey // of a running member; nil: step 2 is still to be taken
+}
 
 // Result describes the cluster after a recovery. It is released as daemon.RecoverResult.
 type Result struct {
@@ -71,7 +89,7 @@ const IncompleteMember = "this member has joined, but has not got its cluster's 
 
 // Stopped recovers the member in the data directory of a process that has opened nothing yet.
 // Errors that the administrator can fix wrap settings.ErrConfig.
-func Stopped(p *process.Process) (_ Result, err error) {
+func Stopped(p *process.Process, o Options) (_ Result, err error) {
 	// OpenDataDir would create a member, and a mistyped path would yield an empty cluster.
 	if _, err := os.Stat(filepath.Join(p.Config().DataDir, "member.json")); err != nil {
 		return Result{}, settings.Refusef("there is no member to recover: %v", err)
@@ -88,7 +106,7 @@ func Stopped(p *process.Process) (_ Result, err error) {
 	}
 	var recovered Result // must not be read after an error, because Apply may still run then
 	err = p.UnlessFatal(func() (err error) {
-		recovered, err = Apply(p)
+		recovered, err = Apply(p, o)
 		return err
 	})
 	if err != nil {
@@ -115,10 +133,10 @@ func ReadLogEnd(c *settings.Config, log *slog.Logger) (_ raft.LogEnd, err error)
 
 // Apply takes the steps of the package comment, while only the data directory is open. It may
 // never return after a fatal error; see [process.Process.WithStorage].
-func Apply(p *process.Process) (Result, error) {
+func Apply(p *process.Process, o Options) (Result, error) {
 	var r Result
 	err := p.WithStorage(func(s process.Storage) (err error) {
-		r, err = stoppedMember{p, s}.recover()
+		r, err = stoppedMember{p, s, o}.recover()
 		return err
 	})
 	return r, err
@@ -128,6 +146,7 @@ func Apply(p *process.Process) (Result, error) {
 type stoppedMember struct {
 	*process.Process
 	process.Storage
+	options Options
 }
 
 func (m stoppedMember) recover() (Result, error) {
@@ -163,9 +182,13 @@ func (m stoppedMember) recover() (Result, error) {
 	return r, nil
 }
 
-// forceNewCluster takes steps 1 to 3. Its result lacks the revision and the format.
+// forceNewCluster takes steps 1 to 4. Its result lacks the revision and the format.
 func (m stoppedMember) forceNewCluster() (Result, error) {
 	if err := m.checkComplete(); err != nil {
+		return Result{}, err
+	}
+	found, err := m.checkBackups()
+	if err != nil {
 		return Result{}, err
 	}
 	// A removed member may be set to join its cluster again at its next start, which replaces its
@@ -174,8 +197,9 @@ func (m stoppedMember) forceNewCluster() (Result, error) {
 		return Result{}, err
 	}
 	r := Result{Cluster: cluster.NewID(), Member: m.Dir.MemberID()}
-	command := state.RecoverCommand(r.Cluster, r.Member, state.FirstRevision(m.Store.Revision(), time.Now()))
-	recorder := &memberRecorder{Machine: m.replica(), dir: m.Dir, command: command}
+	first := state.FirstRevision(max(m.Store.Revision(), found.highestRevision()), time.Now())
+	command := state.RecoverCommand(r.Cluster, r.Member, first)
+	recorder := &memberRecorder{Machine: m.replica(), dir: m.Dir, survey: found, command: command}
 	done, err := raft.Recover(m.RaftConfig(), recorder, recorder.command)
 	if recorder.err != nil { // raft knows only that the command was not applied
 		return Result{}, recorder.err
@@ -213,6 +237,35 @@ func (m stoppedMember) checkComplete() error {
 	return nil
 }
 
+// checkBackups is step 2.
+func (m stoppedMember) checkBackups() (found *survey, err error) {
+	if m.options.survey != nil {
+		return m.options.survey, nil
+	}
+	if len(targetsOf(m.Config())) == 0 {
+		return new(survey), nil
+	}
+	// A salvage leaves the same marker as a recovery, but nobody has decided to recover then.
+	isRepetition := raft.IsRecovering(m.RaftDir()) && !m.Store.Salvaging()
+	ignoreNewer := m.options.IgnoreNewerBackup || isRepetition
+	var refusal error
+	err = raft.ReadLog(m.RaftConfig(), m.replica(), func(log raft.LogReader) {
+		found, refusal = surveyBackups(context.Background(), m.Process, m.Machine, log, ignoreNewer)
+	})
+	if err != nil {
+		return nil, err
+	}
+	if refusal != nil {
+		return nil, settings.Refusef("%w", refusal)
+	}
+	if m.options.Warn != nil {
+		for _, warning := range found.warnings {
+			m.options.Warn(warning)
+		}
+	}
+	return found, nil
+}
+
 func (m stoppedMember) replica() replica.Machine { return replica.Machine{Machine: m.Machine} }
 
 // countUnapplied returns the number of entries after applied in a log that ends at last.
@@ -224,23 +277,38 @@ func countUnapplied(applied, last uint64) uint64 { return last - min(applied, la
 // No other moment would do. Before the log is applied, the state may not know all members. After
 // the command it knows none of the others, so a crash before the note would lose them for good.
 // For the same reason the command is not applied if the note cannot be written.
+//
+// It also adds the missing revocations to the entry of that command. Only then is the ledger complete
+// with which they are compared, and no crash can leave the new cluster without them.
 type memberRecorder struct {
 	replica.Machine
 	dir     *datadir.Dir
+	survey  *survey
 	command []byte // of the recovery
 
 	members []state.Member // as noted
-	err     error          // of the note
+	err     error          // why the command was not applied
 }
 
 // Apply gets one entry at a time.
 func (r *memberRecorder) Apply(entries []raft.Entry) [][]byte {
-	if bytes.Equal(entries[0].Commands[0], r.command) {
-		r.members = r.Members()
-		r.err = r.dir.NoteRecovery(r.members)
-		if r.err != nil {
-			return nil
-		}
+	e := entries[0]
+	if !bytes.Equal(e.Commands[0], r.command) {
+		return r.Machine.Apply(entries)
 	}
-	return r.Machine.Apply(entries)
+	var ops []state.Op
+	ops, r.err = r.survey.ledgerOps(r.Machine.Machine, r.dir)
+	if r.err != nil {
+		return nil
+	}
+	r.members = r.Members()
+	r.err = r.dir.NoteRecovery(r.members)
+	if r.err != nil {
+		return nil
+	}
+	if len(ops) > 0 { // they have no conditions, so the command needs no time and cannot be refused
+		e.Commands = [][]byte{state.LedgerCommand(time.Time{}, ops), r.command}
+	}
+	results := r.Machine.Apply([]raft.Entry{e})
+	return results[max(len(results)-1, 0):] // raft expects one
 }

@@ -46,7 +46,7 @@ func (m Running) Recover(ctx context.Context, request *admin.RecoverRequest) (*a
 	if m.State == lifecycle.Wiped {
 		// The member is alone, so it has lost no quorum and there is no log to compare. Its
 		// recovery is the administrator's decision to keep the new cluster; see package wiped.
-		return m.restart(&admin.RecoverResponse{MemberId: m.Self, Revision: m.Store.Revision()})
+		return m.restart(new(survey), &admin.RecoverResponse{MemberId: m.Self, Revision: m.Store.Revision()})
 	}
 	commits, err := m.canCommit(ctx)
 	if err != nil {
@@ -61,10 +61,11 @@ func (m Running) Recover(ctx context.Context, request *admin.RecoverRequest) (*a
 	if err := m.checkComplete(); err != nil {
 		return nil, err
 	}
-	end, err := m.Node.LogEnd()
+	log, err := m.Node.LogReader()
 	if err != nil {
 		return nil, err
 	}
+	end := log.End
 	if err := m.checkOtherLogs(ctx, end); err != nil {
 		return nil, err
 	}
@@ -83,7 +84,29 @@ func (m Running) Recover(ctx context.Context, request *admin.RecoverRequest) (*a
 			"a recovered member needs a new certificate, and this one cannot issue it: %v; "+
 				"run cleatctl ca unlock first", why)
 	}
-	return m.restart(response)
+	found, err := m.checkBackups(ctx, log, request.IgnoreNewerBackup)
+	if m.Node.Status().Commit > now.Commit { // the backups may have taken a minute
+		return nil, status.Error(codes.FailedPrecondition, "the cluster commits writes again, and needs no recovery")
+	}
+	if err != nil {
+		return nil, err
+	}
+	response.Warnings = found.warnings
+	return m.restart(found, response)
+}
+
+// checkBackups leaves half of the caller's time for the restart, whatever the targets do.
+func (m Running) checkBackups(ctx context.Context, log raft.LogReader, ignoreNewer bool) (*survey, error) {
+	reading, cancel := cluster.WithinHalf(ctx, 3*stepTimeout)
+	defer cancel()
+	found, refusal := surveyBackups(reading, m.Process, m.Machine, log, ignoreNewer)
+	if err := ctx.Err(); err != nil { // nobody would get the warning that a target was not read
+		return nil, status.FromContextError(err).Err()
+	}
+	if refusal != nil {
+		return nil, status.Error(codes.FailedPrecondition, refusal.Error())
+	}
+	return found, nil
 }
 
 // canCommit reports whether the cluster commits an entry in the time that a write may take, which
@@ -167,12 +190,12 @@ func (m Running) otherMembers() (others []*admin.Member) {
 
 // restart returns the response only if the restart is queued. A restart that takes no lock may have
 // come first, and the administrator must not be told of a recovery that will never run.
-func (m Running) restart(response *admin.RecoverResponse) (*admin.RecoverResponse, error) {
+func (m Running) restart(found *survey, response *admin.RecoverResponse) (*admin.RecoverResponse, error) {
 	if err := m.LockOwner(); err != nil {
 		return nil, err
 	}
 	defer m.UnlockOwner()
-	queued := m.RequestRestart(Restart(m.Process))
+	queued := m.RequestRestart(Restart(m.Process, Options{survey: found}))
 	if !queued {
 		return nil, process.ErrRestarting
 	}
@@ -180,14 +203,14 @@ func (m Running) restart(response *admin.RecoverResponse) (*admin.RecoverRespons
 }
 
 // Restart returns the restart that recovers the member of a process.
-func Restart(p *process.Process) process.Restart {
-	return process.Restart{Reason: RestartReason, Prepare: func() error { return applyInRestart(p) }}
+func Restart(p *process.Process, o Options) process.Restart {
+	return process.Restart{Reason: RestartReason, Prepare: func() error { return applyInRestart(p, o) }}
 }
 
-func applyInRestart(p *process.Process) error {
+func applyInRestart(p *process.Process, o Options) error {
 	_ = p.TakeFatal() // an error of the stopped member would abort the recovery
 	err := p.UnlessFatal(func() error {
-		_, err := Apply(p)
+		_, err := Apply(p, o)
 		return err
 	})
 	if err == nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/backoff"
 )
 
@@ -37,6 +38,10 @@ was recovered already, or finds the CA locked. Writes that only the other member
 stored are lost. If the lost members had an older version, install it here first to keep
 a downgrade possible.
 
+It refuses if a backup of the cluster has changes that this member's log lacks, and prints
+the command that restores it. A target that cannot be read only causes a warning. The new
+cluster keeps the revocations of the backups that are not encrypted.
+
 Members of the old cluster must join again with "cleatctl join --discard". If cleatd
 does not run, use "cleatd recover" instead.
 
@@ -44,6 +49,10 @@ Example:
   cleatctl recover --force-new-cluster`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "force-new-cluster", Usage: "Start the new cluster, and lose the writes that this member has not received; --yes cannot replace it"},
+			&cli.BoolFlag{
+				Name:  "ignore-newer-backup",
+				Usage: "Recover even if a backup has changes that this member lacks; --yes cannot replace it",
+			},
 		},
 		Action: recoverMember,
 	}
@@ -56,7 +65,8 @@ func recoverMember(c *cli.Context) error {
 	if !c.Bool("force-new-cluster") {
 		return cmdline.Errorf("recover starts a new cluster from this member, and writes that it has not received are lost: if most members are lost for good, add --force-new-cluster")
 	}
-	return withRunningMember(c, connect.TimeoutAtLeast(c, 30*time.Second), forceNewCluster)
+	// The member takes at most half of the time to read the backups.
+	return withRunningMember(c, connect.TimeoutAtLeast(c, 2*time.Minute), forceNewCluster)
 }
 
 func forceNewCluster(ctx context.Context, s *connect.Session) error {
@@ -69,10 +79,18 @@ func forceNewCluster(ctx context.Context, s *connect.Session) error {
 		return fmt.Errorf("a second recovery would split the cluster: %s. If the recovered cluster is lost too, stop cleatd and use cleatd recover", why)
 	}
 	warnIfRecoveryRaisesFormat(s.CLI, before)
-	response, err := calls.Recover(ctx, &admin.RecoverRequest{ForceNewCluster: true})
+	response, err := calls.Recover(ctx, &admin.RecoverRequest{
+		ForceNewCluster:   true,
+		IgnoreNewerBackup: s.CLI.Bool("ignore-newer-backup"),
+	})
 	if err != nil {
 		return fmt.Errorf("recover: %s", failure.MemberMessage(err))
 	}
+	for _, warning := range response.GetWarnings() { // before the wait, which may fail
+		terminal.Note(s.CLI, "warning: %s", warning)
+	}
+	ctx, cancel := context.WithTimeout(ctx, connect.TimeoutAtLeast(s.CLI, 30*time.Second))
+	defer cancel()
 	now, err := waitNewCluster(ctx, calls, before.GetClusterId())
 	if err != nil {
 		return fmt.Errorf("recover: the member accepted the request but does not respond yet: %s; see its log", failure.MemberMessage(err))

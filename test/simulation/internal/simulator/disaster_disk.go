@@ -49,7 +49,9 @@ func (a *aftermath) recoverOnLostDevice(m *machine) {
 	defer together(m.loseDevice(a.dice), m.excuse(func(err error) bool { return isRestartable(err, syscall.EIO) }), m.start)()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	go func() { _, _ = m.cleatctl(ctx, "recover", "--force-new-cluster") }() // it waits in vain for the new cluster
+	go func() { // it waits in vain for the new cluster
+		_, _ = m.cleatctl(ctx, "recover", "--force-new-cluster", "--ignore-newer-backup")
+	}()
 	sleep(2*exitTimeout, m.process.Done())
 }
 

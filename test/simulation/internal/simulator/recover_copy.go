@@ -237,8 +237,9 @@ func (m *machine) recoverWith(i *inspector) error {
 	return m.runToEnd("recovery", func(p *host.Process) error {
 		o, err := m.options(p)
 		o.Probe, o.Logger = i, slog.New(slog.DiscardHandler)
+		o.Config.BackupTo = "" // the command line has no targets either
 		if err == nil {
-			_, err = daemon.Recover(o)
+			_, err = daemon.Recover(o, daemon.RecoverOptions{})
 		}
 		return err
 	})

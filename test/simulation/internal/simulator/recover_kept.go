@@ -44,7 +44,7 @@ func (m *machine) recoverUntil(dir string, write int) {
 		o.Config.DataDir = filepath.Join(p.Dir, dir)
 		o.Probe, o.Logger = (&inspector{memtable: 1 << 20}), slog.New(slog.DiscardHandler)
 		if err == nil {
-			_, err = daemon.Recover(o)
+			_, err = daemon.Recover(o, daemon.RecoverOptions{IgnoreNewerBackup: true})
 		}
 		return err
 	})
