@@ -77,8 +77,8 @@ type restored struct {
 	revision int64
 }
 
-// maxRevision leaves room for hundreds of restores in the 14 digits that Lua's cjson prints.
-const maxRevision = 1e12
+// maxRevision is the highest with the 14 digits that Lua's cjson prints.
+const maxRevision = 1e14 - 1
 
 // restoreOn restores on a stopped machine, starts it, and checks rules 5 to 7. Its disk is
 // that of original, or empty if that is nil.
@@ -91,8 +91,7 @@ func (s *site) restoreOn(m, original *machine, r request) restored {
 	if n < r.from {
 		s.t.Errorf("rule 5: the restore on machine %s has %v, but cluster %s had %v to %v", m, items, r.cluster, r.items(r.from), r.items(r.to))
 	}
-	wholeSnapshot := r.at == "" && s.snapshot != nil && r.source == s.snapshot.file
-	if !wholeSnapshot && (revision <= s.highest || revision > maxRevision) {
+	if revision <= s.highest || revision > maxRevision {
 		s.t.Errorf("rule 6: the restore on machine %s has revision %d, and clients have seen %d", m, revision, s.highest)
 	}
 	s.eventually("a valid certificate works on machine "+m.label, func() error { return m.readAs(s.valid[0]) })

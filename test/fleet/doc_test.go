@@ -73,8 +73,8 @@
 //
 // # Rule 6: no revision repeats
 //
-// A restore starts above each revision that production has returned, and stays far
-// below 14 digits. A named snapshot without --at is exempt.
+// A restore starts above each revision that production has returned, and has at most
+// 14 digits.
 //
 // # Rule 7: a revoked certificate stays revoked
 //
