@@ -162,9 +162,10 @@ func (a *aftermath) checkKept(m *machine, had served) {
 		a.require(ruleLastCopy, errors.New("it is gone"), "the data of %s with revision %d", m, had.revision)
 	}
 	if a.oneIn(3) {
-		output, err := a.spareWith(readFiles(kept[i])).recoverOffline()
-		if err == nil && numberAfter(output, "at revision") < had.revision {
-			err = errors.New(output)
+		spare := a.spareWith(readFiles(kept[i]))
+		_, err := spare.recoverOffline()
+		if got := spare.recovered(had.cluster).revision; err == nil && got < had.revision {
+			err = fmt.Errorf("its recovery keeps revision %d", got)
 		}
 		a.require(ruleLastCopy, err, "the data of %s with revision %d", m, had.revision)
 	}

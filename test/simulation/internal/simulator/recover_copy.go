@@ -183,22 +183,13 @@ func (r *copyRecovery) checkStart(result error) (unchanged bool) {
 // repeat finishes an interrupted recovery of the copy.
 func (r *copyRecovery) repeat() {
 	c, m := r.cluster, r.cluster.spare
-	if output, err := m.recoverOffline(); m.recovered(output) != r.want {
-		c.failf(ruleRecovered, "the repeated recovery ends with %+v in place of %+v: %v", m.recovered(output), r.want, err)
-	} else if _, err := m.readLogEnd(); err != nil {
-		c.failf(ruleLogEnd, "after a repeated recovery: %v", err)
+	_, err := m.recoverOffline()
+	_, unreadable := m.readLogEnd()
+	if got := m.recovered(r.old); err != nil || got != r.want {
+		c.failf(ruleRecovered, "the repeated recovery ends with %+v in place of %+v: %v", got, r.want, err)
+	} else if unreadable != nil {
+		c.failf(ruleLogEnd, "after a repeated recovery: %v", unreadable)
 	}
-}
-
-// recovered is what a recovery leaves, however often it was interrupted.
-type recovered struct {
-	revision int64
-	note     string // of the old cluster
-}
-
-func (m *machine) recovered(output string) recovered {
-	note, _ := os.ReadFile(m.path("data/recovered")) // empty if it is missing
-	return recovered{numberAfter(output, "at revision"), string(note)}
 }
 
 // recoverUndisturbed looks at the end of a copy's log, as an operator does, and recovers it.
@@ -210,8 +201,9 @@ func (r *copyRecovery) recoverUndisturbed(had served) (ok bool) {
 	var output string
 	var err error
 	r.steps = m.copySteps(false, func() { output, err = m.recoverOffline() })
-	r.want, r.end = m.recovered(output), logEndIn(output)
-	switch grown := m.Disk.Used("data/raft") - used; {
+	grown := m.Disk.Used("data/raft") - used
+	r.want, r.end = m.recovered(r.old), logEndIn(output)
+	switch {
 	case err != nil || r.want.revision < had.revision:
 		c.failf(ruleRecovered, "a member that had revision %d is recovered at %d: %v", had.revision, r.want.revision, err)
 	case logEndIn(fmt.Sprint(refusal)) != r.end && !mustStartFirst(refusal):
@@ -249,9 +241,10 @@ func (m *machine) recoverWith(i *inspector) error {
 type inspector struct {
 	memtable int // a small one is flushed in the middle of a recovery
 
-	cluster, applied uint64      // of the state with which the member has opened its log
-	end              raft.LogEnd // of that log
-	removed          bool        // it has come so far only without the note of its removal
+	cluster, applied uint64        // of the state with which the member has opened its log
+	lineage          state.Lineage // the same
+	end              raft.LogEnd   // of that log
+	removed          bool          // it has come so far only without the note of its removal
 }
 
 func (*inspector) NewestFormat() uint32 { return state.Format }
@@ -263,6 +256,9 @@ func (i *inspector) ConfigureStore(o *kv.Options) {
 func (i *inspector) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machine) (_ *raft.Node, err error) {
 	i.applied = state.AppliedIndex()
 	i.cluster, err = state.Cluster()
+	if err == nil {
+		i.lineage, err = readLineage(state)
+	}
 	if err != nil {
 		return nil, err
 	}
