@@ -4,11 +4,9 @@ package state
 
 import (
 	"bytes"
-	"encoding/json"
 	"io"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/cleatd/cleat/kv"
 )
@@ -99,16 +97,6 @@ func (l LedgerCopy) Ancestors() Lineage {
 		}
 	}
 	return lineage
-}
-
-// Clock returns a time at which the cluster still had a leader, or zero. The leader records its
-// uptime every minute. The result is earlier by the downtime since the last epoch.
-func (l LedgerCopy) Clock() time.Time {
-	var r clockRecord
-	if json.Unmarshal(l.Get(clockBucket, []byte(clockKey)), &r) != nil || len(r.Epochs) == 0 {
-		return time.Time{}
-	}
-	return time.UnixMilli(r.Epochs[len(r.Epochs)-1]).Add(r.Uptime)
 }
 
 // copyTable is a getter.

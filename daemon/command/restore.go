@@ -78,10 +78,10 @@ both. Without --cluster-key, it keeps the CA if the old member's key fits.
 
 Of a directory or a bucket with backups that members have made (backup-to or
 continuous-backup-to), the one with the moment or the highest revision is restored. Of
-several clusters, it takes that of the replaced member, unless another one may have later
-writes. To choose another backup, append its name. The keys for a bucket come from
-AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or under sudo from
-/etc/credstore/cleatd.s3-keys.
+several clusters, it takes that of the replaced member. Without one, or if another cluster
+descends from it or has a later CA, it lists the backups: append the name of one. The
+keys for a bucket come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or under sudo
+from /etc/credstore/cleatd.s3-keys.
 
 Examples:
   sudo systemctl stop cleatd.service 'cleatd*.socket'
