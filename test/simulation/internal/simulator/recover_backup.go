@@ -71,9 +71,9 @@ func (m *machine) mayBeBehindBackup(cluster uint64, end raft.LogEnd) bool {
 	if last := m.lastChainEntry(cluster); end.Index == 0 || last.Index > end.Index || last.Term > end.Term {
 		return true
 	}
-	h := c.history(cluster)
-	hasForked := slices.ContainsFunc(c.histories, func(other *history) bool { return other != h && other.id == cluster })
-	if h == nil || hasForked {
+	h := c.witness.history(cluster)
+	isFork := func(other *history) bool { return other != h && other.id == cluster }
+	if slices.ContainsFunc(c.witness.histories, isFork) {
 		return true
 	}
 	// A snapshot at the log's revision may have later entries that make no revision.
