@@ -97,16 +97,16 @@ func TestWrite_TakesTheCAAndTheRecipientsFromTheLineToTheMember(t *testing.T) {
 		member Member
 		want   int // zero: it asks
 	}{
-		"a new machine":               {first, Member{}, 1},
-		"a member of that cluster":    {first, Member{Cluster: 1}, 1},
-		"a member of a descendant":    {first, Member{Cluster: 2}, 2},
-		"a member that has rotated":   {first, Member{Cluster: 2, ledgers: rotated}, 9},
-		"the same without a backup":   {first, Member{Cluster: 8, Ancestors: state.Lineage{1: 10}, ledgers: rotated}, 9},
-		"a member of a sibling":       {second, Member{Cluster: 3, ledgers: rotated}, 2},
-		"a member of an ancestor":     {third, Member{Cluster: 1}, 3},
-		"no name":                     {dir, Member{Cluster: 3}, 3},
-		"no name, and a later CA":     {dir, Member{Cluster: 2}, 0},
-		"no name, and the latest own": {dir, Member{Cluster: 2, ledgers: rotated}, 9},
+		"a new machine":          {first, Member{}, 1},
+		"that cluster's member":  {first, Member{Cluster: 1}, 1},
+		"a descendant's member":  {first, Member{Cluster: 2}, 2},
+		"one that has rotated":   {first, Member{Cluster: 2, ledgers: rotated}, 9},
+		"the same, no backup":    {first, Member{Cluster: 8, Ancestors: state.Lineage{1: 10}, ledgers: rotated}, 9},
+		"a sibling's member":     {second, Member{Cluster: 3, ledgers: rotated}, 2},
+		"an ancestor's member":   {third, Member{Cluster: 1}, 3},
+		"no name":                {dir, Member{Cluster: 3}, 3},
+		"no name, a later CA":    {dir, Member{Cluster: 2}, 0},
+		"no name, the latest CA": {dir, Member{Cluster: 2, ledgers: rotated}, 9},
 	} {
 		r := Request{Name: c.source, Member: c.member, Opens: func(*pki.Backup) bool { return true }}
 		w, err := write(t, r)
