@@ -175,6 +175,9 @@ func restoreToEtcd(t testing.TB, snapshot string, flags ...string) store {
 	return etcdStore(t, dir)
 }
 
+// keepRevision makes a restore do what that of etcdutl does by default.
+const keepRevision = "--bump-revision=0"
+
 func restoreToCleat(t testing.TB, snapshot string, flags ...string) store {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "cleat")
@@ -194,14 +197,14 @@ func TestBackup_EtcdRestoresItAndBack(t *testing.T) {
 	}
 	theirs.writeHistory(25) // etcd continues with the restored data
 	want = theirs.contents()
-	if got := restoreToCleat(t, theirs.saveSnapshot()).contents(); got != want {
+	if got := restoreToCleat(t, theirs.saveSnapshot(), keepRevision).contents(); got != want {
 		t.Errorf("restored from etcd, cleat has\n%s\nwant\n%s", got, want)
 	}
 	flags := []string{"--bump-revision=1000", "--mark-compacted"}
 	if a, b := restoreToEtcd(t, snapshot, flags...).contents(), restoreToCleat(t, snapshot, flags...).contents(); a != b {
 		t.Errorf("with a higher revision etcd has\n%s\ncleat has\n%s", a, b)
 	}
-	again := restoreToCleat(t, snapshot, "--name=m1", "--initial-cluster=m1=http://10.0.0.1:2380", "--initial-cluster-token=x", // as scripts for etcdutl have them
+	again := restoreToCleat(t, snapshot, keepRevision, "--name=m1", "--initial-cluster=m1=http://10.0.0.1:2380", "--initial-cluster-token=x", // as scripts for etcdutl have them
 		"--initial-advertise-peer-urls=http://10.0.0.1:2380", "--initial-memory-map-size=1000000000").saveSnapshot()
 	hash := func(path string) string { return mustRun(t, etcdutl, "hashkv", path) } // etcdutl writes to the file that it hashes
 	if got, want := hash(again), hash(snapshot); got != want {
@@ -222,7 +225,7 @@ func TestRestore_FromEtcdsDatabase(t *testing.T) {
 	if err == nil || !strings.Contains(string(out), "--skip-hash-check") {
 		t.Errorf("without --skip-hash-check: %v, %s", err, out)
 	}
-	if got := restoreToCleat(t, file, "--skip-hash-check").contents(); got != want {
+	if got := restoreToCleat(t, file, keepRevision, "--skip-hash-check").contents(); got != want {
 		t.Errorf("cleat has\n%s\nwant\n%s", got, want)
 	}
 }
@@ -417,7 +420,7 @@ func TestBackup_UsersInBothDirections(t *testing.T) {
 	}
 	want = theirs.authState()
 	dir := filepath.Join(t.TempDir(), "cleat")
-	out := mustRun(t, cleatctl, "snapshot", "restore", theirs.saveSnapshot(), "--data-dir", dir)
+	out := mustRun(t, cleatctl, "snapshot", "restore", theirs.saveSnapshot(), keepRevision, "--data-dir", dir)
 	if !strings.Contains(out, " 4 users and 3 roles ") {
 		t.Errorf("restore printed %s", out)
 	}

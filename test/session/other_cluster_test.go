@@ -61,10 +61,16 @@ func (p *place) recover(t testing.TB) {
 	p.start(t)
 }
 
+// move replaces the cluster by one with another ID and the same history.
+func (p *place) move(t testing.TB) {
+	t.Helper()
+	p.backUp(t)(keepRevision)
+}
+
 // backUp returns the function that restores the present state.
 func (p *place) backUp(t testing.TB) (restore func(flags ...string)) {
 	t.Helper()
-	snapshot := filepath.Join(p.dir, "snapshot.db")
+	snapshot := filepath.Join(t.TempDir(), "snapshot.db")
 	p.must(t, "snapshot save "+snapshot)
 	return func(flags ...string) {
 		t.Helper()
@@ -100,16 +106,14 @@ func awaitExit(t testing.TB, p *testprocess.Process, code int, reason string) {
 
 const otherCluster = "responds in place of cluster"
 
-var bump = []string{"--bump-revision=1000000", "--mark-compacted"}
-
 func TestMakeMirror_StaysWithItsSource(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(t *testing.T, source *place, restore func(...string)){
 		"a new cluster": func(t *testing.T, source *place, _ func(...string)) {
 			source.replace(t, "put x 1", "put x 2", "put x 3", "put x 4", "put x 5", "del x", "put k other")
 		},
-		"an older backup":   func(_ *testing.T, _ *place, restore func(...string)) { restore() },
-		"a raised revision": func(_ *testing.T, _ *place, restore func(...string)) { restore(bump...) },
+		"an older backup":   func(_ *testing.T, _ *place, restore func(...string)) { restore(keepRevision) },
+		"a raised revision": func(_ *testing.T, _ *place, restore func(...string)) { restore() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -117,7 +121,7 @@ func TestMakeMirror_StaysWithItsSource(t *testing.T) {
 			restore := source.backUp(t)
 			mirror := source.background(t, "make-mirror", copy.Endpoint())
 			copy.awaitValue(t, "k", "1")
-			source.recover(t)
+			source.move(t)
 			source.must(t, "del gone")
 			source.must(t, "put k 2")
 			copy.awaitValue(t, "k", "2")
@@ -130,7 +134,7 @@ func TestMakeMirror_StaysWithItsSource(t *testing.T) {
 	}
 }
 
-func TestMakeMirror_ResumesAfterARecovery(t *testing.T) {
+func TestMakeMirror_ResumesInAClusterWithTheSameHistory(t *testing.T) {
 	t.Parallel()
 	for name, flag := range map[string]string{"its keys are compacted": "--prefix=/p/", "it has no keys": "--prefix=/p/new"} {
 		t.Run(name, func(t *testing.T) {
@@ -138,11 +142,22 @@ func TestMakeMirror_ResumesAfterARecovery(t *testing.T) {
 			source, copy := startPlace(t, "put /p/k 1", "put x 1", "put x 2", "compaction 4"), startCleatd(t)
 			source.background(t, "make-mirror", flag, copy.Endpoint())
 			source.awaitOutput(t, "watchers", "/p/")
-			source.recover(t)
+			source.move(t)
 			source.must(t, "put /p/new 2")
 			copy.awaitValue(t, "/p/new", "2")
 		})
 	}
+}
+
+func TestMakeMirror_ExitsWhenItsSourceBeginsANewHistory(t *testing.T) {
+	t.Parallel()
+	source, copy := startPlace(t, "put k 1"), startCleatd(t)
+	mirror := source.background(t, "make-mirror", copy.Endpoint())
+	copy.awaitValue(t, "k", "1")
+	source.must(t, "put k 2")
+	copy.awaitValue(t, "k", "2")
+	source.recover(t)
+	awaitExit(t, mirror, 1, "mirror to an empty prefix")
 }
 
 func TestMakeMirror_RepeatsNoChangeFromBeforeItsCopy(t *testing.T) {
@@ -150,7 +165,7 @@ func TestMakeMirror_RepeatsNoChangeFromBeforeItsCopy(t *testing.T) {
 	source, copy := startPlace(t, "put x 1", "put k 1", "del x"), startPlace(t, "put x own")
 	source.background(t, "make-mirror", copy.Endpoint())
 	copy.awaitValue(t, "k", "1")
-	source.recover(t)
+	source.move(t)
 	source.must(t, "put k 2")
 	copy.awaitValue(t, "k", "2")
 	copy.awaitValue(t, "x", "own")
@@ -171,8 +186,8 @@ func TestMakeMirror_StaysWithItsDestination(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(t *testing.T, copy *place, restore func(...string)){
 		"a new cluster":     func(t *testing.T, copy *place, _ func(...string)) { copy.replace(t) },
-		"an older backup":   func(_ *testing.T, _ *place, restore func(...string)) { restore() },
-		"a raised revision": func(_ *testing.T, _ *place, restore func(...string)) { restore(bump...) },
+		"an older backup":   func(_ *testing.T, _ *place, restore func(...string)) { restore(keepRevision) },
+		"a raised revision": func(_ *testing.T, _ *place, restore func(...string)) { restore() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -199,7 +214,7 @@ func TestRender_ResumesAfterASecondRestore(t *testing.T) {
 	t.Parallel()
 	p := startPlace(t, "put other 1", "put other 2")
 	restore := p.backUp(t)
-	restore(bump...)
+	restore()
 	file := filepath.Join(p.dir, "out")
 	save(t, p.dir, "t", `={{getv "/a" "none"}}`)
 	renderer := p.background(t, "render", filepath.Join(p.dir, "t"), file)

@@ -38,7 +38,8 @@ func makeMirrorCommand() *cli.Command {
 seconds. Leases are not mirrored, and keys that exist only at the destination are
 kept. The changes of one revision appear at the destination together, unless they exceed
 --max-txn-ops or the destination's max-request-bytes. It exits if the source or the
-destination becomes another cluster, unless by a recovery, restore or take-over without a loss.
+destination becomes another cluster that lacks a mirrored change, and if the source compacts
+its history, as in a recovery, before the mirror has read it.
 
 Examples:
   cleatctl make-mirror 10.1.0.1:2379 --dest-cacert=ca.crt --dest-cert=a.crt --dest-key=a.key
@@ -134,6 +135,10 @@ func makeMirror(c *cli.Context) error {
 	err = m.fromPin.Run(c.Context, m.from.ActiveConnection(), clusterpin.LostNothing, func(context.Context) error { return m.run(c.Context) })
 	if errors.As(err, new(clusterpin.ChangedError)) {
 		return m.explainChange(err)
+	}
+	if errors.Is(err, rpctypes.ErrCompacted) {
+		return fmt.Errorf("%w; the source has compacted changes that may be missing, as a recovery, a restore and "+
+			"a forced take-over do: mirror to an empty prefix, because a new copy deletes no keys", err)
 	}
 	if m.done > 0 {
 		err = fmt.Errorf("%w; the mirror is complete up to revision %d: continue with --rev %d", err, m.done, m.done+1)
