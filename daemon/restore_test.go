@@ -82,7 +82,7 @@ func TestRestore_AllDataAlsoForNewMembers(t *testing.T) {
 	want := old.hashKV()
 	file := old.backup()
 	o := advertisedOptions(t, "new")
-	r, err := Restore(o, RestoreOptions{File: file})
+	r, err := Restore(o, RestoreOptions{File: file, KeepHistory: true})
 	if err != nil || r.Revision != want.Header.Revision || r.Leases != 1 || r.Users != 1 {
 		t.Fatalf("%+v %v", r, err)
 	}

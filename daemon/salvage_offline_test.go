@@ -178,7 +178,7 @@ func salvageDir(t *testing.T, dir string) (*salvage.Report, error) {
 // restoreSalvaged restores a snapshot with the key that its report names.
 func restoreSalvaged(t *testing.T, r *salvage.Report) Options {
 	t.Helper()
-	o, options := testOptions(t, shortDir(t)), RestoreOptions{File: r.File}
+	o, options := testOptions(t, shortDir(t)), RestoreOptions{File: r.File, KeepHistory: true}
 	if r.ClusterKey != "" {
 		options.ClusterKey, _ = os.ReadFile(r.ClusterKey)
 	}

@@ -176,5 +176,5 @@ func (m *member) restart(t testing.TB) {
 // restore fills the member's data directory from a snapshot of etcd.
 func (m *member) restore(t testing.TB, snapshot string) {
 	t.Helper()
-	run(t, program(t, "bin/cleatd", "build"), append([]string{"restore", snapshot}, m.args...)...)
+	run(t, program(t, "bin/cleatd", "build"), append([]string{"restore", snapshot, "--bump-revision=0"}, m.args...)...)
 }

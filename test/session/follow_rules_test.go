@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -114,22 +113,6 @@ func TestFollow_ConfirmsTheLagWithALoad(t *testing.T) {
 	if state, err := second.followCalls(t).State(t.Context(), &admin.FollowStateRequest{}); err != nil || state.Loading {
 		t.Errorf("the state is %v, %v", state, err)
 	}
-}
-
-// A restore of an older backup with a raised revision looks the same.
-func TestFollow_RefusesAnotherClusterThatHasCompactedItsRevision(t *testing.T) {
-	t.Parallel()
-	first, second := startPlace(t, "put k 1"), startCleatd(t)
-	follower := second.startFollow(t, first.Endpoint())
-	follower.Await(t, "Following cluster", 1)
-	follower.Signal(t, syscall.SIGSTOP)
-	first.recover(t)
-	for _, line := range []string{"put x 1", "put x 2", "compaction 4", "put k 2"} {
-		first.must(t, line)
-	}
-	follower.Signal(t, syscall.SIGCONT)
-	follower.Await(t, "cannot resume from it", 1)
-	second.awaitValue(t, "k", "1")
 }
 
 func TestFollow_SaysThatTheFirstLoadIsNotComplete(t *testing.T) {

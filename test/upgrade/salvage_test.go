@@ -23,7 +23,8 @@ func TestDataDirectory_IsSalvaged(t *testing.T) {
 			if out, err := h.run("cleatd", "salvage", old, file); err != nil || !strings.Contains(out, "Nothing that this member had stored is missing") {
 				t.Fatalf("salvage: %v %s", err, out)
 			}
-			out, err := h.run("cleatd", "restore", file, "--name=one", "--data-dir="+data, "--cluster-key="+filepath.Join(old, "pki", "cluster.key"))
+			out, err := h.run("cleatd", "restore", file, "--bump-revision=0", "--name=one",
+				"--data-dir="+data, "--cluster-key="+filepath.Join(old, "pki", "cluster.key"))
 			h.log = "wal"
 			if err != nil {
 				t.Fatalf("restore: %v %s", err, out)

@@ -87,7 +87,8 @@ func TestBackup_IsRestored(t *testing.T) {
 			if err := os.RemoveAll(filepath.Join(h.dir, "data")); err != nil {
 				t.Fatal(err)
 			}
-			out, err := h.run("cleatd", "restore", filepath.Join(h.dir, "backup.db"), "--name=one", "--data-dir="+filepath.Join(h.dir, "data"),
+			out, err := h.run("cleatd", "restore", filepath.Join(h.dir, "backup.db"), "--bump-revision=0",
+				"--name=one", "--data-dir="+filepath.Join(h.dir, "data"),
 				"--raft-log="+h.log, "--cluster-key="+filepath.Join(h.dir, "cluster-key.age"),
 				"--passphrase-file="+filepath.Join(filepath.Dir(archive), "passphrase.txt"))
 			if err != nil {
