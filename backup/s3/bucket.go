@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -232,10 +233,24 @@ func (t target) Remove(ctx context.Context, name string) error {
 	return b.explain(ctx, undeletable(err))
 }
 
-// undeletable adds [archive.ErrUndeletable] to the error of a deletion that was refused.
+// undeletable adds [archive.ErrUndeletable] to the error of a deletion that a policy or a lock has
+// refused.
 func undeletable(err error) error {
-	if code := minio.ToErrorResponse(err).StatusCode; code == http.StatusForbidden || code == http.StatusMethodNotAllowed {
+	if isRefusal(minio.ToErrorResponse(err)) {
 		return fmt.Errorf("%w: %w", archive.ErrUndeletable, err)
 	}
 	return err
+}
+
+// isRefusal decides by the error code, because a status has several meanings: 409 is a lock or a
+// conflict that passes, and 403 a policy or a request that the server could not authenticate. Servers
+// have codes of their own for retention rules, so the status decides for an unknown code.
+func isRefusal(said minio.ErrorResponse) bool {
+	switch {
+	case said.Code == "ObjectLockedByBucketPolicy": // Cloudflare R2
+		return true
+	case said.Code == "RequestTimeTooSkewed", slices.Contains(slices.Concat(wrongKeys, wrongToken), said.Code):
+		return false
+	}
+	return said.StatusCode == http.StatusForbidden || said.StatusCode == http.StatusMethodNotAllowed
 }

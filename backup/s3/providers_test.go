@@ -4,13 +4,18 @@ package s3
 
 import (
 	"bytes"
+	"context"
 	"errors"
+	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/minio/minio-go/v7"
 
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/internal/testsupport/s3server"
@@ -87,5 +92,87 @@ func TestBucket_RequestsNoChecksumThatTheLibraryRefuses(t *testing.T) {
 		if err != nil || b.uploadOptions(1).SendContentMd5 != want {
 			t.Errorf("%q: %v, want a checksum: %t", endpoint, err, want)
 		}
+	}
+}
+
+func TestBucket_TellsALockByItsErrorCode(t *testing.T) {
+	for _, c := range []struct {
+		status int
+		code   string
+		isLock bool
+	}{
+		{http.StatusConflict, "ObjectLockedByBucketPolicy", true},
+		{http.StatusForbidden, "ObjectLockedByBucketPolicy", true},
+		{http.StatusForbidden, "SomeRetentionRule", true},
+		{http.StatusConflict, "OperationAborted", false},
+		{http.StatusForbidden, "SignatureDoesNotMatch", false},
+		{http.StatusForbidden, "RequestTimeTooSkewed", false},
+	} {
+		t.Run(fmt.Sprint(c.status, c.code), func(t *testing.T) {
+			m := s3server.StartMemory(t)
+			locked := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if r.Method != http.MethodDelete {
+					m.ServeHTTP(w, r)
+					return
+				}
+				w.WriteHeader(c.status)
+				fmt.Fprintf(w, "<Error><Code>%s</Code><Message>no</Message></Error>", c.code)
+			}))
+			defer locked.Close()
+			b := open(t, s3server.Server{URL: locked.URL}, keys, 1)
+			saved, err := b.Save(t.Context(), archive.Backup{Time: noon}, strings.NewReader("data"), never)
+			all, listErr := b.List(t.Context())
+			if listErr != nil || (err == nil) != c.isLock || slices.Contains(all, saved) != c.isLock {
+				t.Errorf("after %v the bucket has %v, %v", err, all, listErr)
+			}
+			if err := b.Objects().Remove(t.Context(), "x"); err == nil || errors.Is(err, archive.ErrUndeletable) != c.isLock {
+				t.Errorf("remove: %v", err)
+			}
+		})
+	}
+}
+
+// dialedAddress returns where a request for a bucket would go. The transport resolves no name, has no
+// proxy, and opens no connection.
+func dialedAddress(t *testing.T, s Server, bucket string) string {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	dialed := make(chan string, attempts)
+	dial := func(_ context.Context, _, address string) (net.Conn, error) {
+		dialed <- address
+		cancel()
+		return nil, errors.New("the test has no network")
+	}
+	usual := minio.DefaultTransport
+	defer func() { minio.DefaultTransport = usual }()
+	minio.DefaultTransport = func(bool) (*http.Transport, error) { return &http.Transport{DialContext: dial}, nil }
+	b, err := New(s, Location{Bucket: bucket}, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := b.List(ctx); len(dialed) == 0 {
+		t.Fatalf("nothing was dialed: %v", err)
+	}
+	return <-dialed
+}
+
+func TestBucket_DialsTheEndpointThatWasGiven(t *testing.T) {
+	for _, c := range []struct{ endpoint, bucket, want string }{
+		{"s3.eu-west-1.amazonaws.com", "backups", "backups.s3.eu-west-1.amazonaws.com:443"},
+		{"s3.eu-west-1.amazonaws.com", "our.backups", "s3.eu-west-1.amazonaws.com:443"},
+		{"s3.eu-west-1.amazonaws.com:8443", "backups", "backups.s3.eu-west-1.amazonaws.com:8443"},
+		{"s3.dualstack.eu-west-1.amazonaws.com", "backups", "backups.s3.dualstack.eu-west-1.amazonaws.com:443"},
+		{"s3.dualstack.eu-west-1.amazonaws.com", "our.backups", "s3.dualstack.eu-west-1.amazonaws.com:443"},
+		{"s3.cn-north-1.amazonaws.com.cn", "backups", "backups.s3.cn-north-1.amazonaws.com.cn:443"},
+		{"s3.xx-new-1.amazonaws.com", "backups", "backups.s3.xx-new-1.amazonaws.com:443"},
+		{"s3.example.org", "backups", "s3.example.org:443"},
+	} {
+		if got := dialedAddress(t, Server{Endpoint: "https://" + c.endpoint, Keys: keys}, c.bucket); got != c.want {
+			t.Errorf("the bucket %s at %s is dialed as %s, want %s", c.bucket, c.endpoint, got, c.want)
+		}
+	}
+	const want = "backups.s3.dualstack.eu-west-1.amazonaws.com:443"
+	if got := dialedAddress(t, Server{Region: "eu-west-1", Keys: keys}, "backups"); got != want {
+		t.Errorf("without an endpoint it dials %s, want %s", got, want)
 	}
 }

@@ -8,9 +8,11 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"strings"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
 	_ "golang.org/x/crypto/x509roots/fallback" // containers have no CA certificates of a system
 
 	"github.com/cleatd/cleat/backup/archive"
@@ -86,8 +88,25 @@ func New(s Server, at Location, cluster uint64) (*Bucket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("backup-s3-endpoint: %w", err)
 	}
+	keepRegionalEndpoint(client.Client, *endpoint, at.Bucket)
 	b.client = *client
 	return b, nil
+}
+
+// keepRegionalEndpoint makes the client dial a regional endpoint of Amazon as it was given. The library
+// would replace it by the region's dual-stack name, which a private endpoint does not serve, and by that
+// of us-east-1 if it does not know the region.
+//
+// Amazon's global endpoint still resolves to the bucket's region, and that of S3 Express to its zone.
+func keepRegionalEndpoint(client *minio.Client, endpoint url.URL, bucket string) {
+	if s3utils.GetRegionFromURL(endpoint) == "" {
+		return
+	}
+	client.SetS3EnableDualstack(strings.Contains(endpoint.Host, "dualstack."))
+	// Despite its name, this call only sets the host. The library refuses it for a bucket with a dot.
+	if !strings.Contains(bucket, ".") && !s3utils.IsAmazonExpressRegionalEndpoint(endpoint) {
+		client.SetS3TransferAccelerate(endpoint.Host)
+	}
 }
 
 func bucketLookup(addressing string, endpoint *url.URL) (minio.BucketLookupType, error) {

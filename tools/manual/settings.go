@@ -246,7 +246,9 @@ of AWS_ROLE_ARN, at AWS_ENDPOINT_URL_STS (default: Amazon's for a bucket there, 
 from the metadata service of EC2, or from the agent of ECS or EKS Pod Identity. No other value contacts a metadata service, and none
 falls back to another.`,
 	"backup-s3-endpoint": `With an http URL, others on the network can read and alter the requests. If backup-recipients is "none", that reveals
-all keys, values and password hashes. It always reveals a token of web-identity that is sent there.`,
+all keys, values and password hashes. It always reveals a token of web-identity that is sent there.
+Behind a private endpoint of Amazon, give the region's name, such as https://s3.eu-west-1.amazonaws.com, because the
+default resolves to dual-stack names.`,
 	"backup-s3-region":     `Set it if the keys are not permitted to query the region of the bucket.`,
 	"backup-s3-addressing": `auto uses the host name for the providers that are known to need it, such as Amazon, and the path for all others.`,
 	"backup-s3-ca-file":    `For a private server whose certificate is from a CA of your own. Only this file is trusted then.`,
