@@ -10,3 +10,8 @@ const (
 	// AgentNamespaceTrailer is the prefix that the agent adds to the client's keys.
 	AgentNamespaceTrailer = "cleat-agent-namespace-bin"
 )
+
+// LinearizableKey in the metadata of etcd's Snapshot request, with any value, makes the snapshot a
+// linearizable read: it has every write that was acknowledged before the request. etcd and cleat 0.1.0
+// ignore it.
+const LinearizableKey = "cleat-linearizable"

@@ -3,6 +3,7 @@
 package api
 
 import (
+	"context"
 	"crypto/sha256"
 	"errors"
 	"io"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/accesslog"
 )
 
@@ -41,6 +43,10 @@ func (s *maintenanceServer) snapshot(stream *rpcStream) (err error) {
 			logAdministration(stream.ctx, s.log, &stream.Caller, "", accesslog.Grant{}, err)
 		}
 	}()
+	// This comes first, so that the rules that permit the snapshot are as new as its data.
+	if err := s.syncIfRequested(stream.ctx); err != nil {
+		return err
+	}
 	if err := stream.awaitAdmin(stream.ctx); err != nil {
 		return err
 	}
@@ -70,6 +76,21 @@ func (s *maintenanceServer) snapshot(stream *rpcStream) (err error) {
 	s.metrics.snapshots.Observe(time.Since(began).Seconds())
 	s.log.Info("snapshot sent", "bytes", saved.Size(),
 		"making", made.Sub(began).Round(time.Millisecond), "sending", time.Since(made).Round(time.Millisecond))
+	return nil
+}
+
+// syncIfRequested implements [admin.LinearizableKey].
+func (s *maintenanceServer) syncIfRequested(ctx context.Context) error {
+	if _, given := metadataValue(ctx, admin.LinearizableKey); !given {
+		return nil
+	}
+	const serializable = false
+	if err := s.awaitReadable(ctx, time.Now(), serializable); err != nil {
+		return status.Errorf(codes.FailedPrecondition,
+			"cleat: this member cannot confirm that its data is current (%s): "+
+				"use another member, or add --consistency s to save data that may be stale",
+			status.Convert(err).Message())
+	}
 	return nil
 }
 

@@ -304,7 +304,7 @@ func (m *machine) recoverStopped() error {
 
 // backup saves a snapshot and the cluster key in place of the fleet's last ones.
 func (m *machine) backup() error {
-	if _, err := m.ctl("snapshot", "save", m.fleet.path("backup.db")); err != nil {
+	if _, err := m.ctl("snapshot", "save", "--consistency=s", m.fleet.path("backup.db")); err != nil {
 		return err
 	}
 	key, err := os.ReadFile(filepath.Join(m.dataDir(), "pki", "cluster.key"))

@@ -40,15 +40,15 @@ func (s *Service) Save(ctx context.Context, c *settings.Config, done, total *ato
 // a backup that another member has saved meanwhile, with a user or a lease that this snapshot
 // lacks. The two could have the same revision, and this member would delete the better one.
 //
-// A member without a quorum gets no read index, and may be stale. It deletes nothing. It may still
-// save a backup, which can be the last chance to do so, but only one with a higher revision
-// than every listed backup.
+// A member without a quorum gets no read index, and may be stale. It deletes nothing, and refuses a
+// manual backup, which the operator would take for current. It may still save a scheduled one, which
+// can be the last chance to do so, but only with a higher revision than every listed backup.
 func (s *Service) makeBackup(
 	ctx context.Context, c *settings.Config, kind backupKind, done, total *atomic.Int64,
 ) (_ archive.Backup, err error) {
 	if s.State.Salvages() { // its state may have entries that were never committed
 		return archive.Backup{}, status.Error(codes.FailedPrecondition,
-			"cleat: a member that is being salvaged saves no backups: use cleatctl snapshot save")
+			"cleat: a member that is being salvaged saves no backups: use cleatctl snapshot save --consistency s")
 	}
 	keep, err := archive.ParseKeep(c.BackupKeep)
 	if err != nil {
@@ -66,7 +66,7 @@ func (s *Service) makeBackup(
 	}
 	current := s.catchUp(ctx)
 	if !current {
-		if err := s.checkAheadOfBackups(before); err != nil {
+		if err := s.checkWithoutQuorum(kind, before); err != nil {
 			return archive.Backup{}, err
 		}
 	}
@@ -187,15 +187,21 @@ func (s *Service) listAndMark(ctx context.Context, store archive.MarkingStore) (
 // needsMarker reports whether a backup is ahead of a cluster at that revision, and has no marker.
 func needsMarker(b archive.Backup, revision int64) bool { return b.Revision > revision && !b.Diverged }
 
-// checkAheadOfBackups is for a member without a quorum. It refuses a backup that may lack something
-// that an existing one has.
+// checkWithoutQuorum refuses a manual backup, and a scheduled one that may lack something that an
+// existing one has.
 //
 // Users, roles and leases do not raise the revision. So a stale member can be at the revision of
 // the newest backup, and still lack a user that the backup has. Its own backup would have the later
 // time, and a restore would take it. Only a higher revision proves that this member is ahead.
-func (s *Service) checkAheadOfBackups(all []archive.Backup) error {
+func (s *Service) checkWithoutQuorum(kind backupKind, all []archive.Backup) error {
 	if s.Node.Status().Replaying {
 		return s.errNotReplayed()
+	}
+	const advice = "use another member, or start those that are down; " +
+		"cleatctl snapshot save --consistency s still saves this member's data"
+	if kind == manualBackup {
+		return status.Error(codes.FailedPrecondition,
+			"cleat: this member cannot catch up, so its data may be stale: "+advice)
 	}
 	if len(all) == 0 {
 		return nil
@@ -206,7 +212,6 @@ func (s *Service) checkAheadOfBackups(all []archive.Backup) error {
 		return nil
 	}
 	return status.Errorf(codes.FailedPrecondition,
-		"cleat: this member is at revision %d, may be behind the backup %s, and cannot catch up: "+
-			"use another member, or start those that are down; cleatctl snapshot save still saves this member's data",
+		"cleat: this member is at revision %d, may be behind the backup %s, and cannot catch up: "+advice,
 		revision, highest.Name())
 }

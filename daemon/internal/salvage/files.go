@@ -116,7 +116,7 @@ func lockAgainstMember(dir string) (unlock func(), err error) {
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		unlock()
 		return nil, settings.Refusef("%q is in use: stop cleatd first, "+
-			"or save a running member's data with cleatctl snapshot save", dir)
+			"or save a running member's data with cleatctl snapshot save --consistency s", dir)
 	}
 	return unlock, nil
 }

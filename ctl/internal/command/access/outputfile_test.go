@@ -44,7 +44,7 @@ func namedOutputs(t *testing.T) map[string]func(path string) (code int, stdout, 
 			return ctltest.Run(t, "ca", "key", "export", path, "--passphrase-file", pass, "--socket", keySocket)
 		},
 		"snapshot save": func(path string) (int, string, string) {
-			return ctltest.Run(t, "snapshot", "save", path, "--socket", snapshotSocket)
+			return ctltest.Run(t, "snapshot", "save", path, "--consistency", "s", "--socket", snapshotSocket)
 		},
 	}
 }

@@ -48,7 +48,8 @@ Example:
 				Name: "now", Usage: "Make a backup now",
 				Description: `Waits until the backup was read back and verified. It has "manual" in its name,
 and stays until you delete its file. It deletes no other backup, and the settings
-backup-every and backup-keep do not count it.
+backup-every and backup-keep do not count it. It has every write that was acknowledged
+before the command, so the member needs a quorum.
 
 Example:
   cleatctl backup now`,

@@ -20,10 +20,14 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 )
@@ -41,12 +45,16 @@ func snapshotCommand() *cli.Command {
 				ArgsUsage: "FILE",
 				Description: `FILE has the format of etcd's snapshots, so that etcd can restore it, too. It is
 replaced only when the snapshot is complete, and is readable only by you. FILE can
-also be a pipe, or - for standard output. There is no timeout unless
+also be a pipe, or - for standard output. The transfer has no timeout unless
 --command-timeout is given.
+
+The snapshot has every write that was acknowledged before the command, so the member
+needs a quorum. --consistency s saves the data that a member has, which may be stale.
 
 Examples:
   cleatctl snapshot save backup.db
   cleatctl snapshot save - | gzip > backup.db.gz`,
+				Flags:  []cli.Flag{cmdline.ConsistencyFlag()},
 				Action: snapshotSave,
 			},
 			{
@@ -68,6 +76,10 @@ func snapshotSave(c *cli.Context) error {
 	if c.NArg() != 1 {
 		return cmdline.Errorf("snapshot save takes one argument, the FILE to write, not %d", c.NArg())
 	}
+	serializable, err := cmdline.Serializable(c)
+	if err != nil {
+		return err
+	}
 	return connect.WithConnection(c, output.AnyFormat, connect.Choose, func(_ context.Context, s *connect.Session) error {
 		if n := len(s.Endpoints()); n != 1 {
 			return cmdline.Errorf("a snapshot is taken from one member: use one of the %d endpoints", n)
@@ -76,6 +88,12 @@ func snapshotSave(c *cli.Context) error {
 		defer stop()
 		ctx, cancel := connect.WithOptionalTimeout(ctx, c)
 		defer cancel()
+		if !serializable {
+			if err := checkCurrent(ctx, s); err != nil {
+				return err
+			}
+			ctx = metadata.AppendToOutgoingContext(ctx, admin.LinearizableKey, "true")
+		}
 		path := c.Args().First()
 		receive := func(ctx context.Context, to io.Writer) (string, error) { return receiveSnapshot(ctx, s, to) }
 		got, err := saveSnapshot(ctx, receive, c.App.Writer, path)
@@ -92,6 +110,25 @@ func snapshotSave(c *cli.Context) error {
 		}
 		return s.Out.PrintLine(got, "%s", text)
 	})
+}
+
+// checkCurrent makes a linearizable read that needs no permission for a key.
+//
+// That alone would not make the snapshot current: an agent or a load balancer may pass the next request
+// to another member. So the request for the snapshot has [admin.LinearizableKey], and its member repeats
+// the read. This one is for etcd and older members, which ignore that key.
+func checkCurrent(ctx context.Context, s *connect.Session) error {
+	ctx, cancel := connect.WithTimeout(ctx, s.CLI)
+	defer cancel()
+	_, err := s.MemberList(ctx)
+	if err == nil {
+		return nil
+	}
+	if !failure.IsUnserved(err) && failure.ErrorCode(err) != codes.FailedPrecondition { // as of a wrong password
+		return fmt.Errorf("request a snapshot: %w", err)
+	}
+	return failure.Explained(fmt.Errorf("the member cannot confirm that its data is current (%w): "+
+		"use another member, or add --consistency s to save data that may be stale", err))
 }
 
 // savedSnapshot is the result as JSON.

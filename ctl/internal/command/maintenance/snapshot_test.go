@@ -13,6 +13,12 @@ import (
 	"strings"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
 )
@@ -116,4 +122,50 @@ exit $EXIT
 	if code, _, stderr := ctltest.Run(t, "snapshot", "restore", "backup.db"); code != failure.ExitFailed || !strings.HasPrefix(stderr, "cleatd: 2\ncleatctl: restore: ") || !strings.Contains(stderr, "exited with code 2, see above") {
 		t.Errorf("exit code %d, %q", code, stderr)
 	}
+}
+
+// snapshotMember sends pages of the letter l for a linearizable request, and otherwise of s.
+type snapshotMember struct {
+	pb.UnimplementedClusterServer
+	pb.UnimplementedMaintenanceServer
+	hasQuorum bool
+}
+
+func (m snapshotMember) MemberList(_ context.Context, r *pb.MemberListRequest) (*pb.MemberListResponse, error) {
+	if r.Linearizable && !m.hasQuorum {
+		return nil, rpctypes.ErrGRPCTimeout
+	}
+	return new(pb.MemberListResponse), nil
+}
+
+func (snapshotMember) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServer) error {
+	if metadata.ValueFromIncomingContext(out.Context(), admin.LinearizableKey) != nil {
+		return out.Send(&pb.SnapshotResponse{Blob: snapshotOf('l')})
+	}
+	return out.Send(&pb.SnapshotResponse{Blob: snapshotOf('s')})
+}
+
+func (m snapshotMember) serve(t *testing.T) string {
+	return ctltest.Serve(t, new(ctltest.Admin), func(s grpc.ServiceRegistrar) {
+		pb.RegisterClusterServer(s, m)
+		pb.RegisterMaintenanceServer(s, m)
+	})
+}
+
+func TestSnapshotSave_IsCurrentUnlessItIsSerializable(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "backup.db")
+	save := func(m snapshotMember, wantCode int, wantPages byte, flags ...string) (stderr string) {
+		t.Helper()
+		code, _, stderr := ctltest.Run(t, append([]string{"snapshot", "save", path, "--socket", m.serve(t)}, flags...)...)
+		if got, err := os.ReadFile(path); code != wantCode || !bytes.Equal(got, snapshotOf(wantPages)) {
+			t.Errorf("%v: exit code %d, the file begins with %.1q: %v, %s", flags, code, got, err, stderr)
+		}
+		return stderr
+	}
+	save(snapshotMember{hasQuorum: true}, failure.ExitOK, 'l')
+	stderr := save(snapshotMember{}, failure.ExitFailed, 'l', "--command-timeout=200ms")
+	if !strings.Contains(stderr, "--consistency s") {
+		t.Errorf("the refusal is %q", stderr)
+	}
+	save(snapshotMember{}, failure.ExitOK, 's', "--consistency", "s")
 }

@@ -146,12 +146,15 @@ func (m *machine) slowSnapshots(d dice, longest time.Duration) (heal func()) {
 	return together(disarm, func() { close(over) })
 }
 
+// withoutQuorum makes saveSnapshot take the data that the member has.
+const withoutQuorum = "--consistency=s"
+
 // saveSnapshot runs cleatctl snapshot save, which may fail.
-func (m *machine) saveSnapshot(ctx context.Context) (*snapshot, error) {
+func (m *machine) saveSnapshot(ctx context.Context, flags ...string) (*snapshot, error) {
 	c, served := m.cluster, m.served
 	c.backups.files++
 	path := filepath.Join(host.Root, fmt.Sprint("snapshot-", c.backups.files, ".db"))
-	if _, err := m.cleatctl(ctx, "snapshot", "save", path); err != nil {
+	if _, err := m.cleatctl(ctx, append([]string{"snapshot", "save", path}, flags...)...); err != nil {
 		return nil, err
 	}
 	s, _ := c.readSnapshot(path)

@@ -213,7 +213,7 @@ func (a *aftermath) loseMajority(survivors []*machine, byPartition bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	if m := pick(a.dice, survivors...); a.oneIn(2) {
-		_, _ = m.saveSnapshot(ctx) // it checks the result, if there is one
+		_, _ = m.saveSnapshot(ctx, withoutQuorum) // it checks the result, if there is one
 	} else {
 		_, _ = m.cleatctl(ctx, "backup", "now") // noteBackup checks it
 	}

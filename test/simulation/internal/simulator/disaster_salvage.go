@@ -92,7 +92,7 @@ func (a *aftermath) findCorruption(m *machine) {
 			err = a.deleteScratch(ctx, m)
 		}
 		if err == nil {
-			_, err = m.saveSnapshot(ctx)
+			_, err = m.saveSnapshot(ctx, withoutQuorum)
 		}
 		if m.refused != nil {
 			return nil
@@ -128,7 +128,7 @@ func (a *aftermath) readSalvaged(m *machine, starts bool) *snapshot {
 	}
 	had := m.served
 	m.served.revision = 0 // it may stop before that
-	s, _ := m.saveSnapshot(ctx)
+	s, _ := m.saveSnapshot(ctx, withoutQuorum)
 	m.served = had
 	return s
 }

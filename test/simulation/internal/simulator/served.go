@@ -87,7 +87,7 @@ func (m *machine) checkServed(conn *grpc.ClientConn, patient bool) {
 func (m *machine) checkSnapshot() {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	if s, err := m.saveSnapshot(ctx); err == nil {
+	if s, err := m.saveSnapshot(ctx, withoutQuorum); err == nil {
 		_ = os.Remove(s.path) // it only takes memory
 	}
 }
