@@ -36,6 +36,7 @@ type archiver struct {
 	store      objects.Store // nil until the first look
 	chain      *chain.Chain
 	listed     time.Time     // when all of the chain was listed last
+	rechecked  time.Time     // when all that its newest moment needs was listed last
 	salt       []byte        // see mask
 	tip        *chain.Object // the next piece begins here; nil: the chain needs a base first
 	newest     *chain.Object // that a base and pieces lead to; may be nil
@@ -48,7 +49,7 @@ type archiver struct {
 	looked    time.Time      // when the last step began
 	lacked    uint64         // the entry after the chain's end, if that step found it behind
 	written   chain.Position // the end of this member's last object
-	announced bool           // it has written to the ledger to trigger a takeover
+	announced bool           // it has written to the ledger to trigger a takeover, which is pending
 	writes    bool           // the last step has found that it is this member's turn
 	failure   error          // of the last step
 
@@ -128,9 +129,10 @@ func (a *archiver) isDue() bool {
 
 // isListingStale reports whether an idle member must look at the target. A copy of this cluster may
 // have continued the chain after a gap, and prunes what precedes that gap when it leaves the window.
-// This member must have begun another chain by then.
+// This member must have begun another chain by then. The objects of an idle chain may be deleted, too.
 func (a *archiver) isListingStale() bool {
-	return time.Since(a.listed) > relistInterval || time.Since(a.looked) > a.config.ContinuousBackupKeep/2
+	return time.Since(a.listed) > relistInterval || time.Since(a.looked) > a.config.ContinuousBackupKeep/2 ||
+		a.isRecheckDue()
 }
 
 // mayNeedJob reports whether a step may find a job to start, although the chain lacks no change.
@@ -173,6 +175,9 @@ func (a *archiver) step(ctx context.Context) error {
 	}
 	// A ledger write triggers a takeover if the chain needs a base and has no writer.
 	tipIsRestorable := a.restorable == tip
+	if tipIsRestorable {
+		a.announced = false
+	}
 	if !a.stopping && !a.announced && !tipIsRestorable {
 		err := a.writeLedger(ctx, state.Op{Key: []byte(wantsBaseKey), Value: []byte{}})
 		a.announced = err == nil

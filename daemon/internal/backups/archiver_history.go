@@ -119,13 +119,35 @@ func (a *archiver) hasSettledOnChain() bool {
 	return isInUse || a.chain.Number > 1
 }
 
-// updateListing lists only the chain's end, unless the complete listing is old, or the chain waits
-// for a new base, which another member may complete at any index.
+// updateListing usually lists only the chain's end. It lists all if the complete listing is old, or if
+// the chain waits for a new base, which another member may complete at any index.
 func (a *archiver) updateListing(ctx context.Context) error {
 	if time.Since(a.listed) > relistInterval || a.isBroken(a.chain.Newest()) {
 		return a.relist(ctx)
 	}
-	return a.chain.Refresh(ctx)
+	if !a.isRecheckDue() {
+		return a.chain.Refresh(ctx)
+	}
+	if err := a.chain.Recheck(ctx); err != nil {
+		return err
+	}
+	a.rechecked = time.Now()
+	return nil
+}
+
+func (a *archiver) isRecheckDue() bool {
+	if a.chain == nil {
+		return false
+	}
+	return time.Since(a.rechecked) > recheckInterval(a.config.ContinuousBackupEvery, a.chain.RecheckNames())
+}
+
+// recheckInterval returns how long the status may rely on objects that a cleanup job or a failed file
+// server has deleted. A recheck covers the pieces of at most a day, whatever the length of the chain,
+// and takes a request for each 1,000 names. The interval grants it one request in the time of ten pieces.
+func recheckInterval(every time.Duration, names int) time.Duration {
+	requests := time.Duration(1 + names/1000)
+	return min(10*every*requests, 5*time.Minute)
 }
 
 // checkVanished sets a.lost if the chain had something to restore, and no longer has. It compares
@@ -162,7 +184,7 @@ func (a *archiver) relist(ctx context.Context) error {
 		return err
 	}
 	a.chain = whole
-	a.listed = time.Now()
+	a.listed, a.rechecked = time.Now(), time.Now()
 	return nil
 }
 
@@ -220,7 +242,7 @@ func (a *archiver) chooseChain(ctx context.Context) (relation, error) {
 // switchTo forgets what the archiver knew of the previous chain. c has just been listed.
 func (a *archiver) switchTo(c *chain.Chain) {
 	a.chain = c
-	a.listed = time.Now()
+	a.listed, a.rechecked = time.Now(), time.Now()
 	a.base = nil
 	a.newest = nil
 	a.restorable = nil

@@ -155,8 +155,9 @@ func (a *archiver) publish() {
 		} else if failure == "" && was != "" {
 			a.log.Info("the continuous backup works again", "to", on.status.To)
 		}
-		// The chain may have been behind before the start.
-		if on.index == 0 && a.restorable != nil && a.restorable.Revision < a.Store.Revision() {
+		// The chain may have been behind before the start, or may have lost an object.
+		wentBack := a.restorable != nil && (on.index == 0 || a.restorable.To.Index < on.index)
+		if wentBack && a.restorable.Revision < a.Store.Revision() {
 			on.covered = slices.MinFunc([]time.Time{on.covered, a.restorable.Time.Add(-time.Second)}, time.Time.Compare)
 		}
 		on.status.Failure, on.status.Newest, on.index = failure, chain.Moment{}, 0

@@ -28,7 +28,7 @@ func List(ctx context.Context, s objects.Store, cluster uint64) (ids []ID, err e
 	return ids, err
 }
 
-// Chain is the listing of a chain. Only Refresh changes it, and writes do not.
+// Chain is the listing of a chain. Only Refresh and Recheck change it, and writes do not.
 type Chain struct {
 	ID
 	store objects.Store
@@ -54,8 +54,39 @@ func (c *Chain) path(name string) string { return c.ID.String() + "/" + name }
 // of thousands of pieces, and so misses what was deleted before that. If the newest object that
 // could be restored is gone, it lists everything.
 func (c *Chain) Refresh(ctx context.Context) error {
+	return c.listFrom(ctx, c.refreshIndex(c.Newest()))
+}
+
+// Recheck is Refresh for all that a restore of the newest moment needs: the last base, and the pieces
+// after it. If one of them is gone, the newest moment may depend on earlier objects, and Recheck lists
+// those too.
+func (c *Chain) Recheck(ctx context.Context) error {
+	from := c.recheckIndex()
+	if err := c.listFrom(ctx, from); err != nil {
+		return err
+	}
+	if c.recheckIndex() < from {
+		return c.listFrom(ctx, 0)
+	}
+	return nil
+}
+
+// RecheckNames returns about how many names Recheck lists.
+func (c *Chain) RecheckNames() int { return len(c.objects) - c.search(c.recheckIndex()) }
+
+// recheckIndex returns the index from which Recheck lists.
+func (c *Chain) recheckIndex() uint64 {
 	newest := c.Newest()
-	from := c.refreshIndex(newest)
+	base, _ := newest.LastBase()
+	if base == nil {
+		return 0
+	}
+	return min(base.To.Index, c.refreshIndex(newest))
+}
+
+// listFrom replaces the objects that end at an index or later by a new listing.
+func (c *Chain) listFrom(ctx context.Context, from uint64) error {
+	newest := c.Newest()
 	listed, err := c.store.List(ctx, c.path(""), indexText(from))
 	if err != nil {
 		return err
@@ -63,8 +94,7 @@ func (c *Chain) Refresh(ctx context.Context) error {
 	isPartial := from > 0
 	isNewest := func(i objects.Info) bool { return i.Name == newest.Name() }
 	if isPartial && !slices.ContainsFunc(listed, isNewest) {
-		c.objects = nil
-		return c.Refresh(ctx)
+		return c.listFrom(ctx, 0)
 	}
 
 	found, orphans := parseListing(listed)
