@@ -204,6 +204,9 @@ func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
 			return err
 		}
 	}
+	if m.sudo {
+		packaged.ReadAlsoAsOwner(m.config.DataDir)
+	}
 	identities, _ := agefile.ParseIdentities(o.Identity) // there are none, or readIdentity has checked them
 	end := reportProgress(c.Int(progressFlag), o.Progress)
 	r, err := source.Write(context.Background(), source.Request{

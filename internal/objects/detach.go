@@ -5,14 +5,12 @@ package objects
 import (
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/cleatd/cleat/internal/fsuser"
 )
 
 const (
@@ -45,11 +43,10 @@ func Detach[T any](ctx context.Context, dir string, operation func(Gate) (T, err
 	var result T
 	var err error
 	gate, done := Gate{ctx, make(chan struct{}, 1)}, make(chan struct{})
-	user := fileSystemUser()
+	user := fsuser.Current() // a restore reads as another user than it writes
 	go func() {
 		defer close(done)
-		accessAs(user)
-		result, err = operation(gate)
+		fsuser.As(user, func() { result, err = operation(gate) })
 	}()
 	select {
 	case <-done:
@@ -71,25 +68,6 @@ func Detach[T any](ctx context.Context, dir string, operation func(Gate) (T, err
 		hanging.Add(-1)
 	}()
 	return none, fmt.Errorf("%s does not respond: %w", dir, context.Cause(ctx))
-}
-
-// fileSystemUser returns that of the calling thread. Only a process with two users changes it,
-// and the service's sandbox forbids even the question.
-func fileSystemUser() int {
-	if os.Getuid() == os.Geteuid() {
-		return os.Geteuid()
-	}
-	user, _ := unix.SetfsuidRetUid(-1) // only reads it
-	return user
-}
-
-// accessAs gives a goroutine the file system user of its caller's thread: a restore reads
-// as root while the process runs as the service's user. The thread exits with the goroutine.
-func accessAs(user int) {
-	if user != os.Geteuid() {
-		runtime.LockOSThread()
-		_, _ = unix.Setfsuid(user), unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) // the change may enable core dumps
-	}
 }
 
 // Gate lets an operation call its caller's functions until the context is done. No such call

@@ -16,7 +16,6 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -26,6 +25,7 @@ import (
 
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/fsuser"
 )
 
 const (
@@ -86,7 +86,8 @@ func AsOwner(dir string, act func() error) error {
 	groups, err := os.Getgroups() // the owner's symbolic links must not reach what only these may use
 	// Whatever needs root afterwards reports a failure.
 	defer func() { owner, _, _, _ = 0, setUser(0), syscall.Setegid(before), syscall.Setgroups(groups) }()
-	owner = uid
+	defer func() { secondReader = fsuser.ID{} }()
+	owner, secondReader = uid, fsuser.ID{User: uid, Group: gid}
 	if err := errors.Join(err, syscall.Setgroups(nil), syscall.Setegid(gid), setUser(uid)); err != nil {
 		return fmt.Errorf("become the owner of %s: %w", dir, err)
 	}
@@ -104,18 +105,35 @@ func AsCaller(act func() error) error {
 	return errors.Join(act(), setUser(owner))
 }
 
-// ThreadAsCaller is AsCaller for the files that act opens on its own goroutine. Other
-// goroutines may run meanwhile, and stay the owner.
-func ThreadAsCaller(act func() error) error {
-	if os.Getuid() == os.Geteuid() {
-		return act()
+// secondReader is the service's user after [ReadAlsoAsOwner] and while AsOwner runs, and otherwise zero.
+var secondReader fsuser.ID
+
+// ReadAlsoAsOwner gives [AsReader] the owner of the data directory, for a command that root runs without
+// [AsOwner]. If that is root, or the directory does not exist yet, it takes the service's account.
+func ReadAlsoAsOwner(dir string) {
+	var stat unix.Stat_t
+	if unix.Stat(dir, &stat) == nil && stat.Uid != 0 {
+		secondReader = fsuser.ID{User: int(stat.Uid), Group: int(stat.Gid)}
+		return
 	}
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	set := func(uid int) { _, _ = unix.Setfsuid(uid), unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) } // neither fails for these IDs
-	set(os.Getuid())
-	defer func() { set(os.Geteuid()) }()
-	return act()
+	secondReader, _ = lookupAccount() // without it, only root reads
+}
+
+// AsReader runs read as the caller of sudo, and again as the service's user if the caller is denied.
+// Only root can read an administrator's files. Only the service's user can read its backups on NFS,
+// which gives root no rights by default. Neither user gains access, because root can become the other.
+//
+// The user applies to the files that read opens on its own goroutine, or through package objects.
+// Other goroutines may run meanwhile, and keep theirs.
+func AsReader(read func() error) (err error) {
+	if secondReader.User == 0 {
+		return read()
+	}
+	fsuser.As(fsuser.ID{User: os.Getuid(), Group: os.Getegid()}, func() { err = read() })
+	if errors.Is(err, fs.ErrPermission) {
+		fsuser.As(secondReader, func() { err = read() })
+	}
+	return err
 }
 
 // setUser keeps core dumps disabled, which the kernel may enable when the user changes.
@@ -131,16 +149,24 @@ func ownerOf(dir string) (uid, gid int, err error) {
 	if unix.Stat(dir, &stat) == nil && (stat.Uid != 0 || unused == nil) { // a member may run as root
 		return int(stat.Uid), int(stat.Gid), nil
 	}
-	u, err := user.Lookup(account)
-	if err != nil {
+	id, found := lookupAccount()
+	if !found {
 		return 0, 0, nil // there is no service, as in a container
 	}
 	if filepath.Clean(dir) != StateDir {
 		return 0, 0, fmt.Errorf("%s is no directory of the user %s: correct the setting, or create it for that user", dir, account)
 	}
-	uid, _ = strconv.Atoi(u.Uid) // always a number on Linux
-	gid, _ = strconv.Atoi(u.Gid)
-	return uid, gid, errors.Join(os.MkdirAll(dir, 0o700), os.Chown(dir, uid, gid))
+	return id.User, id.Group, errors.Join(os.MkdirAll(dir, 0o700), os.Chown(dir, id.User, id.Group))
+}
+
+func lookupAccount() (id fsuser.ID, found bool) {
+	u, err := user.Lookup(account)
+	if err != nil {
+		return id, false
+	}
+	id.User, _ = strconv.Atoi(u.Uid) // always a number on Linux
+	id.Group, _ = strconv.Atoi(u.Gid)
+	return id, true
 }
 
 const (

@@ -17,11 +17,20 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// callerStore reads as the caller of sudo, while Pebble writes as the service's user.
-type callerStore struct{ objects.Store }
+// readerStore reads with [packaged.AsReader], while Pebble writes as the service's user.
+type readerStore struct{ objects.Store }
 
-func (s callerStore) Get(ctx context.Context, name string, to io.Writer) error {
-	return packaged.ThreadAsCaller(func() error { return s.Store.Get(ctx, name, to) })
+func (s readerStore) List(ctx context.Context, prefix, after string) (found []objects.Info, err error) {
+	err = packaged.AsReader(func() (err error) {
+		found, err = s.Store.List(ctx, prefix, after)
+		return err
+	})
+	return found, err
+}
+
+// Get can be repeated after a denial, which comes before the first byte.
+func (s readerStore) Get(ctx context.Context, name string, to io.Writer) error {
+	return packaged.AsReader(func() error { return s.Store.Get(ctx, name, to) })
 }
 
 // replay returns the state of a chain at the requested moment as a snapshot.

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatd/cleat/backup/s3"
 	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/internal/chain"
+	"github.com/cleatd/cleat/daemon/internal/packaged"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/objects"
 )
@@ -220,7 +221,11 @@ func (r *restore) splitSource() (name string, err error) {
 
 // isLocalBackup reports whether a path, whose last element is name, is a file or a chain.
 func isLocalBackup(path, name string) (bool, error) {
-	info, err := os.Stat(path)
+	var info os.FileInfo
+	err := packaged.AsReader(func() (err error) {
+		info, err = os.Stat(path)
+		return err
+	})
 	if err != nil {
 		return false, err
 	}
@@ -258,7 +263,11 @@ func (r *restore) listDirectory(ctx context.Context) error {
 	if r.bucket != nil {
 		dir = r.bucket
 	}
-	snapshots, err := dir.List(ctx)
+	var snapshots []archive.Backup
+	err := packaged.AsReader(func() (err error) {
+		snapshots, err = dir.List(ctx)
+		return err
+	})
 	if err != nil {
 		return err
 	}
@@ -266,7 +275,7 @@ func (r *restore) listDirectory(ctx context.Context) error {
 	for _, b := range snapshots {
 		r.backups = append(r.backups, snapshotCandidate(b))
 	}
-	return r.listChains(ctx, dir.Objects())
+	return r.listChains(ctx, readerStore{dir.Objects()})
 }
 
 func (r *restore) listChains(ctx context.Context, store objects.Store) error {
@@ -276,7 +285,7 @@ func (r *restore) listChains(ctx context.Context, store objects.Store) error {
 		return err
 	}
 	for _, id := range ids {
-		c, err := chain.Open(ctx, callerStore{store}, id)
+		c, err := chain.Open(ctx, store, id)
 		if err != nil {
 			return err
 		}

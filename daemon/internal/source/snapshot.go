@@ -97,9 +97,9 @@ func (r *Request) expectReads(f *os.File, reads int64) {
 	}
 }
 
-// openLocal opens a file as the caller of sudo. Of an encrypted file, it returns a decrypted copy.
+// openLocal opens a file with [packaged.AsReader]. Of an encrypted file, it returns a decrypted copy.
 func (r *Request) openLocal(path string) (f *os.File, err error) {
-	err = packaged.AsCaller(func() (err error) {
+	err = packaged.AsReader(func() (err error) {
 		f, err = os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // opening a pipe would otherwise block
 		return err
 	})
