@@ -50,7 +50,8 @@ const (
 
 var disasterStates = []string{
 	stateRecovered, stateOlderLog, stateWritesLost, stateSuperseded, stateRestoreRepeated, stateSalvaged, stateTakenOver,
-	stateSiteCanceled, stateDiscarded, stateWatcherCanceled,
+	stateSiteCanceled, stateDiscarded, stateWatcherCanceled, stateChainRestored, stateRestoredTwice, stateCacheDropped,
+	stateWatcherMoved, stateTokenLost,
 }
 
 // aftermath is the operator of the disasters.
@@ -61,6 +62,9 @@ type aftermath struct {
 	disaster
 	next            shape // of the cluster after this disaster
 	current, former *history
+	kept            int64 // about the last revision of the former cluster that the current one has
+	informer        informer
+	holder          holder
 	lost            []func()      // each brings back members of the former cluster
 	idle            []idleMachine // the last one has left most recently
 	faults          int           // drawn so far
@@ -73,7 +77,9 @@ func (c *cluster) playDisasters() {
 	if c.plan.disasters == nil {
 		return
 	}
-	c.witness = &witness{run: c, ackedBy: map[string]*history{}, conns: map[*machine]*grpc.ClientConn{}}
+	c.witness = &witness{
+		run: c, ackedBy: map[string]*history{}, meanings: map[int64]meaning{}, conns: map[*machine]*grpc.ClientConn{},
+	}
 	a := &aftermath{cluster: c, witness: c.witness, dice: newDice(c.plan.seed, 72), agentsFind: c.fleet.moves == 0}
 	if len(c.report.Faults) > 0 {
 		a.noteFaults()
@@ -85,6 +91,7 @@ func (c *cluster) playDisasters() {
 	for _, m := range c.machines {
 		a.admit(m)
 	}
+	a.startApplications()
 	go a.copyInstallation()
 	for i, d := range c.plan.disasters {
 		a.disaster, a.next = d, (shape{2, 0})
@@ -94,6 +101,7 @@ func (c *cluster) playDisasters() {
 		c.logf("DISASTER %s of %v", d.name, c.members())
 		a.awaitAgents()
 		d.play(a)
+		a.checkInformer()
 		a.checkInstallation()
 		a.checkSightings()
 	}
@@ -198,9 +206,10 @@ func (a *aftermath) found(m *machine, promised int64) *pb.RangeResponse {
 		a.require(ruleProcedure, errors.New("it has the old ID"), "the cluster of %s", m)
 	}
 	inherited := r.Kvs[:0:0]
+	a.kept = 0
 	for _, kv := range r.Kvs {
 		if by := a.ackedBy[string(kv.Key)]; by != a.current {
-			inherited = append(inherited, kv)
+			inherited, a.kept = append(inherited, kv), max(a.kept, kv.ModRevision)
 			if by != nil {
 				promised = max(promised, kv.ModRevision)
 			}
@@ -212,6 +221,9 @@ func (a *aftermath) found(m *machine, promised int64) *pb.RangeResponse {
 	}
 	a.current.learn(r.Kvs)
 	a.checkAttached(m, r.Kvs)
+	if a.current.id != a.former.id {
+		a.moveApplications()
+	}
 	return r
 }
 

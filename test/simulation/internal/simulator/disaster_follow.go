@@ -69,6 +69,10 @@ func (a *aftermath) moveToSecondSite() {
 		s.loseWrites()
 		fallthrough
 	case "loss":
+		if a.has("a lag", 2, 3) {
+			s.stop()
+			a.write(1 + a.IntN(3))
+		}
 		a.storm(func() { a.lost = append(a.lost, a.crash(s.first...)) })
 		promised := site.served.revision
 		s.takeOver([]string{"follow", "--take-over", "--force"})

@@ -36,6 +36,7 @@ func (a *aftermath) rollBack(members []*machine, beforeCrash func()) {
 	beforeCrash()
 	a.logf("%v return to revision %d", members, kept)
 	restart := a.crash(members...)
+	a.restartApplications()
 	lost := a.current
 	a.consensus.Abandon(lost.id)
 	a.histories = append(a.histories, newHistory(lost.id))

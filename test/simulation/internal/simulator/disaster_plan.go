@@ -22,6 +22,8 @@ var disasterKinds = []*disasterKind{
 	{"stalled majority", 2, []shape{{3, 0}, {3, 0}, {2, 0}}, (*aftermath).recoverFromStall},
 	{"removed survivor", 3, []shape{{3, 1}, {1, 2}, {1, 2}}, (*aftermath).recoverRemoved},
 	{"restore", 3, []shape{{2, 0}, {3, 0}}, (*aftermath).restoreBackup},
+	{"restore of a chain", 1, []shape{{1, 0}, {2, 0}}, (*aftermath).restoreChain},
+	{"second restore", 1, []shape{{1, 0}, {2, 0}}, (*aftermath).restoreTwice},
 	{"old images", 1, nil, (*aftermath).returnFromImages},
 	{"salvage", 2, []shape{{1, 0}, {2, 0}}, (*aftermath).salvage},
 	{"second site", 1, []shape{{1, 0}, {1, 0}, {3, 0}}, (*aftermath).moveToSecondSite},

@@ -41,7 +41,7 @@ func (a *aftermath) grant() (lease int64) {
 	return lease
 }
 
-// write adds keys with such a lease.
+// write adds keys with such a lease, and has the holder get a new token.
 func (a *aftermath) write(keys int) {
 	lease := a.grant()
 	for range keys {
@@ -50,6 +50,7 @@ func (a *aftermath) write(keys int) {
 			return err
 		})
 	}
+	a.lock()
 }
 
 // leaseScratch adds a scratch key with a lease of its own.
@@ -71,6 +72,9 @@ func (a *aftermath) leaseScratch() (revoke func()) {
 func (a *aftermath) checkAttached(m *machine, kvs []*mvccpb.KeyValue) {
 	attached := map[int64][][]byte{}
 	for _, kv := range kvs {
+		if bytes.HasPrefix(kv.Key, []byte(lockName)) { // the holder may release it meanwhile
+			continue
+		}
 		if kv.Lease != 0 && attached[kv.Lease] == nil {
 			a.insist(ruleProcedure, fmt.Sprint("the keys of a lease at ", m), func(ctx context.Context) error {
 				r, err := pb.NewLeaseClient(a.conn(m)).LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: kv.Lease, Keys: true})

@@ -35,6 +35,7 @@ type witness struct {
 	run       *cluster
 	histories []*history          // the oldest first; a cluster that loses writes gets another
 	ackedBy   map[string]*history // by key
+	meanings  map[int64]meaning   // by revision
 	keys      int                 // written so far
 	conns     map[*machine]*grpc.ClientConn
 
@@ -176,6 +177,7 @@ func (w *witness) put(m *machine, lease int64) (*pb.ResponseHeader, error) {
 	h := w.history(r.Header.ClusterId)
 	h.writes[string(key)] = &mvccpb.KeyValue{Key: key, Value: key, ModRevision: r.Header.Revision, Lease: lease}
 	w.ackedBy[string(key)], h.lastAck = h, max(h.lastAck, sent)
+	w.noteMeaning(r.Header, string(key))
 	return r.Header, nil
 }
 
