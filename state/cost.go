@@ -47,6 +47,10 @@ func branchCost(ops []*pb.RequestOp) int {
 // twice more when a history compaction deletes the old version and the tombstone.
 func deletedKeyCost(key []byte) int64 { return 4*int64(len(key)) + 128 }
 
+// WorstDeleteFactor bounds what deleting all keys writes, as a multiple of the store's size. It
+// holds only if every file of a delete is compressed like the store, also a temporary one.
+const WorstDeleteFactor = 4
+
 // Deletes reports whether a transaction contains a delete, and whether one is of a range.
 func Deletes(r *pb.TxnRequest) (deletes, ranges bool) {
 	for _, ops := range [][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {

@@ -36,8 +36,6 @@ const (
 	smallDeletesRoom = 256 << 10
 	// usefulShare holds the least part of cleatctl del --compact.
 	usefulShare = 192 << 10
-	// worstDeleteFactor bounds what deleting all keys writes, as a multiple of the store's size.
-	worstDeleteFactor = 4
 	// deleteSettleTime is how long a delete counts while writes are accepted. From then on
 	// the reserve covers it like a put: a cluster with space need not compact.
 	deleteSettleTime = 10 * time.Second
@@ -153,7 +151,7 @@ func (g *Guard) refreshDeleteQuota() {
 	}
 	room, voters := g.disks.quorumRoom(g.Self, own, g.Node.Members())
 	margin := own.forStore().Margin
-	if size, _ := g.Store.Size(); size < room/worstDeleteFactor {
+	if size, _ := g.Store.Size(); size < room/state.WorstDeleteFactor {
 		g.deletes.room.Store(nil)
 		return
 	}

@@ -10,6 +10,8 @@ import (
 	"io"
 	"math/bits"
 	"slices"
+
+	"github.com/klauspost/compress/s2"
 )
 
 // File is where an arena spills blocks. Its content need not survive a crash.
@@ -22,6 +24,9 @@ type File interface {
 // Arena stores the blocks of lists: in memory up to a limit, and then in a file. A spilled
 // block leaves about a thirtieth of its size in memory. One goroutine uses an arena, its
 // lists and its maps.
+//
+// Spilled blocks are compressed like the blocks of Pebble's tables. A delete is admitted by the
+// size of the store, and its keys may take a hundred times that if only prefixes are shared.
 type Arena struct {
 	room   int // what is left of the limit
 	create func() (File, error)
@@ -30,6 +35,8 @@ type Arena struct {
 	size int64           // of the file
 	free map[int][]int64 // the offsets of released slots, by slotSize
 	err  error
+
+	compressed []byte // the block that was last written or read
 }
 
 // block is a part of a list.
@@ -79,14 +86,15 @@ func (a *Arena) store(b block) block {
 		a.free = make(map[int][]int64)
 		a.file, a.err = a.create()
 	}
+	a.compressed = s2.Encode(a.compressed[:cap(a.compressed)], b.data)
 	spilled := block{
 		from:   b.from,
-		offset: a.allocate(slotSize(len(b.data))),
-		length: int32(len(b.data)),
-		crc:    crc32.Checksum(b.data, castagnoli),
+		offset: a.allocate(slotSize(len(a.compressed))),
+		length: int32(len(a.compressed)),
+		crc:    crc32.Checksum(a.compressed, castagnoli),
 	}
 	if a.err == nil {
-		_, a.err = a.file.WriteAt(b.data, spilled.offset)
+		_, a.err = a.file.WriteAt(a.compressed, spilled.offset)
 	}
 	return spilled
 }
@@ -105,13 +113,14 @@ func (a *Arena) load(b block, buffer *[]byte) []byte {
 	if b.data != nil || a.err != nil {
 		return b.data
 	}
-	data := slices.Grow((*buffer)[:0], int(b.length))[:b.length]
+	a.compressed = slices.Grow(a.compressed[:0], int(b.length))[:b.length]
+	data := a.compressed
 	if n, err := a.file.ReadAt(data, b.offset); n < len(data) || crc32.Checksum(data, castagnoli) != b.crc {
 		a.err = cmp.Or(err, fmt.Errorf("the block at offset %d has a wrong checksum", b.offset))
 		return nil
 	}
-	*buffer = data
-	return data
+	*buffer, a.err = s2.Decode((*buffer)[:cap(*buffer)], data)
+	return *buffer
 }
 
 func (a *Arena) release(b block) {
