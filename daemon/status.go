@@ -25,6 +25,8 @@ func (m *member) statusText() string {
 	}
 	if !m.Reserve.Enough() {
 		parts = append(parts, "writes are refused: free disk space is below reserve-bytes")
+	} else if !m.guard.HasSpace() {
+		parts = append(parts, "writes are refused: the disk has no space for a Pebble compaction")
 	} else if len(m.guard.Blocking()) > 0 {
 		parts = append(parts, "writes are refused: other members have no disk space")
 	}

@@ -12,10 +12,16 @@ type Space struct {
 	Margin int64
 }
 
-// SetSpace changes how the store treats its disk.
-func (s *Store) SetSpace(space Space) { s.db.Space.Set(space.Margin, space.Short) }
+// SetSpace changes how the store treats its disk. It also retries a Pebble compaction that did
+// not fit, if space was freed since.
+func (s *Store) SetSpace(space Space) {
+	s.db.Space.Set(space.Margin, space.Short)
+	if s.LacksSpace() && s.db.Space.HasGrown() {
+		s.db.Scheduler.Resume()
+	}
+}
 
-// LacksSpace reports whether a Pebble compaction waits because it did not fit.
+// LacksSpace reports whether a Pebble compaction waits because it did not fit. It takes no lock.
 func (s *Store) LacksSpace() bool { return s.db.Scheduler.Paused() }
 
 // Size returns the bytes on disk, including those that the next flush will

@@ -86,8 +86,15 @@ func checkCanceledCompaction(t *testing.T, separation int) {
 		}
 		return nil
 	})
+	s.SetSpace(Space{Margin: 1})
+	if !s.LacksSpace() {
+		t.Error("the compaction is retried without more space")
+	}
 	disk.shrinks.Store(false)
-	s.db.Scheduler.Resume()
+	s.SetSpace(Space{Margin: 1})
+	if s.LacksSpace() {
+		t.Error("the compaction still waits although space was freed")
+	}
 	eventually(t, func() error {
 		if n := s.db.Metrics().Levels[0].Sublevels; n >= engine.L0CompactionFiles {
 			return fmt.Errorf("L0 has %d sublevels", n)

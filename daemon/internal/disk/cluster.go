@@ -20,7 +20,8 @@ import (
 //
 // Each member polls the status of the voters, and decides for itself. Nothing is
 // replicated, so a decision needs neither a leader nor space, and no alarm outlives a
-// member that is down. A member is short while it is below its reserve.
+// member that is down. A member is short while it is below its reserve. While a Pebble
+// compaction does not fit, it refuses growth too, and the others count it as short.
 //
 //   - A short member refuses growth, trims its log, and rewrites blob files eagerly.
 //   - All members refuse growth if a voter is short, and the voters that can commit now
@@ -220,7 +221,7 @@ func (g *Guard) WatchDisks(ctx context.Context) error {
 		g.disks.record(self, newDiskReport(&admin.StatusResponse{
 			MemberId: self,
 			Raft:     &admin.Raft{Term: own.Term, LagReport: g.LagReport()},
-			Space:    space.status(g.reserve.Enough(), g.Node.LacksSpace()),
+			Space:    space.status(g.HasSpace(), g.Node.LacksSpace()),
 		}))
 		due := time.Since(polled) >= g.poll
 		for _, m := range members {

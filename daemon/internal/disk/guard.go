@@ -43,6 +43,13 @@ func NewGuard(v cluster.View, reserve *Reserve, quota *Quota, poll time.Duration
 	return &Guard{View: v, reserve: reserve, disks: newClusterDisks(), quota: quota, poll: poll, log: log}
 }
 
+// HasSpace reports whether this member's disk permits growth.
+//
+// Being above the reserve is not enough while a Pebble compaction does not fit. Further writes
+// would pile up in L0, which Pebble compacts as a whole. Once that exceeds the reserve, no
+// compaction fits any more, and deletes only add to it.
+func (g *Guard) HasSpace() bool { return g.reserve.Enough() && !g.Store.LacksSpace() }
+
 // Blocking returns the short voters that make all members refuse growth, or nil.
 func (g *Guard) Blocking() []uint64 { return g.disks.blocking() }
 
@@ -56,7 +63,7 @@ func (g *Guard) Status() *admin.Space {
 		g.log.Warn("cannot read free disk space", "cause", err)
 		return &admin.Space{}
 	}
-	return usage.status(g.reserve.Enough(), g.Node.LacksSpace())
+	return usage.status(g.HasSpace(), g.Node.LacksSpace())
 }
 
 // Alarms returns the raised alarms. Like etcd's API, it adds NOSPACE for each
@@ -67,7 +74,7 @@ func (g *Guard) Alarms() []*admin.Alarm {
 		raised = append(raised, &admin.Alarm{Type: a.Type.String(), Member: a.Member})
 	}
 	short := g.disks.blocking()
-	if !g.reserve.Enough() {
+	if !g.HasSpace() {
 		short = append([]uint64{g.Self}, short...)
 	}
 	for _, id := range short {

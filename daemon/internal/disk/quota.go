@@ -112,7 +112,7 @@ const spareFraction = 20
 // write itself was too large, which is no reason to stop smaller writes on all
 // members.
 func (g *Guard) AdmitWrite(ctx context.Context, bytes int) (release func(), ok bool) {
-	if !g.reserve.Enough() || len(g.disks.blocking()) > 0 {
+	if !g.HasSpace() || len(g.disks.blocking()) > 0 {
 		return nil, false
 	}
 	if release, ok := g.quota.admit(bytes); ok {

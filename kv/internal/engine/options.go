@@ -137,7 +137,7 @@ func (d *DB) noteCompactionEnd(i pebble.CompactionInfo) {
 
 func (d *DB) pauseIfTooLarge(err error) {
 	if errors.Is(err, pebblefs.ErrCompactionTooLarge) {
-		d.log.Warn("the disk has no space for a Pebble compaction; "+
+		d.log.Warn("the disk has no space for a Pebble compaction: writes are refused; "+
 			"free disk space, or delete keys and compact if the store takes it", "retry", d.Scheduler.Pause())
 	}
 }

@@ -4,6 +4,7 @@ package engine
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -32,9 +33,12 @@ type Scheduler struct {
 	check   *time.Timer   // runs startWaiting
 	idle    chan struct{} // closed when no compaction runs or may start; nil while nobody waits
 
-	pauses      backoff.Delay
-	pausedUntil time.Time // zero unless there was a pause since the last resume
-	retryAt     time.Time // see backOff
+	pauses  backoff.Delay
+	retryAt time.Time // see backOff
+
+	// pausedUntil is nil unless there was a pause since the last resume. It changes under mu,
+	// and each write request reads it.
+	pausedUntil atomic.Pointer[time.Time]
 }
 
 // IdleCheckInterval is how often an idle database is asked for a waiting compaction.
@@ -91,8 +95,7 @@ func (s *Scheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 }
 
 func (s *Scheduler) mayStartLocked() bool {
-	now := time.Now()
-	waits := now.Before(s.pausedUntil) || now.Before(s.retryAt)
+	waits := s.Paused() || time.Now().Before(s.retryAt)
 	return !s.opening && !s.closed && !waits && s.running < s.db.GetAllowedWithoutPermission()
 }
 
@@ -111,24 +114,23 @@ func (s *Scheduler) Pause() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	pause := s.pauses.Next()
-	s.pausedUntil = time.Now().Add(pause)
+	s.pausedUntil.Store(new(time.Now().Add(pause)))
 	return pause
 }
 
 // Paused reports whether a pause is in effect.
 func (s *Scheduler) Paused() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return time.Now().Before(s.pausedUntil)
+	until := s.pausedUntil.Load()
+	return until != nil && time.Now().Before(*until)
 }
 
 // Resume cancels a pause, and resets the backoff.
 func (s *Scheduler) Resume() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.pausedUntil.IsZero() && !s.closed {
+	if s.pausedUntil.Load() != nil && !s.closed {
 		s.pauses.Reset()
-		s.pausedUntil = time.Time{}
+		s.pausedUntil.Store(nil)
 		s.check.Reset(0)
 	}
 }

@@ -25,6 +25,9 @@ type SpaceGuard struct {
 	margin atomic.Int64
 	floor  atomic.Int64 // the margin of the running compactions
 
+	written   atomic.Int64 // by compactions, since none has run
+	tooLittle atomic.Int64 // the free space that the last canceled compaction had, its output included
+
 	mu          sync.Mutex // protects what follows, and is held to change floor
 	running     int
 	checkpoints int  // open ones
@@ -79,6 +82,9 @@ func (g *SpaceGuard) Begin() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.running++
+	if g.running == 1 {
+		g.written.Store(0)
+	}
 	if g.running == 1 && !g.halved || floor > g.floor.Load() {
 		g.floor.Store(floor)
 		g.halved = g.checkpoints > 0 && floor < margin
@@ -100,12 +106,20 @@ func (g *SpaceGuard) End() {
 	g.running--
 }
 
+// HasGrown reports whether the disk has a margin more free space than the last canceled
+// compaction had. What the deletion of that compaction's output frees does not count.
+func (g *SpaceGuard) HasGrown() bool {
+	usage, err := g.fs.GetDiskUsage(g.dir)
+	return err == nil && int64(usage.AvailBytes) > g.tooLittle.Load()+g.margin.Load()
+}
+
 func (g *SpaceGuard) check() error {
 	floor := g.floor.Load()
 	if floor == 0 {
 		return nil
 	}
 	if usage, err := g.fs.GetDiskUsage(g.dir); err == nil && int64(usage.AvailBytes) < floor {
+		g.tooLittle.Store(int64(usage.AvailBytes) + g.written.Load())
 		return ErrCompactionTooLarge
 	}
 	return nil
@@ -158,6 +172,7 @@ func (f *guardedFile) Write(p []byte) (int, error) {
 			return 0, err
 		}
 	}
+	f.fs.guard.written.Add(int64(len(p)))
 	return f.File.Write(p)
 }
 
