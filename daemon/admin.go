@@ -92,6 +92,7 @@ func (m *member) notices() []*admin.Notice {
 		m.addressNotices.list(),
 		m.salvageNotices(),
 		m.loadingNotices(),
+		m.guard.FollowNotices(),
 		m.backups.Notices(),
 		m.wipeGuard.Notices(),
 		m.clientNotices(),
@@ -121,7 +122,7 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 		Authority:      m.pki,
 		Propose:        m.view.Node.Propose,
 		Dir:            m.Dir.Path(),
-		Free:           m.Reserve.FreeAboveReserve,
+		Disk:           m.guard,
 		DescribeAccess: m.describeAccess,
 	}
 	if m.IsTrial() { // it would serve the source's data in plaintext

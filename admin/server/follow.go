@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"time"
 
 	"google.golang.org/grpc"
@@ -37,12 +36,21 @@ type Follower struct {
 	Authority *pki.Authority
 	// Propose replicates a command and returns its result.
 	Propose func(ctx context.Context, command []byte) (result []byte, err error)
-	// Dir is where a snapshot is stored while it is loaded. Free returns how many
-	// bytes may be used there.
+	// Dir is where a snapshot is stored while it is loaded.
 	Dir  string
-	Free func() (int64, error)
+	Disk FollowerDisk
 	// DescribeAccess fills in the fields of an inventory that depend on the member's settings.
 	DescribeAccess func(*admin.FollowInventory)
+}
+
+// FollowerDisk decides which changes of the source fit. Its errors are meant for the follower.
+type FollowerDisk interface {
+	// AdmitReplay admits a command. The caller calls done after the proposal.
+	AdmitReplay(ctx context.Context, command []byte) (done func(), err error)
+	// AdmitSnapshot admits so many more bytes of a snapshot's file.
+	AdmitSnapshot(bytes int) error
+	// Room returns the value of [admin.FollowState.Room].
+	Room() int64
 }
 
 // Register adds the service to the gRPC server of the Unix socket.
@@ -65,7 +73,7 @@ func (f *Follower) State(_ context.Context, r *admin.FollowStateRequest) (*admin
 	store := f.Machine.Store()
 	reached := &admin.FollowState{
 		Source: f.Machine.Source(), Successor: successor, Loading: f.Machine.Loading(), Diverged: diverged,
-		Revision: store.Revision(), Compacted: store.Compacted(),
+		Revision: store.Revision(), Compacted: store.Compacted(), Room: f.Disk.Room(),
 	}
 	if lag, known := f.Machine.FollowLag(time.Now()); known {
 		reached.Lag = durationpb.New(lag)
@@ -227,11 +235,12 @@ func (f *Follower) receive(stream grpc.ClientStreamingServer[admin.LoadRequest, 
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, os.Remove(to.Name())) }()
+	defer func() { // errors.Join would put gRPC's code into the message of a refusal
+		err = cmp.Or(err, os.Remove(to.Name()))
+	}()
 	w := bufio.NewWriterSize(to, 1<<20)
 	for err == nil {
-		if free, failed := f.Free(); failed != nil || free < int64(len(data)) {
-			err = errors.Join(failed, status.Errorf(codes.ResourceExhausted, "%s has no space for the source's snapshot", filepath.Dir(to.Name())))
+		if err = f.Disk.AdmitSnapshot(len(data)); err != nil {
 			break
 		}
 		if _, err = w.Write(data); err == nil {
@@ -241,7 +250,8 @@ func (f *Follower) receive(stream grpc.ClientStreamingServer[admin.LoadRequest, 
 		}
 	}
 	if !errors.Is(err, io.EOF) {
-		return nil, errors.Join(err, to.Close())
+		_ = to.Close() // err is the reason
+		return nil, err
 	}
 	if err := errors.Join(w.Flush(), to.Close()); err != nil {
 		return nil, err
@@ -266,7 +276,13 @@ var followErrors = []struct {
 	{state.ErrConflict, codes.Aborted, "this cluster is at another revision"},
 }
 
+// propose replicates a command if the disks have space for it.
 func (f *Follower) propose(ctx context.Context, command []byte) error {
+	done, err := f.Disk.AdmitReplay(ctx, command)
+	if err != nil {
+		return err
+	}
+	defer done()
 	result, err := f.Propose(ctx, command)
 	if errors.Is(err, raft.ErrTooLarge) {
 		return f.proposeInParts(ctx, command)

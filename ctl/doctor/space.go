@@ -20,6 +20,9 @@ func SpaceAdvice(own *admin.StatusResponse) string {
 	if filledByOthers(own) {
 		return fmt.Sprintf("%s: the store takes only %s", freeDisk, humanize.Bytes(uint64(own.GetDatabase().GetSize())))
 	}
+	if own.GetDatabase().GetSource() != 0 { // a cluster that follows another one refuses deletes
+		return freeDisk
+	}
 	return "delete keys and compact, or enlarge the disk"
 }
 

@@ -88,6 +88,8 @@ const (
 	// ReadTooLarge means that the member has no memory for the response, now or ever, and that
 	// a read in pages or as a stream may succeed.
 	ReadTooLarge Reason = "READ_TOO_LARGE"
+	// SiteFull means that a cluster which follows another one has no space for its next changes.
+	SiteFull Reason = "SITE_FULL"
 	// CertificateIgnored means that the member cannot revoke a certificate by its contents. Only
 	// members that send no reasons are that old.
 	CertificateIgnored Reason = "CERTIFICATE_IGNORED"

@@ -34,8 +34,9 @@ type Guard struct {
 	poll    time.Duration // the least time between two polls of the other members
 	log     *slog.Logger
 
-	deletes      deleteQuota
-	raisingAlarm atomic.Bool // a refused write is raising the NOSPACE alarm
+	deletes       deleteQuota
+	followRefusal atomic.Pointer[followRefusal] // the last one
+	raisingAlarm  atomic.Bool                   // a refused write is raising the NOSPACE alarm
 }
 
 // NewGuard returns the guard of a member whose raft log is open.
