@@ -221,7 +221,7 @@ func TestRestore_GoesBackWithoutRevivingCertificatesOrRevisions(t *testing.T) {
 	latest.File = filepath.Dir(h.lastPieces[0])
 	_, err = Restore(testOptions(t, shortDir(t)), latest)
 	_, advice, _ := strings.Cut(fmt.Sprint(err), "restore the later snapshot ")
-	if _, failed := fmt.Sscanf(advice, "%q with --at %d", &latest.File, &latest.AtRevision); failed != nil || !errors.Is(err, ErrConfig) {
+	if _, failed := fmt.Sscanf(advice, "%q", &latest.File); failed != nil || !errors.Is(err, ErrConfig) {
 		t.Fatalf("a broken chain beside a later snapshot: %v", err)
 	}
 	if done, err := Restore(testOptions(t, shortDir(t)), latest); err != nil || done.SourceRevision != h.last || done.Revision < h.last+1e9 {

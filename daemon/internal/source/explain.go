@@ -184,8 +184,7 @@ func (r *restore) adviseOnBrokenChain(err *chain.BrokenError) error {
 	}
 	for _, c := range r.chosenHistory {
 		if !c.isChain() && c.end.Revision > err.Latest.Revision {
-			advice = fmt.Sprintf("restore the later snapshot %q with --at %d, or an earlier moment",
-				r.path(c), c.end.Revision)
+			advice = fmt.Sprintf("restore the later snapshot %q, or an earlier moment", r.path(c))
 		}
 	}
 	return settings.Refusef("%w; %s", err, advice)
@@ -201,7 +200,7 @@ var fixableErrors = []struct {
 	{file.ErrNotSnapshot, "; use an uncompressed file from cleatctl snapshot save or etcdctl snapshot save"},
 	{file.ErrDamaged, "; copy it again, or use an older one"},
 	{backup.ErrNewerVersion, "; install a newer cleatd"},
-	{backup.ErrRevisionBump, "; choose a smaller amount with --bump-revision, or move the backup with that revision away"},
+	{backup.ErrRevisionBump, "; use a smaller --bump-revision, or move away the backup with that revision"},
 	{pki.ErrNoCA, ": it is from etcd or an old version of cleat; " +
 		"without --cluster-key the new cluster creates a new CA"},
 	{pki.ErrClusterKey, "; --cluster-key needs the key that was in use when the newest backup was saved"},
