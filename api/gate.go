@@ -33,7 +33,7 @@ var (
 		"cleat: this member has joined and has not caught up yet, so it lacks the cluster's data: "+
 			"use another member, or try again later")
 	errLoading = reason.Error(codes.Unavailable, reason.NotServing,
-		"cleat: this cluster follows another one, and its first load is not complete: "+
+		"cleat: this cluster follows another one, and its load from there is not complete: "+
 			"use the other cluster, or try again later")
 )
 
@@ -59,7 +59,7 @@ func exposureOf(method string) exposure {
 }
 
 // withheld returns why the data is withheld, or nil. The local administrator may read a
-// second site during its first load, because cleatctl follow does.
+// second site during a load, because cleatctl follow does.
 func (r *replica) withheld(localAdmin bool) error {
 	if !localAdmin && r.machine.Loading() {
 		return errLoading

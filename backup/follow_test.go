@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/state"
@@ -51,6 +52,29 @@ func TestReplay_StopsNowhereThatHidesTheGap(t *testing.T) {
 	source.compact(7)
 	if got, want := follower.replay(source), []int64{2, 4, 7}; !slices.Equal(got, want) {
 		t.Errorf("the follower had the revisions %v, want %v", got, want)
+	}
+}
+
+func TestReplay_WithholdsAStateThatTheSourceNeverHad(t *testing.T) {
+	for size, wantLoading := range map[int]bool{1: false, replayBytes: true} {
+		source, follower := newTestState(t), newTestState(t)
+		follower.apply(state.MemberSetCommand(root, state.Member{ID: 1, Name: "one", Format: state.Format}),
+			state.FormatCommand(state.Format), state.FollowCommand(42))
+		source.put("first", "1", 0)
+		follower.replay(source)
+		follower.apply(state.CaughtUpCommand(42, time.Now()))
+		for _, key := range []string{"a", "b", "c", "d", "first"} {
+			source.put(key, strings.Repeat("x", size), 0)
+		}
+		source.compact(7)
+		follower.replay(source)
+		if got := follower.machine.Loading(); got != wantLoading {
+			t.Errorf("with values of %d bytes, Loading is %t", size, got)
+		}
+		follower.apply(state.CaughtUpCommand(42, time.Now()))
+		if follower.machine.Loading() {
+			t.Errorf("with values of %d bytes, the load is never complete", size)
+		}
 	}
 }
 

@@ -106,7 +106,7 @@ func (m *member) loadingNotices() []*admin.Notice {
 	}
 	return []*admin.Notice{{
 		Check:  "follow",
-		What:   "this cluster serves no clients, because the first load from its source is not complete",
+		What:   "this cluster serves no clients, because a load from its source is not complete",
 		Advice: "wait for cleatctl follow, or start it again",
 	}}
 }

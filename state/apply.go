@@ -99,7 +99,7 @@ func (m *Machine) applyBatchLocked(results [][]byte, entries []Entry, ahead *loo
 	if a.lastChange != 0 {
 		m.noteChange(a.lastChange)
 	}
-	if a.clusterChanged || a.changedBuckets[followBucket] && m.Loading() {
+	if a.clusterChanged || m.loadingDiffers(a.changedBuckets) {
 		if err := m.reloadCluster(); err != nil {
 			_ = m.failLocked(err) // failLocked calls Fatal
 			return nil, nil

@@ -14,10 +14,13 @@ import (
 //	followBucket    <ID of the source> -> Unix milliseconds
 //	divergedBucket  <ID of the source> -> 1, if the source has lost changes since
 //	successorBucket <ID of the source> -> the ID under which its history continues
+//	gapBucket       gapKey             -> 1, if a load has left keys of different revisions since
 const (
 	followBucket    = "follow"
 	divergedBucket  = "follow-diverged"
 	successorBucket = "follow-successor"
+	gapBucket       = "follow-gap"
+	gapKey          = "open"
 )
 
 func sourceKey(source uint64) []byte { return binary.BigEndian.AppendUint64(nil, source) }
@@ -28,7 +31,15 @@ func CaughtUpCommand(source uint64, at time.Time) []byte {
 	return LedgerCommand(at, []Op{
 		{Bucket: followBucket, Key: sourceKey(source), Value: binary.BigEndian.AppendUint64(nil, uint64(at.UnixMilli()))},
 		{Bucket: divergedBucket, Key: sourceKey(source)},
+		{Bucket: gapBucket, Key: []byte(gapKey)},
 	})
+}
+
+// OpenGapCommand returns the command which makes [Machine.Loading] true until the next
+// [CaughtUpCommand]. It precedes a series of [PartialReplayCommand]. Between those, some keys have
+// their values from before the gap and others from after it, a state that the source never had.
+func OpenGapCommand() []byte {
+	return LedgerCommand(time.Time{}, []Op{{Bucket: gapBucket, Key: []byte(gapKey), Value: []byte{1}}})
 }
 
 // DivergedCommand returns the command which records that the source has lost changes, until
@@ -72,10 +83,19 @@ func (m *Machine) FollowLag(now time.Time) (lag time.Duration, known bool) {
 // Loading reports whether the cluster follows another one and has never had all of its
 // changes, so that keys, users and roles may be missing. The end of the first snapshot does
 // not settle that, because the snapshot may come from a member that lags or is empty; the
-// first [CaughtUpCommand] does. A take-over makes it false too.
+// first [CaughtUpCommand] does. It is true again after an [OpenGapCommand]. A take-over makes it false.
 //
 // It costs one atomic load, and may be called concurrently.
 func (m *Machine) Loading() bool { return m.cluster.Load().loading }
+
+// loadingDiffers reports whether a committed batch with these changes has outdated [Machine.Loading].
+func (m *Machine) loadingDiffers(changedBuckets map[string]bool) bool {
+	if !changedBuckets[followBucket] && !changedBuckets[gapBucket] {
+		return false
+	}
+	loading, err := readLoading(m.store, m.Source())
+	return err != nil || loading != m.Loading() // the reload reports the error
+}
 
 func readLoading(s scanner, source uint64) (bool, error) {
 	if source == 0 {
@@ -84,6 +104,13 @@ func readLoading(s scanner, source uint64) (bool, error) {
 	loading := true
 	err := s.Scan(tableLedger, ledgerKey(followBucket, sourceKey(source)), func(_, _ []byte) error {
 		loading = false
+		return nil
+	})
+	if err != nil || loading {
+		return loading, err
+	}
+	err = s.Scan(tableLedger, ledgerKey(gapBucket, []byte(gapKey)), func(_, _ []byte) error {
+		loading = true
 		return nil
 	})
 	return loading, err

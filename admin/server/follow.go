@@ -194,7 +194,7 @@ func (f *Follower) replaySnapshot(ctx context.Context, snapshot *file.Reader) er
 		return status.Error(codes.Aborted, "the snapshot has older users and roles than this cluster: "+
 			"it comes from a member of the source that lags or is empty")
 	}
-	if !f.Machine.Loading() { // an interrupted first load may have stopped before an old bump
+	if _, caughtUpOnce := f.Machine.FollowLag(time.Now()); caughtUpOnce { // an interrupted first load may have stopped before an old bump
 		successor, err := f.Machine.SourceSuccessor()
 		if err != nil {
 			return err

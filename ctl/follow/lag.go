@@ -46,8 +46,8 @@ func (f *Follower) confirmLoss(ctx context.Context) error {
 	}
 	switch {
 	case state.Loading:
-		f.Report("This cluster is at revision %d, and its first load is not complete: keys, leases, users and roles may be missing, "+
-			"and authentication may be off", state.Revision)
+		f.Report("This cluster is at revision %d, and its load from the source is not complete: keys, leases, users and roles "+
+			"may be missing or outdated, and authentication may be off", state.Revision)
 	case state.Lag == nil:
 		f.Report("This cluster is at revision %d, and its lag is unknown", state.Revision)
 	default:

@@ -119,14 +119,14 @@ func TestFollow_SaysThatTheFirstLoadIsNotComplete(t *testing.T) {
 	t.Parallel()
 	first, second := startCleatd(t), startCleatd(t)
 	second.mustLoad(t, first.saveSnapshot(t)) // it may be that of an empty member
-	if out, _, _ := second.ctl(t, "status"); !strings.Contains(out, "the first load from its source is not complete") {
+	if out, _, _ := second.ctl(t, "status"); !strings.Contains(out, "a load from its source is not complete") {
 		t.Errorf("the status is\n%s", out)
 	}
 	_, stderr, _ := second.ctl(t, "snapshot save "+filepath.Join(t.TempDir(), "half.db"))
 	if !strings.Contains(stderr, "is not complete") {
 		t.Errorf("saving a snapshot printed %q", stderr)
 	}
-	if out := second.must(t, "follow --take-over --force"); !strings.Contains(out, "its first load is not complete") {
+	if out := second.must(t, "follow --take-over --force"); !strings.Contains(out, "its load from the source is not complete") {
 		t.Errorf("the take-over printed %s", out)
 	}
 }

@@ -37,7 +37,7 @@ func (s *Service) TakeSnapshot(ctx context.Context) (_ *PacedSnapshot, revision 
 	}
 	if s.Machine.Loading() && !s.State.Salvages() { // a salvaged member can neither finish the load nor take over
 		return nil, 0, status.Error(codes.FailedPrecondition,
-			"cleat: the first load from this cluster's source is not complete, "+
+			"cleat: a load from this cluster's source is not complete, "+
 				"so data may be missing: wait for cleatctl follow, or take over first")
 	}
 	select {
