@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -43,7 +44,7 @@ func (f *Follower) compare(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := f.compareUsers(ctx); err != nil {
+	if _, err := f.compareUsers(ctx); err != nil {
 		return err
 	}
 	if err := f.compareLeases(ctx, false); err != nil {
@@ -81,31 +82,44 @@ func (f *Follower) compareCompaction(ctx context.Context) error {
 }
 
 // compareUsers returns errNeedsSnapshot if users or roles have changed: only a snapshot
-// has the passwords.
-func (f *Follower) compareUsers(ctx context.Context) error {
-	differ, err := f.usersDiffer(ctx)
+// has the passwords. Otherwise it returns a revision that the source has reached, or
+// math.MaxInt64 for a source that cannot be compared.
+func (f *Follower) compareUsers(ctx context.Context) (reached int64, err error) {
+	differ, reached, err := f.readUsers(ctx)
 	if status.Code(err) == codes.Unimplemented { // etcd 3.4; TakeOver loads a last snapshot
-		return nil
+		return math.MaxInt64, nil
 	}
 	if !differ {
-		return err
+		return reached, err
 	}
 	f.Report("Users or roles have changed at the source; loading a snapshot")
-	return errNeedsSnapshot
+	return 0, errNeedsSnapshot
 }
 
-// usersDiffer refuses a source that has lost changes of its users and roles. Both reads are
+// usersDiffer is readUsers without the revision.
+func (f *Follower) usersDiffer(ctx context.Context) (bool, error) {
+	differ, _, err := f.readUsers(ctx)
+	return differ, err
+}
+
+// readUsers reports whether users or roles differ, and the source's revision. Both reads are
 // linearizable and this cluster is asked first, so neither a member that lags nor another
 // follower can make the source look older.
-func (f *Follower) usersDiffer(ctx context.Context) (bool, error) {
+func (f *Follower) readUsers(ctx context.Context) (differ bool, revision int64, err error) {
 	here, err := f.here.AuthStatus(ctx)
 	if err != nil {
-		return false, err
+		return false, 0, err
 	}
 	there, err := f.source.AuthStatus(ctx)
 	if err != nil {
-		return false, fmt.Errorf("ask the source for its users: %w", err)
+		return false, 0, fmt.Errorf("ask the source for its users: %w", err)
 	}
+	differ, err = f.hasNewerUsers(ctx, there, here)
+	return differ, there.Header.GetRevision(), err
+}
+
+// hasNewerUsers refuses a source that has lost changes of its users and roles.
+func (f *Follower) hasNewerUsers(ctx context.Context, there, here *clientv3.AuthStatusResponse) (bool, error) {
 	if there.AuthRevision > here.AuthRevision {
 		return true, nil
 	}

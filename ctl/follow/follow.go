@@ -6,9 +6,9 @@
 //
 //	source ── snapshot, at the beginning ──────────► admin.Follow.Load
 //	       ── watch of all keys ───────────────────► admin.Follow.Replay
-//	       ── leases, users, compactions, HashKV ──► compared every few seconds
-//	       ── revocations of outside certificates ─► copied as often
+//	       ── leases, compactions, HashKV ─────────► compared every few seconds
 //	       ── its revision, as often ──────────────► the cluster's lag
+//	       ── users, revoked outside certificates ─► as often, and before the keys (access.go)
 //
 // The cluster stores its position, so a follower can exit at any time, and the next one
 // resumes there. Two followers may run at once, because the cluster refuses a change that
@@ -36,6 +36,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
@@ -108,6 +109,9 @@ func (f *Follower) Run(ctx context.Context) error {
 	}
 	if state.Source == 0 {
 		state, err = f.load(ctx)
+		if reason.Is(err, reason.HandedOver) { // most likely to this cluster, whose service has started again
+			return refusal{err}
+		}
 		if err != nil {
 			return err
 		}
@@ -222,6 +226,7 @@ func (f *Follower) replayWatch(ctx context.Context, after int64, events clientv3
 	hashes := make(chan error, 1)
 	nextHash := time.Now()
 	first, stalledAt := true, after
+	access := &accessCheck{Follower: f}
 	for {
 		select {
 		case r, open := <-events:
@@ -241,10 +246,14 @@ func (f *Follower) replayWatch(ctx context.Context, after int64, events clientv3
 			if err := f.checkComplete(ctx, after, r, first); err != nil {
 				return err
 			}
+			last := r.Events[len(r.Events)-1].Kv.ModRevision
+			if err := access.cover(ctx, last); err != nil {
+				return err
+			}
 			if err := f.replay(ctx, after, r.Events); err != nil {
 				return err
 			}
-			first, after = false, r.Events[len(r.Events)-1].Kv.ModRevision
+			first, after = false, last
 		case <-tick.C:
 			if err := f.compare(ctx); err != nil {
 				return err

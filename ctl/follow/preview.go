@@ -78,7 +78,7 @@ func (f *Follower) reportInventory(found *admin.FollowInventory) {
 			"backup with etcdctl, needs the user root, or a user with the role root that trusted-ca-users lists by name")
 	}
 	if ttl := found.GetShortestTtl(); ttl > 0 {
-		f.Report("The shortest TTL of a lease is %v; a take-over with --fence adds a grace period of %v, and any other adds none",
+		f.Report("The shortest TTL of a lease is %v; a take-over behind the fence adds a grace period of %v, and any other adds none",
 			time.Duration(ttl)*time.Second, found.GracePeriod.AsDuration())
 	}
 }
@@ -88,8 +88,10 @@ func (f *Follower) reportInventory(found *admin.FollowInventory) {
 func (f *Follower) CheckTakeOver(ctx context.Context) error {
 	state, err := f.prepareTakeOver(ctx, nil)
 	// The report describes this cluster's copy of the users. checkReady returns any other error.
-	if err == nil && errors.Is(f.compareUsers(ctx), errNeedsSnapshot) {
-		state, err = f.load(ctx)
+	if err == nil {
+		if _, differ := f.compareUsers(ctx); errors.Is(differ, errNeedsSnapshot) {
+			state, err = f.load(ctx)
+		}
 	}
 	if err == nil {
 		err = f.whileFollowing(ctx, state, func(ctx context.Context) error {
