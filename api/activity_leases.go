@@ -50,7 +50,7 @@ func (s *activityServer) leases(ctx context.Context, c call, r *admin.LeasesRequ
 // that it visits, and may be called again. The read is over before other members are
 // asked, so that one which is down holds up no other reads.
 func readAsAdmin[R, M proto.Message](ctx context.Context, s *activityServer, c call, r R, list func(r R, reserve func(bytes int) error) (M, error)) (response M, _ error) {
-	if err := s.sync(ctx, c.start); err != nil {
+	if err := s.syncData(ctx, c.start); err != nil {
 		return response, err
 	}
 	if _, err := c.requireAdmin(ctx); err != nil { // the rules may have changed

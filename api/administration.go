@@ -159,7 +159,7 @@ func logAdministration(ctx context.Context, log *slog.Logger, from *admission.Ca
 	log.Info("administrative request", append(attrs, "result", resultCode(err).String())...)
 }
 
-// describeAdministration returns the member, alarm, user or role that an administrative
+// describeAdministration returns the member, alarm, fence, user or role that an administrative
 // request changes, and false for all other requests. It never returns keys or secrets.
 func describeAdministration(request any) (subject string, changes bool) {
 	switch r := request.(type) {
@@ -167,6 +167,8 @@ func describeAdministration(request any) (subject string, changes bool) {
 		return "", true
 	case *pb.AlarmRequest:
 		return fmt.Sprintf("%v %v %s", r.Action, r.Alarm, hexid.Short(r.MemberID)), r.Action != pb.AlarmRequest_GET
+	case *admin.FenceRequest:
+		return fmt.Sprintf("%v %s", r.Action, hexid.Short(r.Successor)), r.Action != admin.FenceRequest_GET
 	case *pb.MemberAddRequest:
 		return strings.Join(r.PeerURLs, ","), true
 	case *pb.MemberUpdateRequest:

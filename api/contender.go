@@ -64,8 +64,8 @@ func (s *recipeServer) newContender(ctx context.Context, c call, name []byte, le
 }
 
 // waiting wraps the handler of a call that waits for other clients, without a time
-// limit. The call is canceled when the server stops, and for clients that require a
-// leader when there has been none for a while. It fails if there is no memory for it.
+// limit. The call is canceled when the server stops or the cluster is closed, and for clients
+// that require a leader when there has been none for a while. It fails if there is no memory for it.
 func waiting[P proto.Message](s *recipeServer, rpc string, handle handler[P]) handler[P] {
 	return func(ctx context.Context, c call, r P) (any, error) {
 		held, release, err := s.admission.OpenCall(ctx, &c.Caller, false)
@@ -76,7 +76,7 @@ func waiting[P proto.Message](s *recipeServer, rpc string, handle handler[P]) ha
 		if err := held.HoldRequest(proto.Size(r)); err != nil {
 			return nil, err
 		}
-		ctx, end := s.streams.add(ctx, requiresLeader(ctx))
+		ctx, end := s.streams.add(ctx, streamNeeds{leader: requiresLeader(ctx), openCluster: true})
 		defer end()
 		response, err := handle(ctx, c, r)
 		return response, s.recipeError(rpc, err)
@@ -90,7 +90,7 @@ func (s *recipeServer) writeTxn(ctx context.Context, c call, r *pb.TxnRequest) (
 
 // readTxn runs a linearizable transaction that reads one key, which needs no admission.
 func (s *recipeServer) readTxn(ctx context.Context, id state.Identity, r *pb.TxnRequest) (*pb.TxnResponse, error) {
-	if err := s.sync(ctx, time.Now()); err != nil {
+	if err := s.syncData(ctx, time.Now()); err != nil {
 		return nil, err
 	}
 	reply, err := s.machine.Txn(id, r, nil)

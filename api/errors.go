@@ -75,6 +75,7 @@ var clientErrors = []struct{ cause, status error }{
 	{state.ErrNoResponse, errNoResponse},
 	{state.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
 	{state.ErrFollowing, status.Error(codes.FailedPrecondition, "cleat: this cluster follows another one and accepts no changes until it takes over (cleatctl follow --take-over)")},
+	{state.ErrFenced, errFenced},
 	{watch.ErrStopped, rpctypes.ErrGRPCStopped},
 	{raft.ErrNoLeader, rpctypes.ErrGRPCNoLeader},
 	{raft.ErrUnknown, rpctypes.ErrGRPCTimeoutDueToLeaderFail},

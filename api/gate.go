@@ -88,7 +88,7 @@ func (r *replica) awaitReadable(ctx context.Context, start time.Time, serializab
 	if serializable {
 		return r.awaitReplay(ctx)
 	}
-	return r.sync(ctx, start)
+	return r.syncData(ctx, start)
 }
 
 // awaitReplay returns nil once the local state includes everything that this

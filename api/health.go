@@ -62,6 +62,9 @@ func (p *probes) healthProblem(ctx context.Context, excluded []string, serializa
 		}
 		return "ALARM " + name
 	}
+	if !serializable && p.machine.Fence().Raised() {
+		return "FENCED"
+	}
 	if !serializable && p.node.Status().Leader == 0 {
 		return "RAFT NO LEADER"
 	}
@@ -84,7 +87,7 @@ func (p *probes) probeRead(ctx context.Context, serializable bool) error {
 		if err := p.withheld(false); err != nil {
 			return err
 		}
-		if err := p.sync(ctx, time.Now()); err != nil {
+		if err := p.syncData(ctx, time.Now()); err != nil {
 			return clientError(p.log, "probe", err)
 		}
 	}

@@ -35,7 +35,7 @@ func (s *historyServer) locate(ctx context.Context, c call, r *admin.LocateReque
 	if r.Revision != 0 && r.Time != nil {
 		return nil, status.Error(codes.InvalidArgument, "cleat: revision and time exclude each other")
 	}
-	if err := s.sync(ctx, c.start); err != nil {
+	if err := s.syncData(ctx, c.start); err != nil {
 		return nil, err
 	}
 	if _, err := c.requireUser(ctx); err != nil {

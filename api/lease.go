@@ -3,6 +3,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -126,6 +127,9 @@ func (s *leaseServer) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTi
 	if err := s.syncWith(ctx, c.start, s.deadlines.leaderWaitError); err != nil {
 		return nil, err
 	}
+	if err := s.checkOpen(ctx); err != nil {
+		return nil, err
+	}
 	id, err := c.requireUser(ctx)
 	if err != nil {
 		return nil, err
@@ -189,7 +193,7 @@ func (s *leaseServer) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeases
 			return nil, err
 		}
 	}
-	if err := s.awaitReplay(ctx); err != nil {
+	if err := cmp.Or(s.checkOpen(ctx), s.awaitReplay(ctx)); err != nil {
 		return nil, err
 	}
 	id, err := c.identity(ctx)

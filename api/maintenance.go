@@ -68,7 +68,7 @@ func (s *maintenanceServer) status(ctx context.Context, c call, _ *pb.StatusRequ
 	if raft.Leader == 0 {
 		response.Errors = append(response.Errors, "etcdserver: no leader")
 	}
-	for _, err := range []error{replayError(raft), s.withheld(false)} {
+	for _, err := range []error{replayError(raft), s.withheld(false), fenceError(s.machine.Fence())} {
 		if err != nil {
 			response.Errors = append(response.Errors, status.Convert(err).Message())
 		}

@@ -201,7 +201,11 @@ func (d *description) serveStream(ctx context.Context, name string, stream *rpcS
 		return err
 	}
 	defer end()
-	return d.streams.run(ctx, requiresLeader(ctx), func(ctx context.Context) error {
+	needs := streamNeeds{leader: requiresLeader(ctx), openCluster: needsOpenCluster(ctx, name)}
+	return d.streams.run(ctx, needs, func(ctx context.Context) error {
+		if needs.openCluster && d.machine.Fence().Closed { // watchFence cancels only those that were added before
+			return errClosed
+		}
 		stream.ctx = ctx
 		err := handle(stream)
 		stream.meter.count(0)

@@ -328,6 +328,7 @@ func (s *Server) start() {
 		s.socketGRPC.Start()
 		s.http.Start()
 		s.group.Go(func() { s.streams.watchLeader(s.lifetime, s.config.Node) })
+		s.group.Go(func() { s.streams.watchFence(s.lifetime, s.config.Machine) })
 		s.group.Go(s.sweep)
 		s.group.Go(func() { s.replica.window.Run(s.lifetime) })
 	})

@@ -27,6 +27,7 @@ type sourceServer struct {
 func (s *sourceServer) describe(d *description) {
 	unary(d, "Revocations", adminOnly(s.revocations))
 	unary(d, "Lineage", s.lineage)
+	unary(d, "Fence", logged(d.log, s.fence))
 }
 
 func (s *sourceServer) lineage(ctx context.Context, c call, _ *admin.LineageRequest) (any, error) {

@@ -15,8 +15,7 @@ import (
 )
 
 // streams are the running streams. The server cancels all of them when it stops,
-// and those of clients that require a leader when there has been none for a
-// while.
+// and each one when the cluster lacks what it needs.
 type streams struct {
 	mu      sync.Mutex
 	open    map[*openStream]struct{}
@@ -24,13 +23,18 @@ type streams struct {
 }
 
 type openStream struct {
-	cancel      context.CancelCauseFunc
-	needsLeader bool
+	cancel context.CancelCauseFunc
+	needs  streamNeeds
+}
+
+type streamNeeds struct {
+	leader      bool // the client requires one; see watchLeader
+	openCluster bool // see watchFence
 }
 
 // add returns the context of a new stream, and the function to call when it has
 // finished.
-func (s *streams) add(parent context.Context, needsLeader bool) (context.Context, func()) {
+func (s *streams) add(parent context.Context, needs streamNeeds) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(parent)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -41,7 +45,7 @@ func (s *streams) add(parent context.Context, needsLeader bool) (context.Context
 	if s.open == nil {
 		s.open = make(map[*openStream]struct{})
 	}
-	added := &openStream{cancel, needsLeader}
+	added := &openStream{cancel, needs}
 	s.open[added] = struct{}{}
 	return ctx, func() {
 		s.mu.Lock()
@@ -53,8 +57,8 @@ func (s *streams) add(parent context.Context, needsLeader bool) (context.Context
 
 // run calls handle with the context of a new stream. If handle fails after the server has
 // canceled the stream, run returns the reason for that instead.
-func (s *streams) run(parent context.Context, needsLeader bool, handle func(context.Context) error) error {
-	ctx, end := s.add(parent, needsLeader)
+func (s *streams) run(parent context.Context, needs streamNeeds, handle func(context.Context) error) error {
+	ctx, end := s.add(parent, needs)
 	defer end()
 	if err := handle(ctx); err != nil {
 		return cmp.Or(context.Cause(ctx), err)
@@ -64,7 +68,9 @@ func (s *streams) run(parent context.Context, needsLeader bool, handle func(cont
 
 // intercept lets stop cancel a stream of a generated service.
 func (s *streams) intercept(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	return s.run(ss.Context(), false, func(ctx context.Context) error { return handle(srv, streamWithContext{ss, ctx}) })
+	return s.run(ss.Context(), streamNeeds{}, func(ctx context.Context) error {
+		return handle(srv, streamWithContext{ss, ctx})
+	})
 }
 
 // stop cancels all streams, and refuses new ones.
@@ -77,13 +83,12 @@ func (s *streams) stop() {
 	}
 }
 
-// loseLeader cancels the streams of clients that require a leader.
-func (s *streams) loseLeader() {
+func (s *streams) cancelWhere(cause error, unmet func(streamNeeds) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for o := range s.open {
-		if o.needsLeader {
-			o.cancel(errLeaderLost)
+		if unmet(o.needs) {
+			o.cancel(cause)
 		}
 	}
 }
@@ -101,7 +106,7 @@ func (s *streams) watchLeader(ctx context.Context, node Node) {
 			missing = 0
 		}
 		if missing >= 3 {
-			s.loseLeader()
+			s.cancelWhere(errLeaderLost, func(n streamNeeds) bool { return n.leader })
 		}
 	}
 }

@@ -19,7 +19,8 @@ import (
 )
 
 // leaseKeeper connects a lease.Keeper with the cluster. While the cluster follows another
-// one, that source decides when leases expire, and the keeper does not run.
+// one, that source decides when leases expire, and the keeper does not run. Neither does it
+// once a take-over has closed the cluster.
 type leaseKeeper struct {
 	*lease.Keeper
 	cluster.View
@@ -29,11 +30,26 @@ type leaseKeeper struct {
 func newLeaseKeeper(v cluster.View, guard *disk.Guard, checkpointInterval time.Duration, r prometheus.Registerer, log *slog.Logger) *leaseKeeper {
 	k := &leaseKeeper{View: v, guard: guard}
 	k.Keeper = lease.NewKeeper(v.Machine.Leases(), lease.KeeperOptions{
-		ConfirmLeadership: v.Node.ConfirmLeadership, Expire: k.proposeExpiry, Checkpoint: k.proposeCheckpoint,
+		ConfirmLeadership: k.confirmLeadership, Expire: k.proposeExpiry, Checkpoint: k.proposeCheckpoint,
 		CheckpointInterval: checkpointInterval, Logger: log, Registerer: r,
 		Grace: v.Machine.LeaseGrace, ShortenGrace: k.proposeGrace,
 	})
 	return k
+}
+
+// ownsLeases reports whether this cluster measures the time of its leases.
+func (k *leaseKeeper) ownsLeases() bool { return k.Machine.Source() == 0 && !k.Machine.Fence().Closed }
+
+// confirmLeadership is the last step of a renewal. It refuses those that come between the closing of
+// the cluster and the keeper's stop, also for a member that has not applied the closing yet.
+func (k *leaseKeeper) confirmLeadership(ctx context.Context, term uint64) error {
+	if err := k.Node.ConfirmLeadership(ctx, term); err != nil {
+		return err
+	}
+	if k.Machine.Fence().Closed {
+		return state.ErrFenced
+	}
+	return nil
 }
 
 // keepLeases runs the lease keeper while this member leads in term.
@@ -41,11 +57,11 @@ func (k *leaseKeeper) keepLeases(ctx context.Context, term uint64) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	for ctx.Err() == nil {
-		_ = k.Await(ctx, func() bool { return k.Machine.Source() == 0 }) // the keeper returns at once if ctx is done
+		_ = k.Await(ctx, k.ownsLeases) // the keeper returns at once if ctx is done
 		run, stop := context.WithCancel(ctx)
 		watching.Go(func() { // returns with the keeper
 			defer stop()
-			_ = k.Await(run, func() bool { return k.Machine.Source() != 0 }) // it stops either way
+			_ = k.Await(run, func() bool { return !k.ownsLeases() }) // it stops either way
 		})
 		if err := k.Run(run, term); run.Err() == nil {
 			stop()
@@ -58,6 +74,9 @@ func (k *leaseKeeper) keepLeases(ctx context.Context, term uint64) error {
 func (k *leaseKeeper) proposeExpiry(ctx context.Context, term uint64, refs []lease.Ref) error {
 	if cluster.IsCorrupt(k.Machine) {
 		return state.ErrCorrupt // older formats would apply it
+	}
+	if k.Machine.Fence().Raised() {
+		return state.ErrFenced // the state would refuse it
 	}
 	refs, done, postponed := k.guard.AdmitExpiry(refs)
 	defer done()
@@ -90,9 +109,9 @@ func (k *leaseKeeper) Renew(ctx context.Context, id int64) (ttl int64, err error
 }
 
 // Remaining returns the remaining time of a lease. For a lease of the source, that is what
-// the source has last reported.
+// the source has last reported. In a closed cluster it is the last checkpoint, which is no less.
 func (k *leaseKeeper) Remaining(id int64) (time.Duration, error) {
-	if k.Machine.Source() == 0 {
+	if k.ownsLeases() {
 		return k.Keeper.Remaining(id)
 	}
 	l, known := k.Machine.Leases().Lookup(id)
@@ -104,7 +123,7 @@ func (k *leaseKeeper) Remaining(id int64) (time.Duration, error) {
 
 // estimateRemaining returns the remaining time of a lease, if this member knows it.
 func (k *leaseKeeper) estimateRemaining(id int64) (time.Duration, bool) {
-	if k.Machine.Source() == 0 {
+	if k.ownsLeases() {
 		return k.Estimate(id)
 	}
 	left, err := k.Remaining(id)

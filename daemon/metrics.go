@@ -40,6 +40,7 @@ var (
 		"Time since the data of all members was last compared completely, or since this member started; 0 for a sole member and with hash-interval 0.")
 	descHashInterval = describe("cleat_hash_interval_seconds", "The setting hash-interval; 0 if the corruption check is disabled.")
 	descFollowLag    = describe("cleat_follow_lag_seconds", "Time since this cluster last had all changes of the one that it follows; 0 if it follows none, +Inf if unknown.")
+	descFenced       = describe("cleat_fenced", "1 if a take-over by another cluster has fenced this one, otherwise 0.")
 	descFDs          = describe("os_fd_used", "Open file descriptors.")
 	descFDLimit      = describe("os_fd_limit", "Limit of open file descriptors.")
 )
@@ -52,7 +53,7 @@ func describe(name, help string, labels ...string) *prometheus.Desc {
 func (m memberMetrics) Describe(out chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descID, descVersion, descCluster, descGo, descBuild, descAlarm, descKnown, descRefused, descOthers, descQuota, descFree, descReserve, descFDs, descFDLimit,
-		descHashAge, descHashInterval, descFollowLag,
+		descHashAge, descHashInterval, descFollowLag, descFenced,
 	} {
 		out <- d
 	}
@@ -102,6 +103,11 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 	send(descHashAge, m.divergence.Age().Seconds())
 	send(descHashInterval, m.Config().HashInterval.Seconds())
 	send(descFollowLag, m.sourceLagSeconds())
+	fenced := 0.0
+	if m.machine.Fence().Raised() {
+		fenced = 1
+	}
+	send(descFenced, fenced)
 	if open, err := os.ReadDir("/proc/self/fd"); err == nil {
 		send(descFDs, float64(len(open)))
 	}

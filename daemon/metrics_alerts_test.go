@@ -44,6 +44,7 @@ func TestAlerts_FireForEveryFault(t *testing.T) {
 		"wiped machine":   alertOnWipedMachine,
 		"outside CA":      alertOnOutsideCA,
 		"second site":     alertOnSecondSite,
+		"fence":           alertOnFence,
 		"agent":           alertOnAgent,
 		"agent's quorum":  alertOnAgentWithoutQuorum,
 		"second clusters": alertOnSecondCluster,
@@ -248,6 +249,20 @@ func alertOnSecondSite(t *testing.T, p *monitoring) {
 		must(t, second(m.member().node.Propose(testContext(t), command)))
 	}
 	p.expect("may lack the changes", "CleatFollowLag")
+}
+
+func alertOnFence(t *testing.T, p *monitoring) {
+	const successor = 7
+	m := startMember(t, monitoredOptions(t, "one"))
+	p.targets = []*testMember{m}
+	change := func(action state.FenceAction) {
+		command := state.FenceCommand(state.Identity{Root: true}, action, successor, m.member().machine.Fence().Index)
+		must(t, second(m.member().node.Propose(testContext(t), command)))
+	}
+	change(state.RaiseFence)
+	p.expect("has begun to take over", "CleatFenced")
+	change(state.CloseFence)
+	p.expect("has handed over", "CleatFenced")
 }
 
 func alertOnAgent(t *testing.T, p *monitoring) {

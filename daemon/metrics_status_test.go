@@ -43,6 +43,8 @@ var faultAlerts = []faultAlert{
 		"CleatNoLeader CleatSecondCluster"},
 	{"lag", 1, "does not gain on the leader", "CleatMemberFault CleatNoLeader"},
 	{"follow", 1, "may lack the changes", "CleatFollowLag"},
+	{"fence", 1, "has begun to take over", "CleatFenced"},
+	{"fence", 1, "has handed over", "CleatFenced"},
 	{"notices", 1, " reports: ", "CleatMemberFault CleatMemberCorrupt CleatRepairUnfinished CleatSecondCluster " +
 		"CleatOutsideCertificates CleatNoLeader"},
 	{"certificate", 1, ") is valid only from", "CleatCertificateNotYetValid"},

@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// A fenced source refuses writes, but confirms renewals until it is stopped, and this cluster
-// learns nothing of them. So the clocks of the leases that it inherits stand still for a grace
-// period, in which their holders move here. The argument has four parts.
+// A fenced source refuses writes, but confirms renewals: cleat until the take-over closes it, and
+// etcd until it is stopped. This cluster learns nothing of them. So the clocks of the leases that it
+// inherits stand still for a grace period, in which their holders move here. The argument has four parts.
 //
 // No lease expires earlier than without the period. It only postpones the start of a clock.
 // A renewal here restarts that clock with the whole TTL, which is later than anything that the

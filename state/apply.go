@@ -56,7 +56,7 @@ func (m *Machine) applyBatchLocked(results [][]byte, entries []Entry, ahead *loo
 	cluster, active := m.cluster.Load(), m.rules.Load()
 	a := applier{
 		machine: m, batch: m.store.NewBatch(),
-		format: cluster.format, source: cluster.source, alarms: newAlarmState(cluster.alarms),
+		format: cluster.format, source: cluster.source, fence: cluster.fence, alarms: newAlarmState(cluster.alarms),
 		rules: active.Rules, revocations: active.revocations,
 	}
 	defer a.batch.Close()
@@ -120,10 +120,11 @@ type applier struct {
 	index, term    uint64 // of the entry being applied
 	lastChange     uint64 // see Machine.LastChange; zero: none in this batch
 	compactions    []compaction
-	clusterChanged bool            // members, alarms or format have changed
+	clusterChanged bool            // members, alarms, format or fence have changed
 	changedBuckets map[string]bool // of the ledger
 	format         uint32          // the cluster's format
 	source         uint64          // the cluster that this one follows, or zero
+	fence          Fence
 	alarms         alarmState
 	caller         auth.Caller
 	rules          *auth.Rules  // including the changes by the batch's commands so far
@@ -177,6 +178,9 @@ func (a *applier) apply(command []byte) (result []byte, err error) {
 	}
 	if err == nil {
 		err = a.checkSource(k)
+	}
+	if err == nil {
+		err = a.checkFence(k, body)
 	}
 	if err == nil && k.needsAdmin() {
 		err = a.rules.CheckAdmin(a.caller)
@@ -248,6 +252,8 @@ func (a *applier) dispatch(k kind, body []byte) (Reply, error) {
 		return a.alarm(body, true)
 	case kindAlarmOff:
 		return a.alarm(body, false)
+	case kindFence:
+		return a.changeFence(body)
 	}
 	if k.isAuth() {
 		return a.dispatchAuth(k, body)

@@ -104,6 +104,9 @@ const (
 	kindReplayParts
 )
 
+// kindFence is the command with which another cluster fences this one (see fence.go).
+const kindFence kind = 80
+
 // isClientWrite reports whether a command is a client's change of keys or leases.
 func (k kind) isClientWrite() bool { return k >= kindPut && k <= kindLeaseRevoke }
 

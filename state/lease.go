@@ -87,7 +87,7 @@ func (a *applier) leaderNumbers(body []byte, group int) ([]uint64, error) {
 }
 
 // fencedExpiryFormat is the format from which no lease expires under the alarm
-// CORRUPT, as in etcd. A take-over relies on that alarm to stop all changes.
+// CORRUPT, as in etcd. Before FenceFormat, a take-over relies on that alarm to stop all changes.
 const fencedExpiryFormat = 6
 
 func (a *applier) expire(body []byte) (Reply, error) {

@@ -43,6 +43,7 @@ func (l LedgerCopy) Load(checkpoint io.Reader) error {
 // Apply applies the commands of [LedgerCommand] as a Machine does, and skips all others. Only
 // those change the CA's buckets, and their result depends on nothing but the ledger: they are
 // root's, and no alarm forbids them. Expired items stay, and conditions take them for missing.
+// Unlike a Machine, it keeps a revocation that a [Fence] has refused: an administrator wanted it.
 func (l LedgerCopy) Apply(entries []Entry) {
 	for _, e := range entries {
 		for _, command := range e.Commands {

@@ -315,7 +315,7 @@ func (a *applier) updateCluster(change func()) (Reply, error) {
 	return Reply{Revision: a.revision()}, nil
 }
 
-// cluster is the in-memory copy of the member list, the format and the alarms.
+// cluster is the in-memory copy of the member list, the format, the fence and the alarms.
 // It is immutable.
 type cluster struct {
 	members map[uint64]Member
@@ -323,6 +323,7 @@ type cluster struct {
 	format  uint32 // the cluster's format
 	source  uint64 // the cluster that this one follows, or zero
 	loading bool   // see Machine.Loading
+	fence   Fence
 	alarms  []Alarm
 	changed chan struct{} // closed when a newer copy replaces this one
 }
@@ -344,6 +345,10 @@ func readCluster(s scanner) (*cluster, error) {
 		return nil, err
 	}
 	c.loading, err = readLoading(s, c.source)
+	if err != nil {
+		return nil, err
+	}
+	c.fence, err = readFence(s)
 	if err != nil {
 		return nil, err
 	}

@@ -59,6 +59,7 @@ var resultErrors = []error{
 	ErrNoResponse,
 	errCorruptValue,
 	ErrRevocationsChanged,
+	ErrFenced,
 
 	40: auth.ErrRootUserNotExist,
 	auth.ErrRootRoleNotExist,

@@ -13,6 +13,7 @@ import (
 	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
 )
 
 var errNoPeerListener = errors.New("this member has no peer listener that others can reach: " +
@@ -59,6 +60,7 @@ var statusCodes = []struct {
 	{pki.ErrClock, codes.FailedPrecondition},
 	{errNoPeerListener, codes.FailedPrecondition},
 	{errNoCAListener, codes.FailedPrecondition},
+	{state.ErrFenced, codes.FailedPrecondition},
 	{raft.ErrNoLeader, codes.Unavailable},
 	{raft.ErrStopped, codes.Unavailable},
 	{raft.ErrWrongMember, codes.Unavailable}, // the leader has just removed this member

@@ -11,8 +11,22 @@ import (
 // maxFollowLag is six times the interval at which cleatctl follow reports.
 const maxFollowLag = 30 * time.Second
 
-// follow reports a cluster that has stopped following its source.
+// fence reports a cluster that a take-over has fenced.
+func (f *Findings) fence(d *admin.Database) {
+	const otherwise = "run cleatctl follow --take-over there again, or cleatctl unfence here"
+	switch {
+	case d.GetClosed():
+		f.add(Fault, "fence", "use that cluster; only if it still follows this one, "+otherwise,
+			"this cluster has handed over to cluster %x, and serves only serializable reads", d.GetFencedBy())
+	case d.GetFencedBy() != 0:
+		f.add(Fault, "fence", "wait for that; if its command has exited and it still follows this one, "+otherwise,
+			"this cluster refuses writes, because cluster %x has begun to take over from it", d.GetFencedBy())
+	}
+}
+
+// follow reports a cluster that has stopped following its source, or that a follower has fenced.
 func (f *Findings) follow(d *admin.Database) {
+	f.fence(d)
 	const advice = "check cleatctl follow on the machine that runs it: systemctl status cleatctl-follow"
 	switch lag := d.GetSourceLag(); {
 	case d.GetSource() == 0:

@@ -6,36 +6,85 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/backoff"
 )
 
-// sourceFence is the alarm CORRUPT at the source, with which etcd refuses all writes,
-// those of expiring leases included. It still serves reads. A nil fence does nothing.
+// A take-over ends the source's service before this cluster begins its own:
 //
-// Two clusters that accept writes are worse than none. So a take-over lifts only a fence
-// that it has raised itself, and only if this cluster confirms that it still follows.
+//	raise the fence ── catch up and compare ── close the source ── accept writes here
 //
-// One command may lift the fence just as another takes over. Each looks at the other
-// cluster again after its own step, so at least one of them notices, and raises it again.
-type sourceFence struct {
-	*Follower
-	found bool // the source was fenced already
-	sent  bool // the source may have applied this take-over's alarm
+// No acknowledged change is lost. The fence is an entry of the source's log, and the source
+// refuses every later change of what this cluster copies. The comparison begins after that
+// entry. Closing succeeds only for the fence that was raised then, so nobody has lifted it in
+// between, not even for a moment.
+//
+// No client of the source misses a write of this cluster. The source is closed before the first
+// one, and then refuses linearizable reads, watches and renewals. Those that it has confirmed
+// after the comparison are covered by the grace period (see lease.Grace).
+//
+// The two clusters never both accept writes, wherever a command dies and however many run. The
+// source's log orders the closing and a lift. If the lift is first, the closing fails and the
+// take-over with it. If the closing is first, the lift fails. So closing is the point of no
+// return, and it admits only the cluster that has raised the fence.
+//
+// A repeated command finishes from any point. Raising and closing are idempotent, and a closed
+// source still serves the reads of a take-over (see admin.TakeOverHeader), so the command takes
+// the same steps again.
+//
+// A forced take-over needs no fence, and may run beside a command that fails. Two clusters that
+// accept writes are worse than none. So a command lifts only a fence that it has raised itself,
+// and only if this cluster confirms, before and after, that it still follows.
+//
+// Not covered: an operator who lifts the fence by force, a source that returns to a state from
+// before the fence, and a source that has only the alarm (see alarmFence).
+
+// fenceKind is the means by which a source is fenced.
+type fenceKind interface {
+	// isRaised fails if the fence is known to be that of another cluster.
+	isRaised(ctx context.Context) (bool, error)
+	raise(ctx context.Context) error
+	// close fails if the fence was lifted after raise.
+	close(ctx context.Context) error
+	// lift fails with errSourceClosed after close.
+	lift(ctx context.Context) error
 }
 
-// find notes whether the source is fenced already.
+var (
+	errSourceClosed = errors.New("the source is closed")
+	errFenceLifted  = errors.New("the source's fence was lifted during the take-over: run the command again")
+)
+
+// sourceFence is the fence of one take-over. A nil fence does nothing.
+type sourceFence struct {
+	*Follower
+	kind    fenceKind // nil before find
+	effect  string    // what the user must know about the fenced source
+	command string    // that lifts the fence by hand
+
+	found bool // the source was fenced already
+	sent  bool // the source may have applied this take-over's request
+}
+
+// find chooses the kind of the fence, and notes whether the source is fenced already.
 func (s *sourceFence) find(ctx context.Context) error {
 	if s == nil {
 		return nil
 	}
-	found, err := s.isRaised(ctx)
-	if err == nil {
-		s.found = found
+	s.kind, s.command = &cleatFence{Follower: s.Follower}, "cleatctl unfence"
+	s.effect = "The source accepts no more writes"
+	found, err := s.kind.isRaised(ctx)
+	if status.Code(err) == codes.Unimplemented {
+		s.kind, s.command = alarmFence{s.Follower}, "etcdctl alarm disarm"
+		s.effect += "; etcdctl alarm disarm reverts that. " +
+			"It still serves reads and watches, and renews leases: stop it after the take-over"
+		found, err = s.kind.isRaised(ctx)
 	}
+	s.found = found
 	return err
 }
 
@@ -46,26 +95,23 @@ func (s *sourceFence) raise(ctx context.Context) error {
 	if err := s.find(ctx); err != nil {
 		return err
 	}
-	if !s.found {
-		s.sent = true
-		// An abandoned request could be applied after the one that lifts the fence.
-		if _, err := s.alarm(context.WithoutCancel(ctx), pb.AlarmRequest_ACTIVATE); err != nil {
-			return fmt.Errorf("fence the source: %w", err)
-		}
+	s.sent = true
+	// An abandoned request could be applied after the one that lifts the fence.
+	if err := s.kind.raise(context.WithoutCancel(ctx)); err != nil {
+		return fmt.Errorf("fence the source: %w", err)
 	}
-	s.Report("The source accepts no more writes; etcdctl alarm disarm reverts that")
+	s.Report("%s", s.effect)
 	return nil
 }
 
-// check fails if somebody has lifted the fence.
-func (s *sourceFence) check(ctx context.Context) error {
-	if s == nil {
-		return nil
+// close is the last step at the source. It ignores the cancellation of ctx once it has begun.
+func (s *sourceFence) close(ctx context.Context) error {
+	if s == nil || ctx.Err() != nil {
+		return ctx.Err()
 	}
-	raised, err := s.isRaised(ctx)
-	if err == nil && !raised {
-		s.found = false
-		return errors.New("the source's alarm was disarmed during the take-over: run the command again")
+	err := s.kind.close(context.WithoutCancel(ctx))
+	if errors.Is(err, errFenceLifted) { // whatever fence the source has now is not this one
+		s.found, s.sent = false, false
 	}
 	return err
 }
@@ -83,10 +129,15 @@ func (s *sourceFence) lift(ctx context.Context, cause error) error {
 		return fmt.Errorf("the source stays fenced, because %w", err)
 	}
 	if s.found {
-		return errors.New("the source stays fenced, as it was before: if no cluster has taken over from it, run etcdctl alarm disarm there")
+		return fmt.Errorf("the source stays fenced, as it was before: "+
+			"if no cluster has taken over from it, run %s there", s.command)
 	}
-	if _, err := s.alarm(ctx, pb.AlarmRequest_DEACTIVATE); err != nil {
-		return fmt.Errorf("the source may still be fenced (%v): run etcdctl alarm disarm there", err)
+	switch err := s.kind.lift(ctx); {
+	case errors.Is(err, errSourceClosed):
+		return fmt.Errorf("the source stays fenced, because it has handed over: "+
+			"run the command again, or %s at the source if this cluster has not taken over", s.command)
+	case err != nil:
+		return fmt.Errorf("the source may still be fenced (%v): run %s there", err, s.command)
 	}
 	if err := s.checkFollowing(ctx); err != nil {
 		return errors.Join(s.raiseAgain(ctx), fmt.Errorf("the source must stay fenced, because %w", err))
@@ -106,7 +157,7 @@ func (s *sourceFence) checkFollowing(ctx context.Context) error {
 			return errors.New("another command has made this cluster take over")
 		case attempt == maxTakeOverFailures:
 			return fmt.Errorf("this cluster does not confirm that it still follows (%v): "+
-				"run the command again, or etcdctl alarm disarm at the source if this cluster has not taken over", err)
+				"run the command again, or %s at the source if this cluster has not taken over", err, s.command)
 		}
 		_ = backoff.Sleep(ctx, retryDelay)
 	}
@@ -117,29 +168,74 @@ func (s *sourceFence) keep(ctx context.Context) error {
 	if s == nil {
 		return nil
 	}
-	if raised, err := s.isRaised(ctx); err != nil || raised { // the source may be shut down by now
+	if raised, err := s.kind.isRaised(ctx); err != nil || raised { // the source may be shut down by now
 		return nil
 	}
 	return s.raiseAgain(ctx)
 }
 
+// raiseAgain also closes the source, because this cluster may accept writes.
 func (s *sourceFence) raiseAgain(ctx context.Context) error {
-	if _, err := s.alarm(ctx, pb.AlarmRequest_ACTIVATE); err != nil {
-		return fmt.Errorf("both clusters may accept writes, because the fence was lifted and cannot be raised again (%v): stop the source", err)
+	err := s.kind.raise(ctx)
+	if err == nil {
+		err = s.kind.close(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("both clusters may accept writes, because the fence was lifted "+
+			"and cannot be raised again (%v): stop the source", err)
 	}
 	s.Report("The source is fenced again; writes that it has accepted in between are only there")
 	return nil
 }
 
-// isRaised ignores the alarms of members, which have found real corruption.
-func (s *sourceFence) isRaised(ctx context.Context) (bool, error) {
-	r, err := s.source.AlarmList(ctx)
-	if err != nil {
-		return false, fmt.Errorf("ask the source for its alarms: %w", err)
-	}
-	return slices.ContainsFunc(r.Alarms, func(a *pb.AlarmMember) bool { return a.Alarm == pb.AlarmType_CORRUPT && a.MemberID == 0 }), nil
+// cleatFence is the fence of a cleat cluster from data format 11 on. Its methods fail with
+// Unimplemented at any other source.
+type cleatFence struct {
+	*Follower
+	index uint64 // of the fence that raise has raised or found
 }
 
-func (s *sourceFence) alarm(ctx context.Context, action pb.AlarmRequest_AlarmAction) (*pb.AlarmResponse, error) {
-	return pb.NewMaintenanceClient(s.sourceConn()).Alarm(ctx, &pb.AlarmRequest{Action: action, Alarm: pb.AlarmType_CORRUPT})
+func (c *cleatFence) isRaised(ctx context.Context) (bool, error) {
+	fence, err := c.request(ctx, admin.FenceRequest_GET)
+	if err != nil {
+		return false, fmt.Errorf("ask the source for its fence: %w", err)
+	}
+	return fence.Successor != 0, nil
+}
+
+func (c *cleatFence) raise(ctx context.Context) error {
+	fence, err := c.request(ctx, admin.FenceRequest_RAISE)
+	c.index = fence.GetIndex()
+	return err
+}
+
+func (c *cleatFence) close(ctx context.Context) error {
+	fence, err := c.request(ctx, admin.FenceRequest_CLOSE)
+	switch {
+	case err != nil:
+		return fmt.Errorf("close the source: %w", err)
+	case fence.Index != c.index:
+		return errFenceLifted
+	}
+	c.Report("The source is closed: it refuses linearizable reads, watches and renewals")
+	return nil
+}
+
+func (c *cleatFence) lift(ctx context.Context) error {
+	fence, err := c.request(ctx, admin.FenceRequest_LIFT)
+	if fence.GetClosed() {
+		return errSourceClosed
+	}
+	return err
+}
+
+// request fails if the source has the fence of another cluster.
+func (c *cleatFence) request(ctx context.Context, action admin.FenceRequest_Action) (*admin.FenceResponse, error) {
+	r := &admin.FenceRequest{Action: action, ClusterId: c.sourceID.Load(), Successor: c.hereID.Load(), Index: c.index}
+	fence, err := admin.NewSourceClient(c.sourceConn()).Fence(ctx, r)
+	if err == nil && fence.Successor != 0 && fence.Successor != r.Successor {
+		return nil, fmt.Errorf("cluster %x has fenced the source, and this is cluster %x: "+
+			"use that cluster, or run cleatctl unfence at the source if it has not taken over", fence.Successor, r.Successor)
+	}
+	return fence, err
 }

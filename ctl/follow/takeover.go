@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
@@ -29,15 +30,15 @@ const (
 var errMaybeTakenOver = errors.New("this cluster may or may not have taken over")
 
 // TakeOver waits until no change is missing, compares the hash, and lets the cluster
-// accept changes. With fence the source accepts no more writes from then on: all its
-// members apply the same alarm, and no change comes after it.
+// accept changes. With fence it first ends the source's service; fence.go has the steps.
 //
 // Every check runs once before the fence. If the take-over fails after all, or ctx is done,
-// the fence is lifted, unless this cluster may accept writes.
+// the fence is lifted, unless the source is closed or this cluster may accept writes.
 func (f *Follower) TakeOver(ctx context.Context, fence bool) error {
 	var raised *sourceFence
 	if fence {
 		raised = &sourceFence{Follower: f}
+		ctx = metadata.AppendToOutgoingContext(ctx, admin.TakeOverHeader, "true")
 	}
 	state, err := f.takeOver(ctx, raised)
 	if err != nil {
@@ -53,7 +54,7 @@ func (f *Follower) TakeOver(ctx context.Context, fence bool) error {
 		return err
 	}
 	if last, err := f.sourceRevision(ctx); err == nil && last > state.Revision {
-		return fmt.Errorf("the source was changed after that, up to revision %d; these changes are only there: next time stop its clients first, or use --fence", last)
+		return fmt.Errorf("the source was changed after that, up to revision %d; these changes are only there: stop its clients", last)
 	}
 	return nil
 }
@@ -126,7 +127,7 @@ func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.Fol
 	if err := f.compareAll(ctx); err != nil {
 		return nil, err
 	}
-	if err := fence.check(ctx); err != nil {
+	if err := fence.close(ctx); err != nil {
 		return nil, err
 	}
 	return f.acceptWrites(ctx, fence != nil)
@@ -179,7 +180,7 @@ func (f *Follower) awaitQuiet(ctx context.Context) error {
 		}
 		if quiet == 0 && time.Since(warned) > compareInterval {
 			warned = time.Now()
-			f.Report("Waiting: the source still changes (revision %d); stop its clients, or use --fence", there)
+			f.Report("Waiting: the source still changes (revision %d); stop its clients, or leave out --fence=false", there)
 		}
 		if err := f.awaitRevision(ctx, there); err != nil {
 			return err
@@ -210,7 +211,7 @@ func (f *Follower) compareAll(ctx context.Context) error {
 func (f *Follower) requireRevision(ctx context.Context, revision int64) error {
 	state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
 	if err == nil && state.Revision < revision {
-		return fmt.Errorf("the source has changed again, up to revision %d: stop its clients, or use --fence", revision)
+		return fmt.Errorf("the source has changed again, up to revision %d: stop its clients, or leave out --fence=false", revision)
 	}
 	return err
 }
@@ -244,11 +245,8 @@ func hasUsersOrRoles(ctx context.Context, cluster clientv3.Auth) (bool, error) {
 	return len(users.Users)+len(roles.Roles) > 0, nil
 }
 
-// acceptWrites is the point of no return. It ignores the cancellation of ctx, to learn the result.
+// acceptWrites ignores the cancellation of ctx: the source may be closed, and the result must be known.
 func (f *Follower) acceptWrites(ctx context.Context, fenced bool) (*admin.FollowState, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, err
-	}
 	ctx = context.WithoutCancel(ctx)
 	state, err := f.calls.TakeOver(ctx, &admin.TakeOverRequest{Fenced: fenced, Complete: true})
 	if err == nil || errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader) { // which proposes nothing

@@ -44,7 +44,7 @@ func TestFollow_SecondSiteSurvivesAReboot(t *testing.T) {
 	one.run("cleatctl", "put", "k", "second")
 	await("cleatctl get k", "second")
 
-	two.sh(config + "cleatctl follow --context source --take-over --fence")
+	two.sh(config + "cleatctl follow --context source --take-over")
 	two.awaitProperty(unit, "ActiveState", "inactive")
 	two.run("systemctl", "start", unit) // it is refused, and must not try again
 	two.awaitProperty(unit, "ActiveState", "failed")

@@ -108,7 +108,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The CORRUPT alarm is raised for cleat member {{ $labels.server_id }}: writes are refused."
-          description: "If cleatctl alarm list names member 0, remove no member: a take-over has fenced the cluster, or it is unknown whose data is intact. Otherwise replace the named member and keep its data directory; run cleatctl alarm disarm only after the next comparison has passed."
+          description: "If cleatctl alarm list names member 0, remove no member: it is unknown whose data is intact, or a take-over with cleat 0.1.0 has fenced the cluster. Otherwise replace the named member and keep its data directory; run cleatctl alarm disarm only after the next comparison has passed."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorrupt"
       - alert: CleatCorruptionCheckStale
         # The leader's setting decides whether the check runs. The age is 0 for a sole
@@ -323,6 +323,14 @@ groups:
           summary: "cleat member {{ $labels.instance }} lags behind the cluster that it follows by {{ $value | humanizeDuration }}."
           description: "cleatctl follow has stopped, cannot reach its source, or is too slow: systemctl status cleatctl-follow."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfollowlag"
+      - alert: CleatFenced
+        expr: max by (job) (cleat_fenced{job="cleat"}) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cleat cluster refuses writes, because a take-over has fenced it."
+          description: "Use the cluster that has taken over; cleatctl status names it. If that still follows this one, run cleatctl follow --take-over there again, or cleatctl unfence here."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfenced"
       - alert: CleatAgentFault
         # Agents may have a job of any name.
         expr: cleat_agent_faults > 0

@@ -144,6 +144,18 @@ tests:
             exp_annotations: {summary: "cleat member stopped lags behind the cluster that it follows by 20m 0s.", description: "cleatctl follow has stopped, cannot reach its source, or is too slow: systemctl status cleatctl-follow.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfollowlag"}
           - exp_labels: {job: cleat, instance: unknown, severity: warning}
             exp_annotations: {summary: "cleat member unknown lags behind the cluster that it follows by +Inf.", description: "cleatctl follow has stopped, cannot reach its source, or is too slow: systemctl status cleatctl-follow.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfollowlag"}
+  - name: a fence that stays fires once for the cluster
+    interval: 1m
+    input_series:
+      - {series: 'cleat_fenced{job="cleat", instance="a"}', values: '0 1x10'}
+      - {series: 'cleat_fenced{job="cleat", instance="b"}', values: '0 1x10'}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: CleatFenced}
+      - eval_time: 10m
+        alertname: CleatFenced
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: critical}
+            exp_annotations: {summary: "The cleat cluster refuses writes, because a take-over has fenced it.", description: "Use the cluster that has taken over; cleatctl status names it. If that still follows this one, run cleatctl follow --take-over there again, or cleatctl unfence here.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfenced"}
   - name: a low limit refuses connections before 80% of the file descriptors are used
     interval: 1m
     input_series:
@@ -338,7 +350,7 @@ tests:
         alertname: CleatCorrupt
         exp_alerts:
           - exp_labels: {job: cleat, server_id: "8", severity: critical}
-            exp_annotations: {summary: "The CORRUPT alarm is raised for cleat member 8: writes are refused.", description: "If cleatctl alarm list names member 0, remove no member: a take-over has fenced the cluster, or it is unknown whose data is intact. Otherwise replace the named member and keep its data directory; run cleatctl alarm disarm only after the next comparison has passed.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorrupt"}
+            exp_annotations: {summary: "The CORRUPT alarm is raised for cleat member 8: writes are refused.", description: "If cleatctl alarm list names member 0, remove no member: it is unknown whose data is intact, or a take-over with cleat 0.1.0 has fenced the cluster. Otherwise replace the named member and keep its data directory; run cleatctl alarm disarm only after the next comparison has passed.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorrupt"}
       - eval_time: 50m
         alertname: CleatRefusedStart
         exp_alerts:

@@ -94,7 +94,7 @@ func TestFollow_ReplaysLargeRevisionsAndBacklogs(t *testing.T) {
 	if !strings.Contains(out, "has taken over at revision 7") || strings.Contains(out, "snapshot") {
 		t.Errorf("the take-over printed %s", out)
 	}
-	if out := first.must(t, "history large --values"); len(out) < 5<<20 {
+	if out := second.must(t, "history large --values"); len(out) < 5<<20 {
 		t.Errorf("the history of a large value is %q", out)
 	}
 }
@@ -123,6 +123,13 @@ func TestFollow_TakesOverWhileAnAddressIsDown(t *testing.T) {
 
 func TestFollow_LiftsTheFenceUnlessThisClusterMayAcceptWrites(t *testing.T) {
 	t.Parallel()
+	for kind := range fenceKinds {
+		t.Run(kind, func(t *testing.T) { checkLiftsTheFence(t, kind) })
+	}
+}
+
+func checkLiftsTheFence(t *testing.T, kind string) {
+	t.Parallel()
 	first, second := startCleatd(t), startCleatd(t)
 	from := first.Endpoint()
 	first.must(t, "put k v")
@@ -137,30 +144,32 @@ func TestFollow_LiftsTheFenceUnlessThisClusterMayAcceptWrites(t *testing.T) {
 		want                string
 	}{
 		{name: "a check fails before the fence", method: "LeaseLeases", early: true, want: "broken"},
-		{name: "the alarm's response is lost", method: "Alarm", want: "broken", fail: func(call func() error, _ func()) error { return errors.Join(call(), errBroken) }},
+		{name: "the fence's response is lost", method: "RAISE", want: "broken", fail: func(call func() error, _ func()) error { return errors.Join(call(), errBroken) }},
 		{name: "the last hash fails", method: "HashKV", want: "broken"},
 		{name: "an interrupt", method: "Range", want: "interrupted", fail: func(call func() error, interrupt func()) error { interrupt(); return call() }},
-		{name: "somebody disarms the alarm", method: "Range", want: "was disarmed", fail: func(call func() error, _ func()) error { first.ctl(t, "alarm disarm"); return call() }},
+		{name: "somebody lifts the fence", method: "Range", want: "was lifted", fail: func(call func() error, _ func()) error { first.ctl(t, fenceKinds[kind]); return call() }},
+		{name: "the closing fails", method: "CLOSE", want: "broken"},
+		{name: "the closing's response is lost", method: "CLOSE", stays: true, want: "has handed over", fail: func(call func() error, _ func()) error { return errors.Join(call(), errBroken) }},
 		{name: "the last step has no result", method: "TakeOver", stays: true, want: "may or may not have taken over"},
 		{name: "the fence is an earlier one", method: "HashKV", found: true, stays: true, want: "as it was before"},
 		{name: "the last step's response is lost", method: "TakeOver", found: true, stays: true, fail: func(call func() error, _ func()) error { return errors.Join(call(), errBroken) }},
 	} {
+		if kind == "alarm" && step.method == "CLOSE" {
+			continue
+		}
 		ctx, interrupt := context.WithCancel(t.Context())
 		var fenced atomic.Bool
 		fenced.Store(step.found)
-		fault := func(method string, request any, call func() error) error {
-			alarm, _ := request.(*pb.AlarmRequest)
-			if alarm.GetAction() == pb.AlarmRequest_ACTIVATE {
-				fenced.Store(true)
-			}
+		fault := withFenceKind(kind, func(method string, _ any, call func() error) error {
+			fenced.CompareAndSwap(false, method == "RAISE")
 			switch {
-			case method != step.method || fenced.Load() == step.early || alarm.GetAction() == pb.AlarmRequest_DEACTIVATE:
+			case method != step.method || fenced.Load() == step.early:
 				return call()
 			case step.fail != nil:
 				return step.fail(call, interrupt)
 			}
 			return errBroken
-		}
+		})
 		err := newFollower(t, faultyClient(t, fault, from), faultyClient(t, fault, second.Endpoint())).TakeOver(ctx, true)
 		interrupt()
 		if (err == nil) != (step.want == "") || !strings.Contains(fmt.Sprint(err), step.want) || step.early && fenced.Load() {

@@ -139,11 +139,11 @@ func TestFollow_ContextWaitsForTheMemberAndRenewsItsCertificate(t *testing.T) {
 		}
 		return nil
 	})
-	second.must(t, "follow --take-over --fence --context "+context)
+	second.must(t, "follow --take-over --context "+context)
 	if code := follower.Wait(); code != 0 {
 		t.Errorf("after the take-over the follower exited with %d", code)
 	}
-	if _, stderr, ok := second.ctl(t, "follow --retry --context "+context); ok || !strings.Contains(stderr, "only an empty one can follow") {
+	if _, stderr, ok := second.ctl(t, "follow --retry --context "+context); ok || !strings.Contains(stderr, handedOver) {
 		t.Errorf("a refusal: %s", stderr)
 	}
 }

@@ -123,7 +123,9 @@ func newCompactor(v cluster.View, s *live.Settings, c *settings.Config, log *slo
 				_ = v.AdvanceClock(ctx, time.Now())
 			}
 		},
-		leading: func() bool { return v.Node.Status().Leader == v.Self && v.Machine.Source() == 0 },
+		leading: func() bool {
+			return v.Node.Status().Leader == v.Self && v.Machine.Source() == 0 && !v.Machine.Fence().Raised()
+		},
 		compact: func(ctx context.Context, revision int64) error {
 			ctx, cancel := context.WithTimeout(ctx, s.Config().RequestTimeout())
 			defer cancel()

@@ -43,25 +43,25 @@ for the other cluster, where the user needs the root role; this one is reached t
 the Unix socket. --context instead of --from follows the cluster of that login, and
 renews its certificate; cleatctl-follow.service does so. cleatctl status shows the lag.
 
-With --take-over it waits until no change is missing, compares the hash, lets this
-cluster accept writes, and exits. Stop the clients of the other cluster before, or use
---fence, which is lifted again if the take-over fails. If the other cluster is lost, use
+With --take-over it fences the other cluster, waits until no change is missing, compares
+the hash, lets this cluster accept writes, and exits. A failure lifts the fence. A cleat
+cluster then serves no more clients; stop an etcd, which still serves reads. Leases get
+a grace period of 2 minutes for their holders to move. If the other cluster is lost, use
 --force instead of --from: it shows the lag, and on a terminal asks for confirmation.
-Only after --fence do leases get a grace period of 2 minutes for their holders to move.
 
 At its start and before the fence, it reports what the move changes for clients: plaintext,
 certificates and their rights, passwords, and the shortest TTL. --dry-run stops there.
 
 Examples:
   cleatctl follow --from https://10.0.0.7:2379 --cacert ca.crt --cert root.crt --key root.key
-  cleatctl follow --from https://10.0.0.7:2379 --cacert ca.crt --cert root.crt --key root.key --take-over --fence`,
+  cleatctl follow --from https://10.0.0.7:2379 --cacert ca.crt --cert root.crt --key root.key --take-over`,
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "from", Usage: "Follow the cluster with the member at `URL`; separate several with commas"},
 			&cli.BoolFlag{Name: "retry", Usage: "Keep trying if a cluster is unreachable at the start, the disk is full, or the certificate has expired"},
 			&cli.BoolFlag{Name: "take-over", Usage: "Accept writes here once no change is missing"},
 			&cli.BoolFlag{Name: "force", Usage: "With --take-over, accept that changes may be missing, because the other cluster is lost"},
 			&cli.BoolFlag{Name: "yes", Usage: "With --force, do not ask for confirmation"},
-			&cli.BoolFlag{Name: "fence", Usage: "With --take-over, first raise the alarm CORRUPT in the other cluster, with which it accepts no more writes"},
+			&cli.BoolFlag{Name: "fence", Value: true, Usage: "With --take-over, first make the other cluster refuse writes; with --fence=false, stop its clients yourself"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "With --take-over, only make the checks that precede the fence, and report what the move changes"},
 		},
 		Action: followCluster,
@@ -214,10 +214,11 @@ func untilInterrupted(ctx context.Context) (context.Context, context.CancelFunc)
 
 func sourceDialer(c *cli.Context) (connect.Dialer, error) {
 	from := cmdline.SplitList(usertext.Word(cmdline.CommaList(c, "from")))
+	asksForFence := c.IsSet("fence") && c.Bool("fence")
 	switch {
 	case c.Args().Present():
 		return connect.Dialer{}, cmdline.Errorf("unexpected argument %q: use --from %s", c.Args().First(), c.Args().First())
-	case c.Bool("force") && (!c.Bool("take-over") || c.Bool("fence") || len(from) > 0):
+	case c.Bool("force") && (!c.Bool("take-over") || asksForFence || len(from) > 0):
 		return connect.Dialer{}, cmdline.Errorf("--force is for follow --take-over without --from, when the other cluster is lost")
 	case c.Bool("retry") && c.Bool("take-over"):
 		return connect.Dialer{}, cmdline.Errorf("--retry and --take-over cannot be combined")
@@ -227,7 +228,7 @@ func sourceDialer(c *cli.Context) (connect.Dialer, error) {
 		return connect.Dialer{}, nil
 	case len(from) == 0 && cmdline.SourceOf(c, "context") != cmdline.FromCommandLine:
 		return connect.Dialer{}, cmdline.Errorf("follow needs --from URL, a member of the cluster to follow, such as https://10.0.0.7:2379, or --context NAME")
-	case c.Bool("fence") && !c.Bool("take-over"):
+	case asksForFence && !c.Bool("take-over"):
 		return connect.Dialer{}, cmdline.Errorf("--fence needs --take-over")
 	}
 	files, err := connect.TLSFiles(c)

@@ -28,7 +28,8 @@ import (
 // Commands returns the commands in the order of the help.
 func Commands() []*cli.Command {
 	return []*cli.Command{
-		snapshotCommand(), backupCommand(), compactionCommand(), alarmCommand(), followCommand(), makeMirrorCommand(), checkCommand(), defragCommand(), downgradeCommand(),
+		snapshotCommand(), backupCommand(), compactionCommand(), alarmCommand(), followCommand(), unfenceCommand(),
+		makeMirrorCommand(), checkCommand(), defragCommand(), downgradeCommand(),
 	}
 }
 
