@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/cleatd/cleat/daemon/internal/backups"
@@ -43,7 +44,7 @@ import (
 // chain, and only while the log reaches back to the chain's end.
 //
 // A target is often lost together with the members, so one that fails or hangs only causes a warning.
-// Each of the three steps that read the targets has stepTimeout, and reads them concurrently.
+// Listing a target, comparing it and reading its revocations each have stepTimeout.
 
 const stepTimeout = 30 * time.Second
 
@@ -53,7 +54,6 @@ const IgnoreBackupFlag = "ignore-newer-backup"
 // survey is what a recovery has found in the backup targets. The zero survey has found nothing.
 type survey struct {
 	ends     []*source.End // of all clusters
-	newer    *source.End   // the last of those that are ahead of the log; may be nil
 	warnings []string
 
 	// dropsRecipients means that backup-recipients may have changed after the end of the log.
@@ -77,6 +77,7 @@ type surveyor struct {
 	log     raft.LogReader
 
 	finalRevision func() int64 // after the whole log
+	diskErr       error        // set by finalRevision if the member's disk has failed
 }
 
 // target is what a surveyor knows of one directory or bucket.
@@ -87,7 +88,8 @@ type target struct {
 	relations map[*source.End]relation
 }
 
-// surveyBackups returns an error only if it refuses the recovery, which it does not if ignoreNewer is set.
+// surveyBackups refuses the recovery with a settings.ErrConfig, unless ignoreNewer is set. Any other
+// error is a failure of the member's disk, which also stops the process.
 func surveyBackups(
 	ctx context.Context, p *process.Process, machine *state.Machine, log raft.LogReader, ignoreNewer bool,
 ) (*survey, error) {
@@ -102,19 +104,24 @@ func surveyBackups(
 		s.list(ctx, t)
 		s.compare(ctx, t)
 	})
-	found := &survey{newer: lastAhead(targets)}
-	if found.newer != nil && !ignoreNewer {
-		return nil, s.refusal(found.newer)
+	if s.diskErr != nil {
+		p.Fail(s.diskErr)
+		return nil, s.diskErr
 	}
+	newer := lastAhead(targets)
+	if newer != nil && !ignoreNewer {
+		return nil, s.refusal(newer)
+	}
+	found := new(survey)
 	forEach(targets, func(t *target) { s.readRevocations(ctx, t) })
 	for _, t := range targets {
 		found.ends = append(found.ends, t.ends...)
 		found.warnings = append(found.warnings, s.warnings(ctx, t)...)
 	}
-	if found.newer != nil && !s.hasRecipientsOf(found.newer) {
+	if newer != nil && !s.hasRecipientsOf(newer) {
 		found.dropsRecipients = true
 		found.warnings = append(found.warnings, fmt.Sprintf("%s may have replaced backup-recipients: "+
-			"the new cluster uses only this member's setting, so check that", found.newer.Path))
+			"the new cluster uses only this member's setting, so check that", newer.Path))
 	}
 	return found, nil
 }
@@ -206,13 +213,18 @@ func (s *surveyor) relateSnapshot(ctx context.Context, e *source.End) relation {
 
 // replay returns the revision after the whole log. If that cannot be found, it returns the applied
 // revision, which errs on the side of a refusal.
+//
+// The replay writes to the member's disk. After an I/O error there, the writes of the recovery may
+// hang forever, so that error counts like one of the member's own store.
 func (s *surveyor) replay(ctx context.Context) int64 {
 	head := s.machine.Head()
 	if head.Index >= s.log.End.Index {
 		return head.Revision
 	}
 	revision, err := salvage.FinalRevision(ctx, s.Dir.Path(), datadir.ScratchPath(s.Dir.Path()), s.log)
-	if err != nil {
+	if errors.Is(err, syscall.EIO) {
+		s.diskErr = err
+	} else if err != nil {
 		s.Log.Warn("cannot find the revision at the end of the log", "cause", err)
 	}
 	return max(revision, head.Revision)
@@ -305,8 +317,8 @@ func (s *surveyor) refusal(newer *source.End) error {
 		how = "run, with this member's settings and user"
 		restore += " --data-dir " + shellWord(s.Dir.Path())
 	}
-	return fmt.Errorf("the backup has changes that this member's log lacks, up to %v, and a recovery would lose them; "+
-		"if this member has the right data, as after a divergence, add --%s; "+
+	return settings.Refusef("the backup has changes that this member's log lacks, up to %v, "+
+		"and a recovery would lose them; if this member has the right data, as after a divergence, add --%s; "+
 		"otherwise stop cleatd on all members, and %s: %s", newer.Moment, IgnoreBackupFlag, how, restore)
 }
 

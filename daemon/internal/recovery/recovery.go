@@ -38,6 +38,7 @@ package recovery
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -248,15 +249,12 @@ func (m stoppedMember) checkBackups() (found *survey, err error) {
 	// A salvage leaves the same marker as a recovery, but nobody has decided to recover then.
 	isRepetition := raft.IsRecovering(m.RaftDir()) && !m.Store.Salvaging()
 	ignoreNewer := m.options.IgnoreNewerBackup || isRepetition
-	var refusal error
+	var surveyErr error
 	err = raft.ReadLog(m.RaftConfig(), m.replica(), func(log raft.LogReader) {
-		found, refusal = surveyBackups(context.Background(), m.Process, m.Machine, log, ignoreNewer)
+		found, surveyErr = surveyBackups(context.Background(), m.Process, m.Machine, log, ignoreNewer)
 	})
-	if err != nil {
+	if err := cmp.Or(surveyErr, err); err != nil {
 		return nil, err
-	}
-	if refusal != nil {
-		return nil, settings.Refusef("%w", refusal)
 	}
 	if m.options.Warn != nil {
 		for _, warning := range found.warnings {

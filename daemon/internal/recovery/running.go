@@ -99,14 +99,14 @@ func (m Running) Recover(ctx context.Context, request *admin.RecoverRequest) (*a
 func (m Running) checkBackups(ctx context.Context, log raft.LogReader, ignoreNewer bool) (*survey, error) {
 	reading, cancel := cluster.WithinHalf(ctx, 3*stepTimeout)
 	defer cancel()
-	found, refusal := surveyBackups(reading, m.Process, m.Machine, log, ignoreNewer)
+	found, err := surveyBackups(reading, m.Process, m.Machine, log, ignoreNewer)
 	if err := ctx.Err(); err != nil { // nobody would get the warning that a target was not read
 		return nil, status.FromContextError(err).Err()
 	}
-	if refusal != nil {
-		return nil, status.Error(codes.FailedPrecondition, refusal.Error())
+	if errors.Is(err, settings.ErrConfig) {
+		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
-	return found, nil
+	return found, err
 }
 
 // canCommit reports whether the cluster commits an entry in the time that a write may take, which
