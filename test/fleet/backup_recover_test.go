@@ -39,13 +39,15 @@ func (s *site) isChainAhead(m *machine) bool {
 	if _, err := fmt.Sscanf(end, "term %d, index %d", &logTerm, &logIndex); err != nil {
 		s.t.Fatalf("cleatd recover shows no end of the log: %s", refusal)
 	}
-	paths, err := filepath.Glob(filepath.Join(s.path("mount/backups"), "cleat-"+identityOf(m.dataDir()).Cluster+"-chain*", "*"))
+	chains := "cleat-" + identityOf(m.dataDir()).Cluster + "-chain*"
+	paths, err := filepath.Glob(filepath.Join(s.path("mount/backups"), chains, "*"))
 	s.must(err)
 	for _, path := range paths {
 		var index, term uint64
 		name := filepath.Base(path)
 		_, err := fmt.Sscanf(name, "%d-%d-", &index, &term)
-		isComplete := !strings.Contains(name, ".base.") && !strings.HasSuffix(name, ".part") // a base counts by its marker
+		// A base counts by its marker.
+		isComplete := !strings.Contains(name, ".base.") && !strings.HasSuffix(name, ".part")
 		if err == nil && isComplete && (index > logIndex || uint64(uint32(term)) > logTerm) {
 			return true
 		}
