@@ -154,8 +154,10 @@ func (a *aftermath) resume(ctx context.Context, conn *grpc.ClientConn) {
 // checkInformer requires that the informer gets a new write, and then has the cluster's keys.
 func (a *aftermath) checkInformer() {
 	f := &a.informer
+	var at *machine
 	var written *pb.ResponseHeader
 	a.request("a write", func(_ context.Context, m *machine) (err error) {
+		at = m
 		written, err = a.put(m, 0)
 		return err
 	})
@@ -166,13 +168,12 @@ func (a *aftermath) checkInformer() {
 		}
 		return nil
 	})
-	cached, want := slices.Collect(maps.Values(f.keys)), newHistory(a.current.id)
-	got := newHistory(f.cluster)
+	cached, got, want := slices.Collect(maps.Values(f.keys)), newHistory(f.cluster), newHistory(a.current.id)
+	stored := a.readAll(at).Kvs
 	got.learn(cached)
-	stored := a.readAll(a.members()[0]).Kvs
 	want.learn(stored)
 	a.require(ruleResumes, want.findAll(cached, witnessPrefix, 0, written.Revision), "the watcher's cache")
-	a.require(ruleResumes, got.findAll(stored, witnessPrefix, 0, written.Revision), "%s differs from the cache", a.current)
+	a.require(ruleResumes, got.findAll(stored, witnessPrefix, 0, written.Revision), "the watcher caches more than %s has", at)
 }
 
 // holder takes a lock again and again. Its token is the revision that has created its key.
