@@ -51,7 +51,7 @@ const (
 var disasterStates = []string{
 	stateRecovered, stateOlderLog, stateWritesLost, stateSuperseded, stateRestoreRepeated, stateSalvaged, stateTakenOver,
 	stateSiteCanceled, stateDiscarded, stateWatcherCanceled, stateChainRestored, stateRestoredTwice, stateCacheDropped,
-	stateWatcherMoved, stateTokenLost,
+	stateWatcherMoved, stateTokenLost, stateMissedFence,
 }
 
 // aftermath is the operator of the disasters.

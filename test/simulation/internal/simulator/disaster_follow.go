@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -59,12 +58,7 @@ func (a *aftermath) moveToSecondSite() {
 	resume()
 	switch vary(a.disaster, "end", "fence", "fence", "loss", "old images") {
 	case "fence":
-		rules := a.authRevision()
-		s.takeOver(append(s.command, "--take-over", "--fence"))
-		_, _ = a.put(pick(a.dice, s.first...), 0) // the site must have it, if it succeeds
-		a.found(site, math.MaxInt64)
-		a.checkRules(rules)
-		a.reach(stateTakenOver)
+		s.handOver()
 	case "old images":
 		s.loseWrites()
 		fallthrough
