@@ -173,7 +173,7 @@ func (a *aftermath) checkInformer() {
 	got.learn(cached)
 	want.learn(stored)
 	a.require(ruleResumes, want.findAll(cached, witnessPrefix, 0, written.Revision), "the watcher's cache")
-	a.require(ruleResumes, got.findAll(stored, witnessPrefix, 0, written.Revision), "the watcher caches more than %s has", at)
+	a.require(ruleResumes, got.findAll(stored, witnessPrefix, 0, written.Revision), "%s, unlike the cache", at)
 }
 
 // holder takes a lock again and again. Its token is the revision that has created its key.
@@ -208,7 +208,8 @@ func (a *aftermath) relock(ctx context.Context, conn *grpc.ClientConn) error {
 		h.lease = r.ID
 	}
 	before := h.token
-	released, err := kv.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte(lockName + "/"), RangeEnd: []byte(lockName + "0")})
+	contenders := &pb.DeleteRangeRequest{Key: []byte(lockName + "/"), RangeEnd: []byte(lockName + "0")}
+	released, err := kv.DeleteRange(ctx, contenders)
 	if err != nil {
 		return err
 	}
