@@ -57,6 +57,8 @@ func (m *member) newAdminServer() *adminserver.Server {
 			}
 			m.repairs.CompleteStatus(s)
 			m.port.CompleteStatus(s, m.Listeners.ClientURLs(), m.hasOwnClients)
+			fence := m.machine.Fence()
+			s.Database.FencedBy, s.Database.Closed = fence.Successor, fence.Closed
 			if lag, known := m.machine.FollowLag(time.Now()); known {
 				s.Database.SourceLag = durationpb.New(lag)
 			}

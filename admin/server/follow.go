@@ -203,10 +203,6 @@ func (f *Follower) replaySnapshot(ctx context.Context, snapshot *file.Reader) er
 			return err
 		}
 	}
-	err = backup.Replay(snapshot, found, f.Machine.Store(), func(command []byte) error { return f.propose(ctx, command) })
-	if err != nil {
-		return err
-	}
 	var revocations [][]byte
 	err = backup.WalkLedger(snapshot, func(item state.LedgerItem) error {
 		if pki.RestorableWithoutCA(item.Bucket) {
@@ -217,7 +213,10 @@ func (f *Follower) replaySnapshot(ctx context.Context, snapshot *file.Reader) er
 	if err != nil {
 		return err
 	}
-	return f.copyRevocations(ctx, revocations)
+	if err := f.copyRevocations(ctx, revocations); err != nil { // before the keys that they protect
+		return err
+	}
+	return backup.Replay(snapshot, found, f.Machine.Store(), func(command []byte) error { return f.propose(ctx, command) })
 }
 
 // copyRevocations adds the source's revocations of outside certificates, which both clusters
