@@ -422,7 +422,7 @@ func (s *site) restore(m *machine, kind string) {
 func (s *site) recover(m *machine) {
 	s.powerLoss()
 	old := s.current()
-	s.must(m.cleatd("recover", "--force-new-cluster"))
+	s.forceRecovery(m)
 	m.launch()
 	items, revision := m.items()
 	n := old.match(items, len(old.changes))

@@ -304,7 +304,7 @@ func (a *aftermath) swapAddresses(survivor, lost *machine) {
 }
 
 func (m *machine) recoverOnline() error {
-	_, err := m.cleatctl(context.Background(), "recover", "--force-new-cluster")
+	err := m.forceRecovery()
 	if err == nil {
 		m.cluster.reach(stateRecovered)
 	}
