@@ -132,9 +132,10 @@ faults: setup build faulty ## break members, disks, clocks and networks for long
 	@$(GO_TEST) -v ./test/faults -for 10m
 
 .PHONY: fleet
-fleet: setup build ## run SEQUENCES of random operator and fleet events (300) and of restores (100) on real members
+fleet: setup build ## run SEQUENCES of random operator and fleet events (300), of restores (100) and of breaks in history (30) on real members
 	@$(GO_TEST) ./test/fleet -run Fleet_ -seed 1 -sequences $(or $(SEQUENCES),300) -at-once 16
 	@$(GO_TEST) ./test/fleet -run Backups_ -seed 1 -sequences $(or $(SEQUENCES),100)
+	@$(GO_TEST) ./test/fleet -run TestBreaks_ -seed 1 -sequences $(or $(SEQUENCES),30)
 
 .PHONY: life
 life: build versions kube-apiserver ## run one cluster with all features through random events, for FOR (30m); SEED repeats the events
