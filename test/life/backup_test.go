@@ -22,9 +22,11 @@ import (
 const backupWindow = 2 * time.Minute
 
 // revision returns one that is not behind any write that was acknowledged before the call.
-func (l *life) revision() (revision int64) {
-	l.awaitRequest("a member has the current revision", func(ctx context.Context) error {
-		response, err := l.members[0].read(ctx, "public/")
+func (l *life) revision() int64 { return l.members[0].revision() }
+
+func (m *machine) revision() (revision int64) {
+	m.life.awaitRequest(m.name+" has the current revision", func(ctx context.Context) error {
+		response, err := m.read(ctx, "public/")
 		revision = response.GetHeader().GetRevision()
 		return err
 	})
@@ -32,8 +34,9 @@ func (l *life) revision() (revision int64) {
 }
 
 // awaitBackup waits until the backup has all that has happened so far.
-func (l *life) awaitBackup() {
-	revision := l.revision()
+func (l *life) awaitBackup() { l.awaitBackupBeyond(l.revision()) }
+
+func (l *life) awaitBackupBeyond(revision int64) {
 	l.members[0].awaitStatus("the backup has caught up", func(r report) error {
 		c := r.GetBackups().GetContinuous()
 		return require(c.GetRevision() > revision, "it is at %v, want more than revision %d", c, revision)
@@ -226,32 +229,82 @@ func (l *life) restoreAfterDisaster() {
 	l.restore(chain, promised, append([]string{source}, l.clusterKeyFlags()...)...)
 }
 
-// restore follows "Restore a backup" from its second step, and what the pages on Kubernetes and on
-// the second site add. The stopped cluster has written the chain. It returns the restored revision.
+// restoreSnapshot goes back to a snapshot from before a revocation, which must still hold afterwards.
+func (l *life) restoreSnapshot() {
+	revision := l.revision()
+	l.members[0].ctl("snapshot", "save", l.path("snapshot.db"))
+	l.revokeCertificates()
+	chain := l.chain()
+	l.stopMembers()
+	l.restore(chain, revision, l.path("snapshot.db"))
+}
+
+// restore follows "Restore a backup" from its second step. The stopped cluster has written the
+// chain. It returns the restored revision.
 func (l *life) restore(chain string, promised int64, args ...string) int64 {
 	first, second, third := l.shuffled()
 	l.logf("    %s restores", first.name)
 	output := first.cleatd("restore", append(args, "--identity", l.path("identity.txt"), "--discard", "--json")...)
 	restored := l.restoredRevision(output, promised)
-	l.count("writes that restores took back", l.clients.rewind(restored))
-	l.follow.mayExit.Store(true)
+	l.rewind(func() int64 { return restored })
+	covered := l.site.revision() <= restored
+	l.follow.mayExit.Store(!covered)
 	first.start()
 	first.awaitLeader()
 	second.join(first)
 	third.join(first)
-	l.kubernetes.restartAPIServer()
+	if !covered {
+		l.resetSecondSite()
+	}
+	l.renewBackup(chain)
+	return restored
+}
 
-	l.await("follow refuses the restored cluster", func() error { return require(!l.follow.runs(), "it still runs") })
+// recoverSurvivor follows "Quorum loss" with a member that has missed the last writes. The second
+// site and the backup have them, and the administrator gives them up.
+func (l *life) recoverSurvivor() {
+	l.revokeCertificates()
+	chain := l.chain()
+	survivor, second, third := l.shuffled()
+	l.logf("    %s survives", survivor.name)
+	survivor.revision() // after which it has the revocations
+	survivor.stop()
+	missed := second.revision()
+	l.await("the second site has a write that the survivor lacks", func() error {
+		last := l.site.lastCount()
+		return require(last > missed, "its last one has revision %d, want more than %d", last, missed)
+	})
+	second.kill()
+	third.kill()
+	l.follow.mayExit.Store(true)
+	l.rewind(func() int64 {
+		survivor.cleatd("recover", "--force-new-cluster", "--ignore-newer-backup")
+		survivor.start()
+		return survivor.lastCount()
+	})
+	second.join(survivor)
+	third.join(survivor)
+	l.resetSecondSite()
+	l.renewBackup(chain)
+}
+
+// resetSecondSite follows "Reset the second site", after follow has refused a cluster that lacks
+// some of its writes.
+func (l *life) resetSecondSite() {
+	l.await("follow refuses the new cluster", func() error { return require(!l.follow.runs(), "it still runs") })
 	l.follow.mayExit.Store(false)
 	l.awaitLagReported()
 	l.site.stop()
 	l.site.wipe()
 	l.startSecondSite()
+	l.count("resets of the second site", 1)
+}
 
+// renewBackup waits for the chain of a new cluster, and keeps only that of its predecessor beside it.
+func (l *life) renewBackup(former string) {
 	l.awaitBackup()
 	l.testIdentity()
-	l.deleteChainsBut(chain, l.chain())
-	return restored
+	l.deleteChainsBut(former, l.chain())
 }
 
 // deleteChainsBut deletes obsolete histories, which members never do.

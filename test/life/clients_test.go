@@ -8,6 +8,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -30,19 +31,25 @@ const (
 	ledgerPrefix  = "app/ledger/"
 	counterPrefix = ledgerPrefix + "counter/"
 	ringPrefix    = ledgerPrefix + "ring/"
+
+	kubernetesCounter = "/registry/configmaps/default/counter"
 )
 
 // clients are the applications. None is restarted, whatever happens to the cluster.
 type clients struct {
 	direct     []*clientv3.Client // those that have the members' addresses
+	site       *clientv3.Client   // of the second site
 	writers    map[string]*tally
 	kubernetes tally
 	active     []string // the figures of the summary that rise while the cluster is healthy
 
 	// restoring is held for reading while a client writes and judges the result, and for writing while
-	// a restore takes writes back. So no such step begins in the old cluster and continues in the new.
+	// a restore or a recovery takes writes back. So no such step begins in the old cluster and continues
+	// in the new.
 	restoring sync.RWMutex
 	restores  atomic.Int64
+
+	token atomic.Int64 // of a recent holder of the lock; unlike app/fence, no restore takes it back
 }
 
 // startClients starts a writer, a lock holder and a watcher on each way into the cluster.
@@ -63,7 +70,8 @@ func (l *life) startClients() {
 		l.startLockHolder(name, c)
 		l.startWatcher(name, c)
 	}
-	l.startWatcher("second site", l.connect(corp, l.site.host+clientPort))
+	l.clients.site = l.connect(corp, l.site.host+clientPort)
+	l.startWatcher("second site", l.clients.site)
 	l.startBulkWriter(ways["login"])
 }
 
@@ -158,7 +166,7 @@ func (l *life) startBulkWriter(c *clientv3.Client) {
 func (l *life) startLockHolder(name string, c *clientv3.Client) {
 	completed := l.expectProgress("turns at the lock: " + name)
 	l.repeat(2*time.Second, func(ctx context.Context) {
-		restores := l.clients.restores.Load()
+		restores, earlier := l.clients.restores.Load(), l.clients.token.Load()
 		session, err := concurrency.NewSession(c, concurrency.WithTTL(5), concurrency.WithContext(ctx))
 		if err != nil {
 			return
@@ -178,6 +186,8 @@ func (l *life) startLockHolder(name string, c *clientv3.Client) {
 			return
 		}
 		token := held.Kvs[0].CreateRevision
+		l.violated("lock holder "+name, checkToken(token, earlier))
+		l.clients.token.Store(token)
 		for _, first := range []bool{true, false} {
 			put := clientv3.OpPut("app/fence", strconv.FormatInt(token, 10), clientv3.WithPrevKV())
 			response, err := c.Txn(ctx).If(lock.IsOwner()).Then(put).Commit()
@@ -198,20 +208,21 @@ func (l *life) startWatcher(name string, c *clientv3.Client) {
 	l.background.Go(func() {
 		pace := time.NewTicker(time.Second)
 		defer pace.Stop()
-		var at *cursor
+		at, mustRead := new(cursor), true
 		for ; l.t.Context().Err() == nil; <-pace.C {
-			if at == nil {
-				at = readCounters(l.t.Context(), c)
-			}
-			if at == nil {
-				continue
+			if mustRead {
+				read := readCounters(l.t.Context(), c)
+				if read == nil {
+					continue
+				}
+				l.violated("watcher "+name, at.replace(read))
 			}
 			compacted, err := watchCounters(l.t.Context(), c, at, received)
 			l.violated("watcher "+name, err)
 			if compacted {
 				l.count("watches canceled by a compaction", 1)
-				at = nil
 			}
+			mustRead = compacted
 		}
 	})
 }
@@ -259,16 +270,33 @@ func (c *clients) lastRevision(holds func(write) bool) int64 {
 	return revision
 }
 
-// rewind tells the writers the revision that was restored, and returns the number of later writes.
-func (c *clients) rewind(revision int64) int64 {
+// rewind tells the writers which writes a restore or a recovery has kept. None of them writes while
+// keep runs, which returns the revision of the last one.
+func (l *life) rewind(keep func() int64) {
+	c := &l.clients
 	c.restoring.Lock()
 	defer c.restoring.Unlock()
+	revision := keep()
 	c.restores.Add(1)
 	lost := c.kubernetes.rewind(revision)
 	for _, known := range c.writers {
 		lost += known.rewind(revision)
 	}
-	return lost
+	l.count("writes that restores and recoveries took back", lost)
+}
+
+// lastCount returns the revision at which a machine has the last write of any counter.
+func (m *machine) lastCount() (revision int64) {
+	for _, prefix := range []string{counterPrefix, kubernetesCounter} {
+		m.life.awaitRequest(m.name+" serves the counters", func(ctx context.Context) error {
+			response, err := m.read(ctx, prefix)
+			for _, kv := range response.GetKvs() {
+				revision = max(revision, kv.ModRevision)
+			}
+			return err
+		})
+	}
+	return revision
 }
 
 // audit checks that a machine has all known writes up to a revision, and no forbidden one. It
@@ -281,12 +309,15 @@ func (l *life) audit(m *machine, upTo int64) {
 	}
 	var response *etcdserverpb.RangeResponse
 	l.awaitRequest(m.name+" serves the ledger", func(ctx context.Context) (err error) {
-		response, err = m.read(ctx, ledgerPrefix)
-		if err != nil || m != l.site {
+		if m != l.site {
+			response, err = m.read(ctx, ledgerPrefix)
 			return err
 		}
-		reached := response.Header.Revision
-		return require(reached >= newest, "it is at revision %d of %d", reached, newest)
+		// At the socket, the site would also serve the incomplete data of a load.
+		read, err := l.clients.site.Get(ctx, ledgerPrefix, clientv3.WithPrefix())
+		response = (*etcdserverpb.RangeResponse)(read)
+		reached := response.GetHeader().GetRevision()
+		return errors.Join(err, require(reached >= newest, "it is at revision %d of %d", reached, newest))
 	})
 	for name, atLeast := range want {
 		slots, counter := map[int64]int64{}, int64(0)

@@ -47,7 +47,9 @@ var kinds = [][]event{
 		{name: "restore/stopped", run: (*life).restoreStopped},
 		{name: "restore/earlier", run: (*life).restoreEarlier},
 		{name: "restore/disaster", run: (*life).restoreAfterDisaster},
+		{name: "restore/snapshot", run: (*life).restoreSnapshot},
 	},
+	{{name: "recovery/behind", run: (*life).recoverSurvivor}},
 }
 
 func harmlessKinds() [][]event {

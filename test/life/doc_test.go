@@ -14,6 +14,9 @@
 //
 //	make life FOR=30m SEED=1
 //
+// TestBreaks is a short test with the same parts. In it, kube-apiserver and the clients of package
+// witness run through each kind of restore, recovery and take-over.
+//
 // All programs are real processes on loopback addresses of their own, so the test needs no root,
 // and several lives can run at once. The seed fixes the events and their victims, not the timing.
 //

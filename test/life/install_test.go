@@ -111,6 +111,15 @@ func (l *life) startSecondSite() {
 	l.site.cleatd("reload")
 }
 
+// awaitSecondSite waits until it has all writes that were acknowledged before the call.
+func (l *life) awaitSecondSite() {
+	revision := l.revision()
+	l.await("the second site has caught up", func() error {
+		reached := l.site.revision()
+		return require(reached >= revision, "it is at revision %d of %d", reached, revision)
+	})
+}
+
 // startFollow runs the command of cleatctl-follow.service.
 func (l *life) startFollow() {
 	l.follow.start(l.cleatctl(), "--socket", l.site.socket(), "follow", "--retry", "--context", "source")

@@ -77,10 +77,14 @@ func (k *kubernetes) start() {
 }
 
 func (k *kubernetes) restartAPIServer() {
-	l := k.life
 	k.apiserver.kill() // a graceful stop waits a minute for the watches of the controllers
+	k.startAPIServer(k.life.addresses(clientPort))
+}
+
+func (k *kubernetes) startAPIServer(endpoints []string) {
+	l := k.life
 	k.apiserver.start(testprocess.Program(l.t, ".build/kubernetes/kube-apiserver"),
-		"--etcd-servers", "https://"+strings.Join(l.addresses(clientPort), ",https://"),
+		"--etcd-servers", "https://"+strings.Join(endpoints, ",https://"),
 		"--etcd-cafile", l.path("corp.crt"),
 		"--etcd-certfile", l.path("apiserver.pem"), "--etcd-keyfile", l.path("apiserver.pem"),
 		"--etcd-compaction-interval", compactionInterval.String(),

@@ -71,6 +71,7 @@ type life struct {
 	recipient    string
 	members      []*machine
 	site, agent  *machine
+	floating     *floatingAddress // nil unless a second site may take over
 	follow       *service
 	prometheus   *prometheus
 	kubernetes   *kubernetes

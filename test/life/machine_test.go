@@ -85,7 +85,11 @@ func (m *machine) outsideSettings() string {
 	l := m.life
 	file := l.path(m.host + ".pem")
 	if _, err := os.Stat(file); err != nil {
-		address := func(c *testca.Cert) { c.IPAddresses = []net.IP{net.ParseIP(m.host)} }
+		addresses := []net.IP{net.ParseIP(m.host)}
+		if l.floating != nil {
+			addresses = append(addresses, net.ParseIP(l.floating.host))
+		}
+		address := func(c *testca.Cert) { c.IPAddresses = addresses }
 		testca.Write(l.t, file, l.corp.Server(l.t, m.name, address, oneYear).WithKey(l.t))
 	}
 	return fmt.Sprintf("cert-file = %q\ntrusted-ca-file = [%q]\n", file, l.path("corp.crt")) +
@@ -197,9 +201,13 @@ func (m *machine) awaitLeader() report {
 	})
 }
 
+func (m *machine) dial() (*grpc.ClientConn, error) {
+	return grpc.NewClient("unix://"+m.socket(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+}
+
 // read sends a linearizable read to the machine's socket.
 func (m *machine) read(ctx context.Context, prefix string) (*etcdserverpb.RangeResponse, error) {
-	conn, err := grpc.NewClient("unix://"+m.socket(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := m.dial()
 	if err != nil {
 		return nil, err
 	}

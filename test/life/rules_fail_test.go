@@ -67,6 +67,14 @@ func TestCursor_NoticesGapsAndDisorder(t *testing.T) {
 	expect(t, "a gap", at().advance("a", 5, 12), errGap)
 	expect(t, "a repeated value", at().advance("a", 3, 12), errGap)
 	expect(t, "an earlier revision", at().advance("b", 1, 9), errRevision)
+	expect(t, "a read in a new history", at().replace(&cursor{revision: 1000}), nil)
+	expect(t, "a read at an earlier revision", at().replace(&cursor{revision: 9}), errRevision)
+}
+
+func TestToken_MustRise(t *testing.T) {
+	expect(t, "a higher one", checkToken(14, 13), nil)
+	expect(t, "the same again", checkToken(13, 13), errRevision)
+	expect(t, "a lower one", checkToken(3, 13), errRevision)
 }
 
 func TestFence_NoticesASecondHolder(t *testing.T) {

@@ -128,6 +128,24 @@ func (c *cursor) advance(key string, count, revision int64) error {
 	return nil
 }
 
+// replace takes what the watcher has read after a compaction. A restore or a recovery may have
+// lowered the counts, but never the revision.
+func (c *cursor) replace(read *cursor) error {
+	if read.revision < c.revision {
+		return fmt.Errorf("%w: a read has revision %d, after %d", errRevision, read.revision, c.revision)
+	}
+	*c = *read
+	return nil
+}
+
+// checkToken compares a fencing token with one that was given out before its holder asked for the lock.
+func checkToken(token, earlier int64) error {
+	if token <= earlier {
+		return fmt.Errorf("%w: the fencing token is %d, after %d", errRevision, token, earlier)
+	}
+	return nil
+}
+
 // checkFence judges a write that was guarded by a lock. Each such write stores the holder's fencing
 // token, and returns the token before it. The first of a turn must follow an earlier holder's, and
 // any other must follow the holder's own.
