@@ -49,6 +49,8 @@ type FollowerDisk interface {
 	AdmitReplay(ctx context.Context, command []byte) (done func(), err error)
 	// AdmitSnapshot admits so many more bytes of a snapshot's file.
 	AdmitSnapshot(bytes int) error
+	// AdmitGap admits changes of so many bytes ahead of their commands.
+	AdmitGap(ctx context.Context, bytes int) error
 	// Room returns the value of [admin.FollowState.Room].
 	Room() int64
 }
@@ -216,7 +218,23 @@ func (f *Follower) replaySnapshot(ctx context.Context, snapshot *file.Reader) er
 	if err := f.copyRevocations(ctx, revocations); err != nil { // before the keys that they protect
 		return err
 	}
+	if err := f.admitGap(ctx, snapshot, found); err != nil {
+		return err
+	}
 	return backup.Replay(snapshot, found, f.Machine.Store(), func(command []byte) error { return f.propose(ctx, command) })
+}
+
+// admitGap refuses a load that would pause between its parts, where the cluster serves no
+// clients. It is better off with its older state.
+func (f *Follower) admitGap(ctx context.Context, snapshot *file.Reader, found backup.Contents) error {
+	if f.Machine.Loading() { // it serves none anyway
+		return nil
+	}
+	bytes, err := backup.GapBytes(snapshot, found, f.Machine.Store())
+	if err != nil || bytes == 0 {
+		return err
+	}
+	return f.Disk.AdmitGap(ctx, bytes)
 }
 
 // copyRevocations adds the source's revocations of outside certificates, which both clusters

@@ -40,25 +40,39 @@ func (g *Guard) AdmitReplay(ctx context.Context, command []byte) (done func(), e
 		return nil, g.refuseFollower("the disks have no space for the source's next deletes, which write up to " +
 			humanize.Bytes(uint64(deletes)) + " before they free any")
 	}
-	if cause := g.admitGrowth(ctx, growth); cause != "" {
+	if _, cause := g.admitGrowth(ctx, growth); cause != "" {
 		deleted(false)
 		return nil, g.refuseFollower(cause)
 	}
 	return func() { deleted(true) }, nil
 }
 
-// admitGrowth returns why it does not admit so many bytes, or "".
-func (g *Guard) admitGrowth(ctx context.Context, bytes int) (cause string) {
+// AdmitGap decides whether changes of so many bytes fit as a whole, and fails like AdmitReplay if
+// not. It reserves nothing, so their commands may still be refused.
+func (g *Guard) AdmitGap(ctx context.Context, bytes int) error {
+	release, cause := g.admitGrowth(ctx, bytes)
+	if cause != "" {
+		return g.refuseFollower(cause)
+	}
+	if release != nil {
+		release()
+	}
+	return g.AdmitSnapshot(bytes)
+}
+
+// admitGrowth is AdmitWrite with the cause of a refusal, or "".
+func (g *Guard) admitGrowth(ctx context.Context, bytes int) (release func(), cause string) {
 	if bytes == 0 {
-		return ""
+		return nil, ""
 	}
 	if cause := g.whyNoGrowth(); cause != "" {
-		return cause
+		return nil, cause
 	}
-	if _, ok := g.AdmitWrite(ctx, bytes); !ok {
-		return cmp.Or(g.whyNoGrowth(), "the source's next changes would exceed quota-backend-bytes")
+	release, ok := g.AdmitWrite(ctx, bytes)
+	if !ok {
+		return nil, cmp.Or(g.whyNoGrowth(), "the source's next changes would exceed quota-backend-bytes")
 	}
-	return ""
+	return release, ""
 }
 
 // whyNoGrowth returns why this member refuses writes of any size, or "".
