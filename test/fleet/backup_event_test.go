@@ -128,7 +128,7 @@ func (s *site) succeed(m *machine, r restored) {
 		cluster: identityOf(m.dataDir()).Cluster, changes: r.changes, inherited: len(r.changes),
 		stored: map[*machine]int{m: len(r.changes)}, promised: -1,
 	})
-	s.seeRevision(r.revision, 0)
+	s.seeRevision(r.revision)
 	s.note("cluster %s begins with %d changes at revision %d", s.current().cluster, len(r.changes), r.revision)
 }
 
@@ -162,7 +162,7 @@ func (s *site) write() {
 		revision = r.GetHeader().GetRevision()
 		return err
 	})
-	s.seeRevision(revision, s.current().revision)
+	s.seeRevision(revision)
 	s.record(change{item: string(key), revision: revision})
 }
 

@@ -167,9 +167,9 @@ func (s *site) sync() {
 }
 
 // seeRevision checks rule 6 on a revision that a client must not have seen before.
-func (s *site) seeRevision(revision, after int64) {
-	if revision <= after {
-		s.t.Errorf("rule 6: revision %d follows revision %d", revision, after)
+func (s *site) seeRevision(revision int64) {
+	if revision <= s.highest {
+		s.t.Errorf("rule 6: revision %d follows revision %d", revision, s.highest)
 	}
 	s.current().revision, s.highest = revision, max(s.highest, revision)
 }
@@ -195,8 +195,7 @@ func (h *history) match(items []string, limit int) int {
 	return limit
 }
 
-// upTo returns the number of changes up to the write of a revision. It counts from the
-// end, because inherited revisions may be higher.
+// upTo returns the number of changes up to the write of a revision.
 func (h *history) upTo(revision int64) int {
 	for i, c := range slices.Backward(h.changes) {
 		if c.revision != 0 && c.revision <= revision {

@@ -14,6 +14,12 @@
 // acknowledged. After each event it reads the status, restores the latest state on a
 // copy of a member's disk, and starts the result. Rules 3 to 7 must hold.
 //
+// TestBreaks runs sequences that each have the restore of a chain and of a snapshot, a
+// recovery, and a forced and a planned take-over. Some follow one another, as when a
+// second site takes over from a restored cluster, or a machine that knows of no later
+// cluster restores an old backup. One watcher and one lock holder of package witness run
+// through the whole sequence. Rules 3, 6 and 8 must hold.
+//
 // # Rule 1: cleat deletes no acknowledged write from its last disk
 //
 // A directory is a data directory or one below its kept/. It holds a write if the
@@ -71,15 +77,24 @@
 // name a revision that has the writes of the last promise. Status must report members
 // whose recipients differ, and one member's setting never puts plaintext into the target.
 //
-// # Rule 6: no revision repeats
+// # Rule 6: no revision has two meanings
 //
-// A restore starts above each revision that production has returned, and has at most
-// 14 digits.
+// A restore, a recovery and a forced take-over start above each revision that production
+// has returned, and within 14 digits. A watcher that resumes gets every later change or is
+// canceled as compacted, and fencing tokens keep rising. A second site continues after a
+// recovery that has kept all its writes. If the first site has lost some, follow exits.
 //
 // # Rule 7: a revoked certificate stays revoked
 //
 // It works on no member of production, and after no restore, if status has promised
 // that the target has the revocation or if the replaced data directory has it.
+//
+// # Rule 8: a cluster that has handed over stops acting for the data
+//
+// After a planned take-over, the lock holder still has its lock at the second site. Each
+// member of the first site cancels its watches, and refuses linearizable reads, writes,
+// watches, renewals and changes of access. That includes a member that was down during the
+// take-over, and all members after a restart.
 //
 // # Running it
 //
@@ -88,7 +103,7 @@
 // A failure prints the seed, the events with their outcomes and the end of each log,
 // and keeps the directories. The seed repeats the events, not the timing of the
 // processes. To shorten a sequence, edit the printed list and pass it to -events;
-// event_test.go and backup_event_test.go describe each event.
+// event_test.go, backup_event_test.go and break_event_test.go describe each event.
 //
 // The network is never cut, and a kill loses no unsynced data. Packages faults and
 // simulation cover those.
