@@ -50,9 +50,9 @@ func TestStreams_RequiringALeaderEndWithoutOne(t *testing.T) {
 		group.Go(func() { open.watchLeader(base, node) })
 		defer group.Wait()
 		defer stop()
-		requiring, end := open.add(t.Context(), true)
+		requiring, end := open.add(t.Context(), streamNeeds{leader: true})
 		defer end()
-		other, end := open.add(t.Context(), false)
+		other, end := open.add(t.Context(), streamNeeds{})
 		defer end()
 
 		node.fail(nodeFaults{leaderOff: true})
