@@ -73,7 +73,7 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 	for _, a := range m.machine.Alarms() {
 		send(descAlarm, 1, hexid.Short(a.Member), a.Type.String())
 	}
-	if raised, _ := m.guard.OwnNoSpaceAlarm(); !raised && !m.Reserve.Enough() {
+	if raised, _ := m.guard.OwnNoSpaceAlarm(); !raised && !m.guard.HasSpace() {
 		send(descAlarm, 1, own, pb.AlarmType_NOSPACE.String())
 	}
 	for _, other := range m.node.Members() {

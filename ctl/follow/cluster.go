@@ -73,9 +73,6 @@ func (f *Follower) followSuccessor(ctx context.Context, changed changedSource) e
 		// The cause is only text: a divergence would be recorded against the former source.
 		return refusal{fmt.Errorf("%v, and this cluster cannot resume from it: %v", changed, err)}
 	}
-	if IsExhaustion(err) {
-		return err
-	}
 	if err == nil {
 		_, err = f.send(ctx, &admin.ReplayRequest{Successor: changed.To})
 	}

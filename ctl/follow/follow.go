@@ -23,7 +23,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -93,15 +92,8 @@ type divergence struct{ error }
 
 func (d divergence) Unwrap() error { return refusal(d) }
 
-// exhaustion means that this cluster has no room for a snapshot. [Follower.Run] returns it,
-// because each attempt transfers the snapshot again.
-type exhaustion struct{ error }
-
-// IsExhaustion reports whether this cluster had no room for a snapshot.
-func IsExhaustion(err error) bool { return errors.As(err, new(exhaustion)) }
-
 // Run follows the source until ctx is done, or until somebody else makes the cluster take
-// over. Once it follows, it returns only a refusal or an exhaustion.
+// over. Once it follows, it returns only a refusal.
 func (f *Follower) Run(ctx context.Context) error {
 	state, err := f.connect(ctx)
 	if err != nil {
@@ -112,6 +104,9 @@ func (f *Follower) Run(ctx context.Context) error {
 		if reason.Is(err, reason.HandedOver) { // most likely to this cluster, whose service has started again
 			return refusal{err}
 		}
+		if isExhaustion(err) { // the cluster follows now, so this resumes like an interrupted load
+			state, err = f.confirmedState(ctx)
+		}
 		if err != nil {
 			return err
 		}
@@ -119,7 +114,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	f.preview(ctx)
 	f.Report("Following cluster %x from revision %d on", f.sourceID.Load(), state.Revision)
 	for {
-		err := f.run(ctx, state, math.MaxInt)
+		err := f.runWithPauses(ctx, state)
 		var changed changedSource
 		if !errors.As(err, &changed) {
 			f.recordDivergence(ctx, err)
@@ -145,7 +140,7 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState, maxFailure
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case IsRefusal(err), IsExhaustion(err):
+		case IsRefusal(err), isExhaustion(err):
 			return err
 		}
 		next, failed := f.confirmedState(ctx)

@@ -57,19 +57,6 @@ func checkRemembersLostChanges(t *testing.T, noticedBy string) {
 	s.second.startFollow(t, s.from, "--retry").Await(t, "Revision 6 has the same hash", 1)
 }
 
-func TestFollow_RetriesAfterAFullDisk(t *testing.T) {
-	t.Parallel()
-	dir := testprocess.TempDir(t)
-	data, socket := "--data-dir="+filepath.Join(dir, "data"), "--socket="+filepath.Join(dir, "cleat.sock")
-	first, second := startCleatd(t), startCleatd(t, data, socket, "--reserve-bytes=1000000000000000")
-	first.must(t, "put k v")
-	follower := second.startFollow(t, first.Endpoint(), "--retry")
-	follower.Await(t, "trying again: .*no space for the source's snapshot", 1)
-	second.Stop()
-	startCleatd(t, data, socket)
-	follower.Await(t, "Revision 2 has the same hash", 1)
-}
-
 // startUnit runs the command of cleatctl-follow.service.
 func (m member) startUnit(t testing.TB, login remoteMachine) *testprocess.Process {
 	t.Helper()

@@ -57,7 +57,7 @@ Examples:
   cleatctl follow --from https://10.0.0.7:2379 --cacert ca.crt --cert root.crt --key root.key --take-over`,
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "from", Usage: "Follow the cluster with the member at `URL`; separate several with commas"},
-			&cli.BoolFlag{Name: "retry", Usage: "Keep trying if a cluster is unreachable at the start, the disk is full, or the certificate has expired"},
+			&cli.BoolFlag{Name: "retry", Usage: "Keep trying if a cluster is unreachable at the start, or the certificate has expired"},
 			&cli.BoolFlag{Name: "take-over", Usage: "Accept writes here once no change is missing"},
 			&cli.BoolFlag{Name: "force", Usage: "With --take-over, accept that changes may be missing, because the other cluster is lost"},
 			&cli.BoolFlag{Name: "yes", Usage: "With --force, do not ask for confirmation"},
@@ -71,7 +71,6 @@ Examples:
 const followInterval = 5 * time.Second
 
 func followCluster(c *cli.Context) error {
-	afterExhaustion := backoff.Delay{Min: followInterval, Max: 10 * time.Minute}
 	for renewing := false; ; {
 		source, err := sourceDialer(c)                                // again: a login or a renewal may have changed the context
 		if err != nil && !errors.As(err, new(connect.ExpiredError)) { // which a wrong clock at boot also causes
@@ -88,11 +87,7 @@ func followCluster(c *cli.Context) error {
 			return err
 		}
 		terminal.Note(c, "trying again: %s", failure.WithoutGRPCCode(err.Error()))
-		delay := followInterval
-		if follow.IsExhaustion(err) {
-			delay = afterExhaustion.Next()
-		}
-		if backoff.Sleep(c.Context, delay) != nil {
+		if backoff.Sleep(c.Context, followInterval) != nil {
 			return err
 		}
 	}
