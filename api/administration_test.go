@@ -83,7 +83,8 @@ func TestAdministration_IsRestrictedAndLoggedForEveryMethod(t *testing.T) {
 			t.Errorf("%s is denied without the restriction", name)
 		}
 		logged := slices.ContainsFunc(strings.Split(s.logs.String(), "\n"), func(line string) bool {
-			return strings.Contains(line, " call="+name+" ") && strings.Contains(line, " user=alice remote=127.0.0.1:")
+			named := strings.Contains(line, " call="+name+" ") || strings.Contains(line, "/"+name+" ") // as cleat's own are
+			return named && strings.Contains(line, " user=alice remote=127.0.0.1:")
 		})
 		if logged == slices.Contains(adminQueries, name) {
 			t.Errorf("%s is logged: %v", name, logged)
