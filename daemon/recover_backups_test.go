@@ -265,12 +265,63 @@ func TestRecover_KeepsTheRevocationsOfKeptData(t *testing.T) {
 	startMember(t, survivor).awaitRevoked(serialOf(revoked))
 }
 
+func TestRecover_RefusesBehindADescendant(t *testing.T) {
+	for _, fact := range []string{"descends from", "may descend from"} {
+		t.Run(fact, func(t *testing.T) {
+			o := withChain(t)
+			target, warning := o.Config.ContinuousBackupTo, "are kept"
+			request := RestoreOptions{File: target}
+			if fact == "may descend from" {
+				id, recipients := newRecipient()
+				o.Config.BackupRecipients, request.Identity = recipients, []byte(id.String())
+				warning = "without the identity"
+			}
+			behind, _ := behindARevocation(t, o)
+			successor := o
+			successor.Config.DataDir = shortDir(t)
+			must(t, second(Restore(successor, request)))
+			m := startMember(t, successor)
+			m.mustPut("later", "v")
+			m.save()
+			must(t, m.shutdown())
+
+			_, err := recoverWarned(o, false)
+			checkRefusedForBackup(t, err, target)
+			if !strings.Contains(err.Error(), fact) {
+				t.Errorf("the refusal is %v", err)
+			}
+			_, err = recoverWarned(behind, false)
+			if text := fmt.Sprint(err); strings.Count(text, "log lacks") != 2 || !strings.Contains(text, target+" ") {
+				t.Errorf("behind both clusters, the refusal is %v", err)
+			}
+			if warnings, err := recoverWarned(o, true); err != nil || !strings.Contains(warnings, warning) {
+				t.Errorf("with the override: %q, %v", warnings, err)
+			}
+			if warnings, err := recoverWarned(successor, false); err != nil || warnings != "" {
+				t.Errorf("beside its ancestor: %q, %v", warnings, err)
+			}
+		})
+	}
+}
+
+func TestRecover_IgnoresAReadableUnrelatedCluster(t *testing.T) {
+	stranger, o := withChain(t), usedOptions(t)
+	m := startMember(t, stranger)
+	for range 30 {
+		m.mustPut("other", "cluster")
+	}
+	m.save()
+	must(t, m.shutdown())
+	continuously(&o, stranger.Config.ContinuousBackupTo)
+	must(t, second(recoverWarned(o, false)))
+}
+
 func TestRecover_StartsAboveTheBackupsOfOtherClusters(t *testing.T) {
 	o := usedOptions(t)
 	o.Config.BackupTo = t.TempDir()
 	other := archive.Backup{Cluster: 7, Time: time.Now().UTC(), Revision: 1 << 55, Encrypted: true}
 	must(t, os.WriteFile(filepath.Join(o.Config.BackupTo, other.Name()), nil, 0o600))
-	if r, err := Recover(o, RecoverOptions{}); err != nil || r.Revision <= other.Revision {
+	if r, err := Recover(o, RecoverOptions{IgnoreNewerBackup: true}); err != nil || r.Revision <= other.Revision {
 		t.Errorf("%+v, %v", r, err)
 	}
 }

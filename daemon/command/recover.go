@@ -41,9 +41,10 @@ highest index. Without --force-new-cluster the command shows both and changes
 nothing; cleatctl status shows them for running members. If the lost members had an
 older version, install it here first to keep a downgrade possible.
 
-The command refuses if a backup of the cluster has changes that this member's log lacks,
-and prints the command that restores it. A target that cannot be read only causes a
-warning. The new cluster keeps the revocations of the backups that are not encrypted.
+The command refuses if a backup of the cluster, or of one that may descend from it, has
+changes that this member's log lacks, and prints the command that restores it. A target
+that cannot be read only causes a warning. The new cluster keeps the revocations of the
+backups that are not encrypted.
 
 While cleatd runs, use cleatctl recover instead.
 

@@ -393,6 +393,7 @@ func (s *site) drillCarelessly() {
 	m := s.rehearse(nil, s.backupSettings("first"))
 	s.lastPromised().drilled, s.current().drilled = true, true // it has restored one of the two
 	s.eventually("the drill writes", func() error { return m.put("drill") })
+	s.current().drills = append(s.current().drills, identityOf(m.dataDir()).Cluster)
 	s.note("the drill is cluster %s", identityOf(m.dataDir()).Cluster)
 	_ = poll(patience, func() error { // no rule needs its backup
 		status, err := m.status()

@@ -38,6 +38,7 @@ var backupIncidents = []string{
 	"unmount, restore x latest, write + revoke, restore x latest, mount + rejoin",
 	// Recoveries
 	"change + shutdown|power-loss, recover x, change, rejoin",
+	"careless-drill, change + archived, recover x, change + archived, recover x, rejoin",
 	"write + mark, recover x, revoke + archived, restore x time|revision, rejoin",
 	// Recipients
 	"change + recipients second|first, change",

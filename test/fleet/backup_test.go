@@ -74,6 +74,8 @@ type history struct {
 	promised int  // number of changes that its backup must have; -1: status has promised nothing
 	mistyped bool // the backup may end in objects for the wrong recipient
 	drilled  bool // a careless drill may have saved a history that descends from this one
+
+	drills []string // the clusters of the careless drills since its start
 }
 
 // change adds or deletes an item, which is a key or a user. A revocation has none.

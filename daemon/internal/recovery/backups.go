@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -40,8 +41,18 @@ import (
 //     that revision. If the log ends at that revision, the index inside the snapshot decides. That of
 //     an encrypted one is unknown, which causes a warning.
 //
-// Not covered: the branch of a cluster that was started from old disk images is recognized only in a
-// chain, and only while the log reaches back to the chain's end.
+// The cluster may also have been restored or recovered elsewhere, and have gone on under another ID.
+// So a backup of a cluster outside the member's lineage is ahead if its name has a revision that the
+// log does not reach, unless its ledger shows that it does not descend from the member's cluster. As
+// in a restore, only the operator can tell such a successor from a drill.
+//
+// Not covered:
+//
+//   - The branch of a cluster that was started from old disk images is recognized only in a chain,
+//     and only while the log reaches back to the chain's end.
+//   - A deposed leader's uncommitted entries may reach the revision of a snapshot that has other
+//     entries. The name of the snapshot has no term, and a restarted member does not know which of its
+//     entries are committed, so this looks like any survivor of a crash. A chain shows the difference.
 //
 // A target is often lost together with the members, so one that fails or hangs only causes a warning.
 // Listing a target, comparing it and reading its revocations each have stepTimeout.
@@ -64,7 +75,7 @@ type survey struct {
 type relation int
 
 const (
-	unrelated relation = iota // it is another cluster's, or too old to compare
+	unrelated relation = iota // it is another cluster's and not ahead, or too old to compare
 	contained                 // the log has all of it
 	undecided                 // it may have changes that make no revision
 	ahead                     // it has entries that the log lacks
@@ -75,6 +86,7 @@ type surveyor struct {
 	*process.Process
 	machine *state.Machine
 	log     raft.LogReader
+	lineage state.Lineage
 
 	finalRevision func() int64 // after the whole log
 	diskErr       error        // set by finalRevision if the member's disk has failed
@@ -89,11 +101,19 @@ type target struct {
 }
 
 // surveyBackups refuses the recovery with a settings.ErrConfig, unless ignoreNewer is set. Any other
-// error is a failure of the member's disk, which also stops the process.
+// error is a failure of the member's disk.
 func surveyBackups(
 	ctx context.Context, p *process.Process, machine *state.Machine, log raft.LogReader, ignoreNewer bool,
 ) (*survey, error) {
-	s := &surveyor{Process: p, machine: machine, log: log}
+	view, err := machine.View()
+	if err != nil {
+		return nil, err
+	}
+	lineage, err := view.Lineage()
+	if err := cmp.Or(err, view.Close()); err != nil {
+		return nil, fmt.Errorf("read the lineage: %w", err)
+	}
+	s := &surveyor{Process: p, machine: machine, log: log, lineage: lineage}
 	s.finalRevision = sync.OnceValue(func() int64 { return s.replay(ctx) })
 	var targets []*target
 	for _, name := range targetsOf(p.Config()) {
@@ -109,7 +129,7 @@ func surveyBackups(
 		return nil, s.diskErr
 	}
 	newer := lastAhead(targets)
-	if newer != nil && !ignoreNewer {
+	if len(newer) > 0 && !ignoreNewer {
 		return nil, s.refusal(newer)
 	}
 	found := new(survey)
@@ -118,10 +138,10 @@ func surveyBackups(
 		found.ends = append(found.ends, t.ends...)
 		found.warnings = append(found.warnings, s.warnings(ctx, t)...)
 	}
-	if newer != nil && !s.hasRecipientsOf(newer) {
+	if i := slices.IndexFunc(newer, func(e *source.End) bool { return !s.hasRecipientsOf(e) }); i >= 0 {
 		found.dropsRecipients = true
 		found.warnings = append(found.warnings, fmt.Sprintf("%s may have replaced backup-recipients: "+
-			"the new cluster uses only this member's setting, so check that", newer.Path))
+			"the new cluster uses only this member's setting, so check that", newer[i].Path))
 	}
 	return found, nil
 }
@@ -157,6 +177,21 @@ func (s *surveyor) compare(ctx context.Context, t *target) {
 			t.relations[e] = s.relateSnapshot(ctx, e)
 		}
 	}
+	for _, e := range t.ends { // last, because these reads may use up the time
+		if s.mayBeSuccessor(ctx, e) {
+			t.relations[e] = ahead
+		}
+	}
+}
+
+// mayBeSuccessor reports whether the backup of another cluster is ahead.
+func (s *surveyor) mayBeSuccessor(ctx context.Context, e *source.End) bool {
+	_, isInLineage := s.lineage[e.Cluster]
+	isOwn := e.Cluster == s.Dir.ClusterID() // the state may not have the ID yet
+	if isOwn || isInLineage || e.Revision <= s.machine.Head().Revision || e.Revision <= s.finalRevision() {
+		return false
+	}
+	return e.Read(ctx, s.Dir.Path()) != nil || e.DescendsFrom(s.Dir.ClusterID())
 }
 
 // relateChain continues the earlier of two digests, the chain's and the state's, with the log up to
@@ -230,23 +265,27 @@ func (s *surveyor) replay(ctx context.Context) int64 {
 	return max(revision, head.Revision)
 }
 
-// lastAhead returns the backup with the highest revision among those that are ahead, or nil. Of equal
-// revisions it prefers a chain, which is saved more often.
-func lastAhead(targets []*target) (last *source.End) {
+// lastAhead returns of each cluster the backup with the highest revision among those that are ahead.
+// Of equal revisions it prefers a chain, which is saved more often. The result is sorted by revision.
+func lastAhead(targets []*target) []*source.End {
+	byCluster := map[uint64]*source.End{}
 	for _, t := range targets {
 		for _, e := range t.ends {
+			last := byCluster[e.Cluster]
 			isLater := last == nil || e.Revision > last.Revision || e.Revision == last.Revision && e.Tip != nil &&
 				(last.Tip == nil || e.Index > last.Index)
 			if t.relations[e] == ahead && isLater {
-				last = e
+				byCluster[e.Cluster] = e
 			}
 		}
 	}
-	return last
+	return slices.SortedFunc(maps.Values(byCluster), func(a, b *source.End) int {
+		return cmp.Or(cmp.Compare(a.Revision, b.Revision), cmp.Compare(a.Cluster, b.Cluster))
+	})
 }
 
-// readRevocations reads the backups that may have a revocation which the log lacks, those of the
-// member's own history first. The others are those of other clusters: a second recovered member, or
+// readRevocations reads the backups that may have a revocation which the log lacks, those that
+// are ahead first. The others are those of other clusters: a second recovered member, or
 // a drill, may have the same CA.
 func (s *surveyor) readRevocations(ctx context.Context, t *target) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
@@ -305,9 +344,35 @@ func (s *surveyor) hasRecipientsOf(e *source.End) bool {
 	return e.Tip != nil && own != 0 && e.Tip.Keys == own
 }
 
-func (s *surveyor) refusal(newer *source.End) error {
-	restore := "cleatd restore " + shellWord(newer.Path)
-	if newer.Encrypted {
+// refusal names every cluster that is ahead, because the one override applies to all of them.
+func (s *surveyor) refusal(newer []*source.End) error {
+	var facts []string
+	example := "as after a divergence"
+	for _, e := range newer {
+		whose := "the backup"
+		switch {
+		case e.Cluster == s.Dir.ClusterID():
+		case e.DescendsFrom(s.Dir.ClusterID()):
+			whose = fmt.Sprintf("cluster %016x descends from this member's, and its backup", e.Cluster)
+			example = "as beside the backup of a drill"
+		default:
+			whose = fmt.Sprintf("cluster %016x may descend from this member's, "+
+				"since its backup cannot be read; that backup", e.Cluster)
+			example = "as beside the backup of a drill or of an unrelated cluster"
+		}
+		facts = append(facts, fmt.Sprintf("%s has changes that this member's log lacks, up to %v", whose, e.Moment))
+	}
+	overrideIf := "this member has the right data, " + example
+	if s.machine.Source() != 0 {
+		overrideIf = "the source that this cluster follows still has them (a restore ends following), or " + overrideIf
+	}
+	last := newer[len(newer)-1]
+	path := last.Path
+	if len(newer) > 1 { // the restore has the identity, and asks if more than one history is left
+		path = last.Target
+	}
+	restore := "cleatd restore " + shellWord(path)
+	if slices.ContainsFunc(newer, func(e *source.End) bool { return e.Encrypted }) {
 		restore += " --identity identity.txt"
 	}
 	how := "run"
@@ -317,9 +382,9 @@ func (s *surveyor) refusal(newer *source.End) error {
 		how = "run, with this member's settings and user"
 		restore += " --data-dir " + shellWord(s.Dir.Path())
 	}
-	return settings.Refusef("the backup has changes that this member's log lacks, up to %v, "+
-		"and a recovery would lose them; if this member has the right data, as after a divergence, add --%s; "+
-		"otherwise stop cleatd on all members, and %s: %s", newer.Moment, IgnoreBackupFlag, how, restore)
+	return settings.Refusef("%s, and a recovery would lose them; if %s, add --%s; "+
+		"otherwise stop cleatd on all members, and %s: %s",
+		strings.Join(facts, "; "), overrideIf, IgnoreBackupFlag, how, restore)
 }
 
 var plainWord = regexp.MustCompile(`^[\w./:@%+=,-]+$`)

@@ -27,7 +27,7 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// A recovery takes no keys from the backups. It compares the ends of its own history with its log,
+// A recovery takes no keys from the backups. It compares the ends of the histories with its log,
 // and takes the union of the revocations, as a restore does. This file reads for it.
 //
 // A recovery must not depend on a target, and has no identity. So all reads go through an
@@ -40,6 +40,7 @@ const responseTimeout = 10 * time.Second
 // End is a backup that may have the last changes of its cluster: a chain, or a last snapshot.
 type End struct {
 	Path    string // that a restore accepts
+	Target  string // the directory or bucket that has it
 	Cluster uint64
 	Moment
 	Encrypted bool
@@ -68,7 +69,7 @@ func ListEnds(ctx context.Context, c *settings.Config, target string, first uint
 	}
 	var ends []*End
 	add := func(c *candidate, e End) {
-		e.Path = strings.TrimRight(target, "/") + "/" + c.name
+		e.Target, e.Path = target, strings.TrimRight(target, "/")+"/"+c.name
 		e.Cluster, e.Moment, e.store, e.backup = c.cluster, c.end, store, c
 		ends = append(ends, &e)
 	}
@@ -155,6 +156,12 @@ func (e *End) Read(ctx context.Context, dir string) error {
 		c.ledger = l
 	}
 	return c.ledger.err
+}
+
+// DescendsFrom reports whether a cluster is an ancestor in the ledger that [End.Read] has read.
+func (e *End) DescendsFrom(cluster uint64) bool {
+	_, descends := e.backup.ledger.items.Ancestors()[cluster]
+	return descends
 }
 
 func (e *End) readSnapshot(ctx context.Context, dir string) (*ledger, error) {

@@ -38,9 +38,10 @@ was recovered already, or finds the CA locked. Writes that only the other member
 stored are lost. If the lost members had an older version, install it here first to keep
 a downgrade possible.
 
-It refuses if a backup of the cluster has changes that this member's log lacks, and prints
-the command that restores it. A target that cannot be read only causes a warning. The new
-cluster keeps the revocations of the backups that are not encrypted.
+It refuses if a backup of the cluster, or of one that may descend from it, has changes that
+this member's log lacks, and prints the command that restores it. A target that cannot be
+read only causes a warning. The new cluster keeps the revocations of the backups that are
+not encrypted.
 
 Members of the old cluster must join again with "cleatctl join --discard". If cleatd
 does not run, use "cleatd recover" instead.
