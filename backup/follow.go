@@ -98,25 +98,22 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 	return propose(state.CompactReplayCommand(f.Compacted))
 }
 
-// CheckBump fails with [ErrOtherHistory] if the source was restored with a raised revision since
-// the store's, and lacks keys of the store. etcd keeps its cluster ID through such a restore.
-// [Replay] would take the keys that the backup lacked for deleted ones, and delete their last copy.
+// CheckBump fails with [ErrOtherHistory] if the source has begun a new history since the store's
+// revision, and lacks keys of the store. [Replay] would take the keys that the source has lost for
+// deleted ones, and delete their last copy.
 //
-// A cleat that may have lost changes has a new ID, which follow accepts only if the lineage covers
-// the store. So a snapshot whose lineage names the source needs no check.
-func CheckBump(s *file.Reader, f Contents, store *kv.Store, source uint64) error {
+// The source's lineage cannot rule that out. etcd has none, and keeps its cluster ID through a
+// restore. A recovery may have applied entries that were never committed, in place of those that
+// the store has under the same revisions.
+func CheckBump(s *file.Reader, f Contents, store *kv.Store) error {
 	if f.Bumped <= store.Revision() {
 		return nil
-	}
-	lineage, err := ReadLineage(s, f.Revision)
-	if err != nil || lineage[source] >= store.Revision() {
-		return err
 	}
 	lost, err := lostDeletions(s, f.Compacted, store)
 	if err != nil || len(lost) == 0 {
 		return err
 	}
-	return fmt.Errorf("%w: it was restored from a backup at the raised revision %d, and lacks keys such as %q",
+	return fmt.Errorf("%w: it was restored or recovered at the raised revision %d, and lacks keys such as %q",
 		ErrOtherHistory, f.Bumped, lost[0].Key)
 }
 

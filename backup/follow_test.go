@@ -128,11 +128,11 @@ func TestCheckBump_RefusesARestoreThatLacksKeys(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := CheckBump(snapshot.Reader, found, follower.store, 42); err != nil {
+	if err := CheckBump(snapshot.Reader, found, follower.store); err != nil {
 		t.Errorf("a restore without a loss: %v", err)
 	}
 	follower.put("lost", "1", 0)
-	if err := CheckBump(snapshot.Reader, found, follower.store, 42); !errors.Is(err, ErrOtherHistory) {
+	if err := CheckBump(snapshot.Reader, found, follower.store); !errors.Is(err, ErrOtherHistory) {
 		t.Errorf("a restore of an older backup: %v, want ErrOtherHistory", err)
 	}
 }

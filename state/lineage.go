@@ -21,7 +21,8 @@ const lineageBucket = "lineage"
 const lineageFormat = 9
 
 // Lineage has the clusters whose history a state continues, by ID. The value is the revision up
-// to which the state has, or has compacted, all changes of that cluster.
+// to which the state has, or has compacted, all changes of that cluster. After a recovery, the
+// last of those may be entries that the cluster never committed.
 type Lineage map[uint64]int64
 
 // Lineage returns the former clusters, this one, and the source that it follows.

@@ -197,11 +197,7 @@ func (f *Follower) replaySnapshot(ctx context.Context, snapshot *file.Reader) er
 			"it comes from a member of the source that lags or is empty")
 	}
 	if _, caughtUpOnce := f.Machine.FollowLag(time.Now()); caughtUpOnce { // an interrupted first load may have stopped before an old bump
-		successor, err := f.Machine.SourceSuccessor()
-		if err != nil {
-			return err
-		}
-		if err := backup.CheckBump(snapshot, found, f.Machine.Store(), cmp.Or(successor, f.Machine.Source())); err != nil {
+		if err := backup.CheckBump(snapshot, found, f.Machine.Store()); err != nil {
 			return err
 		}
 	}
@@ -289,7 +285,8 @@ var followErrors = []struct {
 	{state.ErrFollowing, codes.FailedPrecondition, "this cluster follows another one already"},
 	{state.ErrNotFollowing, codes.FailedPrecondition, "this cluster follows no other one"},
 	{state.ErrNotEmpty, codes.FailedPrecondition, "this cluster has keys, leases, users or roles: only an empty one can follow another"},
-	{state.ErrFormat, codes.FailedPrecondition, "a member of this cluster runs an older version: upgrade all members first"},
+	{state.ErrFormat, codes.FailedPrecondition,
+		"a member of this cluster runs an older version: upgrade all members first, and remove those that are lost"},
 	{state.ErrConflict, codes.Aborted, "this cluster is at another revision"},
 }
 

@@ -88,8 +88,8 @@ func (f *Follower) followSuccessor(ctx context.Context, changed changedSource) e
 
 // checkContinues compares the keys at this cluster's revision. If the source has compacted that
 // revision, as every new history does, its lineage must say that it has kept the former cluster's
-// changes up to there. A snapshot cannot show that: its load would take the keys that the source
-// has lost for deleted ones, and delete their last copy.
+// changes up to there. The member then compares what it can when it loads a snapshot, and refuses
+// one that lacks a key; see backup.CheckBump.
 func (f *Follower) checkContinues(ctx context.Context, former uint64) error {
 	if err := f.checkNotBehind(ctx); err != nil {
 		return err

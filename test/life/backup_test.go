@@ -248,12 +248,14 @@ func (l *life) restore(chain string, promised int64, args ...string) int64 {
 	restored := l.restoredRevision(output, promised)
 	l.rewind(func() int64 { return restored })
 	covered := l.site.revision() <= restored
-	l.follow.mayExit.Store(!covered)
+	l.follow.mayExit.Store(true)
 	first.start()
 	first.awaitLeader()
 	second.join(first)
 	third.join(first)
-	if !covered {
+	if covered && l.secondSiteContinues(restored) {
+		l.follow.mayExit.Store(false)
+	} else {
 		l.resetSecondSite()
 	}
 	l.renewBackup(chain)
@@ -286,6 +288,15 @@ func (l *life) recoverSurvivor() {
 	third.join(survivor)
 	l.resetSecondSite()
 	l.renewBackup(chain)
+}
+
+// secondSiteContinues reports whether follow has passed a revision. It exits instead if the clients
+// have deleted a key before it has loaded the new history.
+func (l *life) secondSiteContinues(revision int64) bool {
+	l.await("follow continues or exits", func() error {
+		return require(!l.follow.runs() || l.site.revision() > revision, "it runs, and is not above revision %d", revision)
+	})
+	return l.follow.runs()
 }
 
 // resetSecondSite follows "Reset the second site", after follow has refused a cluster that lacks

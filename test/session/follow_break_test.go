@@ -10,26 +10,32 @@ import (
 	"testing"
 )
 
-// The deletion is compacted, so only the first site's lineage shows that the key is not lost.
 func TestFollow_ContinuesAfterARecoveryThatHasKeptItsChanges(t *testing.T) {
 	t.Parallel()
-	first, second := startPlace(t, "put gone 1", "put k 1"), startCleatd(t)
+	first, second := startPlace(t, "put k 1"), startCleatd(t)
+	follower := second.startFollow(t, first.Endpoint())
+	follower.Await(t, "Following cluster", 1)
+	first.recover(t)
+	first.must(t, "put k 2")
+	second.awaitValue(t, "k", "2")
+	if got, want := revisionField(t, second), revisionField(t, first.member); got != want {
+		t.Errorf("the second site is at revision %s, the first at %s", got, want)
+	}
+}
+
+// The same happens if the recovery has applied an uncommitted entry in place of the key's put.
+func TestFollow_KeepsAKeyThatARecoveredSourceLacks(t *testing.T) {
+	t.Parallel()
+	first, second := startPlace(t, "put gone 1"), startCleatd(t)
 	follower := second.startFollow(t, first.Endpoint())
 	follower.Await(t, "Following cluster", 1)
 	follower.Signal(t, syscall.SIGSTOP)
 	first.recover(t)
-	for _, line := range []string{"del gone", "put k 2"} {
-		first.must(t, line)
-	}
+	first.must(t, "del gone")
 	first.must(t, "compaction "+revisionField(t, first.member))
 	follower.Signal(t, syscall.SIGCONT)
-	second.awaitValue(t, "k", "2")
-	if got, want := second.must(t, "get a --from-key"), "k\n2\n"; got != want {
-		t.Errorf("the second site has %q, want %q", got, want)
-	}
-	if got, want := revisionField(t, second), revisionField(t, first.member); got != want {
-		t.Errorf("the second site is at revision %s, the first at %s", got, want)
-	}
+	awaitExit(t, follower, 1, `lacks keys such as "gone"`)
+	second.awaitValue(t, "gone", "1")
 }
 
 func TestFollow_KeepsWhatARestoreOfItsSourceHasLost(t *testing.T) {
