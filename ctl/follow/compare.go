@@ -21,6 +21,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/lease"
 )
 
 // maxLeaseRequests is how many leases are asked for at once: etcd has no request for
@@ -169,7 +170,14 @@ func (f *Follower) compareLeases(ctx context.Context, all bool) error {
 			delete(doubtful, id)
 		}
 	}
-	for ids := range slices.Chunk(slices.Collect(maps.Keys(doubtful)), batchLeases) {
+	return f.copyLeases(ctx, slices.Collect(maps.Keys(doubtful)))
+}
+
+// copyLeases sets or removes leases as they are at the source. It notes in f.longLeases which of
+// them are longer than the grace period.
+func (f *Follower) copyLeases(ctx context.Context, all []int64) (err error) {
+	f.longLeases = nil
+	for ids := range slices.Chunk(all, batchLeases) {
 		r := &admin.ReplayRequest{}
 		r.Leases, r.RemovedLeases, err = f.readLeases(ctx, ids)
 		if err != nil {
@@ -180,6 +188,9 @@ func (f *Follower) compareLeases(ctx context.Context, all bool) error {
 		}
 		for _, l := range r.Leases {
 			f.leases[l.Id] = true
+			if l.Ttl > int64(lease.GracePeriod/time.Second) {
+				f.longLeases = append(f.longLeases, l.Id)
+			}
 		}
 		for _, id := range r.RemovedLeases {
 			delete(f.leases, id)

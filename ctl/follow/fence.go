@@ -24,8 +24,9 @@ import (
 // between, not even for a moment.
 //
 // No client of the source misses a write of this cluster. The source is closed before the first
-// one, and then refuses linearizable reads, watches and renewals. Those that it has confirmed
-// after the comparison are covered by the grace period (see lease.Grace).
+// one, and then refuses linearizable reads, watches and renewals. It may have confirmed renewals
+// after the comparison. The grace period covers those of the leases that are no longer than it (see
+// lease.Grace), and the remaining times of the others are read again from the closed source.
 //
 // The two clusters never both accept writes, wherever a command dies and however many run. The
 // source's log orders the closing and a lift. If the lift is first, the closing fails and the

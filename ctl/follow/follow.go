@@ -72,8 +72,9 @@ type Follower struct {
 	calls        admin.FollowClient
 	id           uint64 // of the source when this cluster began to follow it
 	leases       map[int64]bool
-	loaded       bool   // a snapshot, since follow last began
-	revocations  []byte // the digest of those that were copied since follow last began
+	longLeases   []int64 // see copyLeases
+	loaded       bool    // a snapshot, since follow last began
+	revocations  []byte  // the digest of those that were copied since follow last began
 
 	sourceID, hereID atomic.Uint64 // the present cluster IDs; zero until connect has them
 }

@@ -39,10 +39,9 @@ func (f *Follower) confirmLag(ctx context.Context, at time.Time) error {
 }
 
 // confirmLoss says what a take-over without the source loses, and lets the user decline.
-func (f *Follower) confirmLoss(ctx context.Context) error {
-	state, err := f.confirmedState(ctx)
-	if err != nil || state.Source == 0 { // which the take-over reports
-		return err
+func (f *Follower) confirmLoss(state *admin.FollowState) error {
+	if state.Source == 0 { // which the take-over reports
+		return nil
 	}
 	switch {
 	case state.Loading:

@@ -74,15 +74,24 @@ func (f *Follower) reportGrace(state *admin.FollowState) {
 // asked what is missing.
 func (f *Follower) TakeOverWithoutSource(ctx context.Context) error {
 	f.limitCalls()
-	if err := f.confirmLoss(ctx); err != nil {
+	before, err := f.confirmedState(ctx)
+	if err != nil {
+		return err
+	}
+	if err := f.confirmLoss(before); err != nil {
 		return err
 	}
 	state, err := f.calls.TakeOver(ctx, &admin.TakeOverRequest{})
-	if err == nil {
-		f.Report("This cluster has taken over at revision %d; later changes of the source are missing", state.Revision)
-		f.Report("The revision was raised and the history compacted, so that no client sees a revision twice")
+	if err != nil {
+		return err
 	}
-	return err
+	f.Report("This cluster has taken over at revision %d; later changes of the source are missing", state.Revision)
+	if state.Compacted > before.Revision {
+		f.Report("The revision was raised and the history compacted, so that no client sees a revision twice")
+	} else {
+		f.Report("This member is too old to raise the revision: restart the applications that cache keys or hold locks")
+	}
+	return nil
 }
 
 // prepareTakeOver returns the state from which the cluster can follow the source to its end.
@@ -128,6 +137,9 @@ func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.Fol
 		return nil, err
 	}
 	if err := fence.close(ctx); err != nil {
+		return nil, err
+	}
+	if err := f.copyLeases(ctx, f.longLeases); err != nil {
 		return nil, err
 	}
 	return f.acceptWrites(ctx, fence != nil)

@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -134,4 +135,29 @@ func TestFollow_GivesLeasesOneGracePeriodOnlyBehindAFence(t *testing.T) {
 	check("after the take-over", fenced, want)
 	fenced.Stop()
 	check("after a restart", startCleatd(t, data), want)
+}
+
+// The grace period is too short to cover a late renewal of a long lease.
+func TestTakeOver_ReadsLongLeasesAgainFromTheClosedSource(t *testing.T) {
+	t.Parallel()
+	first, second := startCleatd(t), startCleatd(t)
+	id := mustGrant(t, first.Client(t))
+	second.followOnce(t, first.Endpoint())
+	var closed atomic.Bool
+	source := editingClient(t, first.Endpoint(), func(response any) {
+		switch r := response.(type) {
+		case *admin.FenceResponse:
+			closed.Store(r.Closed)
+		case *pb.LeaseTimeToLiveResponse:
+			if !closed.Load() { // as if its holder renews just before the closing
+				r.TTL = 10
+			}
+		}
+	})
+	if err := newFollower(t, source, faultyClient(t, nil, second.Endpoint())).TakeOver(t.Context(), true); err != nil {
+		t.Fatal(err)
+	}
+	if r, err := second.Client(t).TimeToLive(t.Context(), id); err != nil || r.TTL < 300 {
+		t.Errorf("the lease has %v, %v", r, err)
+	}
 }
