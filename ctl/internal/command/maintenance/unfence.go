@@ -45,7 +45,7 @@ func unfence(c *cli.Context) error {
 	case err != nil:
 		return fmt.Errorf("ask for the fence: %w", err)
 	case fence.Successor == 0:
-		terminal.Note(c, "this cluster is not fenced")
+		terminal.Note(c, "this cluster is not fenced; a take-over before its upgrade has left an alarm instead: see cleatctl alarm list")
 		return nil
 	}
 	if !c.Bool("yes") {
