@@ -21,12 +21,15 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/lease"
 )
 
 // maxLeaseRequests is how many leases are asked for at once: etcd has no request for
 // all of them with their times.
 const maxLeaseRequests = 32
+
+// shortTTL is the TTL, in seconds, up to which the grace period of a take-over covers any renewal
+// that the source has confirmed. It must not exceed lease.GracePeriod.
+const shortTTL = 60
 
 // errTakenOver means that the cluster accepts changes itself.
 var errTakenOver = errors.New("this cluster has taken over")
@@ -174,7 +177,7 @@ func (f *Follower) compareLeases(ctx context.Context, all bool) error {
 }
 
 // copyLeases sets or removes leases as they are at the source. It notes in f.longLeases which of
-// them are longer than the grace period.
+// them are longer than shortTTL.
 func (f *Follower) copyLeases(ctx context.Context, all []int64) (err error) {
 	f.longLeases = nil
 	for ids := range slices.Chunk(all, batchLeases) {
@@ -188,7 +191,7 @@ func (f *Follower) copyLeases(ctx context.Context, all []int64) (err error) {
 		}
 		for _, l := range r.Leases {
 			f.leases[l.Id] = true
-			if l.Ttl > int64(lease.GracePeriod/time.Second) {
+			if l.Ttl > shortTTL {
 				f.longLeases = append(f.longLeases, l.Id)
 			}
 		}
