@@ -6,7 +6,9 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/cleatd/cleat/backup/archive"
@@ -45,14 +47,9 @@ func (m *machine) runningLogEnd() (end raft.LogEnd) {
 }
 
 // lastChainEntry returns the highest term and the highest index that the names in the machine's
-// chains show, also while their server is away.
+// chains show.
 func (m *machine) lastChainEntry(cluster uint64) (last raft.LogEnd) {
-	if m.cluster.chains == nil || m.atSite || m.fleet.newcomer {
-		return last
-	}
-	chains := fmt.Sprintf("cleat-%016x-chain*", cluster)
-	paths, _ := filepath.Glob(filepath.Join(chainServer+"*", m.chainTarget(), chains, "*")) // the pattern is valid
-	for _, path := range paths {
+	for _, path := range m.chainObjects(fmt.Sprintf("cleat-%016x", cluster)) {
 		var e raft.LogEnd
 		name := filepath.Base(path)
 		if _, err := fmt.Sscanf(name, "%d-%d-", &e.Index, &e.Term); err != nil {
@@ -76,7 +73,42 @@ func (m *machine) mayBeBehindBackup(cluster uint64, end raft.LogEnd) bool {
 	if slices.ContainsFunc(c.witness.histories, isFork) {
 		return true
 	}
+	if m.highestRevisionOfOthers(cluster) > h.revisionAt(end) { // another cluster may have replaced this one
+		return true
+	}
 	// A snapshot at the log's revision may have later entries that make no revision.
 	snapshots, _ := archive.Folder{Path: m.backupDir(), Cluster: cluster}.List(context.Background()) // it may be missing
 	return slices.ContainsFunc(snapshots, func(b archive.Backup) bool { return b.Revision >= h.revisionAt(end) })
+}
+
+var revisionInName = regexp.MustCompile(`-r(\d+)-`)
+
+// highestRevisionOfOthers returns the highest revision that the names of other clusters' backups show
+// in the machine's targets.
+func (m *machine) highestRevisionOfOthers(cluster uint64) (highest int64) {
+	snapshots, _ := archive.Folder{Path: m.backupDir()}.List(context.Background()) // it may be missing
+	for _, b := range snapshots {
+		if b.Cluster != cluster {
+			highest = max(highest, b.Revision)
+		}
+	}
+	for _, path := range m.chainObjects("cleat-*") {
+		match := revisionInName.FindStringSubmatch(filepath.Base(path))
+		if match != nil && !strings.Contains(path, fmt.Sprintf("cleat-%016x", cluster)) {
+			revision, _ := strconv.ParseInt(match[1], 10, 64) // cleatd has written the name
+			highest = max(highest, revision)
+		}
+	}
+	return highest
+}
+
+// chainObjects returns the paths of the objects of the clusters that match a pattern, also while their
+// server is away.
+func (m *machine) chainObjects(clusters string) []string {
+	if m.cluster.chains == nil || m.atSite || m.fleet.newcomer {
+		return nil
+	}
+	pattern := filepath.Join(chainServer+"*", m.chainTarget(), clusters+"-chain*", "*")
+	paths, _ := filepath.Glob(pattern) // the pattern is valid
+	return paths
 }
