@@ -182,7 +182,7 @@ func (c *cluster) checkChain(each daemon.ProbedChain) error {
 		})
 		modelled := each.Cluster == c.firstCluster && got.Revision <= c.workload.Revision()
 		switch {
-		case says(err, "one command has made revisions"): // at a second site
+		case says(err, " in one step"): // at a second site
 			continue
 		case err != nil:
 		case at.Revision != 0 && got.Revision != at.Revision, all == nil && got.Revision < last.LastRevision:
