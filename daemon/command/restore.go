@@ -78,8 +78,8 @@ both. Without --cluster-key, it keeps the CA if the old member's key fits.
 
 Of a directory or a bucket with backups that members have made (backup-to or
 continuous-backup-to), the one with the moment or the highest revision is restored. Of
-several clusters, it takes that of the replaced member. Without one, or if another cluster
-descends from it or has a later CA, it lists the backups: append the name of one. The
+several clusters, it takes that of the replaced member, if the others are its ancestors
+and none has a later CA. Otherwise it lists the backups: append the name of one. The
 keys for a bucket come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or under sudo
 from /etc/credstore/cleatd.s3-keys.
 
@@ -237,7 +237,7 @@ func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
 // it is connected to in a variable, which an older cleatd ignores.
 func outputMember(c *cli.Context, m offline) (member source.Member) {
 	if !c.IsSet(progressFlag) {
-		member.Cluster, member.Superseded = datadir.ClusterOf(m.config.DataDir)
+		member.Cluster = datadir.ClusterOf(m.config.DataDir)
 		return member
 	}
 	_ = json.Unmarshal([]byte(os.Getenv("CLEAT_UNDO_CLUSTER")), &member) // an older cleatctl names none

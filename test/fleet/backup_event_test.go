@@ -124,6 +124,7 @@ func (s *site) succeed(m *machine, r restored) {
 	for _, each := range s.revoked {
 		each.changes = len(r.changes)
 	}
+	s.branched = s.branched || r.skipsHistories
 	s.histories = append(s.histories, &history{
 		cluster: identityOf(m.dataDir()).Cluster, changes: r.changes, inherited: len(r.changes),
 		stored: map[*machine]int{m: len(r.changes)}, promised: -1,
@@ -391,7 +392,7 @@ func (s *site) saveSnapshot() {
 // cluster save a write of its own in the target.
 func (s *site) drillCarelessly() {
 	m := s.rehearse(nil, s.backupSettings("first"))
-	s.lastPromised().drilled, s.current().drilled = true, true // it has restored one of the two
+	s.branched = true
 	s.eventually("the drill writes", func() error { return m.put("drill") })
 	s.current().drills = append(s.current().drills, identityOf(m.dataDir()).Cluster)
 	s.note("the drill is cluster %s", identityOf(m.dataDir()).Cluster)
@@ -431,7 +432,7 @@ func (s *site) recover(m *machine) {
 		s.t.Fatalf("the recovered member has %v, but had %v", items, old.items(old.stored[m]))
 	}
 	s.checkRevoked(m, slices.DeleteFunc(slices.Clone(s.revoked), func(r *revocation) bool { return r.changes > old.stored[m] }))
-	s.succeed(m, restored{slices.Clone(old.changes[:n]), revision})
+	s.succeed(m, restored{changes: slices.Clone(old.changes[:n]), revision: revision})
 }
 
 // rejoin joins the other machines of production to the current cluster.

@@ -75,6 +75,8 @@ func (s *site) earlier(kind string) request {
 type restored struct {
 	changes  []change
 	revision int64
+
+	skipsHistories bool // it does not continue the latest one
 }
 
 // maxRevision is the highest with the 14 digits that Lua's cjson prints.
@@ -99,7 +101,7 @@ func (s *site) restoreOn(m, original *machine, r request) restored {
 		stored, isMember := s.current().stored[original]
 		return !r.archived && (!isMember || stored < r.changes)
 	}))
-	return restored{slices.Clone(r.changes[:max(n, 0)]), revision}
+	return restored{slices.Clone(r.changes[:max(n, 0)]), revision, r.history != s.current()}
 }
 
 var (
@@ -127,7 +129,7 @@ func (s *site) runRestore(m *machine, r request) request {
 			r.at, r.from = advice[1], r.upTo(r.lastWrite(r.from))
 			s.note("the restore on machine %s advises revision %s", m, r.at)
 		case r.source == s.target() && listed != "":
-			if isOwn && !r.mistyped && !r.drilled {
+			if isOwn && !r.mistyped && !s.branched {
 				s.t.Errorf("rule 5: the data directory names cluster %s, but the restore refuses: %v", r.cluster, err)
 			}
 			r.source = filepath.Join(s.target(), listed)

@@ -52,6 +52,7 @@ type site struct {
 	unmounted  bool
 
 	histories []*history // of production, the oldest first
+	branched  bool       // the target may have a history that is not in production's lineage
 	highest   int64      // revision that production's clients have seen
 	moment    *moment    // of the last mark
 	snapshot  *moment    // the last one
@@ -73,7 +74,6 @@ type history struct {
 
 	promised int  // number of changes that its backup must have; -1: status has promised nothing
 	mistyped bool // the backup may end in objects for the wrong recipient
-	drilled  bool // a careless drill may have saved a history that descends from this one
 
 	drills []string // the clusters of the careless drills since its start
 }

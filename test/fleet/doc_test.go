@@ -69,8 +69,8 @@
 // revision or a snapshot, it is the state of that moment.
 //
 // On a data directory of the wanted cluster, the command needs no name of a history,
-// unless a drill of that cluster has written to the target. Otherwise it may refuse,
-// and must then list a backup of that cluster, with whose name it succeeds.
+// unless a drill has written to the target or a restore has abandoned a history. Otherwise
+// it may refuse, and must then list a backup of that cluster, with whose name it succeeds.
 //
 // Status promises nothing while all members have a recipient whose identity nobody
 // has. Until the backup has caught up after that, the command may fail, and must then

@@ -31,13 +31,11 @@ func Doubts(path string, knowsMember func(id uint64) bool) (reasons []string) {
 	return reasons
 }
 
-// ClusterOf returns the cluster of the member in a directory, or zero if that is unknown, and
-// whether the member knows that another cluster has replaced it. It takes no lock.
-func ClusterOf(path string) (cluster uint64, superseded bool) {
+// ClusterOf returns the cluster of the member in a directory, or zero if that is unknown. It takes no lock.
+func ClusterOf(path string) uint64 {
 	d := &Dir{path: path}
 	if err := d.readMember(); err != nil {
-		return 0, false
+		return 0
 	}
-	_, superseded, _ = d.ReadNote(SupersededNote) // if it is unreadable, a restore decides by the lineage
-	return d.ClusterID(), superseded
+	return d.ClusterID()
 }

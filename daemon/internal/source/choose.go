@@ -46,9 +46,9 @@ func (r *restore) historyOfNamed() []*candidate {
 
 // chooseHistory returns the only history, or the one of the member's lineage that has the moment.
 //
-// The member decides because the backups cannot. A drill and the cluster that has replaced
-// production are created by the same command from the same backups, and either may have the latest
-// backup and the highest revision.
+// The backups cannot decide. A drill and the cluster that has replaced production are created by the
+// same command from the same backups, and either may have the latest backup and the highest revision.
+// So the member decides if its lineage has all histories, and otherwise the user does.
 func (r *restore) chooseHistory(ctx context.Context) (history, error) {
 	all := r.histories()
 	if len(all) == 0 {
@@ -118,15 +118,12 @@ func (r *restore) whyContested(ctx context.Context, own history) string {
 func (r *restore) whyContestedBy(ctx context.Context, own history, other *candidate) string {
 	l := r.readLedger(ctx, other)
 	_, descends := l.items.Ancestors()[own.cluster]
-	isOutside := !r.Member.hasInLineage(other.cluster)
 	switch {
 	case descends:
 		return fmt.Sprintf("descends from cluster %016x, whose history this member has", own.cluster)
-	case isOutside && l.partial:
-		// An ancestor is exempt: its descent is known, and its identity may be long gone.
-		return fmt.Sprintf("may descend from this member's, since its backup cannot be read (%v)", l.err)
-	case isOutside && r.Member.Superseded:
-		return "may be the one that has superseded this member's"
+	case !r.Member.hasInLineage(other.cluster):
+		// The member may be that of an abandoned restore, or an empty cluster that started on a lost disk.
+		return "is neither this member's nor one of its ancestors"
 	case r.KeysOnly:
 		return ""
 	}

@@ -50,7 +50,7 @@ func TestChoose_History(t *testing.T) {
 	drill, restored := span{2, 2e9, 50, 110, of1}, span{3, 3e9, 120, 200, of1}
 	two, siblings := []span{first, restored}, []span{first, restored, {6, 4e9, 210, 220, of1}}
 	generations := []span{first, restored, {7, 4e9, 210, 220, state.Lineage{1: 15, 3: 3e9 + 10}}}
-	const descends, gap = "descends from", "is between the last backup"
+	const descends, outside, gap = "descends from", "nor one of its ancestors", "is between the last backup"
 	for name, c := range map[string]struct {
 		member Member
 		at     Moment
@@ -62,13 +62,13 @@ func TestChoose_History(t *testing.T) {
 		"the only one, of a stranger": {member: Member{Cluster: 9}, spans: []span{first}, want: 1},
 		"no member":                   {spans: two, asks: "2 clusters; append"},
 		"an unknown cluster":          {member: Member{Cluster: 9}, spans: two, asks: "2 clusters; append"},
-		"beside a stranger":           {member: Member{Cluster: 1}, spans: []span{first, stranger}, want: 1},
+		"beside a stranger":           {member: Member{Cluster: 1}, spans: []span{first, stranger}, asks: outside},
 		"a restored member":           {member: Member{Cluster: 3}, spans: two, want: 3},
-		"beside an earlier drill":     {member: Member{Cluster: 3}, spans: []span{first, drill, restored}, want: 3},
 		"a member before a restore":   {member: Member{Cluster: 1}, spans: two, asks: descends},
 		"a member with a drill":       {member: Member{Cluster: 1}, spans: []span{first, drill}, asks: descends},
-		"a superseded member": {
-			member: Member{Cluster: 3, Superseded: true}, spans: siblings, asks: "has superseded",
+		"an abandoned restore":        {member: Member{Cluster: 3}, spans: siblings, asks: outside},
+		"an empty cluster on a lost disk": {
+			member: Member{Cluster: 4}, spans: []span{first, stranger}, asks: outside,
 		},
 		"no backup of its own": {
 			member: Member{Cluster: 9, Ancestors: state.Lineage{1: 15, 3: 3e9}}, spans: two, want: 3,
@@ -82,7 +82,7 @@ func TestChoose_History(t *testing.T) {
 			member: Member{Cluster: 9, Ancestors: of1, Running: true}, spans: two, asks: descends,
 		},
 		"its own revision":      {member: Member{Cluster: 3}, at: Moment{Revision: 3e9}, spans: two, want: 3},
-		"an inherited revision": {member: Member{Cluster: 6}, at: Moment{Revision: 12}, spans: siblings, want: 1},
+		"an inherited revision": {member: Member{Cluster: 3}, at: Moment{Revision: 12}, spans: two, want: 1},
 		"one of a grandparent":  {member: Member{Cluster: 7}, at: Moment{Revision: 12}, spans: generations, want: 1},
 		"a discarded revision": {
 			member: Member{Cluster: 3}, at: Moment{Revision: 18}, spans: two, asks: "has not inherited revision 18",
@@ -124,15 +124,15 @@ func withWrongClocks(spans []span, at Moment) (all [][]span) {
 	return all
 }
 
-func TestChoose_AsksIfAnUnreadableHistoryMayDescendFromTheMembers(t *testing.T) {
-	for unreadable, asks := range map[uint64]bool{1: false, 2: true} {
+func TestChoose_NeedsNoIdentityOfAnAncestor(t *testing.T) {
+	for ancestor, asks := range map[uint64]bool{1: false, 2: true} {
 		r := restoreOf(Request{Member: Member{Cluster: 3}},
-			span{1, 10, 0, 100, nil}, span{2, 2e9, 50, 60, nil}, span{3, 3e9, 120, 200, state.Lineage{1: 15}})
-		newest := highestRevision(r.historyOf(&candidate{cluster: unreadable}).backups)
+			span{1, 10, 0, 100, nil}, span{3, 3e9, 120, 200, state.Lineage{ancestor: 15}})
+		newest := highestRevision(r.historyOf(&candidate{cluster: 1}).backups)
 		newest.ledger = unreadableLedger(newest.name, fs.ErrPermission)
 		_, err := r.chooseBackup(t.Context())
 		if errors.Is(err, ErrWhich) != asks || asks && !strings.Contains(err.Error(), "B; cannot be read") {
-			t.Errorf("cluster %d is unreadable: %v", unreadable, err)
+			t.Errorf("with the ancestor %d: %v", ancestor, err)
 		}
 	}
 }
@@ -169,7 +169,6 @@ func TestChoose_NamesTheWritesThatItPassesOver(t *testing.T) {
 		ancestors state.Lineage
 		warns     bool
 	}{
-		"a stranger":                   {nil, true},
 		"a parent with later writes":   {state.Lineage{1: 15}, true},
 		"a parent that was taken over": {state.Lineage{1: 20}, false},
 	} {

@@ -17,8 +17,8 @@
 //  1. List the snapshots and the chains by their names (listBackups).
 //  2. Choose a backup (chooseBackup): the named one, or else one of the only history, or else one of
 //     the youngest history of the lineage that is old enough to have the moment. Ask if there is no
-//     lineage, if another history descends from the youngest or has a later CA, if that cannot be
-//     ruled out, or if the history has forked.
+//     lineage, if a history is outside the lineage, if another one has a later CA than the youngest,
+//     or if the history has forked.
 //  3. Read the keys at the moment (readKeys). A backup that is corrupt is an error: falling back to
 //     another would lose writes without anybody having decided so.
 //  4. Take the latest CA on the line of descent from that backup to the member (chooseCA).

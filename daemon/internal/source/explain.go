@@ -115,8 +115,8 @@ func (r *restore) describeParent(ctx context.Context, c *candidate) string {
 	return fmt.Sprintf("; continues revision %d of cluster %s", highest, strings.Join(parents, " and "))
 }
 
-// warnOfOtherHistories names the histories with writes that the member's cluster has not inherited.
-// The data directory may be that of a drill, or of an empty cluster that started on a lost disk.
+// warnOfOtherHistories names the ancestors with writes that the member's cluster has not inherited.
+// An earlier restore may have discarded them, or the data directory may be that of a drill.
 func (r *restore) warnOfOtherHistories(chosen history) {
 	if r.Member.Running {
 		return

@@ -85,6 +85,20 @@ func generation(version int, ancestors ...uint64) state.LedgerCopy {
 	return items
 }
 
+func TestWrite_AsksIfAnAncestorHasALaterCA(t *testing.T) {
+	dir := t.TempDir()
+	saveLedger(t, dir, 1, 10, generation(3))
+	saveLedger(t, dir, 2, 20, generation(2, 1))
+	r := Request{Name: dir, Member: Member{Cluster: 2}, Opens: func(*pki.Backup) bool { return true }}
+	if _, err := write(t, r); !errors.Is(err, ErrWhich) || !strings.Contains(err.Error(), "0001 has a later CA") {
+		t.Errorf("without a later rotation: %v", err)
+	}
+	r.Member.ledgers = []*ledger{newLedger("directory", generation(9))}
+	if _, err := write(t, r); err != nil {
+		t.Errorf("after a later rotation of the member: %v", err)
+	}
+}
+
 // The clusters 2 and 3 were both restored from cluster 1. Each has the generation of its ID.
 func TestWrite_TakesTheCAAndTheRecipientsFromTheLineToTheMember(t *testing.T) {
 	dir := t.TempDir()
@@ -95,27 +109,18 @@ func TestWrite_TakesTheCAAndTheRecipientsFromTheLineToTheMember(t *testing.T) {
 	for name, c := range map[string]struct {
 		source string
 		member Member
-		want   int // zero: it asks
+		want   int
 	}{
-		"a new machine":          {first, Member{}, 1},
-		"that cluster's member":  {first, Member{Cluster: 1}, 1},
-		"a descendant's member":  {first, Member{Cluster: 2}, 2},
-		"one that has rotated":   {first, Member{Cluster: 2, ledgers: rotated}, 9},
-		"the same, no backup":    {first, Member{Cluster: 8, Ancestors: state.Lineage{1: 10}, ledgers: rotated}, 9},
-		"a sibling's member":     {second, Member{Cluster: 3, ledgers: rotated}, 2},
-		"an ancestor's member":   {third, Member{Cluster: 1}, 3},
-		"no name":                {dir, Member{Cluster: 3}, 3},
-		"no name, a later CA":    {dir, Member{Cluster: 2}, 0},
-		"no name, the latest CA": {dir, Member{Cluster: 2, ledgers: rotated}, 9},
+		"a new machine":         {first, Member{}, 1},
+		"that cluster's member": {first, Member{Cluster: 1}, 1},
+		"a descendant's member": {first, Member{Cluster: 2}, 2},
+		"one that has rotated":  {first, Member{Cluster: 2, ledgers: rotated}, 9},
+		"the same, no backup":   {first, Member{Cluster: 8, Ancestors: state.Lineage{1: 10}, ledgers: rotated}, 9},
+		"a sibling's member":    {second, Member{Cluster: 3, ledgers: rotated}, 2},
+		"an ancestor's member":  {third, Member{Cluster: 1}, 3},
 	} {
 		r := Request{Name: c.source, Member: c.member, Opens: func(*pki.Backup) bool { return true }}
 		w, err := write(t, r)
-		if c.want == 0 {
-			if !errors.Is(err, ErrWhich) || !strings.Contains(err.Error(), "0003 has a later CA") {
-				t.Errorf("%s: %v", name, err)
-			}
-			continue
-		}
 		must(t, err)
 		ca, agreed := w.Ledger.Get("pki/ca", []byte("current")), backups.AgreementOf(w.Ledger)
 		if !bytes.Equal(ca, generation(c.want).Get("pki/ca", []byte("current"))) || agreed.Version != uint64(c.want) {

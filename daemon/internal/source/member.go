@@ -20,10 +20,9 @@ import (
 // Member tells for which cluster a backup is wanted: that of the data directory that a restore
 // replaces, or the one that cleatctl undo is connected to. The zero Member is none.
 type Member struct {
-	Cluster    uint64
-	Ancestors  state.Lineage // if nil, they are read from the cluster's newest backup
-	Running    bool          // the caller is connected to it
-	Superseded bool          // it knows that another cluster has replaced its own
+	Cluster   uint64
+	Ancestors state.Lineage // if nil, they are read from the cluster's newest backup
+	Running   bool          // the caller is connected to it
 
 	// These are only known of a replaced directory.
 	Voters   int // of its cluster
@@ -41,7 +40,7 @@ type Member struct {
 // for a restore, and must not prevent it.
 func ReadMember(ctx context.Context, dir *datadir.Dir) (m Member, err error) {
 	path := dir.Path()
-	m.Cluster, m.Superseded = datadir.ClusterOf(path)
+	m.Cluster = datadir.ClusterOf(path)
 	if exists(filepath.Join(path, "state")) || exists(filepath.Join(path, "raft")) {
 		ctx, stop := interruptible(ctx)
 		defer stop()
