@@ -170,7 +170,7 @@ func TestRestore_RepeatedAfterAnInterruption(t *testing.T) {
 	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) {
 		t.Fatalf("a half restored member starts: %v", err)
 	}
-	if _, err := Restore(o, RestoreOptions{File: good}); err != nil {
+	if _, err := Restore(o, RestoreOptions{File: good, KeepHistory: true}); err != nil {
 		t.Fatal(err)
 	}
 	again := startMember(t, o)
