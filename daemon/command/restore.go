@@ -204,7 +204,7 @@ func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
 			return err
 		}
 	}
-	if m.sudo {
+	if os.Geteuid() == 0 {
 		packaged.ReadAlsoAsOwner(m.config.DataDir)
 	}
 	identities, _ := agefile.ParseIdentities(o.Identity) // there are none, or readIdentity has checked them
