@@ -5134,7 +5134,7 @@ func (x *Database) GetClosed() bool {
 // Space is the disk space of the data directory.
 type Space struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ok is false while writes are refused because free is below reserve.
+	// ok is false while writes are refused: free is below reserve, or too little for a Pebble compaction.
 	Ok      bool   `protobuf:"varint,1,opt,name=ok,proto3" json:"ok,omitempty"`
 	Free    uint64 `protobuf:"varint,2,opt,name=free,proto3" json:"free,omitempty"`
 	Reserve uint64 `protobuf:"varint,3,opt,name=reserve,proto3" json:"reserve,omitempty"`

@@ -49,6 +49,9 @@ func TestGuard_RefusesGrowthWhileAPebbleCompactionDoesNotFit(t *testing.T) {
 	if guard := m.member().guard; guard.Status().Ok || len(guard.Alarms()) != 1 {
 		t.Errorf("the status is %v, with the alarms %v", guard.Status(), guard.Alarms())
 	}
+	if listed, err := m.client.AlarmList(testContext(t)); err != nil || len(listed.Alarms) != 1 {
+		t.Errorf("etcd's API lists the alarms %v, %v", listed, err)
+	}
 	if _, err := m.client.Delete(testContext(t), "0"); err != nil {
 		t.Errorf("delete: %v", err)
 	}

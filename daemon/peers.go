@@ -41,7 +41,7 @@ func (m *member) openPeers() {
 		Compared:     m.divergence.Included,
 		Registerer:   m.Registry,
 		Logger:       m.Log,
-		LacksSpace:   func() bool { return m.view.Node.LacksSpace() || !m.Reserve.Enough() },
+		LacksSpace:   func() bool { return m.view.Node.LacksSpace() || !m.guard.HasSpace() },
 	})
 	if m.peers == nil {
 		return

@@ -96,7 +96,7 @@ func (m *member) apiConfig(tokens *auth.JWT, gatherer prometheus.Gatherer) api.C
 		RequestTimeout:      m.Config().RequestTimeout(),
 		StreamWorkers:       m.steps.StreamWorkers,
 		ReserveSpace:        m.guard.AdmitWrite,
-		DiskHasSpace:        m.Reserve.Enough,
+		DiskHasSpace:        m.guard.HasSpace,
 		ShortMembers:        m.guard.Blocking,
 		Deletes:             m.guard.Deletes(),
 		AuthorizeSocketUser: listen.AuthorizeSocketUser(m.Listeners.SocketPath(), os.Getuid()),

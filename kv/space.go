@@ -17,12 +17,13 @@ type Space struct {
 func (s *Store) SetSpace(space Space) {
 	s.db.Space.Set(space.Margin, space.Short)
 	if s.LacksSpace() && s.db.Space.HasGrown() {
-		s.db.Scheduler.Resume()
+		s.db.Scheduler.NoteSpace()
 	}
 }
 
-// LacksSpace reports whether a Pebble compaction waits because it did not fit. It takes no lock.
-func (s *Store) LacksSpace() bool { return s.db.Scheduler.Paused() }
+// LacksSpace reports whether a Pebble compaction did not fit, and neither has the disk gained space
+// since nor has Pebble caught up. It takes no lock.
+func (s *Store) LacksSpace() bool { return s.db.Scheduler.LacksSpace() }
 
 // Size returns the bytes on disk, including those that the next flush will
 // write, and how many of them hold live data. After a failure has blocked Pebble,

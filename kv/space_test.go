@@ -90,6 +90,12 @@ func checkCanceledCompaction(t *testing.T, separation int) {
 	if !s.LacksSpace() {
 		t.Error("the compaction is retried without more space")
 	}
+	s.SetSpace(Space{Margin: 1 << 40})
+	s.db.Scheduler.Resume()
+	if !s.LacksSpace() {
+		t.Error("the store has space before the retry has succeeded")
+	}
+	<-s.db.Scheduler.Settled()
 	disk.shrinks.Store(false)
 	s.SetSpace(Space{Margin: 1})
 	if s.LacksSpace() {

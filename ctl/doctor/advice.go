@@ -255,6 +255,9 @@ func (f *Findings) space(name string, own *admin.StatusResponse) {
 	switch free, reserve := disk.GetFree(), disk.GetReserve(); {
 	case free == 0 && reserve == 0:
 		f.add(Warning, "disk", "see the log of that member", "the free disk space of %s is unknown", name)
+	case LacksSpaceToCompact(disk):
+		f.add(Fault, "disk", advice, "%s refuses writes: %s of its disk is free, too little for a Pebble compaction",
+			name, humanize.Bytes(free))
 	case !disk.GetOk():
 		f.add(Fault, "disk", advice, "%s refuses writes: %s of its disk is free, %s is reserved",
 			name, humanize.Bytes(free), humanize.Bytes(reserve))

@@ -26,6 +26,11 @@ func SpaceAdvice(own *admin.StatusResponse) string {
 	return "delete keys and compact, or enlarge the disk"
 }
 
+// LacksSpaceToCompact reports whether a member refuses writes although it is above its reserve.
+func LacksSpaceToCompact(s *admin.Space) bool {
+	return !s.GetOk() && s.GetFree() > s.GetReserve()+s.GetReserve()/20
+}
+
 // filledByOthers reports whether deleting all keys would free too little. Writes resume
 // at a twentieth above the reserve.
 func filledByOthers(own *admin.StatusResponse) bool {

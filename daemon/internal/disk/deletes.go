@@ -155,7 +155,7 @@ func (g *Guard) refreshDeleteQuota() {
 		g.deletes.room.Store(nil)
 		return
 	}
-	short := len(g.disks.blocking()) > 0 || voters == 1 && !g.reserve.Enough()
+	short := len(g.disks.blocking()) > 0 || voters == 1 && !g.HasSpace()
 	share := room / int64(max(voters, minShares))
 	if short {
 		share = min(share, margin) // a Pebble compaction may take all other space during the flush

@@ -5,6 +5,8 @@ package disk
 import (
 	"log/slog"
 	"testing"
+
+	"github.com/cleatd/cleat/kv"
 )
 
 func TestQuota_CountsAdmittedWrites(t *testing.T) {
@@ -51,6 +53,12 @@ func TestQuota_CountsAdmittedWrites(t *testing.T) {
 // not every one.
 func TestQuota_RefusalDoesNotWaitForTheAlarm(t *testing.T) {
 	g := &Guard{reserve: new(Reserve), disks: newClusterDisks(), quota: NewQuota(1000, func() int64 { return 999 }, slog.New(slog.DiscardHandler))}
+	store, err := kv.Open(kv.Options{Dir: t.TempDir()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
+	g.Store = store
 	g.reserve.enough.Store(true)
 	g.raisingAlarm.Store(true)
 	if _, ok := g.AdmitWrite(t.Context(), 1); ok { // which would need a node to raise it

@@ -217,7 +217,7 @@ func (r *Reserve) update(free, reserve int64) {
 			"free disk space, or delete keys and compact if the store takes it",
 			"path", r.path, "free", free, "reserve", reserve)
 	case !had && enough:
-		r.log.Info("free disk space is above reserve-bytes again: writes are accepted",
+		r.log.Info("free disk space is above reserve-bytes again",
 			"path", r.path, "free", free, "reserve", reserve)
 	}
 }

@@ -33,12 +33,11 @@ type Scheduler struct {
 	check   *time.Timer   // runs startWaiting
 	idle    chan struct{} // closed when no compaction runs or may start; nil while nobody waits
 
-	pauses  backoff.Delay
-	retryAt time.Time // see backOff
+	pauses      backoff.Delay
+	pausedUntil time.Time // zero unless there was a pause since the last resume
+	retryAt     time.Time // see backOff
 
-	// pausedUntil is nil unless there was a pause since the last resume. It changes under mu,
-	// and each write request reads it.
-	pausedUntil atomic.Pointer[time.Time]
+	lacksSpace atomic.Bool // changes under mu, and each write request reads it
 }
 
 // IdleCheckInterval is how often an idle database is asked for a waiting compaction.
@@ -95,7 +94,8 @@ func (s *Scheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 }
 
 func (s *Scheduler) mayStartLocked() bool {
-	waits := s.Paused() || time.Now().Before(s.retryAt)
+	now := time.Now()
+	waits := now.Before(s.pausedUntil) || now.Before(s.retryAt)
 	return !s.opening && !s.closed && !waits && s.running < s.db.GetAllowedWithoutPermission()
 }
 
@@ -114,23 +114,34 @@ func (s *Scheduler) Pause() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	pause := s.pauses.Next()
-	s.pausedUntil.Store(new(time.Now().Add(pause)))
+	s.pausedUntil = time.Now().Add(pause)
+	s.lacksSpace.Store(true)
 	return pause
 }
 
-// Paused reports whether a pause is in effect.
-func (s *Scheduler) Paused() bool {
-	until := s.pausedUntil.Load()
-	return until != nil && time.Now().Before(*until)
+// LacksSpace reports whether compactions may not fit: from a pause until none runs or waits, or
+// until NoteSpace. A retry does not change it, because it may be canceled again.
+func (s *Scheduler) LacksSpace() bool { return s.lacksSpace.Load() }
+
+// NoteSpace is called when the disk has more space than the canceled compaction had.
+func (s *Scheduler) NoteSpace() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.lacksSpace.Store(false)
+	s.resumeLocked()
 }
 
 // Resume cancels a pause, and resets the backoff.
 func (s *Scheduler) Resume() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.pausedUntil.Load() != nil && !s.closed {
+	s.resumeLocked()
+}
+
+func (s *Scheduler) resumeLocked() {
+	if !s.pausedUntil.IsZero() && !s.closed {
 		s.pauses.Reset()
-		s.pausedUntil.Store(nil)
+		s.pausedUntil = time.Time{}
 		s.check.Reset(0)
 	}
 }
@@ -159,8 +170,10 @@ func (s *Scheduler) UpdateGetAllowedWithoutPermission() {
 func (s *Scheduler) startWaiting() {
 	s.starting.Lock()
 	defer s.starting.Unlock()
+	noneWaits := false
 	for s.mayStart() {
 		if waiting, _ := s.db.GetWaitingCompaction(); !waiting || !s.db.Schedule(s) {
+			noneWaits = true
 			break
 		}
 		s.count(1)
@@ -173,6 +186,9 @@ func (s *Scheduler) startWaiting() {
 		s.check.Reset(compactionCheckInterval)
 	default:
 		s.check.Reset(IdleCheckInterval)
+		if noneWaits && !time.Now().Before(s.pausedUntil) { // one may have been canceled meanwhile
+			s.lacksSpace.Store(false)
+		}
 		if s.idle != nil {
 			close(s.idle)
 			s.idle = nil

@@ -299,6 +299,9 @@ func logEnd(r *admin.Raft) string {
 func diskSpace(own *admin.StatusResponse) string {
 	s := own.GetSpace()
 	text := fmt.Sprintf("%s free, writes stop below %s", humanize.Bytes(s.GetFree()), humanize.Bytes(s.GetReserve()))
+	if doctor.LacksSpaceToCompact(s) {
+		text = humanize.Bytes(s.GetFree()) + " free, too little for a Pebble compaction"
+	}
 	if !s.GetOk() {
 		text += ": WRITES ARE REFUSED; " + doctor.SpaceAdvice(own)
 	}
