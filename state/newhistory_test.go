@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/lease"
 )
 
 var breakTime = time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -91,5 +92,17 @@ func TestForcedTakeOver_NeedsItsFormat(t *testing.T) {
 	_, err := ParseResult(mustApply(t, m, m.AppliedIndex()+1, ForcedTakeOverCommand(100))[0])
 	if !errors.Is(err, ErrFormat) || m.Source() == 0 {
 		t.Errorf("%v, and the source is %d", err, m.Source())
+	}
+}
+
+func TestForcedTakeOver_GivesLeasesTheirWholeTTL(t *testing.T) {
+	m := newMachine(t)
+	mustApply(t, m, 1, MemberSetCommand(Identity{Root: true}, Member{ID: 1, Name: "one", Format: Format}),
+		FormatCommand(Format), FollowCommand(42), ReplayLeasesCommand([]lease.Lease{{ID: 5, TTL: 60, Remaining: 10}}, nil))
+	mustApply(t, m, 2, ForcedTakeOverCommand(100))
+	for _, m := range []*Machine{m, withMaxFormat(t, m, Format, func(err error) { t.Error(err) })} {
+		if l, _ := m.Leases().Lookup(5); l.Remaining != 60 {
+			t.Errorf("the lease is %+v", l)
+		}
 	}
 }
