@@ -36,7 +36,7 @@ const (
 	FenceRequest_CLOSE FenceRequest_Action = 2
 	// LIFT removes the successor's fence, unless the cluster is closed.
 	FenceRequest_LIFT FenceRequest_Action = 3
-	// FORCE_LIFT removes the successor's fence, even if the cluster is closed.
+	// FORCE_LIFT removes the successor's fence, even if the cluster is closed, which then begins a new history.
 	FenceRequest_FORCE_LIFT FenceRequest_Action = 4
 )
 

@@ -88,10 +88,9 @@ func (s *streams) watchFence(ctx context.Context, machine *state.Machine) {
 }
 
 var fenceActions = map[admin.FenceRequest_Action]state.FenceAction{
-	admin.FenceRequest_RAISE:      state.RaiseFence,
-	admin.FenceRequest_CLOSE:      state.CloseFence,
-	admin.FenceRequest_LIFT:       state.LiftFence,
-	admin.FenceRequest_FORCE_LIFT: state.ForceLiftFence,
+	admin.FenceRequest_RAISE: state.RaiseFence,
+	admin.FenceRequest_CLOSE: state.CloseFence,
+	admin.FenceRequest_LIFT:  state.LiftFence,
 }
 
 func (s *sourceServer) fence(ctx context.Context, c call, r *admin.FenceRequest) (any, error) {
@@ -102,7 +101,8 @@ func (s *sourceServer) fence(ctx context.Context, c call, r *admin.FenceRequest)
 	if err != nil {
 		return nil, err
 	}
-	action, changes := fenceActions[r.Action]
+	action, isKnown := fenceActions[r.Action]
+	isForced := r.Action == admin.FenceRequest_FORCE_LIFT
 	switch own := s.encode.Header(0).ClusterId; {
 	case r.ClusterId != 0 && r.ClusterId != own:
 		return nil, status.Errorf(codes.FailedPrecondition, "cleat: this is cluster %x, not %x", own, r.ClusterId)
@@ -110,12 +110,16 @@ func (s *sourceServer) fence(ctx context.Context, c call, r *admin.FenceRequest)
 		return nil, status.Errorf(codes.Unimplemented, "cleat: a fence needs data format %d", state.FenceFormat)
 	case r.Action == admin.FenceRequest_GET:
 		return fenceResponse(s.machine.Fence()), nil
-	case !changes:
+	case !isKnown && !isForced:
 		return nil, status.Errorf(codes.InvalidArgument, "cleat: a fence has no action %d", r.Action)
 	case r.Successor == 0 || r.Successor == own:
 		return nil, status.Error(codes.InvalidArgument, "cleat: a fence needs the ID of another cluster that takes over")
 	}
-	reply, err := s.propose(ctx, c, state.FenceCommand(id, action, r.Successor, r.Index))
+	command := state.FenceCommand(id, action, r.Successor, r.Index)
+	if isForced {
+		command = state.UnfenceCommand(id, r.Successor, state.ClockRevision(time.Now()))
+	}
+	reply, err := s.propose(ctx, c, command)
 	if err != nil {
 		return nil, err
 	}

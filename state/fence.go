@@ -23,6 +23,9 @@ import (
 // so they may change. Closing refuses no further command; it tells the members to stop serving.
 // ctl/follow/fence.go has the safety argument.
 //
+// The successor of a closed cluster may have used the next revisions, so a forced lift begins a new
+// history (newhistory.go). A cluster that follows a third one keeps its revision, as in a recovery.
+//
 // A recovery keeps the fence, because the successor may accept writes. A snapshot does not
 // contain it, so a restored cluster has none.
 
@@ -52,8 +55,8 @@ const (
 	CloseFence
 	// LiftFence has no effect on a closed cluster.
 	LiftFence
-	// ForceLiftFence also opens a closed cluster.
-	ForceLiftFence
+	// forceLiftFence is the action of [UnfenceCommand].
+	forceLiftFence
 )
 
 var metaFence = []byte("fence")
@@ -71,6 +74,12 @@ func FenceCommand(id Identity, action FenceAction, successor, index uint64) []by
 	return append(b, encodeFence(Fence{Successor: successor, Index: index})...)
 }
 
+// UnfenceCommand is [LiftFence], but also opens a closed cluster, which then begins a new history at
+// the revision first, or above its own if that is higher. first takes the place of the index in the encoding.
+func UnfenceCommand(id Identity, successor uint64, first int64) []byte {
+	return FenceCommand(id, forceLiftFence, successor, uint64(first))
+}
+
 // FenceOf returns the fence that the cluster had after a [FenceCommand].
 func FenceOf(r Reply) (Fence, error) { return decodeFence(r.Payload) }
 
@@ -84,7 +93,7 @@ func (a *applier) changeFence(body []byte) (Reply, error) {
 	}
 	action := FenceAction(body[0])
 	given, err := decodeFence(body[1:])
-	if err != nil || !given.Raised() || action < RaiseFence || action > ForceLiftFence {
+	if err != nil || !given.Raised() || action < RaiseFence || action > forceLiftFence {
 		return Reply{}, fmt.Errorf("%w: fence %x", ErrCommand, body)
 	}
 	switch {
@@ -93,7 +102,12 @@ func (a *applier) changeFence(body []byte) (Reply, error) {
 	case given.Successor != a.fence.Successor:
 	case action == CloseFence && given.Index == a.fence.Index:
 		a.setFence(Fence{Successor: given.Successor, Index: given.Index, Closed: true})
-	case action == LiftFence && !a.fence.Closed, action == ForceLiftFence:
+	case action == forceLiftFence && a.fence.Closed && a.source == 0:
+		if err := a.beginHistory(int64(given.Index)); err != nil {
+			return Reply{}, err
+		}
+		a.setFence(Fence{})
+	case action == LiftFence && !a.fence.Closed, action == forceLiftFence:
 		a.setFence(Fence{})
 	}
 	return Reply{Revision: a.revision(), Payload: encodeFence(a.fence)}, nil

@@ -77,13 +77,25 @@ func TestFence_ClosesOrIsLiftedButNeverBoth(t *testing.T) {
 		{"lift after the closing", fenceCommand(LiftFence, 7, 0), closed},
 		{"a repeated command raises", fenceCommand(RaiseFence, 7, 0), closed},
 		{"and closes", fenceCommand(CloseFence, 7, 5), closed},
-		{"lift by force", fenceCommand(ForceLiftFence, 7, 0), Fence{}},
+		{"lift by force", UnfenceCommand(Identity{Root: true}, 7, 100), Fence{}},
 	} {
 		reply, err := ParseResult(mustApply(t, m, uint64(i+2), step.command)[0])
 		got, malformed := FenceOf(reply)
 		if err != nil || malformed != nil || got != step.want || m.Fence() != step.want {
 			t.Fatalf("%s: replied %+v, %v; has %+v, want %+v", step.name, got, err, m.Fence(), step.want)
 		}
+	}
+}
+
+func TestUnfence_BeginsAHistoryOnlyInAClosedCluster(t *testing.T) {
+	m, unfence := newFenceable(t, FenceFormat), UnfenceCommand(Identity{Root: true}, 7, 100)
+	mustApply(t, m, 2, put("a", "1"), fenceCommand(RaiseFence, 7, 0), unfence)
+	if revision := m.Store().Revision(); revision != 2 || m.Fence().Raised() {
+		t.Errorf("a fenced cluster has revision %d and the fence %+v", revision, m.Fence())
+	}
+	mustApply(t, m, 3, fenceCommand(RaiseFence, 7, 0), fenceCommand(CloseFence, 7, 3), unfence, unfence)
+	if s := m.Store(); s.Revision() != 100 || s.Compacted() != 100 || m.Fence().Raised() {
+		t.Errorf("a closed cluster has revision %d, compacted %d, and the fence %+v", s.Revision(), s.Compacted(), m.Fence())
 	}
 }
 

@@ -18,7 +18,8 @@ import (
 //     canceled as compacted, and its client reads again.
 //
 // A recovery and a take-over take these steps in one command. A restore takes them while it loads
-// the snapshot; see package backup.
+// the snapshot; see package backup. A closed cluster that is opened again (fence.go) keeps its ID, and
+// takes the last two.
 //
 // The first revision must be above all that any former history has reached. That includes lost
 // writes, and histories of which nothing is known here, such as a second site that has taken over,

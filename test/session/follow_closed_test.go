@@ -170,6 +170,7 @@ func TestUnfence_AbandonsATakeOver(t *testing.T) {
 	first.refuses(t, "use --yes", "unfence")
 	first.must(t, "unfence --yes")
 	first.must(t, "unfence")
+	first.refuses(t, "has been compacted", "get k --rev=2")
 	first.must(t, fmt.Sprintf("lease keep-alive --once %x", id))
 	first.must(t, "put k again")
 	second.startFollow(t, first.Endpoint())

@@ -25,10 +25,11 @@ func unfenceCommand() *cli.Command {
 		ArgsUsage: " ",
 		Description: `cleatctl follow --take-over fences the cluster that it takes over from. If that command
 was killed, run it again to finish the take-over. To abandon it instead, run unfence at
-the fenced cluster, which then serves its clients again.
+the fenced cluster, which then serves its clients again. If the take-over had closed it,
+it raises its revision and compacts its history, as after a recovery.
 
-First check with cleatctl status that the other cluster still follows this one.
-Otherwise both accept writes, which cannot be merged.
+First check with cleatctl status that the other cluster still follows this one, or is
+stopped for good. Otherwise both accept writes, which cannot be merged.
 
 Example:
   cleatctl unfence`,
@@ -50,6 +51,9 @@ func unfence(c *cli.Context) error {
 	}
 	if !c.Bool("yes") {
 		question := fmt.Sprintf("If cluster %x has taken over, both clusters will accept writes", fence.Successor)
+		if fence.Closed {
+			question += ". This one will lack the other's writes, and compact its history"
+		}
 		if err := terminal.Confirm(c, question); err != nil {
 			return err
 		}
