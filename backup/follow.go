@@ -34,6 +34,13 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 	if err := checkHistory(s, min(store.Revision(), f.Revision), store); err != nil {
 		return err
 	}
+	from := store.Revision()
+	gap := hasGap(f, store)
+	if gap {
+		if err := propose(state.OpenGapCommand()); err != nil {
+			return err
+		}
+	}
 	if err := propose(state.ReplayRulesCommand(f.Auth)); err != nil {
 		return err
 	}
@@ -42,7 +49,6 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 			return err
 		}
 	}
-	from := store.Revision()
 	lost, err := lostDeletions(s, f.Compacted, store)
 	if err != nil {
 		return err
@@ -52,8 +58,7 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 		return err
 	}
 	next := changeBatch{revision: from, propose: propose, command: state.ReplayCommand}
-	gap := from > 1 && from < f.Compacted // watchers would miss what the source has compacted
-	if gap && format >= state.PartialReplayFormat {
+	if gap && format >= state.PartialReplayFormat { // watchers would miss what the source has compacted
 		next.command = state.PartialReplayCommand
 	}
 	if gap {
@@ -61,7 +66,6 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 		// before the compact revision, the source would accept a watch in place of the
 		// rest, which has the lost deletions.
 		next.unsplit = []int64{from + 1, f.Compacted - 1}
-		next.beforeSplit = state.OpenGapCommand()
 	}
 	closeGap := func() error {
 		for _, c := range lost {
@@ -72,7 +76,7 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 		if err := next.flush(); err != nil {
 			return err
 		}
-		gap, next.revision, next.command, next.beforeSplit = false, f.Compacted, state.ReplayCommand, nil
+		gap, next.revision, next.command = false, f.Compacted, state.ReplayCommand
 		return propose(state.CompactReplayCommand(f.Compacted))
 	}
 	err = eachChange(s, func(c kv.Change) error {
@@ -188,25 +192,18 @@ const lostSub = 1 << 31
 
 // changeBatch collects changes for one command.
 type changeBatch struct {
-	revision    int64 // of the cluster
-	changes     []kv.Change
-	bytes       int
-	unsplit     []int64 // revisions at which only flush ends a command
-	beforeSplit []byte  // a command that is proposed before the changes are first split, or nil
-	command     func(after int64, changes []kv.Change) []byte
-	propose     func(command []byte) error
+	revision int64 // of the cluster
+	changes  []kv.Change
+	bytes    int
+	unsplit  []int64 // revisions at which only flush ends a command
+	command  func(after int64, changes []kv.Change) []byte
+	propose  func(command []byte) error
 }
 
 func (b *changeBatch) add(c kv.Change) error {
 	n := len(b.changes)
 	full := b.bytes >= replayBytes
 	if full && b.changes[n-1].Main != c.Main && !slices.Contains(b.unsplit, b.changes[n-1].Main) {
-		if b.beforeSplit != nil {
-			if err := b.propose(b.beforeSplit); err != nil {
-				return err
-			}
-			b.beforeSplit = nil
-		}
 		if err := b.flush(); err != nil {
 			return err
 		}

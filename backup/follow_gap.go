@@ -7,22 +7,29 @@ import (
 	"github.com/cleatd/cleat/kv"
 )
 
-// GapBytes returns the size of the changes that [Replay] proposes in parts between which the
-// cluster serves no clients: those after the store's revision that the source has compacted.
-// It is zero if they need only one command.
-func GapBytes(s *file.Reader, f Contents, store *kv.Store) (bytes int, err error) {
+// hasGap reports whether the source has compacted changes that the store lacks. A cluster serves no
+// clients during such a load, for two reasons. Between its parts, the keys are of different revisions.
+// And the new permissions would apply to old values, which the source no longer shows to anybody.
+//
+// Without a gap, each part ends at a revision that the source can still be asked for, under the same
+// permissions.
+func hasGap(f Contents, store *kv.Store) bool {
 	from := store.Revision()
-	if from <= 1 || from >= f.Compacted {
+	return from > 1 && from < f.Compacted
+}
+
+// GapBytes returns the size of the changes after the store's revision that the source has compacted.
+// The cluster serves no clients while [Replay] proposes them.
+func GapBytes(s *file.Reader, f Contents, store *kv.Store) (bytes int, err error) {
+	if !hasGap(f, store) {
 		return 0, nil
 	}
+	from := store.Revision()
 	err = eachChange(s, func(c kv.Change) error {
 		if c.Main > from && c.Main <= f.Compacted {
 			bytes += len(c.Key) + len(c.Record)
 		}
 		return nil
 	})
-	if bytes < replayBytes {
-		return 0, err
-	}
 	return bytes, err
 }

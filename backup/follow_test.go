@@ -56,7 +56,7 @@ func TestReplay_StopsNowhereThatHidesTheGap(t *testing.T) {
 }
 
 func TestReplay_WithholdsAStateThatTheSourceNeverHad(t *testing.T) {
-	for size, wantLoading := range map[int]bool{1: false, replayBytes: true} {
+	for _, compacts := range []bool{false, true} {
 		source, follower := newTestState(t), newTestState(t)
 		follower.apply(state.MemberSetCommand(root, state.Member{ID: 1, Name: "one", Format: state.Format}),
 			state.FormatCommand(state.Format), state.FollowCommand(42))
@@ -64,16 +64,18 @@ func TestReplay_WithholdsAStateThatTheSourceNeverHad(t *testing.T) {
 		follower.replay(source)
 		follower.apply(state.CaughtUpCommand(42, time.Now()))
 		for _, key := range []string{"a", "b", "c", "d", "first"} {
-			source.put(key, strings.Repeat("x", size), 0)
+			source.put(key, "2", 0)
 		}
-		source.compact(7)
+		if compacts {
+			source.compact(7)
+		}
 		follower.replay(source)
-		if got := follower.machine.Loading(); got != wantLoading {
-			t.Errorf("with values of %d bytes, Loading is %t", size, got)
+		if got := follower.machine.Loading(); got != compacts {
+			t.Errorf("with a gap: %t, Loading is %t", compacts, got)
 		}
 		follower.apply(state.CaughtUpCommand(42, time.Now()))
 		if follower.machine.Loading() {
-			t.Errorf("with values of %d bytes, the load is never complete", size)
+			t.Errorf("with a gap: %t, the load is never complete", compacts)
 		}
 	}
 }

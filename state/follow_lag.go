@@ -36,8 +36,8 @@ func CaughtUpCommand(source uint64, at time.Time) []byte {
 }
 
 // OpenGapCommand returns the command which makes [Machine.Loading] true until the next
-// [CaughtUpCommand]. It precedes a series of [PartialReplayCommand]. Between those, some keys have
-// their values from before the gap and others from after it, a state that the source never had.
+// [CaughtUpCommand]. It precedes a load of changes that the source has compacted, which passes
+// through states that the source never had.
 func OpenGapCommand() []byte {
 	return LedgerCommand(time.Time{}, []Op{{Bucket: gapBucket, Key: []byte(gapKey), Value: []byte{1}}})
 }

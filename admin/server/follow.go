@@ -220,7 +220,7 @@ func (f *Follower) replaySnapshot(ctx context.Context, snapshot *file.Reader) er
 	return backup.Replay(snapshot, found, f.Machine.Store(), func(command []byte) error { return f.propose(ctx, command) })
 }
 
-// admitGap refuses a load that would pause between its parts, where the cluster serves no
+// admitGap refuses a load that would pause halfway, where the cluster serves no
 // clients. It is better off with its older state.
 func (f *Follower) admitGap(ctx context.Context, snapshot *file.Reader, found backup.Contents) error {
 	if f.Machine.Loading() { // it serves none anyway
