@@ -29,6 +29,7 @@ var withoutJSON = map[string]string{
 	"render":          "reports what it writes until it is stopped",
 	"register":        "reports the results of checks until it is stopped",
 	"follow":          "reports what happens until it is stopped",
+	"unfence":         "has no result but its exit code",
 	"check perf":      "the report of etcdctl, which has no JSON",
 	"check datascale": "the same",
 	"cert crl":        "a file in PEM or DER",
