@@ -225,5 +225,11 @@ func Restore(s *file.Reader, f Contents, store *kv.Store, m *state.Machine, bump
 	if err := restoreOrigins(s, m); err != nil {
 		return 0, err
 	}
-	return revision, m.LoadLeases(f.Leases)
+	leases := slices.Clone(f.Leases)
+	if bump > 0 { // the holder may have renewed a lease after the snapshot
+		for i := range leases {
+			leases[i].Remaining = leases[i].TTL
+		}
+	}
+	return revision, m.LoadLeases(leases)
 }

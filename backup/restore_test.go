@@ -246,3 +246,16 @@ func checkOnly(t *testing.T, path string, bump int64) (Contents, error) {
 	defer snapshot.Close()
 	return Check(snapshot.Reader, bump)
 }
+
+func TestRestore_GivesLeasesTheirWholeTTLInANewHistory(t *testing.T) {
+	source := newTestState(t)
+	source.apply(state.MemberSetCommand(root, state.Member{ID: 1, Name: "one", Format: state.Format}),
+		state.FormatCommand(state.Format), state.FollowCommand(42),
+		state.ReplayLeasesCommand([]lease.Lease{{ID: 7, TTL: 60, Remaining: 10}}, nil))
+	path := source.save()
+	for bump, want := range map[int64]int64{0: 10, 1000: 60} {
+		if l, _ := restored(t, path, bump).machine.Leases().Lookup(7); l.Remaining != want {
+			t.Errorf("with a bump of %d, the lease is %+v", bump, l)
+		}
+	}
+}

@@ -63,7 +63,7 @@ func TakeOverCommand() []byte { return followCommand(kindTakeOver) }
 const forcedFormat = 11
 
 // ForcedTakeOverCommand is [TakeOverCommand] for a cluster that may lack changes of its source. It
-// begins a new history at the revision first (see [FirstRevision]), and renews all leases.
+// begins a new history at the revision first; see [FirstRevision].
 func ForcedTakeOverCommand(first int64) []byte {
 	b := binary.BigEndian.AppendUint64(TakeOverCommand(), uint64(first))
 	b[0] = forcedFormat
@@ -252,30 +252,12 @@ func (a *applier) takeOver(body []byte) (Reply, error) {
 		}
 	}
 	if isForced {
-		if err := a.renewAll(); err != nil {
-			return Reply{}, err
-		}
 		if err := a.beginHistory(int64(binary.BigEndian.Uint64(body))); err != nil {
 			return Reply{}, err
 		}
 	}
 	a.source = 0
 	return a.updateCluster(func() { a.batch.Delete(tableMeta, metaFollow) })
-}
-
-// renewAll gives every lease its whole TTL. A follower copies the remaining time only once, and
-// learns of no renewal, so the source may have promised that much a moment ago.
-func (a *applier) renewAll() error {
-	for _, l := range a.machine.leases.All() {
-		if l.Remaining == l.TTL {
-			continue
-		}
-		l.Remaining = l.TTL
-		if err := a.machine.leases.Replace(leaseTable{a.batch}, l); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // attachAll attaches every key to the lease that it names, if that exists. Leases are not

@@ -16,10 +16,12 @@ import (
 //  2. It raises the revision to [FirstRevision], by a revision without changes.
 //  3. It compacts up to that revision. A watcher of the former history starts below it, so it is
 //     canceled as compacted, and its client reads again.
+//  4. It gives every lease its whole TTL. The stored remaining time may be from before a renewal
+//     that was lost, and the holder of a lock relies on that renewal.
 //
 // A recovery and a take-over take these steps in one command. A restore takes them while it loads
 // the snapshot; see package backup. A closed cluster that is opened again (fence.go) keeps its ID, and
-// takes the last two.
+// skips the first.
 //
 // The first revision must be above all that any former history has reached. That includes lost
 // writes, and histories of which nothing is known here, such as a second site that has taken over,
@@ -72,12 +74,22 @@ func above(known, first int64) int64 {
 	return min(known, MaxKnownRevision) + blindStep
 }
 
-// beginHistory takes steps 2 and 3. The proposer has chosen first before the command's turn, so the
-// state may have passed it.
+// beginHistory takes steps 2 to 4. The proposer has chosen first before the command's turn, so the
+// state may have passed it. No lease keeper runs in a cluster that is recovered, follows or is closed.
 func (a *applier) beginHistory(first int64) error {
 	first = above(a.revision(), first)
 	a.batch.Replay(kv.Change{Main: first, Record: kv.Record{}})
 	a.batch.MarkIncomplete()
-	_, err := a.compactReplayed(first)
-	return err
+	if _, err := a.compactReplayed(first); err != nil {
+		return err
+	}
+	for _, l := range a.machine.leases.All() {
+		if l.Remaining == l.TTL {
+			continue
+		}
+		if err := a.machine.leases.Checkpoint(leaseTable{a.batch}, l.Ref(), l.TTL); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -95,14 +95,22 @@ func TestForcedTakeOver_NeedsItsFormat(t *testing.T) {
 	}
 }
 
-func TestForcedTakeOver_GivesLeasesTheirWholeTTL(t *testing.T) {
-	m := newMachine(t)
-	mustApply(t, m, 1, MemberSetCommand(Identity{Root: true}, Member{ID: 1, Name: "one", Format: Format}),
-		FormatCommand(Format), FollowCommand(42), ReplayLeasesCommand([]lease.Lease{{ID: 5, TTL: 60, Remaining: 10}}, nil))
-	mustApply(t, m, 2, ForcedTakeOverCommand(100))
-	for _, m := range []*Machine{m, withMaxFormat(t, m, Format, func(err error) { t.Error(err) })} {
-		if l, _ := m.Leases().Lookup(5); l.Remaining != 60 {
-			t.Errorf("the lease is %+v", l)
+func TestNewHistory_GivesLeasesTheirWholeTTL(t *testing.T) {
+	root := Identity{Root: true}
+	for name, commands := range map[string][][]byte{
+		"forced take-over": {ForcedTakeOverCommand(100)},
+		"recovery":         {TakeOverCommand(), RecoverCommand(8, 1, 100)},
+		"unfence": {
+			TakeOverCommand(), fenceCommand(RaiseFence, 7, 0), fenceCommand(CloseFence, 7, 2), UnfenceCommand(root, 7, 100),
+		},
+	} {
+		m := newMachine(t)
+		mustApply(t, m, 1, MemberSetCommand(root, Member{ID: 1, Name: "one", Format: Format}), FormatCommand(Format),
+			FollowCommand(42), ReplayLeasesCommand([]lease.Lease{{ID: 5, TTL: 60, Remaining: 10}}, nil))
+		mustApply(t, m, 2, commands...)
+		restarted := withMaxFormat(t, m, Format, func(err error) { t.Error(err) })
+		if l, _ := restarted.Leases().Lookup(5); l.Remaining != 60 {
+			t.Errorf("%s: the lease is %+v", name, l)
 		}
 	}
 }

@@ -16,7 +16,7 @@ func (f *Findings) fence(d *admin.Database) {
 	const otherwise = "run cleatctl follow --take-over there again, or cleatctl unfence here"
 	switch {
 	case d.GetClosed():
-		f.add(Fault, "fence", "use that cluster; only if it still follows this one, "+otherwise,
+		f.add(Fault, "fence", "use that cluster; only if it still follows this one or is lost, "+otherwise,
 			"this cluster has handed over to cluster %x, and serves only serializable reads", d.GetFencedBy())
 	case d.GetFencedBy() != 0:
 		f.add(Fault, "fence", "wait for that; if its command has exited and it still follows this one, "+otherwise,

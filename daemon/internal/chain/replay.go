@@ -296,7 +296,7 @@ func (r *replay) finish(last *Object, use func(*state.Machine) error) error {
 	}
 	if r.at.Revision != 0 && revision != r.at.Revision { // a cluster that follows another one
 		return fmt.Errorf("%w: the cluster went past revision %d to %d in one step, "+
-			"as it followed its source or took over by force; give --at the latter, or a time",
+			"as in a load from its source, a forced take-over or an unfence; give --at the latter, or a time",
 			ErrOutOfRange, r.at.Revision, revision)
 	}
 	r.reached = Moment{Revision: revision, Time: origin.Time}
