@@ -34,9 +34,7 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 	if err := checkHistory(s, min(store.Revision(), f.Revision), store); err != nil {
 		return err
 	}
-	from := store.Revision()
-	gap := hasGap(f, store)
-	if gap {
+	if hasGap(f, store) {
 		if err := propose(state.OpenGapCommand()); err != nil {
 			return err
 		}
@@ -49,6 +47,7 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 			return err
 		}
 	}
+	from := store.Revision()
 	lost, err := lostDeletions(s, f.Compacted, store)
 	if err != nil {
 		return err
@@ -58,7 +57,8 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 		return err
 	}
 	next := changeBatch{revision: from, propose: propose, command: state.ReplayCommand}
-	if gap && format >= state.PartialReplayFormat { // watchers would miss what the source has compacted
+	gap := from > 1 && hasGap(f, store) // watchers would miss what the source has compacted
+	if gap && format >= state.PartialReplayFormat {
 		next.command = state.PartialReplayCommand
 	}
 	if gap {

@@ -13,20 +13,17 @@ import (
 //
 // Without a gap, each part ends at a revision that the source can still be asked for, under the same
 // permissions.
-func hasGap(f Contents, store *kv.Store) bool {
-	from := store.Revision()
-	return from > 1 && from < f.Compacted
-}
+func hasGap(f Contents, store *kv.Store) bool { return store.Revision() < f.Compacted }
 
-// GapBytes returns the size of the changes after the store's revision that the source has compacted.
-// The cluster serves no clients while [Replay] proposes them.
+// GapBytes returns the size of the changes that [Replay] proposes while the cluster serves no clients:
+// all of a load across a gap, and otherwise none.
 func GapBytes(s *file.Reader, f Contents, store *kv.Store) (bytes int, err error) {
 	if !hasGap(f, store) {
 		return 0, nil
 	}
 	from := store.Revision()
 	err = eachChange(s, func(c kv.Change) error {
-		if c.Main > from && c.Main <= f.Compacted {
+		if c.Main > from {
 			bytes += len(c.Key) + len(c.Record)
 		}
 		return nil

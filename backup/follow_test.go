@@ -60,10 +60,8 @@ func TestReplay_WithholdsAStateThatTheSourceNeverHad(t *testing.T) {
 		source, follower := newTestState(t), newTestState(t)
 		follower.apply(state.MemberSetCommand(root, state.Member{ID: 1, Name: "one", Format: state.Format}),
 			state.FormatCommand(state.Format), state.FollowCommand(42))
-		source.put("first", "1", 0)
-		follower.replay(source)
-		follower.apply(state.CaughtUpCommand(42, time.Now()))
-		for _, key := range []string{"a", "b", "c", "d", "first"} {
+		follower.apply(state.CaughtUpCommand(42, time.Now())) // with an empty source
+		for _, key := range []string{"a", "b", "c", "d", "e", "f"} {
 			source.put(key, "2", 0)
 		}
 		if compacts {
@@ -114,6 +112,28 @@ func TestReplay_RefusesAnotherHistoryBeforeTheFirstCommand(t *testing.T) {
 				t.Errorf("Replay returned %v after %d commands, want ErrOtherHistory after none", err, commands)
 			}
 		})
+	}
+}
+
+// The cluster serves no clients until the end of the load, which is after the end of the gap.
+func TestGapBytes_CountsTheWholeLoad(t *testing.T) {
+	source, follower := newTestState(t), newTestState(t)
+	source.put("a", "1", 0)
+	source.put("a", "2", 0)
+	source.compact(3)
+	source.put("large", strings.Repeat("x", 1000), 0)
+	path := source.save()
+	snapshot, err := file.Open(path, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer snapshot.Close()
+	found, err := Check(snapshot.Reader, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if bytes, err := GapBytes(snapshot.Reader, found, follower.store); err != nil || bytes < 1000 {
+		t.Errorf("%d bytes, %v", bytes, err)
 	}
 }
 
