@@ -5,6 +5,7 @@
 package session
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -49,13 +50,13 @@ func checkKeepsTheFence(t *testing.T, kind string) {
 	t.Parallel()
 	errBroken := status.Error(codes.Internal, "broken")
 	for name, c := range map[string]struct {
-		fails          []string // the methods that fail at the second site behind the fence
-		before, other  string   // before this call, the other command runs this line
-		atSource, done bool
+		fails         []string // the methods that fail at the second site behind the fence
+		before, other string   // before this call, the other command runs this line
+		atSource      bool
 	}{
 		"the second site does not respond": {fails: []string{"Range", "State"}, before: "Range", other: "follow --take-over --force"},
 		"a take-over just before the lift": {fails: []string{"HashKV"}, before: "LIFT", other: "follow --take-over --force"},
-		"a lift just before the take-over": {before: "TakeOver", other: fenceKinds[kind], atSource: true, done: true},
+		"a lift just before the take-over": {before: "TakeOver", other: fenceKinds[kind], atSource: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -79,8 +80,12 @@ func checkKeepsTheFence(t *testing.T, kind string) {
 				})
 			}
 			err := newFollower(t, faultyClient(t, fault(nil), from), faultyClient(t, fault(c.fails), second.Endpoint())).TakeOver(t.Context(), true)
-			if (err == nil) != c.done || err != nil && !strings.Contains(err.Error(), "fenced, because") {
-				t.Errorf("the take-over returned %v", err)
+			want := "fenced, because"
+			if c.atSource { // a closed source begins a new history when it is opened
+				want = map[string]string{"fence": "the source was changed", "alarm": "<nil>"}[kind]
+			}
+			if !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("the take-over returned %v, want %q", err, want)
 			}
 			second.must(t, "put k v")
 			if _, _, writable := first.ctl(t, "put k v"); writable {
