@@ -99,6 +99,7 @@ func (s *scene) restoreChain() {
 			s.path("backups"), s.recipient))
 	}
 	s.begin(s.addresses(clientPort)...)
+	s.awaitBackupBeyond(0) // the chain begins with its first base
 	revision := s.revision()
 	s.changeInVain()
 	s.awaitBackupBeyond(revision)
