@@ -157,13 +157,14 @@ func (o *Overlay) hasAllFiles() bool {
 // placeholder too, because Pebble panics over a missing blob file.
 func (o *Overlay) Populate(disk vfs.FS, dir string) (err error) {
 	write := func(name string, data []byte) {
-		f, failed := disk.Create(disk.PathJoin(dir, name), vfs.WriteCategoryUnspecified)
-		if failed == nil {
-			_, failed = f.Write(bytes.Clone(data)) // Write may change its argument
-			failed = errors.Join(failed, f.Close())
+		if err != nil { // after an I/O error, the next write may hang
+			return
 		}
+		var f vfs.File
+		f, err = disk.Create(disk.PathJoin(dir, name), vfs.WriteCategoryUnspecified)
 		if err == nil {
-			err = failed
+			_, err = f.Write(bytes.Clone(data)) // Write may change its argument
+			err = errors.Join(err, f.Close())
 		}
 	}
 	write(o.name, o.manifest)
