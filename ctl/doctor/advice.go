@@ -255,12 +255,12 @@ func (f *Findings) space(name string, own *admin.StatusResponse) {
 	switch free, reserve := disk.GetFree(), disk.GetReserve(); {
 	case free == 0 && reserve == 0:
 		f.add(Warning, "disk", "see the log of that member", "the free disk space of %s is unknown", name)
-	case LacksSpaceToCompact(disk):
-		f.add(Fault, "disk", advice, "%s refuses writes: %s of its disk is free, too little for a Pebble compaction",
-			name, humanize.Bytes(free))
 	case !disk.GetOk():
-		f.add(Fault, "disk", advice, "%s refuses writes: %s of its disk is free, %s is reserved",
-			name, humanize.Bytes(free), humanize.Bytes(reserve))
+		why := humanize.Bytes(reserve) + " is reserved"
+		if LacksSpaceToCompact(disk) {
+			why = "too little for a Pebble compaction"
+		}
+		f.add(Fault, "disk", advice, "%s refuses writes: %s of its disk is free, %s", name, humanize.Bytes(free), why)
 	case free < reserve+reserve/2:
 		f.add(Warning, "disk", advice, "%s is running out of disk space: %s is free, writes stop below %s",
 			name, humanize.Bytes(free), humanize.Bytes(reserve))

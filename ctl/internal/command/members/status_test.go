@@ -102,7 +102,7 @@ func TestStatus_DescribesThisMember(t *testing.T) {
 		Version: "1.2.3", Name: "one", MemberId: 0xabc, ClusterId: 0xdef, Started: timestamppb.New(now.Add(-90 * time.Second)),
 		Raft:     &admin.Raft{Leader: 0xabc, Term: 4, Applied: 10, Commit: 11},
 		Database: &admin.Database{Revision: 7, Compacted: -1, Size: 20000, SizeInUse: 16000},
-		Space:    &admin.Space{Free: 5e9, Reserve: 1e9},
+		Space:    &admin.Space{Free: 5e8, Reserve: 1e9},
 		Doors:    &admin.Doors{Socket: "/s", Client: "127.0.0.1:1"},
 		Certificates: []*admin.Certificate{
 			{Kind: "root", NotAfter: timestamppb.New(now.Add(48*time.Hour + time.Minute))},
@@ -117,7 +117,7 @@ func TestStatus_DescribesThisMember(t *testing.T) {
 		"raft          leader, term 4, applied 10 of 11\n",
 		"revision      7, never compacted\n",
 		"database      20 kB, 16 kB in use, no quota\n",
-		"disk          5.0 GB free, writes stop below 1.0 GB: WRITES ARE REFUSED",
+		"disk          500 MB free, writes stop below 1.0 GB: WRITES ARE REFUSED",
 		"listeners     socket /s, client 127.0.0.1:1\n",
 		"certificate   root, valid until ", "(2 days from now)\n",
 		"certificate   member, EXPIRED on ",
