@@ -14,7 +14,7 @@ import (
 func TestHTTP_VersionAndMetrics(t *testing.T) {
 	s := startServer(t, nil)
 	if code, body := s.get(t, "/version"); code != 200 ||
-		body != `{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0","cleat":"0.0.1-test"}` {
+		body != `{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0","cleat":"0.0.1-test"}` {
 		t.Fatalf("%d %s", code, body)
 	}
 	if _, err := s.client(t).Put(t.Context(), "k", "v"); err != nil {

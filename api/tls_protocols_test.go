@@ -87,7 +87,7 @@ func useHTTP2(t *testing.T, address string, config *tls.Config) {
 	defer transport.CloseIdleConnections()
 	web := &http.Client{Transport: transport, Timeout: time.Minute}
 	for path, want := range map[string]string{
-		"/health": `"health":"true"`, "/version": `"etcdserver":"3.7.3"`, "/metrics": "grpc_server_started_total", "/v3/kv/range": `"kvs":[`,
+		"/health": `"health":"true"`, "/version": `"etcdserver":"3.7.5"`, "/metrics": "grpc_server_started_total", "/v3/kv/range": `"kvs":[`,
 	} {
 		var response *http.Response
 		var err error

@@ -111,7 +111,7 @@ func sign(t testing.TB, key *jose.JSONWebKey, claims any) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	token, err := jose.Signed(signer).Claims(claims).CompactSerialize()
+	token, err := jose.Signed(signer).Claims(claims).Serialize()
 	if err != nil {
 		t.Fatal(err)
 	}

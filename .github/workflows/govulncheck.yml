@@ -20,6 +20,6 @@ jobs:
       # The standard library is checked too, in the newest patch release.
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
       - run: make govulncheck

@@ -37,7 +37,7 @@ jobs:
       # The programs contain the standard library, so they get its newest patch release.
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
           cache: false
       - run: make release

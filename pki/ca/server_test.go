@@ -306,7 +306,7 @@ func revokeToken(t testing.TB, s served, p pki.Profile, serial string) string {
 	token, err := jose.Signed(signer).Claims(jose.Claims{
 		Issuer: string(p), Subject: serial, ID: rand.Text(), Audience: jose.Audience{"https://" + s.address + "/1.0/revoke"},
 		Expiry: jose.NewNumericDate(time.Now().Add(time.Minute)),
-	}).CompactSerialize()
+	}).Serialize()
 	if err != nil {
 		t.Fatal(err)
 	}

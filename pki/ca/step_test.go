@@ -126,7 +126,7 @@ func TestStepAPI_RenewalKeepsTheName(t *testing.T) {
 	token, err := jose.Signed(signer).Claims(jose.Claims{
 		Issuer: "client", Subject: "bob", ID: "1", Audience: jose.Audience{"https://" + s.address + "/1.0/sign"},
 		Expiry: jose.NewNumericDate(time.Now().Add(time.Minute)),
-	}).CompactSerialize()
+	}).Serialize()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,6 +1,6 @@
 module github.com/cleatd/cleat/test/kubernetes
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	k8s.io/kubernetes/cmd/kube-apiserver
@@ -16,7 +16,6 @@ require (
 	k8s.io/apimachinery v0.37.3
 	k8s.io/apiserver v0.37.3
 	k8s.io/client-go v0.37.3
-	k8s.io/klog/v2 v2.140.0
 	k8s.io/kubernetes v1.37.3
 	sigs.k8s.io/randfill v1.0.0
 )
@@ -166,6 +165,7 @@ require (
 	k8s.io/dynamic-resource-allocation v0.37.3 // indirect
 	k8s.io/endpointslice v0.0.0 // indirect
 	k8s.io/externaljwt v0.0.0 // indirect
+	k8s.io/klog/v2 v2.140.0 // indirect
 	k8s.io/kms v0.37.3 // indirect
 	k8s.io/kube-aggregator v0.0.0 // indirect
 	k8s.io/kube-controller-manager v0.0.0 // indirect

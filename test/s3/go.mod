@@ -1,6 +1,6 @@
 module github.com/cleatd/cleat/test/s3
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/minio/minio
 

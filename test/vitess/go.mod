@@ -1,10 +1,10 @@
 module github.com/cleatd/cleat/test/vitess
 
-go 1.26.8
+go 1.27.0
 
 require (
 	github.com/cleatd/cleat/test/member v0.0.0
-	vitess.io/vitess v0.24.4
+	vitess.io/vitess v0.24.5
 )
 
 require (

@@ -101,7 +101,7 @@ func (o *OneTime) Create(ctx context.Context, r OneTimeTokenRequest) (string, er
 	if err != nil {
 		return "", fmt.Errorf("sign a one-time token: %w", err)
 	}
-	token, err := jose.Signed(signer).Claims(claims).CompactSerialize()
+	token, err := jose.Signed(signer).Claims(claims).Serialize()
 	if err != nil {
 		return "", fmt.Errorf("sign a one-time token: %w", err)
 	}

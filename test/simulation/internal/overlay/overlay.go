@@ -24,7 +24,7 @@ import (
 
 // release is the one for which the patch is written. Another may accept all edits, and
 // still fail to compile them or to repeat a run.
-const release = "go1.26"
+const release = "go1.27"
 
 // ErrVersion is returned for a Go that the patch does not fit.
 var ErrVersion = errors.New("the simulator's runtime patch does not fit this Go; use the version in go.mod, or adapt test/simulation/internal/overlay")
@@ -78,7 +78,7 @@ var edits = []edit{
 	{"runtime/time.go", "t.modify(when, period, f, arg, 0)", "p := getg().simProcess; t.simProcess, when, period = p, p.instant(when), p.span(period); @"},
 	{"runtime/time.go", "return t.reset(when, period)", "p := getg().simProcess; when, period = p.instant(when), p.span(period); @"},
 	{"runtime/time.go", "delay := now - t.when\n\tif t.period > 0 {", "delay := now - t.when\n\tif t.period > 0 && (t.simProcess == nil || !t.simProcess.dead) {"},
-	{"runtime/time.go", "f(arg, seq, delay)\n\n\tif !async", "outer := getg().simProcess; getg().simProcess = t.simProcess; f(arg, seq, delay); getg().simProcess = outer\n\n\tif !async"},
+	{"runtime/time.go", "f(arg, seq, delay)\n\n\tif t.isChan", "outer := getg().simProcess; getg().simProcess = t.simProcess; f(arg, seq, delay); getg().simProcess = outer\n\n\tif t.isChan"},
 
 	// The places at which a goroutine may be delayed.
 	{"sync/mutex.go", `isync "internal/sync"`, `@; "runtime"`},
