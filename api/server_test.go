@@ -79,7 +79,7 @@ func startServerOn(t testing.TB, options kv.Options, change func(*Config)) *test
 		ClusterID: 1<<63 + 7, MemberID: 42, Members: oneMember{},
 		Passwords: auth.NewPasswords(auth.MinCost),
 		Version:   "0.0.1-test", MinLeaseTTL: 2, RequestTimeout: 7 * time.Second,
-		Limits:              Limits{MaxRequestBytes: 1536 << 10, MaxTxnOps: 128, WatchProgressInterval: 10 * time.Minute},
+		MaxRequestBytes: 1536 << 10, MaxTxnOps: 128, WatchProgressInterval: 10 * time.Minute,
 		AuthorizeSocketUser: func(uint32, []uint32) (state.Identity, error) { return state.Identity{Root: true}, nil },
 		Logger:              log, Registerer: metrics, Gatherer: metrics,
 	}

@@ -37,7 +37,7 @@ const jwtTTL = 5 * time.Minute
 func ParseTokenSetting(setting string) (*JWT, error) {
 	kind, rest, _ := strings.Cut(strings.TrimSpace(setting), ",")
 	options := map[string]string{}
-	for _, pair := range strings.Split(rest, ",") {
+	for pair := range strings.SplitSeq(rest, ",") {
 		if rest == "" {
 			break
 		}

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"path/filepath"
 	"slices"
@@ -29,9 +30,7 @@ func leaves(commands []*cli.Command, words ...string) map[string]*cli.Command {
 		if len(command.Subcommands) == 0 {
 			found[strings.Join(path, " ")] = command
 		}
-		for name, leaf := range leaves(command.Subcommands, path...) {
-			found[name] = leaf
-		}
+		maps.Copy(found, leaves(command.Subcommands, path...))
 	}
 	return found
 }

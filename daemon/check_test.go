@@ -120,7 +120,7 @@ func TestCheck_AgreesWithTheStart(t *testing.T) {
 				write(t, filepath.Join(dir, file), text)
 			}
 			flags := map[string]string{}
-			for _, flag := range strings.Fields("data-dir=DIR/data socket=DIR/s listen-client=127.0.0.1:0 reserve-bytes=0 " + c.flags) {
+			for flag := range strings.FieldsSeq("data-dir=DIR/data socket=DIR/s listen-client=127.0.0.1:0 reserve-bytes=0 " + c.flags) {
 				name, value, _ := strings.Cut(strings.ReplaceAll(flag, "DIR", dir), "=")
 				flags[name] = value
 			}

@@ -46,8 +46,8 @@ func TestKeepLeases_WaitsForItsGoroutine(t *testing.T) {
 			t.Fatal(err)
 		}
 		m := &leaseKeeper{
-			View:   cluster.View{Machine: state.New(state.Config{Store: store, Leases: table, Logger: slog.New(slog.DiscardHandler)})},
-			Keeper: lease.NewKeeper(table, lease.KeeperOptions{Registerer: registry}),
+			Machine: state.New(state.Config{Store: store, Leases: table, Logger: slog.New(slog.DiscardHandler)}),
+			Keeper:  lease.NewKeeper(table, lease.KeeperOptions{Registerer: registry}),
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		resume, returned := make(chan struct{}), make(chan error, 1)

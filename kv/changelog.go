@@ -249,7 +249,7 @@ func (l changeLog) changesOfKey(r Range, from, to int64, maxBytes int) (changes 
 		if size >= maxBytes && size > 0 {
 			return changes, main, nil
 		}
-		c := change{revision: revision{main: main}, historyEntry: historyEntry{key: key, deleted: deleted}}
+		c := change{main: main, key: key, deleted: deleted}
 		if !deleted {
 			c.record, err = it.cloneRecord()
 			if err != nil {

@@ -200,7 +200,7 @@ func (l changeLog) newestAt(changes []change, main int64) ([]change, error) {
 	}
 	probes := make([]change, len(changes))
 	for i, c := range changes {
-		probes[i] = change{revision: revision{main: main + 1}, historyEntry: historyEntry{key: c.key}}
+		probes[i] = change{main: main + 1, key: c.key}
 	}
 	newest, err := l.previousVersions(probes)
 	if err != nil {

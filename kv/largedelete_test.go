@@ -188,7 +188,7 @@ func TestLargeDelete_HoldsLessThanItsKeys(t *testing.T) {
 		if !e.Delete || !bytes.Equal(e.Record, NewRecord(leaseKey(n), nil, 0, s.Revision(), 0, 0)) {
 			t.Fatalf("event %d is %v", n, e)
 		}
-		addChange(&want, change{revision: revision{s.Revision(), uint32(n)}, historyEntry: historyEntry{key: leaseKey(n), deleted: true}}, nil)
+		addChange(&want, change{revision: revision{s.Revision(), uint32(n)}, key: leaseKey(n), deleted: true}, nil)
 		n++
 	}
 	got := newHistoryChecksum()

@@ -5,6 +5,7 @@ package kv
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"sync"
 	"testing"
@@ -139,9 +140,7 @@ func TestRecordCache_FindsTheNewestRecord(t *testing.T) {
 		b := s.NewBatch()
 		before := newest
 		newest = map[string]Record{}
-		for key, record := range before {
-			newest[key] = record
-		}
+		maps.Copy(newest, before)
 		for range 1 + random.IntN(3) {
 			key, txn := fmt.Append(nil, "key", random.IntN(30)), b.Begin()
 			switch random.IntN(4) {

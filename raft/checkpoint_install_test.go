@@ -317,7 +317,7 @@ func TestInstallSnapshot_KeepsTheWritesOfASoleVoter(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := m.transport.HandleInstallSnapshot(&hraft.InstallSnapshotRequest{
-		RPCHeader:       hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax, ID: id, Addr: id},
+		ProtocolVersion: hraft.ProtocolVersionMax, ID: id, Addr: id,
 		SnapshotVersion: 1, Term: 20, LastLogIndex: index, LastLogTerm: 20, Size: transport.TokenSize,
 		Configuration: hraft.EncodeConfiguration(hraftConfiguration(9)), ConfigurationIndex: 2,
 	}, strings.NewReader(strings.Repeat("\x00", transport.TokenSize)))

@@ -58,7 +58,7 @@ type clock struct{ atomic.Pointer[clockReading] }
 
 func (c *clock) start() {
 	now := time.Now()
-	c.Store(&clockReading{clockRecord: clockRecord{Epochs: []int64{now.UnixMilli()}}, seen: now})
+	c.Store(&clockReading{Epochs: []int64{now.UnixMilli()}, seen: now})
 }
 
 // readClock returns the last reading if the record cannot be read. That can only delay a

@@ -301,7 +301,7 @@ func refs(t *testing.T, m *Machine, ids string) []lease.Ref {
 func numbers(t *testing.T, text string) []int64 {
 	t.Helper()
 	var out []int64
-	for _, f := range strings.Fields(text) {
+	for f := range strings.FieldsSeq(text) {
 		n, err := strconv.ParseInt(f, 10, 64)
 		if err != nil {
 			t.Fatal(err)

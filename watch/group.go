@@ -302,7 +302,7 @@ func (h *Hub) deliveryLocked(c *Cursor, events []*Event) Delivery {
 	if n := len(events); n > 0 {
 		c.group.delivered = max(c.group.delivered, events[n-1].Revision)
 	}
-	return Delivery{Cursor: c, Batch: Batch{Events: events, Revision: h.progressLocked(c)}}
+	return Delivery{Cursor: c, Events: events, Revision: h.progressLocked(c)}
 }
 
 func (h *Hub) failLocked(c *Cursor, err error) Delivery {

@@ -76,7 +76,7 @@ func (g *Group) takeProgressLocked() (Delivery, bool) {
 		g.wantProgressLocked(g.nextWanted)
 	}
 	g.nextWanted = 0
-	return Delivery{Batch: Batch{Revision: rev}}, true
+	return Delivery{Revision: rev}, true
 }
 
 // heldBackLocked reports whether an event must wait for the progress notification.

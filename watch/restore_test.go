@@ -88,8 +88,7 @@ func TestRestore_WatchersContinue(t *testing.T) {
 	h.become(compacted)
 	for next := int64(3); ; {
 		b, err := behind.Next(testContext(t))
-		var gone *CompactedError
-		if errors.As(err, &gone) {
+		if gone, ok := errors.AsType[*CompactedError](err); ok {
 			if gone.Revision != 50 {
 				t.Errorf("compacted at %d, want 50", gone.Revision)
 			}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -126,9 +127,9 @@ func (b *Backups) find(ctx context.Context, to, name string) (archive.Backup, er
 		return archive.Backup{}, err
 	}
 	archive.SortAt(all, time.Now())
-	for i := len(all) - 1; i >= 0; i-- {
-		if name == "" && !all[i].Diverged || all[i].Name() == filepath.Base(name) {
-			return all[i], nil
+	for _, a := range slices.Backward(all) {
+		if name == "" && !a.Diverged || a.Name() == filepath.Base(name) {
+			return a, nil
 		}
 	}
 	if name == "" {

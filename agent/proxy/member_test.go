@@ -74,7 +74,7 @@ func startMember(t testing.TB) *member {
 	server, err := api.New(api.Config{
 		Node: m, Machine: m.machine, Hub: hub, LeaseKeeper: steadyKeeper{leases}, Members: noMembers{},
 		ClusterID: 7, MemberID: 42, Passwords: auth.NewPasswords(auth.MinCost), Version: "0.0.1-test", MinLeaseTTL: 2, RequestTimeout: 7 * time.Second,
-		Limits:              api.Limits{MaxRequestBytes: 1536 << 10, MaxTxnOps: 128, WatchProgressInterval: 10 * time.Minute},
+		MaxRequestBytes: 1536 << 10, MaxTxnOps: 128, WatchProgressInterval: 10 * time.Minute,
 		AuthorizeSocketUser: identify,
 		Logger:              slog.New(slog.DiscardHandler), Registerer: m.metrics, Gatherer: m.metrics,
 	})

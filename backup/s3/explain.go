@@ -67,8 +67,7 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return fmt.Errorf("%s: %w", b.at, cause)
 	}
-	var said minio.ErrorResponse
-	if errors.As(err, &said) {
+	if said, ok := errors.AsType[minio.ErrorResponse](err); ok {
 		if b.temporary != nil && slices.Contains(slices.Concat(wrongKeys, wrongToken), said.Code) {
 			b.temporary.Expire()
 			return fmt.Errorf("%s: %w (%s): the next attempt gets new keys; "+

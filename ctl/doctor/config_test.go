@@ -16,7 +16,7 @@ func examineSettings(t *testing.T, script string) *examination {
 	t.Helper()
 	cleatd := filepath.Join(t.TempDir(), "cleatd")
 	writeFile(t, cleatd, "#!/bin/sh\n"+script+"\n", 0o755)
-	p := &examination{Subject: Subject{Cleatd: cleatd, ConfigFile: "/none"}}
+	p := &examination{Cleatd: cleatd, ConfigFile: "/none"}
 	p.configuration(t.Context())
 	return p
 }
@@ -33,7 +33,7 @@ func TestConfiguration_ReportsWhatCleatdCheckPrints(t *testing.T) {
 }
 
 func TestConfiguration_OmitsWhatTheMemberReportsItself(t *testing.T) {
-	p := &examination{Subject: Subject{Status: &admin.StatusResponse{Notices: []*admin.Notice{{What: "known"}}}}}
+	p := &examination{Status: &admin.StatusResponse{Notices: []*admin.Notice{{What: "known"}}}}
 	p.configurationWarnings("cleatd: warning: known; x\ncleatd: warning: new; y\n", "")
 	if len(p.Findings) != 1 || p.Findings[0].What != "new" {
 		t.Errorf("%v, want only the new warning", p.Findings)

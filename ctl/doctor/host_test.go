@@ -18,7 +18,7 @@ import (
 
 func TestDirectory_OwnerAndMode(t *testing.T) {
 	dir := t.TempDir()
-	p := &examination{Subject: Subject{Status: &admin.StatusResponse{}}, root: "/", dataDir: filepath.Join(dir, "data"), pid: os.Getpid()}
+	p := &examination{Status: &admin.StatusResponse{}, root: "/", dataDir: filepath.Join(dir, "data"), pid: os.Getpid()}
 	p.directory()
 	p.expect(t, "one that is gone", "skipped directory: stat "+p.dataDir)
 	writeFile(t, p.dataDir, "", 0o600)

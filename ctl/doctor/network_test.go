@@ -33,7 +33,7 @@ func TestPorts_OfAllMembers(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, port, _ := net.SplitHostPort(open.Addr().String())
-	p := &examination{Subject: Subject{Timeout: time.Minute, Status: &admin.StatusResponse{MemberId: 1, Doors: &admin.Doors{Client: "0.0.0.0:" + port, Peer: closedAddress}}}}
+	p := &examination{Timeout: time.Minute, Status: &admin.StatusResponse{MemberId: 1, Doors: &admin.Doors{Client: "0.0.0.0:" + port, Peer: closedAddress}}}
 	p.Status.Members = []*admin.MemberStatus{{Id: 2, Name: "two"}}
 	p.Members = []*pb.Member{
 		{ID: 1, PeerURLs: []string{"https://" + closedAddress}},

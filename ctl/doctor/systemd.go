@@ -46,7 +46,7 @@ type unit map[string]string
 // line.
 func parseUnits(text string) map[string]unit {
 	units := map[string]unit{}
-	for _, block := range strings.Split(text, "\n\n") {
+	for block := range strings.SplitSeq(text, "\n\n") {
 		u := unit{}
 		for line := range strings.Lines(block) {
 			if name, value, found := strings.Cut(strings.TrimSpace(line), "="); found {

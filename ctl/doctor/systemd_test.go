@@ -13,7 +13,7 @@ import (
 )
 
 func TestSystemd_ChecksTheUnits(t *testing.T) {
-	p := &examination{Subject: Subject{Socket: "/run/cleat/cleat.sock", Timeout: time.Minute}, root: t.TempDir()}
+	p := &examination{Socket: "/run/cleat/cleat.sock", Timeout: time.Minute, root: t.TempDir()}
 	p.systemd(t.Context())
 	p.expect(t, "no systemd", "skipped systemd: this machine does not run systemd")
 	writeFile(t, filepath.Join(p.root, "run/systemd/system/x"), "", 0o600)

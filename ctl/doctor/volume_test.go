@@ -19,7 +19,7 @@ func TestDirectory_FileOfAnotherUserIsAFault(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("only root can give a file away")
 	}
-	p := &examination{Subject: Subject{Status: &admin.StatusResponse{}}, root: "/", dataDir: t.TempDir(), pid: os.Getpid()}
+	p := &examination{Status: &admin.StatusResponse{}, root: "/", dataDir: t.TempDir(), pid: os.Getpid()}
 	writeFile(t, filepath.Join(p.dataDir, "state", "1"), "", 0o600)
 	if err := errors.Join(os.Chmod(p.dataDir, 0o700), os.Chown(filepath.Join(p.dataDir, "state", "1"), 64210, -1)); err != nil {
 		t.Fatal(err)
@@ -33,7 +33,7 @@ func TestVolume_WithFSGroupHasNoFault(t *testing.T) {
 		t.Skip("only root can give a file away")
 	}
 	const uid, fsGroup = 1000680000, 1000680001 // as OpenShift assigns them
-	p := &examination{Subject: Subject{Status: &admin.StatusResponse{}}, root: t.TempDir(), pid: 7, dataDir: t.TempDir(), inPod: true}
+	p := &examination{Status: &admin.StatusResponse{}, root: t.TempDir(), pid: 7, dataDir: t.TempDir(), inPod: true}
 	set := func(path string, uid, gid int, mode fs.FileMode) {
 		t.Helper()
 		if err := errors.Join(os.Chown(path, uid, gid), os.Chmod(path, mode)); err != nil {

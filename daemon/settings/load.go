@@ -179,8 +179,7 @@ func (l *loader) file(path string, raw []byte) {
 		err = nil
 	}
 	if err != nil {
-		var at toml.ParseError
-		if errors.As(err, &at) {
+		if at, ok := errors.AsType[toml.ParseError](err); ok {
 			next := `write each setting as NAME = "VALUE", with straight quotes`
 			if !utf8.Valid(raw) || bytes.IndexByte(raw, 0) >= 0 {
 				next = "save the file in UTF-8"

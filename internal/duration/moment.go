@@ -118,7 +118,7 @@ func split(text string) (w writtenTime, ok bool) {
 		text = before + " " + after
 	}
 	var day []string
-	for _, word := range strings.Fields(strings.ReplaceAll(text, ",", " ")) {
+	for word := range strings.FieldsSeq(strings.ReplaceAll(text, ",", " ")) {
 		switch {
 		case w.weekday == "" && parses(word, "Mon", "Monday"):
 			w.weekday = word

@@ -40,7 +40,7 @@ func TestTable_HasEachFlagOnce(t *testing.T) {
 	seen := map[string]bool{}
 	for _, section := range table {
 		for _, r := range section.rows {
-			for _, flag := range strings.Fields(r.flags) {
+			for flag := range strings.FieldsSeq(r.flags) {
 				if seen[flag] || strings.Contains(r.advice, ";") {
 					t.Errorf("%s is repeated, or its advice has a semicolon", flag)
 				}

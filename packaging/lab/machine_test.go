@@ -166,7 +166,7 @@ func (m *machine) findInit() error {
 		if err != nil {
 			return err
 		}
-		for _, pid := range strings.Fields(string(text)) {
+		for pid := range strings.FieldsSeq(string(text)) {
 			comm, err := os.ReadFile("/proc/" + pid + "/comm")
 			if err == nil && strings.TrimSpace(string(comm)) == "systemd" {
 				number, err := strconv.Atoi(pid)

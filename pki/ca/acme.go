@@ -45,8 +45,7 @@ func (s *Server) requireSignature(next http.Handler) http.Handler {
 			return
 		}
 		body, err := io.ReadAll(r.Body)
-		var large *http.MaxBytesError
-		if errors.As(err, &large) {
+		if large, ok := errors.AsType[*http.MaxBytesError](err); ok {
 			writeProblem(w, http.StatusRequestEntityTooLarge, "malformed", fmt.Sprintf("the request has more than %d bytes", large.Limit))
 			return
 		}

@@ -111,8 +111,7 @@ func Decrypt(file []byte, passphrase string) ([]byte, error) {
 		from = armor.NewReader(bytes.NewReader(armored(file)))
 	}
 	r, err := age.Decrypt(from, identity)
-	var none *age.NoIdentityMatchError
-	if errors.As(err, &none) {
+	if _, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
 		return nil, ErrPassphrase
 	}
 	if err != nil {

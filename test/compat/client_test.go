@@ -194,7 +194,7 @@ func compareScript(t *testing.T, env []string, command ...string) {
 		if err := run.Run(); err != nil {
 			s.Fatalf("%s: %s: %v\n%s%s", s.name, strings.Join(run.Args, " "), err, &stdout, &stderr)
 		}
-		for _, line := range strings.Split(strings.TrimSpace(stdout.String()), "\n") {
+		for line := range strings.SplitSeq(strings.TrimSpace(stdout.String()), "\n") {
 			step, outcome, _ := strings.Cut(line, ": ")
 			s.record(step, outcome)
 		}

@@ -56,7 +56,7 @@ func (s *server) scrape() metrics {
 
 func labelNames(labels string) string {
 	var names []string
-	for _, pair := range strings.Split(labels, `",`) {
+	for pair := range strings.SplitSeq(labels, `",`) {
 		if name, _, found := strings.Cut(pair, "="); found && name != "le" {
 			names = append(names, name)
 		}

@@ -32,7 +32,7 @@ func newBareMachine(t *testing.T, paths ...string) bareMachine {
 	t.Helper()
 	m := bareMachine{t.TempDir(), t.TempDir()}
 	runCommand(t, "sh", append([]string{"-c", `tar -C ../.. --exclude=./.git --exclude=./.build --exclude=./dist --exclude=./run -cf - "$@" | tar -C "$0" -xf -`, m.checkout}, paths...)...)
-	for _, name := range strings.Fields("go make " + baseTools) {
+	for name := range strings.FieldsSeq("go make " + baseTools) {
 		path, err := exec.LookPath(name)
 		if err == nil {
 			err = os.Symlink(path, filepath.Join(m.bin, name))

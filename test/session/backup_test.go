@@ -377,10 +377,10 @@ func (c authStore) authState() string {
 		return out
 	}
 	say("auth", "status")
-	for _, user := range strings.Fields(say("user", "list")) {
+	for user := range strings.FieldsSeq(say("user", "list")) {
 		say("user", "get", user, "--detail")
 	}
-	for _, role := range strings.Fields(say("role", "list")) {
+	for role := range strings.FieldsSeq(say("role", "list")) {
 		say("role", "get", role)
 	}
 	for _, user := range []string{"root:root", "alice:alice", "alice:new", "bob:bob", "carol:carol", "host:host", "alice:wrong"} {

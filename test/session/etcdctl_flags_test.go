@@ -145,7 +145,7 @@ func TestCommandTable_ListsEveryCommandAndFlag(t *testing.T) {
 	rows := map[string]string{}
 	for line := range strings.Lines(string(raw)) {
 		if cells := strings.Split(line, "|"); len(cells) > 3 {
-			for _, name := range strings.Split(cells[1], ",") {
+			for name := range strings.SplitSeq(cells[1], ",") {
 				rows[strings.Trim(strings.TrimSpace(name), "`")] = line
 			}
 		}
@@ -275,7 +275,7 @@ func (c *cli) exitCode(t *testing.T, each invocation) (code int, stderr string) 
 	if !strings.Contains(each.line, "--endpoints") {
 		args = append(args, "--endpoints="+c.endpoint)
 	}
-	for _, word := range strings.Fields(each.line) {
+	for word := range strings.FieldsSeq(each.line) {
 		args = append(args, strings.ReplaceAll(word, "''", ""))
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)

@@ -197,7 +197,7 @@ func endpointCommands() []invocation {
 func (c *cli) run(t *testing.T, each invocation) string {
 	t.Helper()
 	args := []string{"--endpoints=" + c.endpoint}
-	for _, word := range strings.Fields(each.line) {
+	for word := range strings.FieldsSeq(each.line) {
 		args = append(args, strings.ReplaceAll(strings.ReplaceAll(word, "''", ""), "$LEASE", c.lease))
 	}
 	command := clientCommand(t.Context(), c.path, args...)

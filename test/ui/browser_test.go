@@ -196,7 +196,7 @@ func (b *browser) control(key string) {
 
 func (b *browser) press(keys string) {
 	b.t.Helper()
-	for _, key := range strings.Fields(keys) {
+	for key := range strings.FieldsSeq(keys) {
 		b.call("Input.dispatchKeyEvent", object{
 			"type": "keyDown", "key": key, "text": map[string]string{"Enter": "\r"}[key],
 			"windowsVirtualKeyCode": map[string]int{"Tab": 9, "Enter": 13, "Escape": 27}[key],

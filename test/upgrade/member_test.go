@@ -144,8 +144,7 @@ func (h *host) run(program string, args ...string) (string, error) {
 	command := exec.Command(os.Args[0], args...)
 	command.Env = append(os.Environ(), asProgram+"="+program, "XDG_CONFIG_HOME="+filepath.Join(h.dir, "config"))
 	out, err := command.Output()
-	var exit *exec.ExitError
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		err = fmt.Errorf("%w: %s", err, strings.TrimSpace(string(exit.Stderr)))
 	}
 	return string(out), err

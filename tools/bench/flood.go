@@ -188,7 +188,7 @@ func (q quietUser) measure(ctx context.Context, client clientv3.KV) quietResult 
 	}
 	running.Wait()
 	summary := func(l *latencies) stats {
-		return measurement{usage: usage{elapsed: q.Window}, latencies: l.take()}.stats()
+		return measurement{elapsed: q.Window, latencies: l.take()}.stats()
 	}
 	return quietResult{summary(&took[0]), summary(&took[1]), int(failed.Load())}
 }

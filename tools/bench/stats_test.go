@@ -66,7 +66,7 @@ func TestStats_OfMeasurement(t *testing.T) {
 	if got, want := m.stats(), (stats{2, 2, 4, 2000, 5, 7, 6, 0.5, 3000}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
-	if got := (measurement{usage: usage{elapsed: time.Second, cpu: time.Millisecond}}).stats(); got.Throughput != 0 || got.CPU != 1000 {
+	if got := (measurement{elapsed: time.Second, cpu: time.Millisecond}).stats(); got.Throughput != 0 || got.CPU != 1000 {
 		t.Errorf("without operations: %+v", got)
 	}
 }

@@ -20,7 +20,7 @@ func TestTurns_AreForLoneClients(t *testing.T) {
 }
 
 func TestTurns_ShareAMachineThatSlowsDown(t *testing.T) {
-	b := bench{settings: settings{window: 10 * turnWindow}}
+	b := bench{window: 10 * turnWindow}
 	calls := 0
 	run := func(_ context.Context, s *session) (measurement, error) {
 		operations := 300
@@ -28,7 +28,7 @@ func TestTurns_ShareAMachineThatSlowsDown(t *testing.T) {
 		if calls > 10 {
 			operations = 100
 		}
-		return measurement{usage: usage{elapsed: s.window, cpu: s.window / 2, clientCPU: s.window / 4}, latencies: make([]time.Duration, operations)}, nil
+		return measurement{elapsed: s.window, cpu: s.window / 2, clientCPU: s.window / 4, latencies: make([]time.Duration, operations)}, nil
 	}
 	totals, err := b.measureInTurns(t.Context(), []*session{{}, {}}, workload{run: run})
 	if err != nil || len(totals) != 2 {

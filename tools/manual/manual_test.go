@@ -45,7 +45,7 @@ func TestConfigurationFile_HoldsEveryDefault(t *testing.T) {
 			t.Errorf("%s is in the file %d times", s.Name, n)
 		}
 	}
-	for _, line := range strings.Split(text, "\n") {
+	for line := range strings.SplitSeq(text, "\n") {
 		if len(line) > 80 || line != "" && line[0] != '#' {
 			t.Errorf("a line is too long or not a comment: %q", line)
 		}

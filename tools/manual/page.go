@@ -39,7 +39,7 @@ func (p *page) paragraph() {
 // as they are.
 func (p *page) words(text string) {
 	begun, verbatim := false, false
-	for _, line := range strings.Split(strings.Trim(text, "\n"), "\n") {
+	for line := range strings.SplitSeq(strings.Trim(text, "\n"), "\n") {
 		indented := strings.HasPrefix(line, "  ")
 		switch {
 		case indented && !verbatim:

@@ -55,7 +55,7 @@ func sentence(usage string) string {
 func wrapped(text string, width int) []string {
 	var lines []string
 	line := ""
-	for _, word := range strings.Fields(text) {
+	for word := range strings.FieldsSeq(text) {
 		if line != "" && len(line)+1+len(word) > width {
 			lines = append(lines, line)
 			line = ""
@@ -79,7 +79,7 @@ func settingsPage() page {
 	c := presets()
 	for _, s := range settings.All() {
 		p.item(bold(s.Name)+" = "+literal(s.TOML(&c)), sentence(s.Usage))
-		for _, paragraph := range strings.Split(notes[s.Name], "\n\n") {
+		for paragraph := range strings.SplitSeq(notes[s.Name], "\n\n") {
 			p.body.WriteString(".IP\n" + beginning(prose(strings.Join(strings.Fields(paragraph), " "))) + "\n")
 		}
 	}

@@ -58,7 +58,7 @@ func (t table[K]) entry(hash uint64, now time.Time, key func() K) *entry[K] {
 	if place == nil {
 		return nil
 	}
-	e := &entry[K]{hash: hash, key: key(), counters: counters{since: now}}
+	e := &entry[K]{hash: hash, key: key(), since: now}
 	e.last.Store(now.Unix())
 	place.Store(e)
 	return e

@@ -59,7 +59,7 @@ func TestSemaphore_ServesUsersAndTheirConnectionsInTurn(t *testing.T) {
 			from  Client
 			names string
 		}{{Client{"alice", 1}, "abc"}, {Client{"alice", 2}, "d"}, {Client{"bob", 3}, "xy"}} {
-			for _, name := range strings.Split(r.names, "") {
+			for name := range strings.SplitSeq(r.names, "") {
 				l.join(t.Context(), r.from, 1, name)
 			}
 		}
@@ -112,7 +112,7 @@ func TestSemaphore_TurnsShortenAsMoreUsersWait(t *testing.T) {
 func TestSemaphore_UsersWithOneRequestDoNotStarveABacklog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, order := newLine(512, 100), ""
-		for _, user := range strings.Split("aaabc", "") {
+		for user := range strings.SplitSeq("aaabc", "") {
 			l.join(t.Context(), Client{user, 0}, 512, user)
 		}
 		for range 9 {
@@ -230,7 +230,7 @@ func TestSemaphore_IdleUsersDoNotStarveAHeavierOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, order := newLine(512, 100), ""
 		weight := map[string]int64{"a": 2048, "b": 512, "c": 512}
-		for _, user := range strings.Split("aaabc", "") {
+		for user := range strings.SplitSeq("aaabc", "") {
 			l.join(t.Context(), Client{user, 0}, weight[user], user)
 		}
 		for last := "c"; len(order) < 30; order += last {

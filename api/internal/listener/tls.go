@@ -128,7 +128,7 @@ func (g *Group) awaitFirstBytes(c net.Conn) (*helloConn, error) {
 	n, err := c.Read(head[:])
 	unhook()
 	_ = c.SetReadDeadline(time.Time{}) // as above
-	return &helloConn{ReplayConn: accept.ReplayConn{Conn: c, Head: head[:n]}}, err
+	return &helloConn{Conn: c, Head: head[:n]}, err
 }
 
 // refuseTLS counts and logs a failed handshake, once. A TLS 1.3 client without

@@ -143,7 +143,7 @@ func URLsFromFlags(c *cli.Context) ([]string, error) {
 			endpoints = append(endpoints, path) // which may contain blanks
 			continue
 		}
-		for _, endpoint := range strings.Fields(list) {
+		for endpoint := range strings.FieldsSeq(list) {
 			endpoints = append(endpoints, usertext.Word(endpoint))
 		}
 	}

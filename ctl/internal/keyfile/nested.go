@@ -35,7 +35,7 @@ func flatten(root *yaml.Node) (*File, error) {
 	case len(root.Content) == 0:
 		return nil, errorAt(root.Line, "the file is empty")
 	}
-	f := flattener{builder: builder{file: File{Foreign: true, lists: map[string]int{}}}, aliased: map[*yaml.Node]bool{}}
+	f := flattener{file: File{Foreign: true, lists: map[string]int{}}, aliased: map[*yaml.Node]bool{}}
 	f.findAliases(root)
 	if err := f.children("", root, 0); err != nil {
 		return nil, err

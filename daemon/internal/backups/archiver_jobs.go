@@ -119,7 +119,7 @@ func (a *archiver) prepareBase(ctx context.Context) (job, error) {
 	if a.Machine.Replacements() != a.compared {
 		return nil, errors.Join(errStateReplaced, checkpoint.Close())
 	}
-	o := chain.Object{Moment: chain.Moment{Revision: head.Revision, Time: a.now()}, Uptime: a.Machine.Uptime()}
+	o := chain.Object{Revision: head.Revision, Time: a.now(), Uptime: a.Machine.Uptime()}
 	if err := a.writePiecesTo(ctx, head, o.Time); err != nil {
 		return nil, errors.Join(err, checkpoint.Close())
 	}

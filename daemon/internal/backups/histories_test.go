@@ -60,7 +60,7 @@ func (s *surveyedTarget) base(cluster uint64, number, at int) {
 	s.index++
 	c, err := chain.Open(s.t.Context(), s.Store, chain.ID{Cluster: cluster, Number: number})
 	if err == nil {
-		base := &chain.Object{To: chain.Position{Index: s.index}, Moment: chain.Moment{Revision: 2, Time: minute(at)}}
+		base := &chain.Object{To: chain.Position{Index: s.index}, Revision: 2, Time: minute(at)}
 		err = c.WriteBase(s.t.Context(), base, strings.NewReader("state"), nil, nil)
 	}
 	if err != nil {

@@ -23,7 +23,7 @@ func TestVerify_TakesPruningForNoLoss(t *testing.T) {
 	}
 	c, err := chain.Open(ctx, store, id)
 	for i := range 3 { // without an identity, only their hashes are checked
-		base := &chain.Object{To: chain.Position{Index: uint64(i + 1)}, Moment: chain.Moment{Revision: int64(i + 1), Time: time.Now()}}
+		base := &chain.Object{To: chain.Position{Index: uint64(i + 1)}, Revision: int64(i + 1), Time: time.Now()}
 		err = errors.Join(err, c.WriteBase(ctx, base, strings.NewReader("state"), chain.Keys{identity.Recipient().String()}, nil))
 	}
 	if err := errors.Join(err, c.Refresh(ctx)); err != nil {

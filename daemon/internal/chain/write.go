@@ -88,7 +88,7 @@ func (c *Chain) WriteBase(ctx context.Context, o *Object, checkpoint io.WriterTo
 	o.Base, o.From, o.Time, o.random = true, o.To, wholeSecond(o.Time), rand.Uint64()
 	o.Encrypted, o.Keys = len(k) > 0, k.Fingerprint()
 	r, w := io.Pipe()
-	name, packed, sent := c.path(o.Name()), make(chan error, 1), &meter{to: w, Options: Options{Pause: pause}}
+	name, packed, sent := c.path(o.Name()), make(chan error, 1), &meter{to: w, Pause: pause}
 	go func() {
 		err := k.pack(o, sent, checkpoint)
 		w.CloseWithError(err)

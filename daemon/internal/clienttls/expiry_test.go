@@ -45,8 +45,8 @@ func monitorOf(events []pki.Issuance, connections ...certificate.Connection) (*M
 func connected(age, lifetime time.Duration, changes ...func(*certificate.Connection)) certificate.Connection {
 	from := time.Now().Add(-age)
 	c := certificate.Connection{
-		Summary: certificate.Summary{Name: "app", Serial: "1", NotBefore: from.Add(-pki.Backdate), NotAfter: from.Add(lifetime)},
-		Remote:  "10.0.0.1:4000",
+		Name: "app", Serial: "1", NotBefore: from.Add(-pki.Backdate), NotAfter: from.Add(lifetime),
+		Remote: "10.0.0.1:4000",
 	}
 	for _, change := range changes {
 		change(&c)

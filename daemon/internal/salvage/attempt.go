@@ -43,7 +43,7 @@ type attempt struct {
 // applied index.
 func newAttempt(store *kv.Store, openErr error) *attempt {
 	return &attempt{
-		Report:      Report{Unplaced: openErr != nil},
+		Unplaced:    openErr != nil,
 		store:       store,
 		storedIndex: store.AppliedIndex(),
 	}

@@ -147,10 +147,8 @@ func (o *OneTime) claims(r OneTimeTokenRequest, now time.Time) (oneTimeClaims, e
 	}
 	root := rootDigest(o.ca.Roots()[0])
 	return oneTimeClaims{
-		Claims: jose.Claims{
-			Issuer: string(r.Profile), Subject: hosts[0], Audience: audience, ID: rand.Text(),
-			IssuedAt: jose.NewNumericDate(now), NotBefore: jose.NewNumericDate(now), Expiry: jose.NewNumericDate(now.Add(r.TTL)),
-		},
+		Issuer: string(r.Profile), Subject: hosts[0], Audience: audience, ID: rand.Text(),
+		IssuedAt: jose.NewNumericDate(now), NotBefore: jose.NewNumericDate(now), Expiry: jose.NewNumericDate(now.Add(r.TTL)),
 		Hosts: hosts, Root: hex.EncodeToString(root[:]),
 	}, nil
 }

@@ -180,7 +180,7 @@ func (t *Transport) rewindLastIndex(checkpoint storage.Position) error {
 	t.config.Store.Guarded.SetRewinding(true)
 	for {
 		request := &hraft.AppendEntriesRequest{
-			RPCHeader: hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax}, Term: max(t.currentTerm(), checkpoint.Term),
+			ProtocolVersion: hraft.ProtocolVersionMax, Term: max(t.currentTerm(), checkpoint.Term),
 			Entries: []*hraft.Log{{Index: checkpoint.Index, Term: checkpoint.Term, Type: hraft.LogNoop}},
 		}
 		response, err := ask[hraft.AppendEntriesResponse](t, hraft.RPC{Command: request})

@@ -36,7 +36,7 @@ Examples:
 			&cli.DurationFlag{Name: "interval", Value: 5 * time.Second, Usage: "Check every `DURATION`"},
 			&cli.DurationFlag{Name: "timeout", Value: 3 * time.Second, Usage: "A check that takes longer than `DURATION` has failed"},
 			&cli.IntFlag{Name: "failures", Value: 2, Usage: "Remove the record after `N` failed checks in a row"},
-			&cmdline.SecondsFlag{IntFlag: cli.IntFlag{Name: "ttl", Value: 30, Usage: "Let the record expire `SECONDS` after the machine has died; resolvers may remember it as long"}},
+			&cmdline.SecondsFlag{Name: "ttl", Value: 30, Usage: "Let the record expire `SECONDS` after the machine has died; resolvers may remember it as long"},
 			&cli.StringFlag{Name: "domain", Value: register.DefaultDomain, Usage: "Publish NAME in `DOMAIN`, a zone of CoreDNS"},
 			&cli.StringFlag{Name: "path", Value: register.DefaultPrefix, Usage: "Write below `PATH`, the setting path of CoreDNS' etcd plugin"},
 			&cli.IntFlag{Name: "priority", DefaultText: "10", Usage: "Priority `N` in SRV records; clients use the lowest first"},

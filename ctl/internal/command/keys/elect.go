@@ -33,7 +33,7 @@ Examples:
   cleatctl elect primary -l`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "listen", Aliases: []string{"l"}, Usage: "Observe the election without taking part"},
-			&cmdline.SecondsFlag{IntFlag: cli.IntFlag{Name: "ttl", Value: 60, Usage: "Elect the next candidate `SECONDS` after the leader has crashed"}},
+			&cmdline.SecondsFlag{Name: "ttl", Value: 60, Usage: "Elect the next candidate `SECONDS` after the leader has crashed"},
 		},
 		Action: elect,
 	}

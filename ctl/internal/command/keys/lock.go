@@ -43,7 +43,7 @@ Examples:
   cleatctl lock backup -- sh -c './backup && ./clean'
   cleatctl lock deploy --ttl 30 --timeout 5m -- ./deploy.sh --verbose`,
 		Flags: []cli.Flag{
-			&cmdline.SecondsFlag{IntFlag: cli.IntFlag{Name: "ttl", Value: 10, Usage: "Release the lock `SECONDS` after its holder has crashed"}},
+			&cmdline.SecondsFlag{Name: "ttl", Value: 10, Usage: "Release the lock `SECONDS` after its holder has crashed"},
 			&cli.DurationFlag{Name: "timeout", DefaultText: "no limit", Usage: "Fail if the lock is not acquired within `DURATION`; 0: fail at once if it is held"},
 			&cli.BoolFlag{Name: "keep-running", Usage: "Let COMMAND keep running if the lock is lost, even beside the next holder's"},
 		},

@@ -214,7 +214,7 @@ func (crowdedMember) Report(context.Context, *admin.ReportRequest) (*admin.Repor
 }
 
 func TestTop_HasAColumnOfIssuersOnlyIfThereAreAny(t *testing.T) {
-	clients := []activity.ClientLoad{{Client: activity.Client{User: "alice"}}, {Client: activity.Client{User: "app", Issuer: "CA"}}}
+	clients := []activity.ClientLoad{{User: "alice"}, {User: "app", Issuer: "CA"}}
 	without, with := clientRows(clients[:1], time.Time{}), clientRows(clients, time.Time{})
 	n := len(without[0])
 	if len(with[0]) != n+1 || with[0][n] != "ISSUER" || with[1][n] != "" || with[2][n] != "CA" {

@@ -126,7 +126,7 @@ func (n *node) replicate(to *node, term uint64, previous position, logs ...*hraf
 func (n *node) respond(request any, accepted bool) { n.responding(n.receiving(request), accepted) }
 
 func (n *node) preVoteFor(term uint64, candidate *node) {
-	n.respond(&hraft.RequestPreVoteRequest{RPCHeader: hraft.RPCHeader{Addr: fmt.Append(nil, candidate.ID)}, Term: term}, true)
+	n.respond(&hraft.RequestPreVoteRequest{Addr: fmt.Append(nil, candidate.ID), Term: term}, true)
 }
 
 func (n *node) campaign(term uint64, claimed position) {
@@ -162,7 +162,7 @@ func TestChecker_NamesTheBrokenRule(t *testing.T) {
 		}},
 		{"a second vote after a restart", ruleVotesOnce, func(c *cluster) { c.b.start(c.b.ID); c.b.voteFor(2, c.c) }},
 		{"a second vote on the wire", ruleVotesOnce, func(c *cluster) {
-			c.b.respond(&hraft.RequestVoteRequest{RPCHeader: hraft.RPCHeader{Addr: []byte("3")}, Term: 2}, true)
+			c.b.respond(&hraft.RequestVoteRequest{Addr: []byte("3"), Term: 2}, true)
 		}},
 		{"a vote for a shorter log", ruleVotesWell, func(c *cluster) {
 			c.c.voteFor(3, c.c)

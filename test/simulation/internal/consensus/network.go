@@ -315,7 +315,7 @@ func kindOf(request any) Kind {
 
 // Campaign makes the member start an election, with the message of a leadership transfer.
 func (m *Member) Campaign() {
-	m.deliver(encodeRequest(wireTimeoutNow, &hraft.TimeoutNowRequest{RPCHeader: hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax}}))
+	m.deliver(encodeRequest(wireTimeoutNow, &hraft.TimeoutNowRequest{ProtocolVersion: hraft.ProtocolVersionMax}))
 }
 
 // deliver gives the member a stream with one request, unless too many wait.

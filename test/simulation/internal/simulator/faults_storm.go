@@ -110,7 +110,7 @@ func storm(i *injection) func() {
 
 func (c *cluster) repeat(s series, d dice, over <-chan struct{}) {
 	for first := s.event != ""; first || sleep(d.duration(s.period/8, 2*s.period), over); first = false {
-		i := &injection{fault: fault{kind: s.kind, size: d.Float64()}, dice: d, cluster: c}
+		i := &injection{kind: s.kind, size: d.Float64(), dice: d, cluster: c}
 		if s.event != "" {
 			t := trigger{event: s.event, count: 1}
 			if s.kind != crashSoon && d.oneIn(2) {

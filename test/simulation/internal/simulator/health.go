@@ -92,7 +92,7 @@ func (c *cluster) bareMajority(lost *machine, d dice) []*machine {
 	if !c.isMajority(chosen) {
 		return nil
 	}
-	for i := len(chosen) - 1; i >= 0; i-- {
+	for i := range slices.Backward(chosen) {
 		if fewer := slices.Delete(slices.Clone(chosen), i, i+1); c.isMajority(fewer) {
 			chosen = fewer
 		}

@@ -375,7 +375,7 @@ func (c *cluster) rejoinOnFullDisk() {
 	}
 	cluster := m.clusterID()
 	m.condemn()
-	(&injection{fault: fault{seed: p.Uint64()}}).begin(m, func(j *job) {
+	(&injection{seed: p.Uint64()}).begin(m, func(j *job) {
 		j.remove()
 		j.awaitDismissal()
 		j.useClusterToken()

@@ -25,7 +25,7 @@ type succession struct {
 // checkSuccession returns a drill, after which all members must serve again.
 func checkSuccession(replace func(*succession)) func(*cluster, dice) {
 	return func(c *cluster, d dice) {
-		s := &succession{rounds: rounds{dice: d, cluster: c, pace: 4 * time.Millisecond}, old: c.newestLeader()}
+		s := &succession{dice: d, cluster: c, pace: 4 * time.Millisecond, old: c.newestLeader()}
 		s.next = s.candidate([]*machine{s.old})
 		if s.old == nil || s.next == nil || c.plan.voters < 3 {
 			return

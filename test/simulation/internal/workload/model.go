@@ -60,7 +60,7 @@ type model struct {
 
 func newModel() *model {
 	first := &rules{revision: 1, users: map[string]user{}, roles: map[string][]*authpb.Permission{}}
-	return &model{keyspace: keyspace{changes: make([]change, 2)}, points: []point{{1, -1, first}}, grants: map[int64][]*grant{}}
+	return &model{changes: make([]change, 2), points: []point{{1, -1, first}}, grants: map[int64][]*grant{}}
 }
 
 func (m *model) newest() int { return len(m.points) - 1 }

@@ -147,8 +147,8 @@ type target struct {
 func New(c Config) *Workload {
 	w := &Workload{
 		config: c, profile: newProfile(rand.New(rand.NewPCG(c.Seed, 0xc11e)), c.Auth), model: newModel(),
-		logState: logState{entries: map[uint64]appliedEntry{}, announcedAt: map[uint64]time.Duration{}, alarms: map[alarm]bool{}},
-		writes:   map[string]*equalWrites{}, sightings: map[uint64][]sighting{}, renewals: map[int64]time.Duration{}, onGrant: map[int64][]func(){},
+		entries: map[uint64]appliedEntry{}, announcedAt: map[uint64]time.Duration{}, alarms: map[alarm]bool{},
+		writes: map[string]*equalWrites{}, sightings: map[uint64][]sighting{}, renewals: map[int64]time.Duration{}, onGrant: map[int64][]func(){},
 	}
 	if shape := shapes[c.Focus]; shape != nil {
 		shape(&w.profile, rand.New(rand.NewPCG(c.Seed, 0xc120)), c.Round)
