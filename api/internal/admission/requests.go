@@ -44,6 +44,9 @@ func (a *Controller) ServerOptions(urgent map[string]bool) []grpc.ServerOption {
 
 // beginCall runs in the connection's reader, before the call has a goroutine.
 func (a *Controller) beginCall(ctx context.Context, info *tap.Info, urgent bool) (context.Context, error) {
+	if BodyOf(ctx) != nil { // it came through net/http, so its body is metered and Admit counts the call
+		return ctx, nil
+	}
 	from, _ := connPeer(ctx) // the handler reports a refusal
 	rank := budget.Small
 	if urgent {

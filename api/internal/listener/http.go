@@ -139,7 +139,7 @@ func dispatchGRPC(current func() *grpc.Server, next http.Handler) http.Handler {
 		if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
 			if from, err := admission.HTTPPeerOf(r.Context()); err == nil {
 				var held *admission.Holding
-				r, held = admission.MeterGRPCBody(r, from) // gRPC reads the body whether or not its handler does
+				r, held = admission.MeterGRPCBody(r, from) // gRPC buffers a request before its handler sees it
 				defer held.Close()
 			}
 			current().ServeHTTP(w, r)
