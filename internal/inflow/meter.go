@@ -9,8 +9,8 @@
 //	   │ no room: refused  │ no room: the handler refuses the call,   └ all is released
 //	                         or the connection is closed
 //
-// The invariant: a meter changes no byte and validates nothing. gRPC closes a connection
-// that violates the protocol.
+// The invariant: a meter changes no byte and validates nothing; it only delays reads.
+// gRPC closes a connection that violates the protocol.
 //
 // Neighbours: api's admission and the agent's proxy wrap their connections; budget has
 // the memory.
@@ -19,6 +19,7 @@ package inflow
 import (
 	"encoding/binary"
 	"io"
+	"slices"
 	"sync"
 
 	"golang.org/x/net/http2"
@@ -47,12 +48,22 @@ type Meter struct {
 	streams map[uint32]Stream // nil after Close
 	writing bool              // between Sent and Written
 	resets  []uint32          // that were read meanwhile
+
+	// unanswered has the streams of a server that were neither added nor answered, so gRPC has queued
+	// their refusals. answered is signaled when one leaves, and by Close.
+	unanswered []uint32
+	answered   sync.Cond
 }
+
+// maxUnanswered limits the refusals that gRPC queues for a client that does not read. They have no
+// [Call], and gRPC's own limit permits about 8 MB of them for each connection.
+const maxUnanswered = 100
 
 // NewServer returns the meter of a connection from a client. gRPC must read from the meter
 // instead of from r, which should be buffered.
 func NewServer(r io.Reader) *Meter {
 	m := NewClient(r)
+	m.answered.L = &m.mu
 	m.server, m.in.payload = true, len(http2.ClientPreface)
 	m.in.padding, m.out.payload = m.in.payload, 0
 	return m
@@ -132,8 +143,30 @@ func (m *Meter) beginFrame() {
 		}
 	case p.is(http2.FrameHeaders):
 		m.opened, m.bare = p.stream(), p.has(http2.FlagHeadersEndStream)
+		if m.server {
+			m.open(m.opened)
+		}
 	case p.is(http2.FrameRSTStream):
 		m.reset(p.stream())
+	}
+}
+
+// open delays a new stream, and so all further reads, while too many are unanswered.
+func (m *Meter) open(id uint32) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for len(m.unanswered) >= maxUnanswered && m.streams != nil {
+		m.answered.Wait()
+	}
+	if m.streams != nil {
+		m.unanswered = append(m.unanswered, id)
+	}
+}
+
+func (m *Meter) answerLocked(id uint32) {
+	if i := slices.Index(m.unanswered, id); i >= 0 {
+		m.unanswered = slices.Delete(m.unanswered, i, i+1)
+		m.answered.Signal()
 	}
 }
 
@@ -166,6 +199,9 @@ func (m *Meter) Sent(b []byte) {
 		n, complete := p.addHeader(b)
 		b = b[n:]
 		if complete && (p.is(http2.FrameRSTStream) || m.server && p.is(http2.FrameHeaders) && p.has(http2.FlagHeadersEndStream)) {
+			m.mu.Lock()
+			m.answerLocked(p.stream())
+			m.mu.Unlock()
 			m.End(p.stream())
 		}
 	}
@@ -190,6 +226,7 @@ func (m *Meter) Add(s Stream) (id uint32) {
 	open := m.streams != nil
 	if open {
 		m.streams[m.opened] = s
+		m.answerLocked(m.opened)
 	}
 	m.mu.Unlock()
 	if !open {
@@ -222,6 +259,7 @@ func (m *Meter) Close() {
 	m.mu.Lock()
 	streams := m.streams
 	m.streams = nil
+	m.answered.Signal()
 	m.mu.Unlock()
 	for _, s := range streams {
 		s.End()

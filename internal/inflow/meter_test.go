@@ -8,8 +8,10 @@ import (
 	"encoding/binary"
 	"io"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/iotest"
+	"testing/synctest"
 
 	"golang.org/x/net/http2"
 )
@@ -50,6 +52,7 @@ func FuzzMeter_AgreesWithAFramer(f *testing.F) {
 				t.Fatal(err)
 			}
 			compareWithFramer(t, m, http2.NewFramer(nil, readAhead))
+			m.Close() // nobody answers the remaining streams
 			if _, err := io.Copy(io.Discard, m); err != nil {
 				t.Error(err)
 			}
@@ -107,6 +110,40 @@ func TestMeter_EndsAStreamWithItsLastSentFrame(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestMeter_StopsReadingWhileRefusalsAreUnsent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const accepted, streams = 2 * maxUnanswered, 4 * maxUnanswered
+		input := []byte(http2.ClientPreface)
+		for i := range uint32(streams) {
+			input = append(input, frame(http2.FrameHeaders, http2.FlagHeadersEndHeaders, 2*i+1, "h")...)
+			input = append(input, frame(http2.FrameRSTStream, 0, 2*i+1, "code")...) // it does not remove the refusal
+		}
+		m, read := NewServer(bytes.NewReader(input)), atomic.Int64{}
+		go func() {
+			_, _ = io.CopyN(io.Discard, m, int64(len(http2.ClientPreface))) // the framer fails, too
+			framer := http2.NewFramer(nil, m)
+			for f, err := framer.ReadFrame(); err == nil; f, err = framer.ReadFrame() {
+				if f.Header().Type == http2.FrameHeaders && read.Add(1) <= accepted {
+					m.Add(new(recorded))
+				}
+			}
+		}()
+		expect := func(when string, want int64) {
+			t.Helper()
+			synctest.Wait()
+			if got := read.Load(); got != want {
+				t.Errorf("%s, %d streams were read, want %d", when, got, want)
+			}
+		}
+		expect("at first", accepted+maxUnanswered)
+		m.Sent(frame(http2.FrameHeaders, http2.FlagHeadersEndStream, 2*accepted+1, "h"))
+		m.Sent(frame(http2.FrameRSTStream, 0, 2*accepted+1, "code"))
+		expect("after one refusal", accepted+maxUnanswered+1)
+		m.Close()
+		expect("after Close", streams)
+	})
 }
 
 func TestMeter_CloseEndsEveryStreamOnce(t *testing.T) {
