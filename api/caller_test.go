@@ -147,6 +147,25 @@ func TestCaller_GatewayKeepsTheIdentity(t *testing.T) {
 	wantPut(t, proposed, state.Identity{Name: "alice"})
 }
 
+func TestCaller_GatewayTakesATokenFromEachOfEtcdsHeaders(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	token := logIn(t, s.dial(t), "alice") // who may not write the key, unlike the socket's user
+	for header, want := range map[string]int{
+		"Unrelated": 200, "Authorization": 403, "Grpc-Metadata-Authorization": 403, "Grpc-Metadata-Token": 403,
+	} {
+		put := strings.NewReader(`{"key":"Zm9v"}`)
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://cleat/v3/kv/put", put)
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Header.Set(header, token)
+		if code, body := send2(t, s.web(t), r); code != want {
+			t.Errorf("%s: %d %s, want %d", header, code, body, want)
+		}
+	}
+}
+
 func send2(t *testing.T, web *http.Client, r *http.Request) (int, string) {
 	t.Helper()
 	response, err := web.Do(r)

@@ -75,7 +75,8 @@ func New(handOff func(*admission.Conn), maxBytes func() int64, a *admission.Cont
 			MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
 			UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
 		}, g.maxBytes},
-	}), runtime.WithErrorHandler(writeError), runtime.WithStreamErrorHandler(streamErrorStatus))
+	}), runtime.WithErrorHandler(writeError), runtime.WithStreamErrorHandler(streamErrorStatus),
+		runtime.WithLegacyHeaderMatching()) // as in etcd, the headers Grpc-Metadata-* carry a token or require a leader
 	ctx := context.Background() // only passed on by the registrations
 	err := errors.Join(
 		gw.RegisterKVHandlerClient(ctx, g.mux, pb.NewKVClient(router{})),
