@@ -98,7 +98,8 @@ func newJWT(options map[string]string) (*JWT, error) {
 // signingMethod finds a method that signs, in any case, and returns nil for another name.
 func signingMethod(name string) jwt.SigningMethod {
 	for _, known := range jwt.GetAlgorithms() {
-		if known != "none" && strings.EqualFold(known, name) {
+		isSupported := known != "none" && !strings.HasPrefix(known, "ML-DSA")
+		if isSupported && strings.EqualFold(known, name) {
 			return jwt.GetSigningMethod(known)
 		}
 	}

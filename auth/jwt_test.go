@@ -170,6 +170,7 @@ func TestTokenSetting_InvalidIsExplained(t *testing.T) {
 		"jwt":                             "needs sign-method",
 		"jwt,sign-method":                 "NAME=VALUE",
 		"jwt,ttl=1m,ttl=2m":               "each once",
+		"jwt,sign-method=ML-DSA-65":       "unknown",
 		"jwt,sign-method=none":            "unknown",
 		"jwt,sign-method=RS255":           "unknown",
 		"jwt,sign-method=RS256":           "is required",

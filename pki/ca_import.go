@@ -223,6 +223,9 @@ func chainToRoot(intermediate *x509.Certificate, candidates []*x509.Certificate)
 			return g, fmt.Errorf("%q was signed by %q, whose certificate is not in the file: add the whole chain including the root", last.Subject, last.Issuer)
 		}
 		next := candidates[at]
+		if next.PublicKeyAlgorithm == x509.MLDSA {
+			return g, fmt.Errorf("%q has an ML-DSA key, which most clients cannot verify", next.Subject)
+		}
 		if next.CheckSignatureFrom(next) == nil {
 			g.root = next
 			return g, nil

@@ -7,6 +7,7 @@ import (
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
+	"crypto/mldsa"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
@@ -196,6 +197,13 @@ func TestCAImport_RefusesUnusableIntermediates(t *testing.T) {
 		t.Fatal(err)
 	}
 	oddOne := externalCA{t, root.sign(caOf("P-224", year), root.cert, odd.Public(), root.key), odd}
+	lattice, err := mldsa.GenerateKey(mldsa.MLDSA65())
+	if err != nil {
+		t.Fatal(err)
+	}
+	template := caOf("ML-DSA", year)
+	latticeRoot := externalCA{t, root.sign(template, template, lattice.Public(), lattice), lattice}
+	belowLattice := latticeRoot.below(caOf("below ML-DSA", year))
 	own := externalCA{t, root.sign(caOf("ours already", year), root.cert, a.ca().signer.Public(), root.key), a.ca().signer}
 	for name, c := range map[string]struct {
 		certs []*x509.Certificate
@@ -211,6 +219,7 @@ func TestCAImport_RefusesUnusableIntermediates(t *testing.T) {
 		"may not sign revocation lists": {[]*x509.Certificate{noLists.cert, root.cert}, noLists.keyPEM(), "cRLSign"},
 		"about to expire":               {[]*x509.Certificate{soon.cert, root.cert}, soon.keyPEM(), "at least 30 days"},
 		"an unsupported curve":          {[]*x509.Certificate{oddOne.cert, root.cert}, oddOne.keyPEM(), "P-224"},
+		"an ML-DSA root":                {[]*x509.Certificate{belowLattice.cert, latticeRoot.cert}, belowLattice.keyPEM(), "ML-DSA key"},
 		"the current key":               {[]*x509.Certificate{own.cert, root.cert}, own.keyPEM(), "a rotation needs a new key"},
 		"no key in PEM":                 {[]*x509.Certificate{usual.cert, root.cert}, []byte("key"), "no private key in PEM"},
 		"an encrypted key":              {[]*x509.Certificate{usual.cert, root.cert}, pem.EncodeToMemory(&pem.Block{Type: "ENCRYPTED PRIVATE KEY", Bytes: []byte{1}}), "openssl pkey"},
