@@ -274,7 +274,7 @@ func TestDiscovery_UsesEtcdsSRVRecords(t *testing.T) {
 		"-d example.com --discovery-srv-name blue":  "https://three.example.com:2379",
 		"-d example.net --endpoints h:1":            "http://four.example.net:2379", // DNS is stronger, as in etcdctl
 		"-d example.net --insecure-discovery=false": "",
-		"-d example.org":                            "",
+		"-d example.org": "",
 	} {
 		var got []string
 		var err error
