@@ -207,8 +207,12 @@ func (m *Meter) Sent(b []byte) {
 	}
 }
 
-// Written ends the streams that the peer has canceled since Sent.
-func (m *Meter) Written() {
+// Written ends the streams that the peer has canceled since Sent. After an error it ends all: gRPC
+// writes no more, and closes the connection only when a read fails, which must therefore not wait.
+func (m *Meter) Written(err error) {
+	if err != nil {
+		m.Close()
+	}
 	m.mu.Lock()
 	resets := m.resets
 	m.writing, m.resets = false, nil

@@ -141,8 +141,8 @@ func TestMeter_StopsReadingWhileRefusalsAreUnsent(t *testing.T) {
 		m.Sent(frame(http2.FrameHeaders, http2.FlagHeadersEndStream, 2*accepted+1, "h"))
 		m.Sent(frame(http2.FrameRSTStream, 0, 2*accepted+1, "code"))
 		expect("after one refusal", accepted+maxUnanswered+1)
-		m.Close()
-		expect("after Close", streams)
+		m.Written(io.ErrClosedPipe)
+		expect("after a failed write", streams)
 	})
 }
 

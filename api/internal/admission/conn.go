@@ -89,7 +89,7 @@ func (c *Conn) Write(b []byte) (written int, err error) {
 	meter := u.meter.Load()
 	if meter != nil {
 		meter.Sent(b)
-		defer meter.Written()
+		defer func() { meter.Written(err) }()
 		size = max(len(b), size)
 	}
 	out := c.Conn
