@@ -22,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -220,8 +221,8 @@ func TestContinuous_FollowsItsRecipients(t *testing.T) {
 	continuously(&o, to)
 	r := beginReloading(t, o)
 	r.awaitArchived()
-	id, err := age.GenerateX25519Identity()
-	must(t, err, r.reloadWith(func(c *settings.Config) { c.BackupRecipients = []string{id.Recipient().String()} }).Err)
+	id := testage.NewIdentity()
+	must(t, r.reloadWith(func(c *settings.Config) { c.BackupRecipients = []string{id.Recipient().String()} }).Err)
 	testprocess.Eventually(t, "an encrypted base", func() error {
 		if found, _ := filepath.Glob(filepath.Join(to, "*", "*.verified")); len(found) != 2 {
 			return fmt.Errorf("the bases are %v", found)
@@ -305,7 +306,7 @@ func TestContinuous_WritesABaseAfterAPieceForOtherRecipients(t *testing.T) {
 	continuously(&o, to)
 	var ids [2]*age.X25519Identity
 	for i := range ids {
-		ids[i], _ = age.GenerateX25519Identity() // crypto/rand does not fail
+		ids[i] = testage.NewIdentity()
 	}
 	runWith := func(id *age.X25519Identity) int64 {
 		o.Config.BackupRecipients = []string{id.Recipient().String()}

@@ -22,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/agefile"
 	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -30,8 +31,7 @@ func TestBackups_AreEncryptedAfterAReload(t *testing.T) {
 	t.Setenv("AWS_SECRET_ACCESS_KEY", s3server.Secret)
 	t.Setenv("AWS_SESSION_TOKEN", "")
 	s := s3server.StartMemory(t)
-	id, err := age.GenerateX25519Identity()
-	must(t, err)
+	id := testage.NewIdentity()
 	r := beginReloading(t, testOptions(t, shortDir(t)))
 	r.mustPut("marker-key", "marker-value")
 	for _, place := range []string{t.TempDir(), "s3://" + s3server.Bucket} {
@@ -41,6 +41,7 @@ func TestBackups_AreEncryptedAfterAReload(t *testing.T) {
 		}).Err)
 		var all []archive.Backup
 		testprocess.Eventually(t, "a scheduled backup", func() error {
+			var err error
 			all, err = r.member().listBackups(t)
 			if err == nil && len(all) == 0 {
 				return errors.New("there is none")

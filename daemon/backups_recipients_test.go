@@ -20,11 +20,12 @@ import (
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
 func newRecipient() (*age.X25519Identity, []string) {
-	id, _ := age.GenerateX25519Identity() // crypto/rand does not fail
+	id := testage.NewIdentity()
 	return id, []string{id.Recipient().String()}
 }
 

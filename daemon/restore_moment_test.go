@@ -25,6 +25,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/source"
 	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 )
@@ -43,8 +44,7 @@ type mishap struct {
 func newMishap(t *testing.T) (h mishap) {
 	var err error
 	h.chains, h.snapshots = t.TempDir(), t.TempDir()
-	h.identity, err = age.GenerateX25519Identity()
-	must(t, err)
+	h.identity = testage.NewIdentity()
 	o := advertisedOptions(t, "old")
 	o.Config.ContinuousBackupTo, o.Config.ContinuousBackupEvery = h.chains, time.Second
 	o.Config.BackupRecipients = []string{h.identity.Recipient().String()}

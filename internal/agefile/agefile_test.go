@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"filippo.io/age"
+
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 )
 
 func must[T any](value T, err error) T {
@@ -20,7 +22,7 @@ func must[T any](value T, err error) T {
 }
 
 var (
-	classic, other = must(age.GenerateX25519Identity()), must(age.GenerateX25519Identity())
+	classic, other = testage.NewIdentity(), testage.NewIdentity()
 	hybrid         = must(age.GenerateHybridIdentity())
 )
 

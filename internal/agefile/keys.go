@@ -28,6 +28,7 @@ func hasSecret(text string) bool { return strings.Contains(strings.ToUpper(text)
 func ParseRecipients(texts []string) (all []age.Recipient, err error) {
 	for i, text := range texts {
 		text = strings.ToLower(usertext.Word(text))
+		//lint:ignore SA1019 its replacement refuses X25519 keys, which clusters have
 		one, err := age.ParseRecipients(strings.NewReader(text)) // its error may quote the text
 		switch {
 		case hasSecret(text):

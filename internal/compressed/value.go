@@ -59,6 +59,7 @@ func Compress(value []byte) Value {
 	}
 	s := scratchPool.Get().(*scratch)
 	defer scratchPool.Put(s)
+	//lint:ignore SA1019 S2 is part of the data format
 	s.block = s2.Encode(s.block[:cap(s.block)], value)
 	size := headerBytes + len(s.block)
 	if size > len(value)-len(value)/4 || len(value) > MaxRatio*size {

@@ -15,11 +15,11 @@ import (
 	"testing"
 	"time"
 
-	"filippo.io/age"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -32,8 +32,7 @@ var (
 // Before that, uploads have failed, and the leader was killed.
 func TestDisaster_OneCommandRestoresFromAnEncryptedBucket(t *testing.T) {
 	const place = "s3://" + s3server.Bucket + "/cleat"
-	identity, err := age.GenerateX25519Identity()
-	check(t, err)
+	identity := testage.NewIdentity()
 	identityFile := filepath.Join(t.TempDir(), "identity.txt")
 	check(t, os.WriteFile(identityFile, []byte(identity.String()+"\n"), 0o600))
 	b, successor, temporary := startBucket(t), newMember(t), testprocess.TempDir(t)

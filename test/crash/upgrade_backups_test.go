@@ -12,10 +12,10 @@ import (
 	"slices"
 	"testing"
 
-	"filippo.io/age"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -23,8 +23,7 @@ import (
 // the same encryption. So does its restore, on a machine without backup-recipients.
 func TestRollingUpgrade_KeepsTheBackup(t *testing.T) {
 	previous := version(t, "previous")
-	identity, err := age.GenerateX25519Identity()
-	check(t, err)
+	identity := testage.NewIdentity()
 	identityFile := filepath.Join(t.TempDir(), "identity.txt")
 	check(t, os.WriteFile(identityFile, []byte(identity.String()+"\n"), 0o600))
 	for name, encrypted := range map[string]bool{"plaintext": false, "encrypted": true} {

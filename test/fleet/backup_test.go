@@ -16,11 +16,11 @@ import (
 	"testing"
 	"time"
 
-	"filippo.io/age"
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -106,8 +106,7 @@ func newSite(t *testing.T) *site {
 	s := &site{fleet: newFleet(t), recipients: map[string]string{"none": "none"}, recipient: map[*machine]string{}}
 	var identities string
 	for _, name := range []string{"first", "second", "wrong"} {
-		id, err := age.GenerateX25519Identity()
-		s.must(err)
+		id := testage.NewIdentity()
 		s.recipients[name] = id.Recipient().String()
 		if name != "wrong" {
 			identities += id.String() + "\n"

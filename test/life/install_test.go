@@ -10,8 +10,7 @@ import (
 	"os"
 	"time"
 
-	"filippo.io/age"
-
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/internal/testsupport/testca"
 )
 
@@ -57,8 +56,7 @@ func (l *life) createSecrets() {
 	l.writeFile("corp.crt", string(testca.PEM(l.corp)))
 	l.writeFile("cluster-token", base64.StdEncoding.EncodeToString(randomBytes(32)))
 	l.writeFile("passphrase", rand.Text())
-	identity, err := age.GenerateX25519Identity()
-	l.must(err)
+	identity := testage.NewIdentity()
 	l.writeFile("identity.txt", identity.String()+"\n")
 	l.recipient = identity.Recipient().String()
 	l.must(os.Mkdir(l.path("backups"), 0o700))

@@ -16,6 +16,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -70,10 +71,7 @@ func (m chainMember) putAndAwait(revision int) {
 }
 
 func newIdentityFile(t *testing.T) (*age.X25519Identity, string) {
-	id, err := age.GenerateX25519Identity()
-	if err != nil {
-		t.Fatal(err)
-	}
+	id := testage.NewIdentity()
 	path := filepath.Join(testprocess.TempDir(t), "identity.txt")
 	if err := os.WriteFile(path, []byte(id.String()+"\n"), 0o600); err != nil {
 		t.Fatal(err)

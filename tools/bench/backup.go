@@ -77,6 +77,7 @@ func (b bench) backup(ctx context.Context, report *report) error {
 
 func (b bench) withBackup(ctx context.Context, c contender, connections int, h *backupStats, measure func(backupRun) error) (err error) {
 	r := backupRun{backupStats: h}
+	//lint:ignore SA1019 most users have such a key
 	r.identity, err = age.GenerateX25519Identity()
 	if err != nil {
 		return err

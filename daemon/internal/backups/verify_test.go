@@ -9,18 +9,14 @@ import (
 	"testing"
 	"time"
 
-	"filippo.io/age"
-
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon/internal/chain"
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 )
 
 func TestVerify_TakesPruningForNoLoss(t *testing.T) {
 	ctx, store, id := t.Context(), archive.Folder{Path: t.TempDir()}.Objects(), chain.ID{Cluster: 1, Number: 1}
-	identity, err := age.GenerateX25519Identity()
-	if err != nil {
-		t.Fatal(err)
-	}
+	identity := testage.NewIdentity()
 	c, err := chain.Open(ctx, store, id)
 	for i := range 3 { // without an identity, only their hashes are checked
 		base := &chain.Object{To: chain.Position{Index: uint64(i + 1)}, Revision: int64(i + 1), Time: time.Now()}

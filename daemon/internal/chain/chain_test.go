@@ -19,6 +19,7 @@ import (
 
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/internal/agefile"
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/state"
@@ -114,8 +115,7 @@ func (s *source) base() *Object {
 }
 
 func (s *source) encrypt() age.Identity {
-	id, err := age.GenerateX25519Identity()
-	must(s.t, err)
+	id := testage.NewIdentity()
 	s.keys = Keys{id.Recipient().String()}
 	return id
 }

@@ -14,6 +14,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/cleatd/cleat/internal/agefile"
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -134,8 +135,7 @@ func TestKeys_ACorruptHeaderRefusesNoOtherObject(t *testing.T) {
 	s.base()
 	s.piece(1)
 	base := s.base()
-	other, err := age.GenerateX25519Identity()
-	must(t, err)
+	other := testage.NewIdentity()
 	must(t, func() error {
 		f, err := os.Create(s.file(base))
 		must(t, err)

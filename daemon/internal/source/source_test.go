@@ -25,6 +25,7 @@ import (
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -192,10 +193,8 @@ func TestWrite_LedgerOfAnEncryptedOrCorruptSnapshot(t *testing.T) {
 	saveHistory(t, dir, 2, 6, true)
 	plain, err := os.ReadFile(saveHistory(t, t.TempDir(), 2, 8, true))
 	must(t, err)
-	right, err := age.GenerateX25519Identity()
-	must(t, err)
-	wrong, err := age.GenerateX25519Identity()
-	must(t, err)
+	right := testage.NewIdentity()
+	wrong := testage.NewIdentity()
 	from, err := age.EncryptReader(bytes.NewReader(plain), right.Recipient())
 	must(t, err)
 	encrypted, err := io.ReadAll(from)

@@ -86,6 +86,7 @@ func (a *Arena) store(b block) block {
 		a.free = make(map[int][]int64)
 		a.file, a.err = a.create()
 	}
+	//lint:ignore SA1019 its successor is another module, and stored values need S2 anyway
 	a.compressed = s2.Encode(a.compressed[:cap(a.compressed)], b.data)
 	spilled := block{
 		from:   b.from,

@@ -13,6 +13,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
@@ -54,7 +55,7 @@ func drawChains(p *plan, b *backups) *chains {
 		shared: !d.oneIn(4), flaky: d.oneIn(3),
 	}
 	if b.every == 0 && d.oneIn(2) { // the checks of snapshots do not decrypt
-		c.identity, _ = age.GenerateX25519Identity() // crypto/rand does not fail
+		c.identity = testage.NewIdentity()
 	}
 	if d.oneIn(2) && !p.keepsLog && !p.space.tight() && p.fleet.fork == nil && p.focus.name != "endurance" { // a tiny log leaves more gaps than pieces
 		p.sizes.trailing = 4 << 20
