@@ -63,8 +63,8 @@ func (c *meteredConn) Read(b []byte) (int, error) { return c.meter.Read(b) }
 
 func (c *meteredConn) Write(b []byte) (int, error) {
 	c.meter.Sent(b)
+	defer c.meter.Written()
 	n, err := c.Conn.Write(b)
-	defer c.meter.Written(err)
 	if c.memory == nil {
 		return n, err
 	}

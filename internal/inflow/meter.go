@@ -19,7 +19,6 @@ package inflow
 import (
 	"encoding/binary"
 	"io"
-	"slices"
 	"sync"
 
 	"golang.org/x/net/http2"
@@ -48,22 +47,20 @@ type Meter struct {
 	streams map[uint32]Stream // nil after Close
 	writing bool              // between Sent and Written
 	resets  []uint32          // that were read meanwhile
-
-	// unanswered has the streams of a server that were neither added nor answered, so gRPC has queued
-	// their refusals. answered is signaled when one leaves, and by Close.
-	unanswered []uint32
-	answered   sync.Cond
+	refused int               // streams that were opened and not added since the last Written
+	written sync.Cond         // signaled by Written
 }
 
-// maxUnanswered limits the refusals that gRPC queues for a client that does not read. They have no
-// [Call], and gRPC's own limit permits about 8 MB of them for each connection.
-const maxUnanswered = 100
+// maxRefused limits the refusals that gRPC queues behind a blocked write. They have no [Call], and
+// gRPC's own limit permits about 8 MB of them for each connection. One write sends more than this
+// many, so the queue does not grow for a slow client either.
+const maxRefused = 100
 
 // NewServer returns the meter of a connection from a client. gRPC must read from the meter
 // instead of from r, which should be buffered.
 func NewServer(r io.Reader) *Meter {
 	m := NewClient(r)
-	m.answered.L = &m.mu
+	m.written.L = &m.mu
 	m.server, m.in.payload = true, len(http2.ClientPreface)
 	m.in.padding, m.out.payload = m.in.payload, 0
 	return m
@@ -144,30 +141,22 @@ func (m *Meter) beginFrame() {
 	case p.is(http2.FrameHeaders):
 		m.opened, m.bare = p.stream(), p.has(http2.FlagHeadersEndStream)
 		if m.server {
-			m.open(m.opened)
+			m.open()
 		}
 	case p.is(http2.FrameRSTStream):
 		m.reset(p.stream())
 	}
 }
 
-// open delays a new stream, and so all further reads, while too many are unanswered.
-func (m *Meter) open(id uint32) {
+// open counts a new stream as refused until it is added. It waits only for a write in flight, which
+// returns when the connection is closed, and so does not depend on what gRPC does with a stream.
+func (m *Meter) open() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for len(m.unanswered) >= maxUnanswered && m.streams != nil {
-		m.answered.Wait()
+	for m.writing && m.refused >= maxRefused {
+		m.written.Wait()
 	}
-	if m.streams != nil {
-		m.unanswered = append(m.unanswered, id)
-	}
-}
-
-func (m *Meter) answerLocked(id uint32) {
-	if i := slices.Index(m.unanswered, id); i >= 0 {
-		m.unanswered = slices.Delete(m.unanswered, i, i+1)
-		m.answered.Signal()
-	}
+	m.refused++
 }
 
 // reset ends a stream that the peer has canceled. It is gRPC's writer that drops the stream's
@@ -199,23 +188,17 @@ func (m *Meter) Sent(b []byte) {
 		n, complete := p.addHeader(b)
 		b = b[n:]
 		if complete && (p.is(http2.FrameRSTStream) || m.server && p.is(http2.FrameHeaders) && p.has(http2.FlagHeadersEndStream)) {
-			m.mu.Lock()
-			m.answerLocked(p.stream())
-			m.mu.Unlock()
 			m.End(p.stream())
 		}
 	}
 }
 
-// Written ends the streams that the peer has canceled since Sent. After an error it ends all: gRPC
-// writes no more, and closes the connection only when a read fails, which must therefore not wait.
-func (m *Meter) Written(err error) {
-	if err != nil {
-		m.Close()
-	}
+// Written ends the streams that the peer has canceled since Sent.
+func (m *Meter) Written() {
 	m.mu.Lock()
 	resets := m.resets
-	m.writing, m.resets = false, nil
+	m.writing, m.resets, m.refused = false, nil, 0
+	m.written.Signal()
 	m.mu.Unlock()
 	for _, id := range resets {
 		m.End(id)
@@ -227,10 +210,10 @@ func (m *Meter) Written(err error) {
 // meter is closed, the stream ends at once.
 func (m *Meter) Add(s Stream) (id uint32) {
 	m.mu.Lock()
+	m.refused = max(m.refused-1, 0)
 	open := m.streams != nil
 	if open {
 		m.streams[m.opened] = s
-		m.answerLocked(m.opened)
 	}
 	m.mu.Unlock()
 	if !open {
@@ -263,7 +246,6 @@ func (m *Meter) Close() {
 	m.mu.Lock()
 	streams := m.streams
 	m.streams = nil
-	m.answered.Signal()
 	m.mu.Unlock()
 	for _, s := range streams {
 		s.End()

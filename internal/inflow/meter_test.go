@@ -52,7 +52,6 @@ func FuzzMeter_AgreesWithAFramer(f *testing.F) {
 				t.Fatal(err)
 			}
 			compareWithFramer(t, m, http2.NewFramer(nil, readAhead))
-			m.Close() // nobody answers the remaining streams
 			if _, err := io.Copy(io.Discard, m); err != nil {
 				t.Error(err)
 			}
@@ -112,15 +111,16 @@ func TestMeter_EndsAStreamWithItsLastSentFrame(t *testing.T) {
 	}
 }
 
-func TestMeter_StopsReadingWhileRefusalsAreUnsent(t *testing.T) {
+func TestMeter_LimitsTheRefusalsBehindABlockedWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const accepted, streams = 2 * maxUnanswered, 4 * maxUnanswered
+		const accepted, streams = 2 * maxRefused, 6 * maxRefused
 		input := []byte(http2.ClientPreface)
 		for i := range uint32(streams) {
 			input = append(input, frame(http2.FrameHeaders, http2.FlagHeadersEndHeaders, 2*i+1, "h")...)
 			input = append(input, frame(http2.FrameRSTStream, 0, 2*i+1, "code")...) // it does not remove the refusal
 		}
 		m, read := NewServer(bytes.NewReader(input)), atomic.Int64{}
+		m.Sent(nil)
 		go func() {
 			_, _ = io.CopyN(io.Discard, m, int64(len(http2.ClientPreface))) // the framer fails, too
 			framer := http2.NewFramer(nil, m)
@@ -130,19 +130,15 @@ func TestMeter_StopsReadingWhileRefusalsAreUnsent(t *testing.T) {
 				}
 			}
 		}()
-		expect := func(when string, want int64) {
-			t.Helper()
-			synctest.Wait()
-			if got := read.Load(); got != want {
-				t.Errorf("%s, %d streams were read, want %d", when, got, want)
-			}
+		synctest.Wait()
+		if got := read.Load(); got != accepted+maxRefused {
+			t.Errorf("%d streams were read during the write", got)
 		}
-		expect("at first", accepted+maxUnanswered)
-		m.Sent(frame(http2.FrameHeaders, http2.FlagHeadersEndStream, 2*accepted+1, "h"))
-		m.Sent(frame(http2.FrameRSTStream, 0, 2*accepted+1, "code"))
-		expect("after one refusal", accepted+maxUnanswered+1)
-		m.Written(io.ErrClosedPipe)
-		expect("after a failed write", streams)
+		m.Written() // gRPC never answers the streams that follow its GOAWAY
+		synctest.Wait()
+		if got := read.Load(); got != streams {
+			t.Errorf("%d streams were read after the write", got)
+		}
 	})
 }
 

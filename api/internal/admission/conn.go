@@ -89,7 +89,7 @@ func (c *Conn) Write(b []byte) (written int, err error) {
 	meter := u.meter.Load()
 	if meter != nil {
 		meter.Sent(b)
-		defer func() { meter.Written(err) }()
+		defer meter.Written()
 		size = max(len(b), size)
 	}
 	out := c.Conn
