@@ -239,8 +239,7 @@ func TestContinuous_FollowsItsRecipients(t *testing.T) {
 	}
 	r.setRecipients(plaintext)
 	r.awaitArchived()
-	_, err = Restore(testOptions(t, shortDir(t)), RestoreOptions{File: to})
-	must(t, err)
+	must(t, second(Restore(testOptions(t, shortDir(t)), RestoreOptions{File: to})))
 }
 
 // stoppedLoneFollower returns the options of a learner that alone has a chain, for new recipients.
