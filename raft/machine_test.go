@@ -163,7 +163,10 @@ func (checkpointBytes) Close() error { return nil }
 
 func (b *testMachine) PrepareCheckpoint(from io.Reader) (PreparedCheckpoint, error) {
 	next := &preparedMachine{machine: b}
-	err := json.NewDecoder(from).Decode(&next.state)
+	data, err := io.ReadAll(from) // under the race detector, a json.Decoder needs quadratic time for small reads
+	if err == nil {
+		err = json.Unmarshal(data, &next.state)
+	}
 	return next, err
 }
 
