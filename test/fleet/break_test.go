@@ -59,7 +59,7 @@ var breaks = [][]string{
 	{ // A recovery
 		"grow, lag, turn, recover|recover-stopped",
 		"mark, grow, lag, turn, recover|recover-stopped, turn, restore-snapshot-elsewhere",
-		"grow, follow, turn, recover|recover-stopped, turn, followed, hand-over",
+		"grow, follow, turn, followed, recover|recover-stopped, followed, turn, followed, hand-over",
 	},
 	{ // A forced take-over
 		"follow, turn, unfollow, turn, force",
