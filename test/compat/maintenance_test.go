@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"path"
 	"regexp"
 	"strings"
 	"testing"
@@ -123,9 +124,12 @@ func memberStatus(s *server) {
 	ctx, cancel := context.WithTimeout(s.Context(), timeout)
 	defer cancel()
 	r := s.awaitApplied(ctx)
-	s.record("status", fmt.Sprint(r.Version, maskStorageVersion(r.StorageVersion), r.Errors, r.IsLearner, r.DowngradeInfo, r.Header.Revision,
+	s.record("status", fmt.Sprint(withoutPatch(r.Version), maskStorageVersion(r.StorageVersion), r.Errors, r.IsLearner, r.DowngradeInfo, r.Header.Revision,
 		r.Leader == r.Header.MemberId, r.RaftTerm == r.Header.RaftTerm, r.RaftIndex > 0, r.DbSize > 0, r.DbSizeInUse > 0 && r.DbSizeInUse <= r.DbSize))
 }
+
+// withoutPatch returns 3.7 for 3.7.5. cleat reports the version of etcd's API library.
+func withoutPatch(version string) string { return strings.TrimSuffix(version, path.Ext(version)) }
 
 // awaitApplied returns the status of a member that has applied its whole log. A new
 // etcd still proposes its version and its attributes.
@@ -400,7 +404,7 @@ func TestVersion(t *testing.T) {
 		if s.name == "etcd" && fields["storage"] == "3.5.0" { // until some seconds after its start
 			fields["storage"] = fields["etcdcluster"]
 		}
-		s.record("API version of GET /version", fields["etcdserver"]+" "+fields["etcdcluster"]+" "+fields["storage"])
+		s.record("API version of GET /version", withoutPatch(fields["etcdserver"])+" "+fields["etcdcluster"]+" "+fields["storage"])
 	})
 }
 
