@@ -179,7 +179,7 @@ func etcdCertificates(t testing.TB) (flags []string, clients endpoint) {
 		return writeCertificate(t, dir, name, sign(t, &x509.Certificate{
 			SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: name}, NotBefore: authority.NotBefore, NotAfter: authority.NotAfter,
 			IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
-			PublicKey: &own.PublicKey,
+			DNSNames: []string{"localhost"}, PublicKey: &own.PublicKey,
 		}, root, key), own)
 	}
 	crt, private := certify("server")

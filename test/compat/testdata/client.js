@@ -9,7 +9,7 @@ const { Etcd3 } = require('etcd3');
 
 const [host, dir] = process.argv.slice(2);
 const open = auth => new Etcd3({
-  hosts: `https://${host}`,
+  hosts: `https://${host.replace('127.0.0.1', 'localhost')}`, // Node.js refuses an IP address as the name of a server
   credentials: {
     rootCertificate: fs.readFileSync(`${dir}/ca.crt`),
     privateKey: fs.readFileSync(`${dir}/alice.key`),
