@@ -24,7 +24,7 @@ func TestStateStore_PassesTheConformanceSuite(t *testing.T) {
 	for name, newStore := range map[string]func(logger.Logger) state.Store{"etcd.v1": etcd.NewEtcdStateStoreV1, "etcd.v2": etcd.NewEtcdStateStoreV2} {
 		t.Run(name, func(t *testing.T) {
 			access := member.Start(t, "dapr")
-			config, err := conformance.NewTestConfig(name, operations, nil)
+			config, err := conformance.NewTestConfig(name, operations, map[string]any{"badEtag": "9999999"}) // it must be a revision
 			if err != nil {
 				t.Fatal(err)
 			}
