@@ -14,7 +14,8 @@ core='^Test(Put|Range|Delete|Txn|Compact|Lease|Watch)'
 # The race detector makes these dependencies up to a hundred times slower, so they are not
 # instrumented: the arithmetic of TLS and passwords, regexp, and Pebble's loops that
 # overwrite released buffers. Do not add a package that publishes data with sync/atomic or
-# sync.Once: the detector would miss that synchronization, and report races.
+# sync.Once: the detector would miss that synchronization, and report races. It would also
+# miss their small allocations, unless the experiment sizespecializedmalloc is off.
 uninstrumented=(
 	crypto/internal/fips140/{bigmod,edwards25519/field,mlkem,nistec/fiat,sha3}
 	golang.org/x/crypto/{blowfish,scrypt} regexp github.com/cockroachdb/pebble/v2/internal/invariants
@@ -47,7 +48,8 @@ rest_packages() {
 	local code=0 cgo=0 race overlay package name names='' packages=''
 	race=$(sh packaging/dev/setup.sh race)
 	[ -z "$race" ] || cgo=1
-	CGO_ENABLED=$cgo GORACE=$race_options GOFLAGS="$GOFLAGS$(printf ' -gcflags=%s=-race=false' "${uninstrumented[@]}")" \
+	CGO_ENABLED=$cgo GORACE=$race_options GOEXPERIMENT=${race:+nosizespecializedmalloc} \
+		GOFLAGS="$GOFLAGS$(printf ' -gcflags=%s=-race=false' "${uninstrumented[@]}")" \
 		run $race ./daemon ./api ./raft $(go list ./... | grep -vE '/cleat/(test/.*|packaging/lab|daemon|api|raft)$') || code=1
 	# Tests that skip themselves under the race detector (internal/testsupport/unraced) run here
 	# without it, unless they have no build tag and so are part of make test.
