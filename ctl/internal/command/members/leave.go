@@ -175,8 +175,6 @@ const (
 	quorumCheckAttempts = 3 // consecutive failures after which the member counts as down
 
 	quorumTurnChecks = 5 // enough for a released member to stop
-
-	fewestWithSpare = 3 // a cluster with fewer voters needs them all
 )
 
 // waitWhileNeeded holds a pod back from stopping while its member's stop would cost the
@@ -226,8 +224,7 @@ type quorumWatch struct {
 // status looks the same. Members that were held leave in the order of their IDs, so that
 // the later one sees the earlier one stop.
 func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
-	lagging := lagReportOrEstimate(own)
-	var voters, joining, rank, up, current int // the last two count only other voters
+	var joining, rank, up int // up counts only other voters
 	voting := false
 	for _, m := range own.GetMembers() {
 		if m.GetLearner() || m.GetAnnounced() {
@@ -236,29 +233,25 @@ func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
 			}
 			continue
 		}
-		voters++
 		if m.GetId() < own.GetMemberId() {
 			rank++
 		}
 		switch s := m.GetStatus(); {
 		case m.GetId() == own.GetMemberId():
 			voting = true
-		case s == nil || s.GetSpace().GetStalled():
-		case !s.CanCommit(lagging):
+		case s != nil && !s.GetSpace().GetStalled():
 			up++
-		default:
-			up++
-			current++
 		}
 	}
-	q.size = max(q.size, voters+joining)
-	majority := voters/2 + 1
-	if current < majority && (up+1 >= majority || q.needed > 0) {
+	quorum := own.Quorum()
+	q.size = max(q.size, quorum.Voters+joining)
+	canSpare := quorum.CanSpare(own.GetMemberId())
+	if !canSpare && (up+1 >= quorum.Majority() || q.needed > 0) {
 		q.needed, q.spare = q.needed+1, 0
 		return voting
 	}
 	q.spare++
-	if current < majority {
+	if !canSpare {
 		return voting && q.spare == 1 // a second status must confirm that the quorum is lost
 	}
 	return voting && q.needed > 0 && q.spare <= rank*quorumTurnChecks
@@ -275,7 +268,7 @@ func (q *quorumWatch) expectsSpare(own *admin.StatusResponse, pods int) bool {
 		}
 		q.size = max(q.size, pods-learners)
 	}
-	return min(q.size, pods) >= fewestWithSpare
+	return min(q.size, pods) >= admin.FewestWithSpare
 }
 
 // wantedPods returns how many pods a pod's StatefulSet is to have, or math.MaxInt if that
@@ -292,21 +285,4 @@ func wantedPods(ctx context.Context, account, pod string) int {
 		return 0
 	}
 	return set.Spec.Replicas
-}
-
-// lagReportOrEstimate returns the leader's report. Without one, it lists the members that lack
-// what the member of s knew to be committed before it asked them. That may include one which is
-// only a moment behind.
-func lagReportOrEstimate(s *admin.StatusResponse) *admin.LagReport {
-	if report := s.NewestLagReport(); report != nil {
-		return report
-	}
-	estimate := new(admin.LagReport)
-	for _, m := range s.GetMembers() {
-		r := m.GetStatus().GetRaft()
-		if r.GetReplaying() || max(r.GetLastIndex(), r.GetApplied()) < s.GetRaft().GetCommit() {
-			estimate.Members = append(estimate.Members, &admin.Lag{Member: m.GetId()})
-		}
-	}
-	return estimate
 }
