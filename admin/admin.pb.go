@@ -2989,7 +2989,9 @@ type StatusResponse struct {
 	UnrestrictedNetwork bool `protobuf:"varint,37,opt,name=unrestricted_network,json=unrestrictedNetwork,proto3" json:"unrestricted_network,omitempty"`
 	// agent is set if this machine is an agent and has no member. All fields about
 	// raft and data are then missing.
-	Agent         *Agent `protobuf:"bytes,40,opt,name=agent,proto3" json:"agent,omitempty"`
+	Agent *Agent `protobuf:"bytes,40,opt,name=agent,proto3" json:"agent,omitempty"`
+	// turn is missing if no member has the turn for maintenance, as far as this one knows.
+	Turn          *Turn `protobuf:"bytes,41,opt,name=turn,proto3" json:"turn,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3251,6 +3253,13 @@ func (x *StatusResponse) GetUnrestrictedNetwork() bool {
 func (x *StatusResponse) GetAgent() *Agent {
 	if x != nil {
 		return x.Agent
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetTurn() *Turn {
+	if x != nil {
+		return x.Turn
 	}
 	return nil
 }
@@ -7470,7 +7479,7 @@ var File_admin_proto protoreflect.FileDescriptor
 
 const file_admin_proto_rawDesc = "" +
 	"\n" +
-	"\vadmin.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x84\x01\n" +
+	"\vadmin.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x11maintenance.proto\"\x84\x01\n" +
 	"\x17IssueCertificateRequest\x12\x10\n" +
 	"\x03csr\x18\x01 \x01(\fR\x03csr\x12\x18\n" +
 	"\aprofile\x18\x02 \x01(\tR\aprofile\x12\x1f\n" +
@@ -7675,7 +7684,7 @@ const file_admin_proto_rawDesc = "" +
 	"\alearner\x18\x05 \x01(\bR\alearner\"C\n" +
 	"\rStatusRequest\x12\x18\n" +
 	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
-	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xb6\v\n" +
+	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xe0\v\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -7716,7 +7725,8 @@ const file_admin_proto_rawDesc = "" +
 	"\vdata_format\x18$ \x01(\v2\x1a.cleat.admin.v1.DataFormatR\n" +
 	"dataFormat\x121\n" +
 	"\x14unrestricted_network\x18% \x01(\bR\x13unrestrictedNetwork\x12+\n" +
-	"\x05agent\x18( \x01(\v2\x15.cleat.admin.v1.AgentR\x05agent\"|\n" +
+	"\x05agent\x18( \x01(\v2\x15.cleat.admin.v1.AgentR\x05agent\x12(\n" +
+	"\x04turn\x18) \x01(\v2\x14.cleat.admin.v1.TurnR\x04turn\"|\n" +
 	"\n" +
 	"DataFormat\x12\x18\n" +
 	"\acurrent\x18\x01 \x01(\rR\acurrent\x12\x12\n" +
@@ -8210,7 +8220,8 @@ var file_admin_proto_goTypes = []any{
 	(*LocateRequest)(nil),             // 107: cleat.admin.v1.LocateRequest
 	(*LocateResponse)(nil),            // 108: cleat.admin.v1.LocateResponse
 	(*timestamppb.Timestamp)(nil),     // 109: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 110: google.protobuf.Duration
+	(*Turn)(nil),                      // 110: cleat.admin.v1.Turn
+	(*durationpb.Duration)(nil),       // 111: google.protobuf.Duration
 }
 var file_admin_proto_depIdxs = []int32{
 	109, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
@@ -8256,132 +8267,133 @@ var file_admin_proto_depIdxs = []int32{
 	49,  // 40: cleat.admin.v1.StatusResponse.client_tls:type_name -> cleat.admin.v1.ClientTLS
 	47,  // 41: cleat.admin.v1.StatusResponse.data_format:type_name -> cleat.admin.v1.DataFormat
 	59,  // 42: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
-	48,  // 43: cleat.admin.v1.DataFormat.older_members:type_name -> cleat.admin.v1.OlderMember
-	50,  // 44: cleat.admin.v1.ClientTLS.issuers:type_name -> cleat.admin.v1.CertificateIssuer
-	110, // 45: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
-	109, // 46: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
-	54,  // 47: cleat.admin.v1.BackupSchedule.continuous:type_name -> cleat.admin.v1.ContinuousBackup
-	53,  // 48: cleat.admin.v1.BackupSchedule.foreign_writers:type_name -> cleat.admin.v1.OtherHistory
-	109, // 49: cleat.admin.v1.OtherHistory.last_time:type_name -> google.protobuf.Timestamp
-	110, // 50: cleat.admin.v1.ContinuousBackup.every:type_name -> google.protobuf.Duration
-	110, // 51: cleat.admin.v1.ContinuousBackup.exposure:type_name -> google.protobuf.Duration
-	110, // 52: cleat.admin.v1.ContinuousBackup.keep:type_name -> google.protobuf.Duration
-	60,  // 53: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
-	61,  // 54: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
-	67,  // 55: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
-	46,  // 56: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
-	110, // 57: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
-	110, // 58: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
-	64,  // 59: cleat.admin.v1.MemberStatus.corrupt:type_name -> cleat.admin.v1.CorruptMember
-	109, // 60: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
-	109, // 61: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
-	69,  // 62: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
-	70,  // 63: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
-	110, // 64: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
-	75,  // 65: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	109, // 66: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
-	109, // 67: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
-	76,  // 68: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
-	109, // 69: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
-	75,  // 70: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	109, // 71: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
-	83,  // 72: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
-	109, // 73: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
-	109, // 74: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
-	99,  // 75: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
-	99,  // 76: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
-	99,  // 77: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
-	99,  // 78: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
-	109, // 79: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
-	109, // 80: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	106, // 81: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
-	103, // 82: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
-	103, // 83: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
-	103, // 84: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
-	109, // 85: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
-	103, // 86: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
-	103, // 87: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
-	103, // 88: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
-	103, // 89: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
-	0,   // 90: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
-	45,  // 91: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
-	2,   // 92: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
-	4,   // 93: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
-	6,   // 94: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
-	9,   // 95: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
-	11,  // 96: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
-	13,  // 97: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
-	21,  // 98: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
-	56,  // 99: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
-	23,  // 100: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
-	26,  // 101: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
-	32,  // 102: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
-	33,  // 103: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
-	35,  // 104: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
-	73,  // 105: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
-	77,  // 106: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
-	79,  // 107: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
-	81,  // 108: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
-	85,  // 109: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
-	87,  // 110: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
-	89,  // 111: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
-	91,  // 112: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
-	93,  // 113: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
-	95,  // 114: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
-	15,  // 115: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
-	17,  // 116: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
-	19,  // 117: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
-	36,  // 118: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
-	38,  // 119: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
-	40,  // 120: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
-	42,  // 121: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
-	45,  // 122: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
-	97,  // 123: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
-	100, // 124: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
-	104, // 125: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
-	107, // 126: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
-	1,   // 127: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
-	46,  // 128: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
-	3,   // 129: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
-	5,   // 130: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
-	7,   // 131: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
-	10,  // 132: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
-	12,  // 133: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
-	14,  // 134: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
-	22,  // 135: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
-	57,  // 136: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
-	24,  // 137: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
-	27,  // 138: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
-	27,  // 139: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
-	34,  // 140: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
-	27,  // 141: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
-	74,  // 142: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
-	78,  // 143: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
-	80,  // 144: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
-	82,  // 145: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
-	86,  // 146: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
-	88,  // 147: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
-	90,  // 148: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
-	92,  // 149: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
-	94,  // 150: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
-	96,  // 151: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
-	16,  // 152: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
-	18,  // 153: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
-	20,  // 154: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
-	37,  // 155: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
-	39,  // 156: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
-	41,  // 157: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
-	43,  // 158: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
-	46,  // 159: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
-	98,  // 160: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
-	101, // 161: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
-	105, // 162: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
-	108, // 163: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
-	127, // [127:164] is the sub-list for method output_type
-	90,  // [90:127] is the sub-list for method input_type
-	90,  // [90:90] is the sub-list for extension type_name
-	90,  // [90:90] is the sub-list for extension extendee
-	0,   // [0:90] is the sub-list for field type_name
+	110, // 43: cleat.admin.v1.StatusResponse.turn:type_name -> cleat.admin.v1.Turn
+	48,  // 44: cleat.admin.v1.DataFormat.older_members:type_name -> cleat.admin.v1.OlderMember
+	50,  // 45: cleat.admin.v1.ClientTLS.issuers:type_name -> cleat.admin.v1.CertificateIssuer
+	111, // 46: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
+	109, // 47: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
+	54,  // 48: cleat.admin.v1.BackupSchedule.continuous:type_name -> cleat.admin.v1.ContinuousBackup
+	53,  // 49: cleat.admin.v1.BackupSchedule.foreign_writers:type_name -> cleat.admin.v1.OtherHistory
+	109, // 50: cleat.admin.v1.OtherHistory.last_time:type_name -> google.protobuf.Timestamp
+	111, // 51: cleat.admin.v1.ContinuousBackup.every:type_name -> google.protobuf.Duration
+	111, // 52: cleat.admin.v1.ContinuousBackup.exposure:type_name -> google.protobuf.Duration
+	111, // 53: cleat.admin.v1.ContinuousBackup.keep:type_name -> google.protobuf.Duration
+	60,  // 54: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
+	61,  // 55: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
+	67,  // 56: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
+	46,  // 57: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
+	111, // 58: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
+	111, // 59: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
+	64,  // 60: cleat.admin.v1.MemberStatus.corrupt:type_name -> cleat.admin.v1.CorruptMember
+	109, // 61: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
+	109, // 62: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
+	69,  // 63: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
+	70,  // 64: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
+	111, // 65: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
+	75,  // 66: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	109, // 67: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
+	109, // 68: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
+	76,  // 69: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
+	109, // 70: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
+	75,  // 71: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	109, // 72: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
+	83,  // 73: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
+	109, // 74: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
+	109, // 75: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
+	99,  // 76: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
+	99,  // 77: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
+	99,  // 78: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
+	99,  // 79: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
+	109, // 80: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
+	109, // 81: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	106, // 82: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
+	103, // 83: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
+	103, // 84: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
+	103, // 85: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
+	109, // 86: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
+	103, // 87: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
+	103, // 88: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
+	103, // 89: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
+	103, // 90: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
+	0,   // 91: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
+	45,  // 92: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
+	2,   // 93: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
+	4,   // 94: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
+	6,   // 95: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
+	9,   // 96: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
+	11,  // 97: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
+	13,  // 98: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
+	21,  // 99: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
+	56,  // 100: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
+	23,  // 101: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
+	26,  // 102: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
+	32,  // 103: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
+	33,  // 104: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
+	35,  // 105: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
+	73,  // 106: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
+	77,  // 107: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
+	79,  // 108: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
+	81,  // 109: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
+	85,  // 110: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
+	87,  // 111: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
+	89,  // 112: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
+	91,  // 113: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
+	93,  // 114: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
+	95,  // 115: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
+	15,  // 116: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
+	17,  // 117: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
+	19,  // 118: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
+	36,  // 119: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
+	38,  // 120: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
+	40,  // 121: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
+	42,  // 122: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
+	45,  // 123: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
+	97,  // 124: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
+	100, // 125: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
+	104, // 126: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
+	107, // 127: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
+	1,   // 128: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
+	46,  // 129: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
+	3,   // 130: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
+	5,   // 131: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
+	7,   // 132: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
+	10,  // 133: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
+	12,  // 134: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
+	14,  // 135: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
+	22,  // 136: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
+	57,  // 137: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
+	24,  // 138: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
+	27,  // 139: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
+	27,  // 140: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
+	34,  // 141: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
+	27,  // 142: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
+	74,  // 143: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
+	78,  // 144: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
+	80,  // 145: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
+	82,  // 146: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
+	86,  // 147: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
+	88,  // 148: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
+	90,  // 149: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
+	92,  // 150: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
+	94,  // 151: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
+	96,  // 152: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
+	16,  // 153: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
+	18,  // 154: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
+	20,  // 155: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
+	37,  // 156: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
+	39,  // 157: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
+	41,  // 158: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
+	43,  // 159: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
+	46,  // 160: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
+	98,  // 161: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
+	101, // 162: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
+	105, // 163: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
+	108, // 164: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
+	128, // [128:165] is the sub-list for method output_type
+	91,  // [91:128] is the sub-list for method input_type
+	91,  // [91:91] is the sub-list for extension type_name
+	91,  // [91:91] is the sub-list for extension extendee
+	0,   // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -8389,6 +8401,7 @@ func file_admin_proto_init() {
 	if File_admin_proto != nil {
 		return
 	}
+	file_maintenance_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

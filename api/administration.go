@@ -220,7 +220,7 @@ func describeGrant(request any) (g accesslog.Grant) {
 var unloggedMethods = []string{
 	admin.Admin_Status_FullMethodName, admin.Admin_CAStatus_FullMethodName, admin.Admin_Audit_FullMethodName,
 	admin.Admin_ListTokens_FullMethodName, admin.Admin_ListCertificates_FullMethodName, admin.Admin_RevocationList_FullMethodName,
-	admin.Backup_List_FullMethodName, admin.Backup_Verify_FullMethodName,
+	admin.Backup_List_FullMethodName, admin.Backup_Verify_FullMethodName, admin.Maintenance_CheckTurn_FullMethodName,
 	admin.Follow_State_FullMethodName, admin.Follow_Replay_FullMethodName, admin.Follow_ReplayParts_FullMethodName,
 }
 

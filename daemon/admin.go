@@ -56,6 +56,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 				s.DataFormat = m.members.DataFormat()
 			}
 			m.repairs.CompleteStatus(s)
+			m.turns.CompleteStatus(s)
 			m.port.CompleteStatus(s, m.Listeners.ClientURLs(), m.hasOwnClients)
 			fence := m.machine.Fence()
 			s.Database.FencedBy, s.Database.Closed = fence.Successor, fence.Closed
@@ -133,5 +134,6 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 		f.Register(r)
 	}
 	m.backups.Register(r)
+	admin.RegisterMaintenanceServer(r, m.turns)
 	admin.RegisterTrustServer(r, outside.Service{Port: m.port, HasRootRole: m.hasRootRole})
 }

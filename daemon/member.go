@@ -21,6 +21,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/handover"
 	"github.com/cleatd/cleat/daemon/internal/incarnation"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/daemon/internal/maintenance"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/memory"
 	"github.com/cleatd/cleat/daemon/internal/outside"
@@ -90,6 +91,7 @@ type member struct {
 	// openExistingPeers or acceptPeers
 	joins       *membership.Admission
 	repairs     *repair.Service
+	turns       *maintenance.Service
 	adminServer *adminserver.Server
 	wipeGuard   *wiped.Guard
 
@@ -297,6 +299,7 @@ func (m *member) startOutwardTasks(run context.Context) error {
 		m.Supervise(run, "addresses for a repair", m.repairs.KeepPeersNoted)
 		m.Supervise(run, "kept data", m.members.DeleteReplaced) // it needs m.repairs
 		m.Supervise(run, "data kept by a repair", m.repairs.DeleteKept)
+		m.Supervise(run, "maintenance turn", m.turns.Run)
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/maintenance"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/repair"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -42,6 +43,14 @@ func (m *member) openPeers() {
 		Registerer:   m.Registry,
 		Logger:       m.Log,
 		LacksSpace:   func() bool { return m.view.Node.LacksSpace() || !m.guard.HasSpace() },
+	})
+	m.turns = maintenance.New(m.view, maintenance.Config{
+		Status:     m.adminServer.Status,
+		InRepair:   m.members.InRepair,
+		Socket:     m.Listeners.SocketPath(),
+		RunDir:     "/run",
+		Registerer: m.Registry,
+		Logger:     m.Log,
 	})
 	if m.peers == nil {
 		return

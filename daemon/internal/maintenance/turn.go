@@ -16,14 +16,12 @@ const (
 	key    = "turn"
 )
 
-// turn is the stored form of a turn, as JSON. It is created and deleted, but never changed.
+// turn is the stored form of a turn, as JSON.
 type turn struct {
-	Cluster     uint64        `json:"cluster"`     // the ID of the cluster that has given it
-	Member      uint64        `json:"member"`      // the holder
-	Incarnation uint64        `json:"incarnation"` // of the holder, when it took the turn
-	Request     uint64        `json:"request"`     // identifies the run of cleatctl maintain
-	Nonce       uint64        `json:"nonce"`       // differs in each attempt to store a turn
-	Uptime      time.Duration `json:"uptime"`      // of the cluster; the turn ages by it, not by clocks
+	Cluster uint64        `json:"cluster"` // the ID of the cluster that has given it
+	Member  uint64        `json:"member"`  // the holder
+	ID      uint64        `json:"id"`      // that of the request, so no two items are equal
+	Uptime  time.Duration `json:"uptime"`  // of the cluster; the turn ages by it, not by clocks
 
 	raw []byte // the item as it was read; nil if the ledger has none
 }
@@ -48,4 +46,17 @@ func readTurn(machine *state.Machine) turn {
 		return turn{raw: raw}
 	}
 	return t
+}
+
+// replaceCommand returns the command that stores next in place of t, or deletes t if next is nil.
+// Its result is state.ErrConflict if the item has changed since t was read.
+func (t turn) replaceCommand(next *turn) []byte {
+	op := state.Op{Bucket: bucket, Key: []byte(key), If: state.Equals, Old: t.raw}
+	if t.raw == nil {
+		op.If = state.Absent
+	}
+	if next != nil {
+		op.Value, _ = json.Marshal(next) // cannot fail: it has only numbers
+	}
+	return state.LedgerCommand(time.Time{}, []state.Op{op})
 }
