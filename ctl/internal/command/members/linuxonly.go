@@ -25,6 +25,10 @@ func topCommand() *cli.Command {
 	return linuxOnly("top", "Show live request rates and resource use of all members (Linux only)")
 }
 
+func maintainCommand() *cli.Command {
+	return linuxOnly("maintain", "Run a reboot or other maintenance when the cluster can spare this member (Linux only)")
+}
+
 func linuxOnly(name, usage string) *cli.Command {
 	return &cli.Command{
 		Name:  name,

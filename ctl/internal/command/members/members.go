@@ -14,6 +14,6 @@ import "github.com/urfave/cli/v2"
 func Commands() []*cli.Command {
 	return []*cli.Command{
 		statusCommand(), topCommand(), uiCommand(), doctorCommand(), endpointCommand(), memberCommand(), inviteCommand(), joinCommand(),
-		moveLeaderCommand(), recoverCommand(), keptCommand(),
+		moveLeaderCommand(), maintainCommand(), recoverCommand(), keptCommand(),
 	}
 }

@@ -41,8 +41,8 @@ shown or checked.
 
 REACHED shows whether a member responded, and BEHIND how many log entries it has not
 applied yet. Without a leader, LOG ENDS AT shows each member's last log entry, by which
-the member to recover is chosen. An agent shows its cluster, its users, and the member
-to which each is connected.
+the member to recover is chosen. The line "quorum" says how many more voters may fail.
+An agent shows its cluster, its users, and the member to which each is connected.
 
 The exit code is 1 if there is a fault: something that is broken or soon will be.
 Warnings can wait and do not change the exit code.
@@ -63,6 +63,9 @@ func showStatus(ctx context.Context, s *connect.Session) error {
 	object, err := output.ProtoJSON(status).With("todo", append(doctor.Findings{}, advice...)) // [] instead of null
 	if err != nil {
 		return err
+	}
+	if len(status.GetMembers()) > 0 {
+		object["mayFail"] = fmt.Append(nil, mayFail(status))
 	}
 	width := terminal.Width(s.CLI.App.Writer)
 	if err := s.Out.Print(output.Result{
@@ -136,6 +139,12 @@ func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time)
 		p.Linef("data format   %s", describeFormat(f))
 	}
 	p.Linef("raft          %s, term %d, applied %d of %d", raftRole(s), s.GetRaft().GetTerm(), s.GetRaft().GetApplied(), s.GetRaft().GetCommit())
+	if len(s.GetMembers()) > 0 {
+		p.Linef("quorum        %s", quorumState(s))
+	}
+	if turn := currentTurn(s); turn != nil {
+		p.Linef("maintenance   %s", turnState(s, turn))
+	}
 	if s.GetRaft().GetLastIndex() > 0 {
 		p.Linef("log           ends at %s", logEnd(s.GetRaft()))
 	}
@@ -194,6 +203,55 @@ func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time)
 	if s.GetPartial() {
 		p.Linef("not checked   cluster key, CA rotation, kept data: use the Unix socket")
 	}
+}
+
+// mayFail returns how many more voters may fail, and is negative without a quorum. The member that
+// has the turn counts as down.
+func mayFail(s *admin.StatusResponse) int {
+	q := s.Quorum()
+	if q.Margin() < 0 {
+		return q.Margin()
+	}
+	return max(q.Margin(currentTurn(s).GetMember()), 0)
+}
+
+func quorumState(s *admin.StatusResponse) string {
+	q := s.Quorum()
+	ready := fmt.Sprintf("%d of %d voters ready", len(q.Ready), q.Voters)
+	if q.Voters == 1 {
+		ready = fmt.Sprintf("%d of 1 voter ready", len(q.Ready))
+	}
+	if slices.Contains(q.Ready, currentTurn(s).GetMember()) {
+		ready += ", 1 in maintenance"
+	}
+	switch n := mayFail(s); {
+	case n < 0:
+		return fmt.Sprintf("%s; writes need %d", ready, q.Majority())
+	case n == 0:
+		return ready + "; no more may fail"
+	default:
+		return fmt.Sprintf("%s; %d more may fail", ready, n)
+	}
+}
+
+// currentTurn returns the turn for maintenance, or nil. The leader's copy is the newest.
+func currentTurn(s *admin.StatusResponse) *admin.Turn {
+	if turn := cluster.Member(s, s.GetRaft().GetLeader()).GetStatus().GetTurn(); turn != nil {
+		return turn
+	}
+	return s.GetTurn()
+}
+
+func turnState(s *admin.StatusResponse, turn *admin.Turn) string {
+	text := fmt.Sprintf("%s has had the turn for %v", cluster.Name(s, turn.GetMember()), turn.GetAge().AsDuration().Round(time.Second))
+	holder := cluster.Member(s, turn.GetMember()).GetStatus()
+	if holder == nil {
+		return text + ": it is not back yet"
+	}
+	if remains := holder.GetTurn().GetRemains(); remains != "" {
+		return text + ": " + remains
+	}
+	return text
 }
 
 // isNetworkUnrestricted reports whether any member accepts clients from other machines while
