@@ -181,7 +181,7 @@ func shown(c *cli.Context, name string) string {
 
 func describe(s typed) string {
 	args := s.args
-	if s.split && (s.command == "watch" || s.command == "exec") {
+	if s.split && (s.command == "watch" || s.command == "exec" || s.command == "maintain") {
 		args = append(slices.Clip(args), cmdline.Separator)
 	}
 	return fmt.Sprintf("%s %v %q", s.command, s.flags, append(slices.Clip(args), s.rest...))
@@ -194,7 +194,7 @@ func FuzzReorder(f *testing.F) {
 	f.Fuzz(func(t *testing.T, joined string) {
 		app := newApp(nil, io.Discard, io.Discard)
 		once, err := cmdline.Reorder(app, append([]string{"cleatctl"}, strings.Split(joined, "\x00")...))
-		if err != nil || slices.Contains(once, "watch") || slices.Contains(once, "exec") {
+		if err != nil || slices.Contains(once, "watch") || slices.Contains(once, "exec") || slices.Contains(once, "maintain") {
 			return // watch keeps its separator as an argument
 		}
 		twice, err := cmdline.Reorder(app, once)

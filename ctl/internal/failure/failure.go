@@ -25,8 +25,8 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-// Exit codes, the same for every command. Only lock and exec exit with that of the
-// command they have run, and diff --exit-code with 2 after any error. Only render
+// Exit codes, the same for every command. Only lock, exec and maintain exit with that
+// of the command they have run, and diff --exit-code with 2 after any error. Only render
 // exits with ExitPermanent.
 const (
 	ExitOK        = 0

@@ -59,10 +59,10 @@ func maintain(c *cli.Context) error {
 		return cmdline.Errorf("--release takes the name or ID of one member, and no command")
 	case c.IsSet("release"):
 		return connect.WithMember(c, connect.TimeoutAtLeast(c, turnCallTimeout), releaseTurn)
-	case c.NArg() == 0:
-		return cmdline.Errorf("maintain needs a command, as in cleatctl maintain -- systemctl reboot")
+	case c.NArg() < 2 || c.Args().First() != cmdline.Separator: // or cleatctl would take the command's flags
+		return cmdline.Errorf("maintain needs -- and a command, as in cleatctl maintain -- systemctl reboot")
 	}
-	if _, err := exec.LookPath(c.Args().First()); err != nil { // before a long wait
+	if _, err := exec.LookPath(c.Args().Get(1)); err != nil { // before a long wait
 		return fmt.Errorf("find the command: %w", err)
 	}
 	_, d, err := connect.Prepare(c, output.AdminFormats, connect.ChooseSocket)
@@ -209,7 +209,7 @@ func (m *maintenance) attempt(
 }
 
 // withoutTurns decides about a cleatd whose CheckTurn has failed. The command starts only if the
-// status shows that the machine has no member. One that does not respond may be restarting, and
+// status shows that no member runs here. One that does not respond may be restarting, and
 // then count for the turn of another.
 func (m *maintenance) withoutTurns(
 	ctx context.Context, member admin.AdminClient, cause error,
@@ -219,8 +219,8 @@ func (m *maintenance) withoutTurns(
 	case err == nil && own.GetAgent() != nil:
 		terminal.Note(m.cli, "this machine is an agent, so the command needs no turn")
 		return "", nil
-	case err == nil && own.GetClusterId() == 0:
-		terminal.Note(m.cli, "this machine has no cluster, so the command needs no turn")
+	case err == nil && own.GetClusterId() == 0: // it has no cluster, or waits for its repair
+		terminal.Note(m.cli, "this machine serves no cluster, so the command needs no turn")
 		return "", nil
 	case code == codes.Unavailable || code == codes.DeadlineExceeded:
 		return "this machine's member does not serve; cleatctl status says why", nil
@@ -263,7 +263,7 @@ func (m *maintenance) unlock() {
 }
 
 func (m *maintenance) command() *exec.Cmd {
-	cmd := exec.Command(m.cli.Args().First(), m.cli.Args().Tail()...)
+	cmd := exec.Command(m.cli.Args().Get(1), m.cli.Args().Slice()[2:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = m.cli.App.Reader, m.cli.App.Writer, m.cli.App.ErrWriter
 	return cmd
 }

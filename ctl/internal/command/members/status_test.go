@@ -247,3 +247,32 @@ func TestStatus_DoesNotReplaceTheLocalMember(t *testing.T) {
 		}
 	}
 }
+
+func TestStatus_SaysHowManyMoreVotersMayFail(t *testing.T) {
+	turn := func(s *admin.StatusResponse) {
+		s.Turn = &admin.Turn{Member: 2, Age: durationpb.New(time.Minute)}
+		s.Members[1].Status.Turn = &admin.Turn{Member: 2, Remains: "a shutdown is scheduled"}
+	}
+	for _, c := range []struct {
+		change     func(*admin.StatusResponse)
+		text, json string
+	}{
+		{func(*admin.StatusResponse) {}, "quorum        3 of 3 voters ready; 1 more may fail\n", "1"},
+		{func(s *admin.StatusResponse) { s.Members[1].Status = nil }, "2 of 3 voters ready; no more may fail\n", "0"},
+		{func(s *admin.StatusResponse) { s.Members[1].Status, s.Members[2].Status = nil, nil }, "1 of 3 voters ready; writes need 2\n", "-1"},
+		{turn, "3 of 3 voters ready, 1 in maintenance; no more may fail\n" +
+			"maintenance   two (2) has had the turn for 1m0s: a shutdown is scheduled\n", "0"},
+		{func(s *admin.StatusResponse) { turn(s); s.Members[1].Status = nil }, "2 of 3 voters ready; no more may fail\n" +
+			"maintenance   two (2) has had the turn for 1m0s: it is not back yet\n", "0"},
+	} {
+		s := threeMembers()
+		c.change(s)
+		socket := (&ctltest.Admin{Reports: s}).Open(t)
+		if _, stdout, _ := ctltest.Run(t, "status", "--socket", socket); !strings.Contains(stdout, c.text) {
+			t.Errorf("no %q in\n%s", c.text, stdout)
+		}
+		if _, stdout, _ := ctltest.Run(t, "status", "--socket", socket, "-w", "json"); !strings.Contains(stdout, `"mayFail":`+c.json+",") {
+			t.Errorf("mayFail is not %s in\n%s", c.json, stdout)
+		}
+	}
+}
