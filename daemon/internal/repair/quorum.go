@@ -6,6 +6,7 @@ import (
 	"context"
 	"strings"
 
+	"github.com/cleatd/cleat/daemon/internal/maintenance"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -34,6 +35,9 @@ import (
 //     C's successor nor grant B's repair, and an operator has to recover the cluster. With C still
 //     running as a voter, A and C would have been a quorum. Even while B runs, it cannot send the
 //     successor a checkpoint, because that reads all data.
+//
+//     A voter that has the turn for maintenance does not count, because it is about to stop. One
+//     that takes the turn after this check finds C corrupt or gone, and waits.
 //
 //  3. A majority of the remaining voters can commit now (raft.Node.Remove, which checks this for
 //     every removal, just before it proposes the new configuration).
@@ -78,14 +82,22 @@ func (s *Service) checkMajority(ctx context.Context, r Request) *Response {
 	if len(remaining) < minRemainingVoters {
 		return &tooFewVoters
 	}
+	holder := maintenance.Holder(s.Machine)
+	staying := withoutMember(remaining, holder)
+	if !isMajority(len(staying), len(remaining)) {
+		return &Response{
+			Reason: s.MemberName(holder) + " has the turn for maintenance, and the other voters are no majority",
+			Advice: "the repair continues once that turn has ended",
+		}
+	}
 	// The first survey reads no files. It spares the voters a pass if the repair must wait anyway.
 	surveys := []survey{
 		{trustsOlderVersions: true},
 		{trustsOlderVersions: true, pass: passBeforeRemoval(r.Member)},
 	}
 	for _, q := range surveys {
-		unhealthy := s.runSurvey(ctx, q, remaining)
-		healthy := len(remaining) - len(unhealthy)
+		unhealthy := s.runSurvey(ctx, q, staying)
+		healthy := len(staying) - len(unhealthy)
 		if !isMajority(healthy, len(remaining)) {
 			return &Response{
 				Reason: "the other voters are no healthy majority: " + strings.Join(unhealthy, ", "),
