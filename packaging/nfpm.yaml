@@ -38,6 +38,8 @@ contents:
   - { src: usr/lib/systemd/system/cleatd-net.socket, dst: /usr/lib/systemd/system/cleatd-net.socket }
   - { src: usr/lib/systemd/system/cleatctl-render.service, dst: /usr/lib/systemd/system/cleatctl-render.service }
   - { src: usr/lib/systemd/system/cleatctl-follow.service, dst: /usr/lib/systemd/system/cleatctl-follow.service }
+  - { src: usr/lib/systemd/system/cleatctl-reboot.service, dst: /usr/lib/systemd/system/cleatctl-reboot.service }
+  - { src: usr/lib/systemd/system/cleatctl-reboot.timer, dst: /usr/lib/systemd/system/cleatctl-reboot.timer }
   - { src: usr/lib/systemd/user/cleatctl-renew.service, dst: /usr/lib/systemd/user/cleatctl-renew.service }
   - { src: usr/lib/systemd/user/cleatctl-renew.timer, dst: /usr/lib/systemd/user/cleatctl-renew.timer }
   - { src: usr/lib/systemd/system-preset/50-cleat.preset, dst: /usr/lib/systemd/system-preset/50-cleat.preset }

@@ -48,7 +48,8 @@ for arch in "$@"; do
 	place() { # FILE PATH, with mode 644
 		install -D -m 644 "$1" "$root/$2"
 	}
-	for unit in cleatd.service cleatd.socket cleatd-net.socket cleatctl-render.service cleatctl-follow.service; do
+	for unit in cleatd.service cleatd.socket cleatd-net.socket cleatctl-render.service cleatctl-follow.service \
+		cleatctl-reboot.service cleatctl-reboot.timer; do
 		place packaging/systemd/$unit usr/lib/systemd/system/$unit
 	done
 	for unit in cleatctl-renew.service cleatctl-renew.timer; do

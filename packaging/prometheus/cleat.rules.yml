@@ -154,6 +154,16 @@ groups:
           summary: "A cleat member was removed for its repair, and is not back: the cluster tolerates fewer failures."
           description: "cleatctl status names the member and says what to do."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatrepairunfinished"
+      - alert: CleatMaintenanceTurnTooLong
+        # Only the leader counts: a member that is cut off does not learn that a turn has ended.
+        expr: |
+          max by (job) (cleat_maintenance_turn_seconds{job="cleat"}
+            and on (job, instance) etcd_server_is_leader == 1) > 1800
+        labels: {severity: warning}
+        annotations:
+          summary: "A cleat member has had the turn for maintenance for more than 30 minutes: the others cannot reboot."
+          description: "cleatctl status names the member and says why its turn has not ended."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmaintenanceturntoolong"
       - alert: CleatRefusedStart
         expr: max by (job, server_id, reason) (cleat_refused_starts{job="cleat"}) > 0
         labels: {severity: warning}

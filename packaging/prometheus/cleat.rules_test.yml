@@ -257,6 +257,24 @@ tests:
               summary: "A cleat member was removed for its repair, and is not back: the cluster tolerates fewer failures."
               description: "cleatctl status names the member and says what to do."
               runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatrepairunfinished"
+  - name: a turn lasts for 40 minutes, and a member that is cut off misses its end
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_is_leader{job="cleat", instance="a"}', values: '1x60'}
+      - {series: 'etcd_server_is_leader{job="cleat", instance="b"}', values: '0x60'}
+      - {series: 'cleat_maintenance_turn_seconds{job="cleat", instance="a"}', values: '1+60x40 0x19'}
+      - {series: 'cleat_maintenance_turn_seconds{job="cleat", instance="b"}', values: '1+60x60'}
+    alert_rule_test:
+      - {eval_time: 29m, alertname: CleatMaintenanceTurnTooLong, exp_alerts: []}
+      - eval_time: 31m
+        alertname: CleatMaintenanceTurnTooLong
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: warning}
+            exp_annotations:
+              summary: "A cleat member has had the turn for maintenance for more than 30 minutes: the others cannot reboot."
+              description: "cleatctl status names the member and says why its turn has not ended."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmaintenanceturntoolong"
+      - {eval_time: 45m, alertname: CleatMaintenanceTurnTooLong, exp_alerts: []}
   - name: five members, one down, then two
     interval: 1m
     input_series:

@@ -27,6 +27,8 @@ var expectedFiles = map[string]string{
 	"/usr/lib/systemd/system/cleatd-net.socket":          "-rw-r--r--",
 	"/usr/lib/systemd/system/cleatctl-render.service":    "-rw-r--r--",
 	"/usr/lib/systemd/system/cleatctl-follow.service":    "-rw-r--r--",
+	"/usr/lib/systemd/system/cleatctl-reboot.service":    "-rw-r--r--",
+	"/usr/lib/systemd/system/cleatctl-reboot.timer":      "-rw-r--r--",
 	"/usr/lib/systemd/user/cleatctl-renew.service":       "-rw-r--r--",
 	"/usr/lib/systemd/user/cleatctl-renew.timer":         "-rw-r--r--",
 	"/usr/lib/systemd/system-preset/50-cleat.preset":     "-rw-r--r--",

@@ -25,6 +25,7 @@ const unitsDir = "../../packaging/systemd"
 func TestUnits_PassSystemdAnalyze(t *testing.T) {
 	needProgram(t, "systemd-analyze", "systemd")
 	verifyUnits(t, "system", "cleatd.service", "cleatd.socket", "cleatd-net.socket", "cleatctl-render.service", "cleatctl-follow.service")
+	verifyUnits(t, "system", "cleatctl-reboot.service", "cleatctl-reboot.timer")
 	verifyUnits(t, "user", "cleatctl-renew.service", "cleatctl-renew.timer")
 }
 
