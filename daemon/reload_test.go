@@ -147,6 +147,9 @@ var effects = map[string]struct {
 	"repairs-per-day": {"5", func(r *reloadableMember) error {
 		return want(r.d.role.(*member).repairs.Settings.Config().RepairsPerDay, 5)
 	}},
+	"voters": {"3", func(r *reloadableMember) error {
+		return want(r.d.role.(*member).members.Settings.Config().Voters, 3)
+	}},
 	"metrics-users": {"5", func(r *reloadableMember) error {
 		return want(r.d.role.(*member).limits().MetricsUsers, 5) // and api: TestActivity_CountsForTheUserOfAToken
 	}},

@@ -57,6 +57,7 @@ type Config struct {
 
 	ClusterTokenFile      string // empty: the systemd credential cluster-token
 	OnRemoval             string // StopOnRemoval or RejoinOnRemoval
+	Voters                int    // 0: every member votes, except those of invite --learner
 	MaxRequestBytes       int64
 	MaxTxnOps             int64
 	WatchProgressInterval time.Duration
@@ -188,6 +189,7 @@ func (c *Config) problems() (found Problems) {
 	check(!filepath.IsAbs(c.Socket), "socket", "%q is not an absolute path", c.Socket)
 	check(len(c.Socket) > 107, "socket", "%q has %d bytes; the kernel allows at most 107", c.Socket, len(c.Socket))
 	check(c.OnRemoval != StopOnRemoval && c.OnRemoval != RejoinOnRemoval, "on-removal", "%q is neither %s nor %s", c.OnRemoval, StopOnRemoval, RejoinOnRemoval)
+	check(c.Voters < 0, "voters", "%d is negative", c.Voters)
 	check(c.MaxRequestBytes < 1<<10 || c.MaxRequestBytes > 32<<20, "max-request-bytes", "%d is not between 1024 and 33554432", c.MaxRequestBytes)
 	check(c.MaxTxnOps < 1 || c.MaxTxnOps > 1<<20, "max-txn-ops", "%d is not between 1 and 1048576", c.MaxTxnOps)
 	check(c.WatchProgressInterval < 100*time.Millisecond, "watch-progress-interval", "%v is less than 100ms", c.WatchProgressInterval)

@@ -40,7 +40,7 @@ func TestLoad_EverySettingFromEverySource(t *testing.T) {
 		"grpc-keepalive-min-time": "0", "grpc-keepalive-interval": "0", "grpc-keepalive-timeout": "0", "grpc-keepalive-idle-pings": "allow",
 		"trusted-ca-file": "/a,/b", "trusted-ca-users": "app-*,root", "client-crl-file": "/crl", "cert-file": "/c", "key-file": "/k", "tls-min-version": "1.2",
 		"advertise-client": "host:1", "cert-names": "lb,10.0.0.9",
-		"listen-peer": "[::1]:0", "listen-ca": "[::1]:0", "listen-metrics": "[::1]:0", "listen-agent": "web@[::1]:0", "join": "[::1]:2380", "token-file": "/t", "cluster-token-file": "/c", "on-removal": "rejoin",
+		"listen-peer": "[::1]:0", "listen-ca": "[::1]:0", "listen-metrics": "[::1]:0", "listen-agent": "web@[::1]:0", "join": "[::1]:2380", "token-file": "/t", "cluster-token-file": "/c", "on-removal": "rejoin", "voters": "3",
 		"log-level": "error", "max-request-bytes": "2048", "max-txn-ops": "9", "watch-progress-interval": "1s",
 		"election-timeout": "1s", "hash-interval": "0", "repairs-per-day": "0", "cert-ttl": "3s", "raft-log": "boltdb", "reserve-bytes": "0", "memory-bytes": "268435456",
 		"auth-token": "jwt,sign-method=HS256,priv-key=/k", "auth-token-ttl": "60", "bcrypt-cost": "4",

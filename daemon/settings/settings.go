@@ -60,6 +60,8 @@ func (s Setting) ReplacedBy() string { return renamed[s.Name] }
 // TOML returns the setting's value in c in the syntax of the configuration file.
 func (s Setting) TOML(c *Config) string {
 	switch p := s.field(c).(type) {
+	case *int:
+		return strconv.Itoa(*p)
 	case *int64:
 		return strconv.FormatInt(*p, 10)
 	case *time.Duration:
@@ -102,6 +104,7 @@ func All() []Setting {
 		{"token-file", OnFirstStart, "file with the token for join (default: the systemd credential join-token)", func(c *Config) any { return &c.TokenFile }},
 		{"cluster-token-file", OnReload, "file with 32 random bytes in base64, the same on all members: whoever has it may join without a join token (default: the systemd credential cluster-token)", func(c *Config) any { return &c.ClusterTokenFile }},
 		{"on-removal", OnRestart, "stop or rejoin: what a member does when it starts after its removal from the cluster; rejoin joins as a new member, by join and the cluster token, and moves its data aside (default: stop)", func(c *Config) any { return &c.OnRemoval }},
+		{"voters", OnReload, "number of voters that the cluster keeps: further members wait as learners, and replace a voter that leaves or stays silent; the same on all members (default: 0, every member votes)", func(c *Config) any { return &c.Voters }},
 		{"log-level", OnReload, "lowest level of messages to log: debug, info, warn or error (default: info)", func(c *Config) any { return &c.LogLevel }},
 		{"max-request-bytes", OnReload, "maximum size of a request in bytes (default: 1572864)", func(c *Config) any { return &c.MaxRequestBytes }},
 		{"max-txn-ops", OnReload, "maximum number of operations in a transaction (default: 128)", func(c *Config) any { return &c.MaxTxnOps }},

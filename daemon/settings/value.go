@@ -32,8 +32,14 @@ func (s Setting) Set(c *Config, v string) error {
 		*p = v
 	case *[]string:
 		*p = s.splitList(v)
+	case *int:
+		n, err := s.parseNumber(v, strconv.IntSize)
+		if err != nil {
+			return err
+		}
+		*p = int(n)
 	case *int64:
-		n, err := s.parseNumber(v)
+		n, err := s.parseNumber(v, 64)
 		if err != nil {
 			return err
 		}
@@ -99,8 +105,8 @@ func (s Setting) isPath() bool {
 }
 
 // parseNumber also reads the units of a setting in bytes or seconds.
-func (s Setting) parseNumber(v string) (int64, error) {
-	n, err := strconv.ParseInt(strings.ReplaceAll(v, "_", ""), 10, 64) // TOML allows 1_000
+func (s Setting) parseNumber(v string, bits int) (int64, error) {
+	n, err := strconv.ParseInt(strings.ReplaceAll(v, "_", ""), 10, bits) // TOML allows 1_000
 	switch {
 	case err == nil:
 		return n, nil
