@@ -42,6 +42,7 @@ type applier struct {
 
 	configurationIndex atomic.Uint64 // of the newest committed configuration
 	wasMember          bool          // a committed configuration contained this member
+	removed            bool          // a later one did not
 
 	// The buffers of ApplyBatch are reused.
 	entries     []Entry
@@ -130,6 +131,7 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 		a.lastApplied.Store(new(newest))
 	}
 	a.progress.advance(newest.Index)
+	a.notifyIfRemoved()
 	for _, g := range a.localGroups {
 		a.queue.complete(g.group, results[g.first:g.last], g.term)
 		a.load.Commits.Observe(time.Since(g.group.created))
@@ -178,6 +180,14 @@ func (a *applier) setConfiguration(c hraft.Configuration, index uint64) {
 	if _, listed := findServer(c.Servers, a.id); listed {
 		a.wasMember = true
 	} else if a.wasMember {
+		a.removed = true
+	}
+}
+
+// notifyIfRemoved follows the application of entries, so that Config.Removed finds in the machine
+// what the cluster has recorded before the removal.
+func (a *applier) notifyIfRemoved() {
+	if a.removed {
 		a.notifyRemoved()
 	}
 }
@@ -201,6 +211,7 @@ func (a *applier) Restore(token io.ReadCloser) error {
 	a.installed = meta.Index
 	a.last = storage.Position{Index: meta.Index, Term: meta.Term}
 	a.setConfiguration(meta.Configuration, meta.ConfigurationIndex)
+	a.notifyIfRemoved()
 	a.progress.advance(meta.Index)
 	a.lastApplied.Store(new(a.last))
 	return token.Close()

@@ -139,6 +139,7 @@ func (n *Node) openRaft() error {
 		n.applier.setConfiguration(m.Configuration, m.ConfigurationIndex)
 		n.applier.last = storage.Position{Index: m.Index, Term: m.Term}
 	}
+	n.applier.notifyIfRemoved()
 	if err := n.applier.locate(n.store.Log, applied); err != nil {
 		return storage.AsCorrupt(fmt.Errorf("raft: %w", err))
 	}
