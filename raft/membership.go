@@ -239,14 +239,19 @@ func (m *membership) changeAddress(
 	return add(s.ID, hraft.ServerAddress(address), after, enqueueTimeout(ctx)), 0, nil
 }
 
-// checkCaughtUp returns nil once a learner has acknowledged everything that is
-// committed now, within two election timeouts. The next commit may need its vote,
-// and a number of entries says nothing about their size. A learner that is down,
-// far behind or in need of a checkpoint is refused without waiting.
+// checkCaughtUp returns nil if a member is a learner that may be promoted now.
 func (m *membership) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 	if s.Suffrage == hraft.Voter {
 		return fmt.Errorf("%w: %s has a vote already", ErrWrongMember, s.ID)
 	}
+	return m.awaitCaughtUp(ctx, s)
+}
+
+// awaitCaughtUp returns nil once a member has acknowledged everything that is
+// committed now, within two election timeouts. The next commit may need its vote,
+// and a number of entries says nothing about their size. A member that is down,
+// far behind or in need of a checkpoint is refused without waiting.
+func (m *membership) awaitCaughtUp(ctx context.Context, s hraft.Server) error {
 	ctx, cancel := context.WithTimeout(ctx, m.lagTimeout())
 	defer cancel()
 	last, err := m.callNumber(ctx, memberOf(s.ID), callLastIndex, nil)
