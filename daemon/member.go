@@ -181,6 +181,7 @@ func (m *member) assemble() {
 		Listeners:    m.Listeners,
 		NewestFormat: m.NewestFormat,
 		Departure:    m.departure,
+		Incarnations: m.incarnations,
 		Logger:       m.Log,
 		// A new cluster creates its CA later.
 		Revoke: func(ctx context.Context, id uint64) error { return m.pki.RevokeMember(ctx, id) },
@@ -188,6 +189,7 @@ func (m *member) assemble() {
 
 		InRepair:        func() []state.Member { return repair.Absent(m.machine) },
 		CopiesAreIntact: func(ctx context.Context) bool { return m.repairs.CopiesAreIntact(ctx) },
+		TurnHolder:      func() uint64 { return maintenance.Holder(m.machine) },
 	})
 	m.exchange = incarnation.NewExchange(v, m.incarnations, m.Dir, m.Fail, m.Log)
 	m.detector = splitbrain.New(v, splitbrain.Config{

@@ -29,7 +29,7 @@ import (
 func (m *member) openPeers() {
 	m.wipeGuard = m.newWipeGuard()
 	m.adminServer = m.newAdminServer()
-	m.joins = membership.NewAdmission(m.members, m.pki, m.incarnations)
+	m.joins = membership.NewAdmission(m.members, m.pki)
 	m.repairs = repair.New(m.view, repair.Config{
 		Dir:          m.Dir,
 		Settings:     m.Settings,

@@ -16,7 +16,6 @@ import (
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/incarnation"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/peer"
@@ -27,13 +26,12 @@ import (
 // Admission decides who becomes a member. It is safe for concurrent use.
 type Admission struct {
 	*Service
-	authority    *pki.Authority
-	incarnations *incarnation.Table
+	authority *pki.Authority
 }
 
 // NewAdmission returns the admission of a member whose certificates are open.
-func NewAdmission(s *Service, authority *pki.Authority, incarnations *incarnation.Table) *Admission {
-	return &Admission{Service: s, authority: authority, incarnations: incarnations}
+func NewAdmission(s *Service, authority *pki.Authority) *Admission {
+	return &Admission{Service: s, authority: authority}
 }
 
 // rename is the advice for a machine whose name is taken.
@@ -199,7 +197,7 @@ func (a *Admission) CheckDiscovery(ctx context.Context, r *admin.DiscoverRequest
 }
 
 // LostAfter is how many election timeouts a member must have been silent before a machine
-// at another address replaces it. A restart is shorter.
+// at another address or a standby replaces it. A restart is shorter.
 const LostAfter = 30
 
 // removeLost removes a member that no longer runs. A namesake is a machine that has seen
@@ -217,7 +215,7 @@ func (a *Admission) removeLost(ctx context.Context, m state.Member, namesake boo
 		return status.Errorf(codes.AlreadyExists, "member %[1]s has the name %[2]q, and ran when this machine asked before: "+
 			rename+", or run cleatctl member remove %[1]s if this machine replaces it", hexid.Padded(m.ID), m.Name)
 	}
-	wait := LostAfter*a.Settings.Config().ElectionTimeout - a.incarnations.Silence(m.ID)
+	wait := LostAfter*a.Settings.Config().ElectionTimeout - a.Incarnations.Silence(m.ID)
 	if wait > 0 && (address == "" || !newcomerAt(ctx, address)) {
 		return status.Errorf(codes.Unavailable, "member %s has the name %q and may be restarting; "+
 			"this machine replaces it if it stays away for another %v",

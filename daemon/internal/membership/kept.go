@@ -141,12 +141,12 @@ func (s *Service) awaitCaughtUp(ctx context.Context) error {
 	}
 }
 
-// HasRole reports whether a member has the role that it joined for: it is a voter, or a permanent
-// learner. A future voter is a learner until it has caught up.
+// HasRole reports whether a member has the role that it joined for: it is a voter, a permanent
+// learner, or a standby for which no seat is free. A future voter is a learner until it has caught up.
 func (s *Service) HasRole(id uint64) bool {
 	m, listed := cluster.FindMember(s.Node.Members(), id)
 	record, _ := s.Machine.Member(id)
-	awaitsPromotion := m.Learner && !record.Learner
+	awaitsPromotion := m.Learner && !record.Learner && !s.isFull()
 	return listed && !awaitsPromotion
 }
 

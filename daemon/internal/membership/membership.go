@@ -10,6 +10,9 @@
 // with its token. Otherwise, adding a third member that never starts would cost a cluster
 // of two its fault tolerance.
 //
+// With the setting voters, further members wait as standbys, and the leader exchanges them for
+// voters that leave or stay silent. exchange.go has the safety argument.
+//
 // Package join is the other side of an [Admission]: the machine that asks for it.
 package membership
 
@@ -28,6 +31,7 @@ import (
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/incarnation"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/live"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -42,6 +46,7 @@ type Config struct {
 	Listeners    *listen.Set
 	NewestFormat uint32 // that this member reads
 	Departure    *Departure
+	Incarnations *incarnation.Table
 	Logger       *slog.Logger
 
 	// Revoke revokes a member's certificates.
@@ -52,6 +57,8 @@ type Config struct {
 	InRepair func() []state.Member
 	// CopiesAreIntact reports whether this member and every voter respond, and know of no corrupt file.
 	CopiesAreIntact func(ctx context.Context) bool
+	// TurnHolder returns the member that has the maintenance turn, or 0.
+	TurnHolder func() uint64
 }
 
 // Service is one member's part in the changes of membership. It implements etcd's
@@ -60,7 +67,7 @@ type Service struct {
 	cluster.View
 	Config
 
-	removalLock    sync.Mutex      // held by the leader while it removes a member
+	removalLock    sync.Mutex      // held by the leader while it removes a member or fills a seat
 	removals       context.Context // see CancelRemovals
 	cancelRemovals context.CancelFunc
 }

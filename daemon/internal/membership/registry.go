@@ -143,12 +143,13 @@ const (
 )
 
 // CompleteChanges promotes learners and finishes removals while this member
-// leads. Every change of the members is an entry in the log.
-func (s *Service) CompleteChanges(ctx context.Context) error {
+// leads in term. Every change of the members is an entry in the log.
+func (s *Service) CompleteChanges(ctx context.Context, term uint64) error {
 	for {
 		written := s.Node.LogWritten()
 		s.evictRemoved(ctx)
-		promoted, removed := s.promoteLearners(ctx), s.finishRemovals(ctx)
+		promoted := s.withdraw(ctx) && s.fillSeats(ctx, term)
+		removed := s.finishRemovals(ctx)
 		if promoted && removed {
 			select {
 			case <-ctx.Done():

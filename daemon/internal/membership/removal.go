@@ -35,6 +35,8 @@ import (
 //  5. It deletes the record, which makes the member's ID removed forever.
 //  6. It revokes the member's certificates.
 //
+// With the setting voters, a standby may be promoted before step 1; see exchange.go.
+//
 // If the leader stops after step 3, the next one finds a marked record whose member is not in the
 // configuration, and deletes it (finishRemovals).
 //
@@ -110,10 +112,11 @@ func (s *Service) askLeaderToRemove(ctx context.Context, m raft.Member) error {
 	removesRemoteLeader := m.ID == s.Node.Status().Leader && m.ID != s.Self
 	if removesRemoteLeader {
 		err := s.Node.TransferLeadership(ctx, 0)
-		if noOtherCanLead(err) {
+		switch {
+		case noOtherCanLead(err) && s.isFull(): // the leader may promote a standby, which then can
+		case noOtherCanLead(err):
 			return rpctypes.ErrGRPCUnhealthy
-		}
-		if err != nil {
+		case err != nil:
 			return err
 		}
 	}
@@ -137,9 +140,15 @@ func (s *Service) HandleRemoval(ctx context.Context, request []byte) ([]byte, er
 		return nil, fmt.Errorf("daemon: malformed removal request of %d bytes", len(request))
 	}
 	m := raft.Member{ID: binary.BigEndian.Uint64(request), Address: string(request[idBytes:])}
+	if err := s.seatSuccessor(ctx, m.ID); err != nil {
+		return nil, err
+	}
 	removed, err := s.RemoveAsLeader(ctx, m)
 	if err != nil {
 		return nil, err
+	}
+	if next := s.readSuccession(); !removed && next.Member == m.ID && s.isDue(next) {
+		return nil, fmt.Errorf("%w: the member is removed as soon as the other voters can commit without it", raft.ErrUnknown)
 	}
 	if !removed {
 		return []byte{removalLastQuorum}, nil
@@ -157,6 +166,12 @@ func (s *Service) RemoveAsLeader(ctx context.Context, m raft.Member) (removed bo
 	}
 	if m.ID == s.Self {
 		return false, s.handOverOwnRemoval(ctx)
+	}
+	if s.Machine.Removed(m.ID) && !slices.Contains(s.MemberIDs(), m.ID) {
+		return true, nil // its succession was finished first, and the member has the receipt of that
+	}
+	if err := s.clearExchanged(ctx, m.ID); err != nil {
+		return false, err
 	}
 	if err := s.markLeaving(ctx, m.ID); err != nil {
 		return false, err

@@ -51,7 +51,8 @@
 //  7. The stand-in joins with the token (package join). Package datadir moves the old data to
 //     kept/, and package daemon starts the successor.
 //  8. The successor catches up as a learner, and the leader promotes it (package membership),
-//     unless it replaces a permanent learner. Package divergence compares it with the others.
+//     unless it replaces a permanent learner, or a standby has taken the seat. Package divergence
+//     compares it with the others.
 //  9. The successor deletes the kept directory, or leaves it to an administrator (deletion.go).
 //
 // The messages are in protocol.go, and their gRPC service in rpc.go. status.go reports a repair

@@ -1,0 +1,22 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package membership
+
+import "testing"
+
+func TestSilence_BeginsAgainAfterOneSignOfLife(t *testing.T) {
+	var counts silences
+	for round := range LostAfter + 1 {
+		if counts.lasts(1, LostAfter) {
+			t.Fatalf("lost after %d rounds", round)
+		}
+		silent := []uint64{1, 2}
+		if round == 1 {
+			silent = silent[:1]
+		}
+		counts = counts.after(silent)
+	}
+	if !counts.lasts(1, LostAfter) || counts.lasts(2, LostAfter) {
+		t.Errorf("the counts are %v; only member 1 was silent in every round", counts)
+	}
+}
