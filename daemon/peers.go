@@ -70,7 +70,8 @@ func (m *member) openPeers() {
 		RegisterJoin:        func(r grpc.ServiceRegistrar) { join.Register(r); m.detector.Register(r, established) },
 		OnRefusedConnection: auditRefused(m.pki, listen.Peer),
 		OnStrayDial:         m.wipeGuard.NoteStrayDial,
-		OnRemoved:           func() { m.onRemoved(nil) },
+		OnRemoved:           func(exchanged bool) { m.onRemoved(nil, exchanged) },
+		WasExchanged:        func(id uint64) bool { return membership.WasExchanged(m.view.Machine, id) },
 		Supersedes:          m.detector.Supersedes,
 	}, m.Listeners.Borrow(listen.Peer)...)
 }
@@ -99,12 +100,16 @@ func (s peerServer) Dismiss(ctx context.Context, r *admin.DismissRequest) (*admi
 	if now := s.node.Status(); now.Leader != from || now.Replaying {
 		r.Receipt = nil // this member may have another history
 	}
-	s.onRemoved(r.Receipt)
+	s.onRemoved(r.Receipt, false) // the leader does not call a silent member
 	return new(admin.DismissResponse), nil
 }
 
-func (m *member) onRemoved(receipt []byte) {
-	if !m.faults.ignoreRemoval {
+func (m *member) onRemoved(receipt []byte, exchanged bool) {
+	switch {
+	case m.faults.ignoreRemoval:
+	case exchanged:
+		m.departure.BeginAsExchanged()
+	default:
 		m.departure.Begin(receipt)
 	}
 }

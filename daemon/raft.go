@@ -30,7 +30,7 @@ func (m *member) openRaft() error {
 	c.Bootstrap = m.machine.AppliedIndex() == 0 && m.Dir.Joined() == nil
 	c.ElectionTimeout, c.Registerer = m.Config().ElectionTimeout, m.Registry
 	c.HandleRequest, c.DigestAt = m.handleRequest, m.machine.DigestAt
-	c.Removed = func() { m.onRemoved(nil) }
+	c.Removed = func() { m.onRemoved(nil, membership.WasExchanged(m.machine, m.Dir.MemberID())) }
 	c.Fatal = func(err error) { m.Fail(noteDivergence(m.Dir, err, m.Log)) }
 	m.incarnations = incarnation.NewTable(m.Listeners.PeerAddress())
 	m.departure = membership.NewDeparture(m.Dir, m.machine, m.Settings, m.stopAfterRemoval, m.Log)
@@ -79,15 +79,20 @@ func (m *member) openRaft() error {
 	return m.checkSuperseded()
 }
 
-// stopAfterRemoval stops the removed member, or continues the repair that it has asked for.
+// stopAfterRemoval stops the removed member. It restarts one that has asked for its repair, or was exchanged.
 func (m *member) stopAfterRemoval(err error) {
 	m.departed.Do(func() {
 		// Unlike the note of the removal, the token is on disk by now.
-		if note, _ := m.Dir.ReadRepair(); note.Token == "" {
+		repair, _ := m.Dir.ReadRepair()
+		removal, _ := m.Dir.ReadRemoval()
+		switch {
+		case repair.Token != "":
+			m.RequestRestart(process.Restart{Reason: standin.RestartReason, Prepare: process.NoChange})
+		case removal != nil && removal.Exchanged:
+			m.RequestRestart(process.Rejoin())
+		default:
 			m.Fail(err)
-			return
 		}
-		m.RequestRestart(process.Restart{Reason: standin.RestartReason, Prepare: process.NoChange})
 	})
 }
 

@@ -18,21 +18,37 @@ import (
 // its own, pki.RemovalProtocol, which succeeds only for a removed member:
 //
 //	removed member   any other connection     -> refused: bad certificate
-//	removed member   pki.RemovalProtocol      -> accepted, one byte, closed
+//	removed member   pki.RemovalProtocol      -> accepted, one or two bytes, closed
 //
-// The byte is needed because in TLS 1.3 the dialing side learns only with its
+// The first byte is needed because in TLS 1.3 the dialing side learns only with its
 // first read that its certificate was accepted. The response counts because it
 // comes from a member of the cluster, as every dialed connection proves. A member
 // of an older version does not know the protocol and refuses it.
-const removalConfirmed = 1
+//
+// The second byte is sent only if the member was exchanged, and may join again. Older
+// versions neither send nor read it.
+const (
+	removalConfirmed = 1
+	removalExchanged = 1
+)
 
 // removalInterval throttles the removal queries, because a refused member
 // keeps trying to connect.
 const removalInterval = time.Second
 
-func confirmRemoval(c net.Conn) {
+func (t *Transport) confirmRemoval(c *conn) {
+	_, member := pki.ClaimedMember(c.Conn.(*tlsconn.Conn).ConnectionState()) // the handshake has verified it
+	if t.services.WasExchanged != nil && t.services.WasExchanged(member) {
+		respond(c.Conn, removalConfirmed, removalExchanged)
+		return
+	}
+	respond(c.Conn, removalConfirmed)
+}
+
+// respond sends a response in one TLS record, so that it arrives whole or not at all.
+func respond(c net.Conn, response ...byte) {
 	_ = c.SetDeadline(time.Now().Add(handshakeTimeout)) // the next line fails if this does
-	_, _ = c.Write([]byte{removalConfirmed})            // the member asks again if it is lost
+	_, _ = c.Write(response)                            // the member asks again if it is lost
 	_ = c.Close()
 }
 
@@ -50,8 +66,8 @@ func (t *Transport) learnRemoval() {
 	for {
 		select {
 		case by := <-t.refusedBy:
-			if t.removedAccordingTo(by) {
-				t.services.OnRemoved()
+			if removed, exchanged := t.removedAccordingTo(by); removed {
+				t.services.OnRemoved(exchanged)
 				return
 			}
 		case <-t.lifetime.Done():
@@ -63,22 +79,25 @@ func (t *Transport) learnRemoval() {
 	}
 }
 
-func (t *Transport) removedAccordingTo(by peerAddress) bool {
+func (t *Transport) removedAccordingTo(by peerAddress) (removed, exchanged bool) {
 	ctx, cancel := context.WithTimeout(t.lifetime, dialTimeout)
 	defer cancel()
 	c, err := t.dial(ctx, by.member, by.address, pki.RemovalProtocol)
 	if err != nil {
-		return false // it is away, or of an older version
+		return false, false // it is away, or of an older version
 	}
 	defer func() { _ = c.Close() }() // nothing was sent
-	return c.Conn.(*tlsconn.Conn).ConnectionState().NegotiatedProtocol == pki.RemovalProtocol && confirmed(c)
+	if c.Conn.(*tlsconn.Conn).ConnectionState().NegotiatedProtocol != pki.RemovalProtocol {
+		return false, false
+	}
+	return readConfirmation(c)
 }
 
-func confirmed(c net.Conn) bool {
+func readConfirmation(c net.Conn) (confirmed, exchanged bool) {
 	_ = c.SetDeadline(time.Now().Add(dialTimeout)) // the read fails if this does
-	response := make([]byte, 1)
+	response := make([]byte, 2)
 	n, _ := c.Read(response) // an error is a refusal: this member was not removed
-	return n == 1 && response[0] == removalConfirmed
+	return n > 0 && response[0] == removalConfirmed, n > 1 && response[1] == removalExchanged
 }
 
 // ConfirmsRecovery asks a member that now shows another cluster's certificate whether it
@@ -99,7 +118,11 @@ func (t *Transport) ConfirmsRecovery(ctx context.Context, address string, config
 	}
 	defer func() { _ = raw.Close() }() // nothing was sent
 	c := tls.Client(raw, config)
-	return c.HandshakeContext(ctx) == nil && c.ConnectionState().NegotiatedProtocol == pki.RecoveryProtocol && confirmed(c)
+	if c.HandshakeContext(ctx) != nil || c.ConnectionState().NegotiatedProtocol != pki.RecoveryProtocol {
+		return false
+	}
+	confirmed, _ := readConfirmation(c)
+	return confirmed
 }
 
 // confirmRecovery responds to a member of the cluster from which this one was recovered.
@@ -109,5 +132,5 @@ func (t *Transport) confirmRecovery(c *conn) {
 		_ = c.raw.Close() // that is the refusal
 		return
 	}
-	confirmRemoval(c.Conn)
+	respond(c.Conn, removalConfirmed)
 }

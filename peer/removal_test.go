@@ -38,8 +38,20 @@ func TestRemoval_BelievedOnlyFromAMember(t *testing.T) {
 		"a stranger":                    {dismissive{&identity{authority: newAuthority(t), t: t, member: 2, life: time.Hour}}, false},
 	} {
 		_, address := startWith(t, c.at, Services{HandleCall: echo})
-		if got := one.removedAccordingTo(peerAddress{2, address}); got != c.want {
+		if got, _ := one.removedAccordingTo(peerAddress{2, address}); got != c.want {
 			t.Errorf("%s: %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestRemoval_SaysWhetherTheMemberWasExchanged(t *testing.T) {
+	ca := newAuthority(t)
+	one, _ := start(t, &identity{authority: ca, t: t, member: 1, life: time.Hour}, echo)
+	two := dismissive{&identity{authority: ca, t: t, member: 2, life: time.Hour}}
+	for _, want := range []bool{false, true} {
+		_, address := startWith(t, two, Services{HandleCall: echo, WasExchanged: func(id uint64) bool { return id == 1 && want }})
+		if removed, exchanged := one.removedAccordingTo(peerAddress{2, address}); !removed || exchanged != want {
+			t.Errorf("removed %v, exchanged %v; want true, %v", removed, exchanged, want)
 		}
 	}
 }

@@ -72,8 +72,10 @@ type Services struct {
 	// here. Nothing authenticates it. It must not block, and may be nil.
 	OnStrayDial func(remote string)
 	// OnRemoved is called when another member says that the cluster has removed
-	// this one. It may be nil.
-	OnRemoved func()
+	// this one. exchanged is that member's result of WasExchanged. It may be nil.
+	OnRemoved func(exchanged bool)
+	// WasExchanged reports whether a removed member may join again. If nil, none may.
+	WasExchanged func(member uint64) bool
 	// Supersedes decides whether a member of the cluster from which this one was
 	// recovered is told so. If nil, it is not.
 	Supersedes func(cluster, member uint64, remote string) bool
@@ -209,7 +211,7 @@ func (t *Transport) handOff(raw net.Conn) {
 	}
 	switch c.protocol {
 	case pki.RemovalProtocol:
-		confirmRemoval(c.Conn)
+		t.confirmRemoval(c)
 	case pki.RecoveryProtocol:
 		t.confirmRecovery(c)
 	case raftProtocol:

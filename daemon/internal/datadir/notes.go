@@ -149,6 +149,10 @@ type Removal struct {
 	// that has the same receipt has the member's whole history; see package membership.
 	Receipt []byte `json:"receipt,omitempty"`
 
+	// Exchanged is set if the cluster has removed the member for its silence. It then joins
+	// again, whatever on-removal says.
+	Exchanged bool `json:"exchanged,omitempty"`
+
 	// Recovering is set once a recovery has begun: this may be the last copy, so the
 	// member does not rejoin. The recovery's last step, SetCluster, invalidates the note.
 	Recovering bool `json:"recovering,omitempty"`

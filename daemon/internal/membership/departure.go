@@ -55,15 +55,20 @@ func NewDeparture(
 // The note has the receipt, which later permits deleting this member's data; see kept.go. So the
 // caller passes only a receipt from the leader that this member follows. If it passes nil, Begin
 // uses the receipt that this member has applied, if any.
-func (d *Departure) Begin(receipt []byte) {
+func (d *Departure) Begin(receipt []byte) { d.begin(receipt, false) }
+
+// BeginAsExchanged is Begin for a member that was removed for its silence, and is to join again.
+func (d *Departure) BeginAsExchanged() { d.begin(nil, true) }
+
+func (d *Departure) begin(receipt []byte, exchanged bool) {
 	begunBefore := d.removed.Swap(true)
 	if begunBefore {
 		return
 	}
-	if receipt == nil {
+	if receipt == nil && !exchanged {
 		receipt = receiptOf(d.machine, d.dir.MemberID())
 	}
-	removal := datadir.Removal{Addresses: d.OtherAddresses(), Receipt: receipt}
+	removal := datadir.Removal{Addresses: d.OtherAddresses(), Receipt: receipt, Exchanged: exchanged}
 	if err := d.dir.NoteRemoval(removal); err != nil {
 		d.log.Warn("cannot record that this member was removed; it asks the others again at the next start",
 			"cause", err)

@@ -24,6 +24,9 @@ type Restart struct {
 // NoChange is the Prepare of a restart that leaves the data directory as it is.
 func NoChange() error { return nil }
 
+// Rejoin returns the restart of a member that has noted its exchange.
+func Rejoin() Restart { return Restart{Reason: "joining again after an exchange", Prepare: NoChange} }
+
 // RequestRestart asks for a restart, and does not wait for it. It returns false, and drops the
 // request, if another restart is pending.
 func (p *Process) RequestRestart(next Restart) (queued bool) {

@@ -77,7 +77,10 @@ func (s *StandIn) peerServices() peer.Services {
 			partial.Register(r, admin.Entry_ServiceDesc, admin.UnimplementedEntryServer{}, unavailable)
 			splitbrain.RegisterCorrupt(r)
 		},
-		OnRemoved: s.markRemoved,
+		OnRemoved: func(exchanged bool) {
+			s.exchanged.Store(exchanged)
+			s.markRemoved()
+		},
 	}
 }
 

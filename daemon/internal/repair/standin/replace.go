@@ -57,6 +57,10 @@ func (s *StandIn) run(ctx context.Context) error {
 	// A member stores the token before the leader removes it for its repair. So if there is no
 	// token, an administrator has removed the member, and the machine must not return on its own.
 	token, err := join.ParseToken(note.Token)
+	if err != nil && s.exchanged.Load() {
+		s.tasks.RequestRestart(process.Rejoin())
+		return nil
+	}
 	if err != nil {
 		return s.tasks.Dir.RemovedError()
 	}
@@ -140,7 +144,7 @@ func (s *StandIn) noteRemoval() error {
 	if existing != nil || err != nil {
 		return err
 	}
-	return s.tasks.Dir.NoteRemoval(datadir.Removal{Addresses: otherAddresses(s.tasks.Process)})
+	return s.tasks.Dir.NoteRemoval(datadir.Removal{Addresses: otherAddresses(s.tasks.Process), Exchanged: s.exchanged.Load()})
 }
 
 // joinAsSuccessor takes steps 2 and 3.

@@ -54,6 +54,7 @@ type StandIn struct {
 	// so that either interrupts the requests of step 1.
 	removed     context.Context
 	markRemoved context.CancelFunc
+	exchanged   atomic.Bool // the removal was for the member's silence; set before markRemoved
 
 	waiting atomic.Pointer[repair.Response] // why the repair does not proceed; never nil
 
