@@ -187,6 +187,12 @@ func (d *Daemon) start(ctx context.Context, mayJoin bool) error {
 	if facts.State() == lifecycle.Repairing {
 		return d.startRepair(ctx, nil)
 	}
+	if facts.State() == lifecycle.Removed && facts.Exchanged { // the previous run has learned it
+		if err := d.process.Joiner.AtStart(ctx); err != nil {
+			return err
+		}
+		return d.start(ctx, false)
+	}
 	tasks, run := d.startTasks(ctx)
 	if facts.State().IsAgent() {
 		a := &agentRole{tasks: tasks}

@@ -25,6 +25,7 @@ func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
 	}
 	if removal != nil {
 		f.Removed = true
+		f.Exchanged = removal.Exchanged
 		f.Peers = removal.Addresses
 		f.RemovalSuspended = removal.Recovering || raft.IsRecovering(log) // older versions do not set Recovering
 

@@ -27,7 +27,7 @@ import (
 )
 
 // Three kinds of machines join at their start, as the settings say: a new one, one that
-// has run alone and stored nothing, and a removed member with on-removal = "rejoin".
+// has run alone and stored nothing, and a removed member that was exchanged or has on-removal = "rejoin".
 // Their data stays in place until a cluster has admitted them.
 
 // CheckState refuses a member that may neither join nor run, before the start waits for an address.
@@ -37,7 +37,7 @@ func (j *Joiner) CheckState() error {
 		return err
 	}
 	s := f.State()
-	staysRemoved := s == lifecycle.Removed && j.settings.Config().OnRemoval != settings.RejoinOnRemoval
+	staysRemoved := s == lifecycle.Removed && !j.rejoins(f)
 	if staysRemoved || s == lifecycle.RemovedRecovering || s == lifecycle.Outdated {
 		return j.advisor().Refusal(f)
 	}
@@ -53,7 +53,7 @@ func (j *Joiner) AtStart(ctx context.Context) error {
 	}
 	switch s := f.State(); {
 	case s == lifecycle.Removed:
-		return j.rejoin(ctx, f.Peers)
+		return j.rejoin(ctx, f)
 	case f.Blank, s == lifecycle.LoggedOut && j.CanJoinOthers():
 		return j.FromSettings(ctx)
 	}
@@ -75,10 +75,15 @@ func (j *Joiner) FromSettings(ctx context.Context) error {
 	})
 }
 
-// rejoin makes a removed member a new one, if the settings say so. It also asks the
-// members that it knew, and never founds a cluster.
-func (j *Joiner) rejoin(ctx context.Context, peers []string) error {
-	if j.settings.Config().OnRemoval != settings.RejoinOnRemoval {
+// rejoins reports whether a removed member joins again by itself.
+func (j *Joiner) rejoins(f lifecycle.Facts) bool {
+	return f.Exchanged || j.settings.Config().OnRemoval == settings.RejoinOnRemoval
+}
+
+// rejoin makes a removed member a new one, if it was exchanged or the settings say so. It also
+// asks the members that it knew, and never founds a cluster.
+func (j *Joiner) rejoin(ctx context.Context, f lifecycle.Facts) error {
+	if !j.rejoins(f) {
 		return j.dir.RemovedError()
 	}
 	var t pki.ClusterToken
@@ -89,6 +94,10 @@ func (j *Joiner) rejoin(ctx context.Context, peers []string) error {
 	if err == nil && len(addresses) == 0 {
 		err = errors.New("join names no member")
 	}
+	if err != nil && f.Exchanged {
+		return fmt.Errorf("%w; it was silent for too long, and would join again by itself with join and a cluster token: %w",
+			j.dir.RemovedError(), err)
+	}
 	if err != nil {
 		return fmt.Errorf("%w; on-removal = %q does that with join and a cluster token: %w",
 			j.dir.RemovedError(), settings.RejoinOnRemoval, err)
@@ -98,7 +107,7 @@ func (j *Joiner) rejoin(ctx context.Context, peers []string) error {
 	}
 	j.log.Warn("the cluster has removed this member: joining again as a new one",
 		"cluster", hexid.Padded(j.dir.ClusterID()), "member", hexid.Padded(j.dir.MemberID()))
-	known := slices.DeleteFunc(peers, func(a string) bool { return slices.Contains(addresses, a) })
+	known := slices.DeleteFunc(f.Peers, func(a string) bool { return slices.Contains(addresses, a) })
 	return j.joinOrFound(ctx, t, slices.Concat(addresses, known), "")
 }
 

@@ -59,6 +59,7 @@ type Facts struct {
 	Blank     bool   // nothing has run here or joined a cluster, so the machine may join one
 
 	Removed          bool
+	Exchanged        bool     // the removal was for the member's silence, so it joins again
 	RemovalSuspended bool     // the recovery of the removed member has begun
 	RepairToken      bool     // the removed member has a token for its successor
 	Peers            []string // the addresses of the other members at the removal

@@ -89,7 +89,8 @@ var Table = [...]Row{
 		When: "`removed` exists: the cluster has removed the member.",
 		WayOut: "Run `cleatd join` with the arguments that `cleatctl invite` prints on a member. " +
 			"A running member exits at its removal. " +
-			"With `on-removal = \"rejoin\"`, `join` and a cluster token, its next start joins by itself.",
+			"With `on-removal = \"rejoin\"`, `join` and a cluster token, its next start joins by itself. " +
+			"A member that was exchanged for its silence does so at once, whatever `on-removal` says.",
 	},
 	Outdated: {
 		Name: "outdated", mode: refuse, holds: func(f Facts) bool { return f.Outdated && !f.Blank },
