@@ -2992,6 +2992,7 @@ type StatusResponse struct {
 	Agent *Agent `protobuf:"bytes,40,opt,name=agent,proto3" json:"agent,omitempty"`
 	// turn is missing if no member has the turn for maintenance, as far as this one knows.
 	Turn          *Turn `protobuf:"bytes,41,opt,name=turn,proto3" json:"turn,omitempty"`
+	Voters        int64 `protobuf:"varint,42,opt,name=voters,proto3" json:"voters,omitempty"` // this member's setting; 0: every member may vote
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3262,6 +3263,13 @@ func (x *StatusResponse) GetTurn() *Turn {
 		return x.Turn
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetVoters() int64 {
+	if x != nil {
+		return x.Voters
+	}
+	return 0
 }
 
 // DataFormat tells whether a downgrade is still possible. The cluster upgrades its format
@@ -7684,7 +7692,7 @@ const file_admin_proto_rawDesc = "" +
 	"\alearner\x18\x05 \x01(\bR\alearner\"C\n" +
 	"\rStatusRequest\x12\x18\n" +
 	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
-	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xe0\v\n" +
+	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xf8\v\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -7726,7 +7734,8 @@ const file_admin_proto_rawDesc = "" +
 	"dataFormat\x121\n" +
 	"\x14unrestricted_network\x18% \x01(\bR\x13unrestrictedNetwork\x12+\n" +
 	"\x05agent\x18( \x01(\v2\x15.cleat.admin.v1.AgentR\x05agent\x12(\n" +
-	"\x04turn\x18) \x01(\v2\x14.cleat.admin.v1.TurnR\x04turn\"|\n" +
+	"\x04turn\x18) \x01(\v2\x14.cleat.admin.v1.TurnR\x04turn\x12\x16\n" +
+	"\x06voters\x18* \x01(\x03R\x06voters\"|\n" +
 	"\n" +
 	"DataFormat\x12\x18\n" +
 	"\acurrent\x18\x01 \x01(\rR\acurrent\x12\x12\n" +

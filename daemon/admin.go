@@ -48,6 +48,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 			s.Kept = membership.KeptData(m.Dir, m.machine)
 			s.OtherClusters = m.detector.List()
 			s.Superseded = m.facts.Superseded
+			s.Voters = int64(m.Config().Voters)
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Status()
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.ReloadFailure()
 			s.Trust, s.Notices = m.port.Digest(), m.notices()

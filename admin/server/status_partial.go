@@ -27,7 +27,7 @@ func partial(s *admin.StatusResponse) *admin.StatusResponse {
 		Partial: true, Version: s.Version, ClusterId: s.ClusterId, MemberId: s.MemberId, Name: s.Name,
 		Raft: s.Raft, Database: s.Database, Space: s.Space, Alarms: s.Alarms, Certificates: s.Certificates,
 		Started: s.Started, Time: s.Time, Metrics: s.Metrics, Trust: s.Trust, ClientTls: s.ClientTls, Corrupt: s.Corrupt,
-		DataFormat: s.DataFormat, UnrestrictedNetwork: s.UnrestrictedNetwork, Turn: s.Turn,
+		DataFormat: s.DataFormat, UnrestrictedNetwork: s.UnrestrictedNetwork, Turn: s.Turn, Voters: s.Voters,
 	}
 	const why = "cleatctl status on its machine shows why"
 	if b := s.Backups; b != nil {

@@ -352,15 +352,6 @@ func differences(s *admin.StatusResponse, value func(*admin.StatusResponse) stri
 	return strings.Join(each, "; ")
 }
 
-func (f *Findings) voters(s *admin.StatusResponse) {
-	if n := len(votersOf(s)); n > 0 && n%2 == 0 && s.GetRaft().GetLeader() != 0 {
-		f.add(Warning, "voters", "add another member (cleatctl invite), or remove one",
-			"the cluster has an even number of voters: "+
-				"with %d of the %d down it has no quorum, whereas %d voters would still have one",
-			n/2, n, n+1)
-	}
-}
-
 func adviseAgent(a *admin.Agent, now time.Time) Findings {
 	const logInAgain = "log in again: cleatctl login --agent, " +
 		"with a new token from cleatctl token create --client NAME on a member"
