@@ -344,14 +344,14 @@ func (p *joinPosition) advance(s *admin.StatusResponse) bool {
 }
 
 // caughtUp reports whether a joining member has caught up. A future voter has when the
-// leader has promoted it. A member that stays a learner is compared with the leader's commit
-// index.
+// leader has promoted it. A member that stays a learner, for good or as a standby, is compared
+// with the leader's commit index.
 func caughtUp(s *admin.StatusResponse) bool {
 	self, leader := cluster.Member(s, s.GetMemberId()), cluster.Member(s, s.GetRaft().GetLeader())
 	if self == nil || leader == nil {
 		return false // it has not applied its own admission yet, or there is no leader
 	}
-	if !self.GetLearnerForGood() {
+	if !self.GetLearnerForGood() && !s.IsFull() {
 		return !s.GetRaft().GetLearner()
 	}
 	return leader.GetStatus() != nil && s.GetRaft().GetApplied() >= leader.GetStatus().GetRaft().GetCommit()

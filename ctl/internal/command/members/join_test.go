@@ -264,3 +264,16 @@ func TestTokenList_AndRevoke(t *testing.T) {
 		t.Errorf("%q, %q", stdout, stderr)
 	}
 }
+
+func TestJoin_WaitsForAVoteOnlyIfASeatIsFree(t *testing.T) {
+	for seats, want := range map[int64]bool{0: false, 1: true, 2: false} {
+		leader := &admin.StatusResponse{MemberId: 1, Voters: seats, Raft: &admin.Raft{Leader: 1, Commit: 7}}
+		own := &admin.StatusResponse{
+			MemberId: 2, Raft: &admin.Raft{Leader: 1, Learner: true, Applied: 7},
+			Members: []*admin.MemberStatus{{Id: 1, Status: leader}, {Id: 2, Learner: true}},
+		}
+		if got := caughtUp(own); got != want {
+			t.Errorf("with one voter and voters = %d at the leader: %v, want %v", seats, got, want)
+		}
+	}
+}
