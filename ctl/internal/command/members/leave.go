@@ -259,6 +259,9 @@ func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
 
 // expectsSpare reports whether the cluster is to have a quorum without one of its voters.
 func (q *quorumWatch) expectsSpare(own *admin.StatusResponse, pods int) bool {
+	if seats := own.Seats(); seats > 0 && seats < admin.FewestWithSpare { // its standbys will not add a voter
+		return false
+	}
 	if pods != math.MaxInt {
 		learners := 0 // their pods will never vote
 		for _, m := range own.GetMembers() {

@@ -184,6 +184,7 @@ func memberRemoveCommand() *cli.Command {
 		ArgsUsage: "NAME|ID",
 		Description: `Its certificate is revoked and its ID is never reused. The request is refused if the
 remaining members would have no quorum. To add a replacement, run "cleatctl invite" next.
+With the setting "voters", a standby takes the seat of a voter.
 
 ` + lastOlderMemberHelp + `
 
@@ -257,7 +258,8 @@ func memberPromoteCommand() *cli.Command {
 		Usage:     "Promote a learner to a voting member",
 		ArgsUsage: "NAME|ID",
 		Description: `Members that join are promoted automatically once they have caught up, unless they
-were invited with --learner.
+were invited with --learner, or the cluster has as many voters as the setting "voters"
+names. This command ignores that setting.
 
 Example:
   cleatctl member promote three`,
