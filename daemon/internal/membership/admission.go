@@ -98,6 +98,9 @@ func (a *Admission) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 	if err := a.Node.AwaitReadIndex(ctx); err != nil {
 		return nil, status.Errorf(codes.Unavailable, "the cluster cannot add a member now: %v", err)
 	}
+	if a.Machine.Removed(id) && WasExchanged(a.Machine, id) { // a refusal would stop it before it has learned that
+		return nil, status.Errorf(codes.Unavailable, "member %s was exchanged", hexid.Padded(id))
+	}
 	if a.Machine.Removed(id) {
 		return nil, status.Errorf(codes.PermissionDenied, "member %s was removed from the cluster: "+
 			"stop it, and run cleatd join with the arguments that cleatctl invite prints",
