@@ -39,6 +39,7 @@ type cluster struct {
 	catchUp      time.Duration // that members may need for these, under the faults that stay
 	renewed      time.Duration // when members have replaced what they issued by a wrong clock
 	fleet        fleet
+	seats        *seats // nil: the setting voters is not set
 	pressure     pressure
 	corrupted    *machine // whose data the simulator changes
 	tie          tie
@@ -78,7 +79,7 @@ func newCluster(p *plan, log io.Writer) *cluster {
 	if p.certificateLife > 0 {
 		c.settings["cert-ttl"] = p.certificateLife.String()
 	}
-	for _, state := range slices.Concat(rareStates, corruptionStates, spaceStates, backupStates, chainStates, disasterStates, fleetStates, repairStates, revocationStates, siteStates, consensus.States, workload.States) {
+	for _, state := range slices.Concat(rareStates, corruptionStates, spaceStates, backupStates, chainStates, disasterStates, fleetStates, repairStates, seatStates, revocationStates, siteStates, consensus.States, workload.States) {
 		c.report.Reached[state] = 0
 	}
 	p.space.configure(c.settings)
@@ -102,6 +103,7 @@ func (c *cluster) run() {
 		c.playFork()
 		return
 	}
+	c.limitSeats()
 	c.openSite()
 	c.limitSpace()
 	c.workload.Start()

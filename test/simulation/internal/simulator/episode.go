@@ -43,6 +43,7 @@ func (c *cluster) play(e episode) {
 	}
 	c.publishAddresses(c.members(), d)
 	c.awaitJobs()
+	c.settleSeats()
 	c.checkSpace()
 	c.checkRecovery()
 	c.checkMemberList()

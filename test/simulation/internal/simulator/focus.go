@@ -15,6 +15,7 @@ var (
 	onFleet  = &focus{"fleet", focusOnFleet}
 	onSpace  = &focus{"space", focusOnSpace}
 	onRepair = &focus{"repair", focusOnRepair}
+	onSeats  = &focus{"seats", focusOnSeats}
 	areas    = []*focus{
 		{"raft", focusOnRaft}, {"clients", focusOnClients}, {"watches", focusOnWatches}, {"storage", focusOnStorage},
 		onFleet, {"disasters", focusOnDisasters}, onSpace, {"endurance", focusOnEndurance},
@@ -22,7 +23,7 @@ var (
 	mixed = &focus{"mixed", mixAll}
 
 	// Cheap runs get more turns, so that the areas get similar shares of the CPU time.
-	turns = slices.Concat([]*focus{onFleet, mixed, onFleet}, areas, []*focus{onFleet, onSpace, onFleet, onRepair}, areas, []*focus{onFleet})
+	turns = slices.Concat([]*focus{onFleet, mixed, onFleet}, areas, []*focus{onFleet, onSpace, onFleet, onRepair}, areas, []*focus{onFleet, onSeats})
 )
 
 // chooseFocus also returns how many smaller seeds have the same focus. A run that must

@@ -48,6 +48,7 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 	p.checkDurableAtOpen(&c)
 	m.watchOverwrites(&c)
 	m.watchAppends(&c)
+	m.watchSeats(&c)
 	node, err := raft.Open(c, observed)
 	if err != nil {
 		return nil, err

@@ -25,6 +25,7 @@ type plan struct {
 	disasters                []disaster
 	leftOut                  map[int]bool // numbers of faults
 	voters, learners, agents int
+	seats                    int           // the setting voters; zero: it is not set
 	timeout                  time.Duration // of elections; the unit of all faults' times
 	drift                    float64       // by how much a clock may be fast or slow
 	oldFormat                uint32        // of the version with which members begin; zero: the newest
