@@ -28,6 +28,7 @@ const (
 	Admin_CreateStepToken_FullMethodName   = "/cleat.admin.v1.Admin/CreateStepToken"
 	Admin_ListTokens_FullMethodName        = "/cleat.admin.v1.Admin/ListTokens"
 	Admin_RevokeToken_FullMethodName       = "/cleat.admin.v1.Admin/RevokeToken"
+	Admin_Init_FullMethodName              = "/cleat.admin.v1.Admin/Init"
 	Admin_Join_FullMethodName              = "/cleat.admin.v1.Admin/Join"
 	Admin_Recover_FullMethodName           = "/cleat.admin.v1.Admin/Recover"
 	Admin_DeleteKept_FullMethodName        = "/cleat.admin.v1.Admin/DeleteKept"
@@ -76,9 +77,13 @@ type AdminClient interface {
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
 	// RevokeToken revokes a token.
 	RevokeToken(ctx context.Context, in *RevokeTokenRequest, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
-	// Join makes this member, which must be the only one of its cluster and have
-	// no data, join the cluster of the token. It returns once that cluster has
-	// admitted the member.
+	// Init creates a cluster on a machine that has none, with a new ID, CA and
+	// cluster key. It returns when that is decided; then the member starts. On a
+	// member it changes nothing.
+	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
+	// Join makes this machine a member of the token's cluster. If it has a member
+	// already, that must be the only one of its cluster and have no data. The call
+	// returns once the cluster has admitted the machine.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
 	// Recover turns this member, whose cluster has permanently lost its majority,
 	// into a new cluster with all of its data. It returns what the recovery will
@@ -135,8 +140,8 @@ type AdminClient interface {
 	// RemoveAgentAccess ends what LogInAgent has given to a user or group of the
 	// machine.
 	RemoveAgentAccess(ctx context.Context, in *RemoveAgentAccessRequest, opts ...grpc.CallOption) (*RemoveAgentAccessResponse, error)
-	// LogOutAgent deletes an agent's certificates and keys. The agent then refuses
-	// all requests for keys until a login or a join.
+	// LogOutAgent deletes an agent's certificates and keys. The machine then has
+	// no cluster.
 	LogOutAgent(ctx context.Context, in *LogOutAgentRequest, opts ...grpc.CallOption) (*LogOutAgentResponse, error)
 }
 
@@ -212,6 +217,16 @@ func (c *adminClient) RevokeToken(ctx context.Context, in *RevokeTokenRequest, o
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RevokeTokenResponse)
 	err := c.cc.Invoke(ctx, Admin_RevokeToken_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(InitResponse)
+	err := c.cc.Invoke(ctx, Admin_Init_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -462,9 +477,13 @@ type AdminServer interface {
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
 	// RevokeToken revokes a token.
 	RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error)
-	// Join makes this member, which must be the only one of its cluster and have
-	// no data, join the cluster of the token. It returns once that cluster has
-	// admitted the member.
+	// Init creates a cluster on a machine that has none, with a new ID, CA and
+	// cluster key. It returns when that is decided; then the member starts. On a
+	// member it changes nothing.
+	Init(context.Context, *InitRequest) (*InitResponse, error)
+	// Join makes this machine a member of the token's cluster. If it has a member
+	// already, that must be the only one of its cluster and have no data. The call
+	// returns once the cluster has admitted the machine.
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
 	// Recover turns this member, whose cluster has permanently lost its majority,
 	// into a new cluster with all of its data. It returns what the recovery will
@@ -521,8 +540,8 @@ type AdminServer interface {
 	// RemoveAgentAccess ends what LogInAgent has given to a user or group of the
 	// machine.
 	RemoveAgentAccess(context.Context, *RemoveAgentAccessRequest) (*RemoveAgentAccessResponse, error)
-	// LogOutAgent deletes an agent's certificates and keys. The agent then refuses
-	// all requests for keys until a login or a join.
+	// LogOutAgent deletes an agent's certificates and keys. The machine then has
+	// no cluster.
 	LogOutAgent(context.Context, *LogOutAgentRequest) (*LogOutAgentResponse, error)
 	mustEmbedUnimplementedAdminServer()
 }
@@ -554,6 +573,9 @@ func (UnimplementedAdminServer) ListTokens(context.Context, *ListTokensRequest) 
 }
 func (UnimplementedAdminServer) RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevokeToken not implemented")
+}
+func (UnimplementedAdminServer) Init(context.Context, *InitRequest) (*InitResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Init not implemented")
 }
 func (UnimplementedAdminServer) Join(context.Context, *JoinRequest) (*JoinResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Join not implemented")
@@ -761,6 +783,24 @@ func _Admin_RevokeToken_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).RevokeToken(ctx, req.(*RevokeTokenRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_Init_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(InitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Init(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Init_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Init(ctx, req.(*InitRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1170,6 +1210,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RevokeToken",
 			Handler:    _Admin_RevokeToken_Handler,
+		},
+		{
+			MethodName: "Init",
+			Handler:    _Admin_Init_Handler,
 		},
 		{
 			MethodName: "Join",

@@ -72,10 +72,8 @@ type ListBackupsResponse struct {
 	Ranges []*BackupRange `protobuf:"bytes,5,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	// other_histories are sorted by the time of their last backup, the oldest first.
 	OtherHistories []*OtherHistory `protobuf:"bytes,6,rep,name=other_histories,json=otherHistories,proto3" json:"other_histories,omitempty"`
-	// unused is set if the cluster has stored nothing, and so saves no backups by itself.
-	Unused        bool `protobuf:"varint,7,opt,name=unused,proto3" json:"unused,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ListBackupsResponse) Reset() {
@@ -148,13 +146,6 @@ func (x *ListBackupsResponse) GetOtherHistories() []*OtherHistory {
 		return x.OtherHistories
 	}
 	return nil
-}
-
-func (x *ListBackupsResponse) GetUnused() bool {
-	if x != nil {
-		return x.Unused
-	}
-	return false
 }
 
 // BackupRange is a part of a continuous backup. Each moment in it can be restored, unless
@@ -380,10 +371,7 @@ type VerifyBackupRequest struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// identity is the content of an age identity file. The member neither stores nor logs
 	// it. Older members ignore it.
-	Identity []byte `protobuf:"bytes,2,opt,name=identity,proto3" json:"identity,omitempty"`
-	// probe lets a cluster that has stored nothing, and has no backup, test the identity and
-	// its targets instead of failing. The only message then has probed.
-	Probe         bool `protobuf:"varint,3,opt,name=probe,proto3" json:"probe,omitempty"`
+	Identity      []byte `protobuf:"bytes,2,opt,name=identity,proto3" json:"identity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -432,13 +420,6 @@ func (x *VerifyBackupRequest) GetIdentity() []byte {
 	return nil
 }
 
-func (x *VerifyBackupRequest) GetProbe() bool {
-	if x != nil {
-		return x.Probe
-	}
-	return false
-}
-
 // BackupProgress is sent about once a second. The last one has the backup.
 type BackupProgress struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -448,11 +429,8 @@ type BackupProgress struct {
 	Decrypted      bool                   `protobuf:"varint,4,opt,name=decrypted,proto3" json:"decrypted,omitempty"`                                 // the identity has decrypted the backup
 	IdentityProven bool                   `protobuf:"varint,5,opt,name=identity_proven,json=identityProven,proto3" json:"identity_proven,omitempty"` // the identity decrypts what is encrypted to the present backup-recipients
 	Warning        string                 `protobuf:"bytes,6,opt,name=warning,proto3" json:"warning,omitempty"`                                      // about the identity
-	// probed are the directories and buckets in which a test object was written and read back.
-	Probed        []string `protobuf:"bytes,7,rep,name=probed,proto3" json:"probed,omitempty"`
-	Encrypts      bool     `protobuf:"varint,8,opt,name=encrypts,proto3" json:"encrypts,omitempty"` // with probed: the member has backup-recipients
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *BackupProgress) Reset() {
@@ -527,34 +505,19 @@ func (x *BackupProgress) GetWarning() string {
 	return ""
 }
 
-func (x *BackupProgress) GetProbed() []string {
-	if x != nil {
-		return x.Probed
-	}
-	return nil
-}
-
-func (x *BackupProgress) GetEncrypts() bool {
-	if x != nil {
-		return x.Encrypts
-	}
-	return false
-}
-
 var File_backup_proto protoreflect.FileDescriptor
 
 const file_backup_proto_rawDesc = "" +
 	"\n" +
 	"\fbackup.proto\x12\x0ecleat.admin.v1\x1a\vadmin.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x14\n" +
-	"\x12ListBackupsRequest\"\xbd\x02\n" +
+	"\x12ListBackupsRequest\"\xab\x02\n" +
 	"\x13ListBackupsResponse\x12\x16\n" +
 	"\x06folder\x18\x01 \x01(\tR\x06folder\x12/\n" +
 	"\x05every\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05every\x12\x12\n" +
 	"\x04keep\x18\x03 \x01(\tR\x04keep\x125\n" +
 	"\abackups\x18\x04 \x03(\v2\x1b.cleat.admin.v1.SavedBackupR\abackups\x123\n" +
 	"\x06ranges\x18\x05 \x03(\v2\x1b.cleat.admin.v1.BackupRangeR\x06ranges\x12E\n" +
-	"\x0fother_histories\x18\x06 \x03(\v2\x1c.cleat.admin.v1.OtherHistoryR\x0eotherHistories\x12\x16\n" +
-	"\x06unused\x18\a \x01(\bR\x06unused\"\xaf\x02\n" +
+	"\x0fother_histories\x18\x06 \x03(\v2\x1c.cleat.admin.v1.OtherHistoryR\x0eotherHistoriesJ\x04\b\a\x10\b\"\xaf\x02\n" +
 	"\vBackupRange\x12\x14\n" +
 	"\x05chain\x18\x01 \x01(\tR\x05chain\x129\n" +
 	"\n" +
@@ -571,20 +534,17 @@ const file_backup_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\x12\x1c\n" +
 	"\tencrypted\x18\x05 \x01(\bR\tencrypted\"\x13\n" +
-	"\x11SaveBackupRequest\"[\n" +
+	"\x11SaveBackupRequest\"K\n" +
 	"\x13VerifyBackupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\bidentity\x18\x02 \x01(\fR\bidentity\x12\x14\n" +
-	"\x05probe\x18\x03 \x01(\bR\x05probe\"\x84\x02\n" +
+	"\bidentity\x18\x02 \x01(\fR\bidentityJ\x04\b\x03\x10\x04\"\xdc\x01\n" +
 	"\x0eBackupProgress\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\x03R\x04done\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\x03R\x05total\x123\n" +
 	"\x06backup\x18\x03 \x01(\v2\x1b.cleat.admin.v1.SavedBackupR\x06backup\x12\x1c\n" +
 	"\tdecrypted\x18\x04 \x01(\bR\tdecrypted\x12'\n" +
 	"\x0fidentity_proven\x18\x05 \x01(\bR\x0eidentityProven\x12\x18\n" +
-	"\awarning\x18\x06 \x01(\tR\awarning\x12\x16\n" +
-	"\x06probed\x18\a \x03(\tR\x06probed\x12\x1a\n" +
-	"\bencrypts\x18\b \x01(\bR\bencrypts2\xf7\x01\n" +
+	"\awarning\x18\x06 \x01(\tR\awarningJ\x04\b\a\x10\bJ\x04\b\b\x10\t2\xf7\x01\n" +
 	"\x06Backup\x12O\n" +
 	"\x04List\x12\".cleat.admin.v1.ListBackupsRequest\x1a#.cleat.admin.v1.ListBackupsResponse\x12K\n" +
 	"\x04Save\x12!.cleat.admin.v1.SaveBackupRequest\x1a\x1e.cleat.admin.v1.BackupProgress0\x01\x12O\n" +

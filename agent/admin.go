@@ -32,8 +32,8 @@ type adminService struct {
 	served chan struct{} // closed when the server has exited
 }
 
-func newAdminService(register func(grpc.ServiceRegistrar), o ...grpc.ServerOption) (*adminService, error) {
-	s := &adminService{server: grpc.NewServer(o...), conns: handoff.New("admin"), served: make(chan struct{})}
+func newAdminService(register func(grpc.ServiceRegistrar)) (*adminService, error) {
+	s := &adminService{server: grpc.NewServer(), conns: handoff.New("admin"), served: make(chan struct{})}
 	if register != nil {
 		register(s.server)
 	}
@@ -52,12 +52,6 @@ func newAdminService(register func(grpc.ServiceRegistrar), o ...grpc.ServerOptio
 		_ = s.server.Serve(s.conns) // it returns after close
 	}()
 	return s, nil
-}
-
-// drain closes each connection when its requests have finished, or when ctx is done.
-func (s *adminService) drain(ctx context.Context) {
-	defer context.AfterFunc(ctx, s.server.Stop)()
-	s.server.GracefulStop()
 }
 
 func (s *adminService) close() {

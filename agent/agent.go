@@ -18,7 +18,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/agent/proxy"
-	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/internal/handoff"
 )
@@ -41,7 +40,6 @@ type Agent struct {
 	log     *slog.Logger
 	metrics metrics
 	admin   *adminService
-	direct  *adminService // for administrators until the login, because there is no proxy
 	refuser *grpc.Server
 	http    *http.Server
 	probes  *http.Server // of metrics listeners
@@ -65,19 +63,14 @@ type Agent struct {
 	conns      map[*conn]bool       // all that are open
 }
 
-// Open starts the agent of a directory that [Create] has made. It does not wait for a
+// Open starts the agent of a directory that [Create] has made, and that is not logged out. It does not wait for a
 // member. Errors that concern the directory wrap ErrState.
 func Open(o Options) (*Agent, error) {
 	s, err := readState(o.Dir)
 	if err != nil {
 		return nil, err
 	}
-	var bundles []*client.Bundle
-	if s.loggedOut() {
-		err = LogOut(o.Dir)
-	} else {
-		bundles, err = Users(o.Dir)
-	}
+	bundles, err := Users(o.Dir)
 	if err != nil {
 		return nil, err
 	}
@@ -90,11 +83,6 @@ func Open(o Options) (*Agent, error) {
 	a.lifetime, a.stop = context.WithCancel(context.Background())
 	a.admin, err = newAdminService(o.Register)
 	if err != nil {
-		return nil, err
-	}
-	a.direct, err = newAdminService(o.Register, grpc.UnknownServiceHandler(refuseRequest))
-	if err != nil {
-		a.admin.close()
 		return nil, err
 	}
 	a.refuser, a.http, a.probes = newRefuser(), a.newHTTPServer(o.Registry), a.newProbeServer(o.Registry)
@@ -118,7 +106,6 @@ func (a *Agent) Close(ctx context.Context) {
 	var draining sync.WaitGroup
 	draining.Go(func() { _ = a.http.Shutdown(ctx); _ = a.http.Close() }) // what is left when ctx is done is abandoned
 	draining.Go(a.refuser.Stop)
-	draining.Go(func() { a.direct.drain(ctx); a.direct.close() })
 	draining.Go(func() { _ = a.probes.Close() }) // a scraper comes again
 	a.mu.Lock()
 	identities := a.identities
@@ -145,13 +132,7 @@ func (a *Agent) LogIn(ctx context.Context, address, token string, r Rule) (UserS
 	}
 	a.changing.Lock()
 	defer a.changing.Unlock()
-	var err error
-	if !a.current().loggedOut() {
-		err = a.checkCluster(ctx, address, token)
-	} else if r.Who != "" {
-		err = fmt.Errorf("%w has access yet: log in without --for first, for root and the group cleat", ErrWho)
-	}
-	if err != nil {
+	if err := a.checkCluster(ctx, address, token); err != nil {
 		return UserStatus{}, err
 	}
 	b, err := logIn(ctx, a.dir, address, token)
@@ -175,9 +156,6 @@ func (a *Agent) LogIn(ctx context.Context, address, token string, r Rule) (UserS
 		}
 		return s
 	})
-	if !a.current().loggedOut() {
-		a.tasks.Go(func() { a.direct.drain(a.lifetime) }) // its clients connect again, and get a proxy
-	}
 	return i.status(), err
 }
 
@@ -285,11 +263,7 @@ func (a *Agent) change(rules func(state) state) error {
 // removed.
 const endTimeout = time.Second
 
-// ErrLoggedOut is the refusal of every request while the agent is logged out.
-var ErrLoggedOut = errors.New("cleat: this machine's agent is logged out and has no cluster: run cleatctl login --agent or cleatctl join, " +
-	"or start an empty cluster here with cleatctl logout --agent --new-cluster")
-
-// Status describes an agent. One that is logged out has no rules.
+// Status describes an agent.
 type Status struct {
 	Cluster string // its ID, "" before the first connection
 	Rules   []Rule

@@ -71,7 +71,7 @@ func (a *Agent) newProbeServer(r *prometheus.Registry) *http.Server {
 
 // serveHealth reports in etcd's format whether all connections to members are up.
 func (a *Agent) serveHealth(w http.ResponseWriter, _ *http.Request) {
-	if a.current().loggedOut() || slices.ContainsFunc(a.Status().Users, func(u UserStatus) bool { return !u.Connected }) {
+	if slices.ContainsFunc(a.Status().Users, func(u UserStatus) bool { return !u.Connected }) {
 		http.Error(w, `{"health":"false","reason":"NO MEMBER REACHED"}`, http.StatusServiceUnavailable)
 		return
 	}

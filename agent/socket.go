@@ -136,15 +136,11 @@ func (a *Agent) serve(l net.Listener, identify func(net.Conn) (*caller, error)) 
 
 // admit serves a connection in a goroutine of its own.
 func (a *Agent) admit(raw net.Conn, identify func(net.Conn) (*caller, error)) {
-	loggedOut := a.current().loggedOut() // first: after a login, identify finds its rules
 	from, err := identify(raw)
 	if err != nil {
 		a.log.Warn("connection closed: unknown caller", "cause", err)
 		_ = raw.Close() // it was not served
 		return
-	}
-	if loggedOut {
-		from.refusal = ErrLoggedOut
 	}
 	if !a.limit.add(from.peer) {
 		a.log.Debug("connection closed: the user has too many that are idle", "caller", from.name)
@@ -170,10 +166,7 @@ func (a *Agent) admit(raw net.Conn, identify func(net.Conn) (*caller, error)) {
 			_ = c.Close() // the client sent nothing
 			return
 		}
-		if loggedOut && from.administrator && http2 {
-			a.direct.conns.Give(c)
-			served() // or root's programs could lock cleatctl out
-		} else if from.refusal != nil {
+		if from.refusal != nil {
 			a.metrics.refused.Inc()
 			a.log.Debug("caller refused", "cause", from.refusal)
 			a.refuse(c, http2)

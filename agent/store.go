@@ -26,7 +26,7 @@ import (
 //
 // A machine becomes an agent when the directory gets its name, with everything in it.
 // Without agent.json, or without a rule in it, the agent is logged out. The directory
-// stays, because a new member would give the machine's programs an empty store.
+// stays, so that cleatd can say why the machine has no cluster.
 
 const (
 	stateFile   = "agent.json"
@@ -88,8 +88,8 @@ func Create(ctx context.Context, dir, address, token string) error {
 	return os.Remove(next)
 }
 
-// LogOut deletes the rules and identities of an agent that does not run. [Open] finishes
-// it after an interruption.
+// LogOut deletes the rules and identities of an agent that does not run. It can be repeated
+// after an interruption.
 func LogOut(dir string) error {
 	for _, name := range []string{stateFile, usersDir} {
 		if err := errors.Join(os.RemoveAll(filepath.Join(dir, name)), durable.SyncDir(dir)); err != nil {

@@ -18,9 +18,8 @@ import (
 //   - The store is behind: the member replays its log after a crash, or has joined and is
 //     catching up. A read index removes that doubt, so requests wait for one. Those that
 //     need none otherwise call awaitReplay.
-//   - The store may not be the one that clients mean, or is only partly loaded from another
-//     cluster. Waiting for consensus does not help, so the data is withheld: the dispatcher
-//     refuses the call at once.
+//   - The store is that of a second site, and is not loaded or only partly. Waiting for consensus
+//     does not help, so the data is withheld: the dispatcher refuses the call at once.
 //
 // Status requests are served in both cases, because they tell the operator the reason.
 
@@ -32,6 +31,8 @@ var (
 	errCatchingUp = reason.Error(codes.Unavailable, reason.NotServing,
 		"cleat: this member has joined and has not caught up yet, so it lacks the cluster's data: "+
 			"use another member, or try again later")
+	errAwaitsSource = reason.Error(codes.Unavailable, reason.NotServing,
+		"cleat: this cluster is a second site, and serves no clients until cleatctl follow has loaded it")
 	errLoading = reason.Error(codes.Unavailable, reason.NotServing,
 		"cleat: this cluster follows another one, and its load from there is not complete: "+
 			"use the other cluster, or try again later")
@@ -61,13 +62,15 @@ func exposureOf(method string) exposure {
 // withheld returns why the data is withheld, or nil. The local administrator may read a
 // second site during a load, because cleatctl follow does.
 func (r *replica) withheld(localAdmin bool) error {
-	if !localAdmin && r.machine.Loading() {
-		return errLoading
-	}
-	if r.withhold == nil {
+	switch {
+	case !r.machine.Loading():
+		return nil
+	case r.machine.AwaitsSource():
+		return errAwaitsSource
+	case localAdmin:
 		return nil
 	}
-	return r.withhold(localAdmin)
+	return errLoading
 }
 
 // checkWithheld returns why the data is withheld, unless the method is exposed to the caller.

@@ -27,8 +27,7 @@ type replica struct {
 	encode    wire.Encoder
 	deadlines *deadlines
 	verifier  *verifier
-	withhold  func(localAdmin bool) error // Config.Withheld; may be nil
-	tracer    trace.Tracer                // may be nil
+	tracer    trace.Tracer // may be nil
 	log       *slog.Logger
 
 	limits   atomic.Pointer[Limits] // written by Server.SetLimits
@@ -38,7 +37,7 @@ type replica struct {
 func newReplica(lifetime context.Context, c Config, a *admission.Controller, cores int) *replica {
 	r := &replica{
 		node: c.Node, machine: c.Machine, admission: a, window: fair.NewWindow(cores), tracer: c.Tracer, log: c.Logger,
-		withhold: c.Withheld, verifier: &verifier{machine: c.Machine, load: c.LoadRevocations},
+		verifier:  &verifier{machine: c.Machine, load: c.LoadRevocations},
 		encode:    wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term }),
 		deadlines: &deadlines{lifetime: lifetime, timeout: c.RequestTimeout},
 	}

@@ -98,11 +98,6 @@ type Config struct {
 	// Hangs reports whether the member has stopped making progress, so that only a
 	// restart helps. Its health checks then fail. It may be nil.
 	Hangs func() bool
-	// Withheld returns an error while this member must serve no data to the network, or
-	// to the administrator at the Unix socket. Requests, running streams and readiness
-	// checks then fail with it; status requests and liveness checks do not. It is called for
-	// each request, and must not block. It may be nil.
-	Withheld func(localAdmin bool) error
 
 	// ShortMembers returns the members whose full disks make this one refuse writes.
 	// It reports a NOSPACE alarm for each. It may be nil.

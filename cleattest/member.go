@@ -31,7 +31,7 @@ type member struct {
 func startMember(ctx context.Context, config settings.Config, log io.Writer) (*member, error) {
 	m := new(member)
 	d, err := daemon.Open(ctx, daemon.Options{
-		Config: config, Version: "cleattest", Embedded: true, Probe: m,
+		Config: config, Version: "cleattest", Embedded: true, InitIfEmpty: true, Probe: m,
 		Level: new(slog.LevelVar), Logger: slog.New(slog.NewTextHandler(log, nil)).With("at", config.Name),
 	})
 	if err != nil {
@@ -57,7 +57,11 @@ func startMember(ctx context.Context, config settings.Config, log io.Writer) (*m
 func (m *member) discard() error {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel() // Shutdown still closes the log
-	return errors.Join(m.node.Load().Shutdown(ctx), m.stop())
+	node := m.node.Load()
+	if node == nil { // it has not joined
+		return m.stop()
+	}
+	return errors.Join(node.Shutdown(ctx), m.stop())
 }
 
 func memberConfig(name, dir, sockets string) settings.Config {

@@ -17,7 +17,6 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/partial"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/recovery"
-	"github.com/cleatd/cleat/daemon/internal/wiped"
 )
 
 // newAdminServer returns the server for the admin API, which also serves status
@@ -98,13 +97,19 @@ func (m *member) notices() []*admin.Notice {
 		m.loadingNotices(),
 		m.guard.FollowNotices(),
 		m.backups.Notices(),
-		m.wipeGuard.Notices(),
 		m.clientNotices(),
 		m.agentOnlyNotices(),
 	)
 }
 
 func (m *member) loadingNotices() []*admin.Notice {
+	if m.machine.AwaitsSource() {
+		return []*admin.Notice{{
+			Check:  "follow",
+			What:   "this cluster is a second site, and serves no clients until it has loaded its source",
+			Advice: "start cleatctl follow",
+		}}
+	}
 	if !m.machine.Loading() {
 		return nil
 	}
@@ -117,9 +122,6 @@ func (m *member) loadingNotices() []*admin.Notice {
 
 // registerAdmin adds the services of the Unix socket that are for root only.
 func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
-	if refusal := m.wipeGuard.Refusal(); refusal != nil {
-		r = partial.Refusing{Next: r, Refusal: refusal, Allowed: wiped.AllowedMethods()}
-	}
 	m.adminServer.Register(r)
 	f := &adminserver.Follower{
 		Machine:        m.machine,

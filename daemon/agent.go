@@ -17,7 +17,6 @@ import (
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/transient"
@@ -60,11 +59,8 @@ func (a *agentRole) openAgent() (err error) {
 	case transient.Is(err), errors.Is(err, fs.ErrPermission): // the identity may be intact
 		return datadir.SettingError("data-dir", err)
 	}
-	// Without the directory itself, the next start would serve an empty store.
-	return settings.Refusef("%v; delete the contents of %s, start cleatd and log in again", err, a.Dir.AgentPath())
+	return settings.Refusef("%v; delete %s, start cleatd and log in again", err, a.Dir.AgentPath())
 }
-
-func (a *agentRole) loggedOut() bool { return len(a.agent.Status().Rules) == 0 }
 
 func (a *agentRole) loopbackUser() string {
 	user, _ := a.Config().AgentAddress()
@@ -72,7 +68,7 @@ func (a *agentRole) loopbackUser() string {
 }
 
 func (a *agentRole) serveAgent(run context.Context) error {
-	if user := a.loopbackUser(); user != "" && !a.agent.Knows(user) && !a.loggedOut() {
+	if user := a.loopbackUser(); user != "" && !a.agent.Knows(user) {
 		return fmt.Errorf("%w; both commands need a running agent, so remove the setting until then",
 			a.unknownAgentUser(user))
 	}
@@ -131,21 +127,17 @@ func (a *agentRole) openSocketToAll() {
 	}
 }
 
-// leaveAgent prepares the restart as a member.
-func (a *agentRole) leaveAgent() error {
+// closeSocketToOthers reverses openSocketToAll, for the role that follows.
+func (a *agentRole) closeSocketToOthers() {
 	if err := a.Listeners.SetSocketMode(memberSocketMode); err != nil {
-		a.Log.Warn("every user can still connect to the socket; the member refuses them", "cause", err)
+		a.Log.Warn("every user can still connect to the socket, and is refused then", "cause", err)
 	}
-	return a.Dir.Reopen(a.Config().RaftLog)
 }
 
 // statusText is the line that systemctl status shows.
 func (a *agentRole) statusText() string {
 	s := a.agent.Status()
-	parts := []string{lifecycle.Agent.Status() + " " + clusterText(s.Cluster)}
-	if a.loggedOut() {
-		parts[0] = lifecycle.LoggedOut.Status()
-	}
+	parts := []string{"agent of " + clusterText(s.Cluster)}
 	for _, u := range s.Users {
 		to := "no member reached"
 		if u.Connected {
@@ -193,20 +185,13 @@ func (a *agentRole) reload(next settings.Config) process.ReloadResult {
 	if old.MemoryBytes != next.MemoryBytes {
 		a.agent.SetMemory(a.MemoryLimit(next.MemoryBytes))
 	}
-	for _, m := range moves {
-		for _, l := range m.Opened {
-			a.serveListener(m.Name, l)
-		}
-		for _, l := range m.Closing {
-			l.Retire() // the new one is open
-		}
-	}
+	a.serveMoves(moves)
 	a.agent.Recheck() // listen-agent may name another user
 	announce()
 	return r
 }
 
-func (a *agentRole) logOut(newCluster bool) (*admin.LogOutAgentResponse, error) {
+func (a *agentRole) logOut() (*admin.LogOutAgentResponse, error) {
 	if err := a.LockOwner(); err != nil {
 		return nil, err
 	}
@@ -222,13 +207,7 @@ func (a *agentRole) logOut(newCluster bool) (*admin.LogOutAgentResponse, error) 
 		response.Users = append(response.Users, u.Name)
 	}
 	a.RequestRestart(process.Restart{Reason: "logging out", Prepare: func() error {
-		if !newCluster {
-			return agent.LogOut(a.Dir.AgentPath())
-		}
-		if err := a.Dir.RemoveAgent(); err != nil {
-			return err
-		}
-		return a.leaveAgent()
+		return agent.LogOut(a.Dir.AgentPath())
 	}})
 	return response, nil
 }
@@ -241,6 +220,9 @@ func (a *agentRole) shutdown(ctx context.Context) error {
 		a.agent.Close(ctx)
 	}
 	a.StopTasks()
+	if a.IsRestarting() { // as a member, or logged out
+		a.closeSocketToOthers()
+	}
 	a.agent = nil
 	return nil
 }

@@ -43,9 +43,6 @@ func (s *agentAdmin) explainMissing(err error) error {
 	if status.Code(err) != codes.Unimplemented {
 		return err
 	}
-	if s.role.loggedOut() {
-		return status.Error(codes.FailedPrecondition, agent.ErrLoggedOut.Error())
-	}
 	now := s.role.agent.Status()
 	where := "on a member"
 	for _, u := range now.Users {
@@ -108,11 +105,15 @@ func parseID(text string) uint64 {
 	return id
 }
 
+// Init refuses, because the machine's applications would get an empty store in place of their cluster.
+func (s *agentAdmin) Init(context.Context, *admin.InitRequest) (*admin.InitResponse, error) {
+	return nil, status.Errorf(codes.FailedPrecondition, "this machine is an agent of %s: "+
+		"to create a cluster here, run cleatctl logout --agent first", clusterText(s.role.agent.Status().Cluster))
+}
+
 // Join makes the machine a member.
 func (s *agentAdmin) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
-	return handover.SwitchCluster(ctx, s.role.Process, r, func() (func() error, error) {
-		return s.role.leaveAgent, nil
-	})
+	return handover.SwitchCluster(ctx, s.role.Process, r, handover.MayLeave)
 }
 
 // DeleteKept deletes the data of a former member.
@@ -145,6 +146,6 @@ func (s *agentAdmin) RemoveAgentAccess(
 }
 
 // LogOutAgent deletes the agent's identities.
-func (s *agentAdmin) LogOutAgent(_ context.Context, r *admin.LogOutAgentRequest) (*admin.LogOutAgentResponse, error) {
-	return s.role.logOut(r.NewCluster)
+func (s *agentAdmin) LogOutAgent(_ context.Context, _ *admin.LogOutAgentRequest) (*admin.LogOutAgentResponse, error) {
+	return s.role.logOut()
 }

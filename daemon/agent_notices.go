@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/join"
+	"github.com/cleatd/cleat/daemon/internal/credential"
 )
 
 // agentOnlyNotices reports what is configured for an agent, and ignored by a member. A member
@@ -21,10 +21,10 @@ func (m *member) agentOnlyNotices() (notices []*admin.Notice) {
 				"or make this machine an agent with cleatctl login --agent",
 		})
 	}
-	if join.HasAgentToken() {
+	if path, _ := credential.Path(credential.AgentToken); path != "" { // an unreadable one has no effect either
 		notices = append(notices, &admin.Notice{
 			Check: "agent-token",
-			What:  "the credential agent-token is ignored, because this is a member that has data",
+			What:  "the credential agent-token is ignored, because this is a member",
 			Advice: "remove /etc/credstore/cleatd.agent-token and restart cleatd, " +
 				"or make this machine an agent with cleatctl login --agent --discard",
 		})

@@ -17,12 +17,10 @@ import (
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/outside"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/etcdflags"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -48,13 +46,16 @@ func Check(path string, environ []string, flags map[string]string) (settings.Con
 		}
 	}
 	facts, err := datadir.Inspect(c.DataDir, c.RaftLog)
-	add(err, datadir.CheckForeignFiles(&c), CheckEtcdVariables(&c, environ))
-	if facts.State().IsAgent() || facts.Blank && join.HasAgentToken() {
+	add(err, datadir.CheckForeignFiles(&c))
+	if facts.State() == lifecycle.Agent {
 		return c, found.ErrorOrNil()
 	}
-	if facts.Blank && facts.State() != lifecycle.Joining {
-		_, err := credential.ReadJoin(&c)
+	if facts.State() == lifecycle.Waiting {
+		to, err := credential.ReadJoin(&c)
 		add(err)
+		if to.AgentToken != "" {
+			return c, found.ErrorOrNil()
+		}
 	}
 	add(append(checkMember(&c), checkAccessLog(&c), checkClusterToken(&c))...)
 	add(checkOutsideFiles(new(settings.Config), &c)...)
@@ -116,30 +117,6 @@ func checkClusterToken(c *settings.Config) error {
 	}
 	_, err := credential.ClusterToken(c)
 	return err
-}
-
-// CheckEtcdVariables refuses a first start that would found a cluster although etcd's
-// variables say that the machine is one of several. A member or an agent that has run
-// starts as before, and so does a machine with the setting join. Errors wrap ErrConfig.
-func CheckEtcdVariables(c *settings.Config, environ []string) error {
-	variable, unreadable := etcdflags.JoinVariable(environ)
-	if variable == "" {
-		return nil
-	}
-	if addresses, err := credential.JoinAddresses(c); err != nil || len(addresses) > 0 {
-		return nil // the join reports the error
-	}
-	facts, _ := datadir.Inspect(c.DataDir, c.RaftLog) // the start reports a file that cannot be read
-	if !facts.Blank || facts.State() == lifecycle.Joining {
-		return nil
-	}
-	reason := "says that this machine belongs to a cluster"
-	if unreadable != nil {
-		reason = fmt.Sprintf("may say that this machine belongs to a cluster (%v)", unreadable)
-	}
-	return fmt.Errorf("%w: %s %s, but cleatd does not use etcd's variables and would found an empty one; "+
-		"set join, with token-file or cluster-token-file, or unset %[2]s to start alone "+
-		"(docs/reference/etcd-settings.md)", ErrConfig, variable, reason)
 }
 
 func (d *Daemon) checkSettings() error {

@@ -4,7 +4,6 @@ package daemon
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -17,11 +16,11 @@ import (
 
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
-	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/logqueue"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/repair/standin"
+	"github.com/cleatd/cleat/daemon/internal/waiting"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/kv"
@@ -52,6 +51,10 @@ type Options struct {
 	Probe   Probe // for the simulator and cleattest only
 	Steps   Steps // for the simulator only
 
+	// InitIfEmpty founds a cluster at the start, as cleatctl init would, if the data directory is
+	// empty and the settings have no token with which to join one. A trial always does.
+	InitIfEmpty bool
+
 	// Embedded says that the process belongs to another program, as with cleattest. The member
 	// leaves its signals, umask and memory limit alone, and ignores systemd's sockets,
 	// notifications and credentials. The socket's directory must exist and be private.
@@ -76,12 +79,9 @@ type faults struct {
 	raft          func(*raft.Config)
 	diskSpace     func(path string) (free, total int64, err error)
 	ignoreRemoval bool
-
-	skipListening  bool          // see wiped.Config
-	foundingPeriod time.Duration // see wiped.Config
 }
 
-// Daemon is one running member, or the agent of a machine without a member.
+// Daemon is one running cleatd: a member, an agent, or a machine that waits to become one.
 type Daemon struct {
 	*setup
 	process    *process.Process
@@ -92,8 +92,8 @@ type Daemon struct {
 	restoreCredentials func() // set if the process ignores systemd
 }
 
-// role is a member, an agent or a repair. The data directory says which one runs. A login or
-// a join changes that, and the process restarts within Run.
+// role is a member, an agent or a waiting machine. The data directory says which one runs. A founding,
+// a login or a join changes that, and the process restarts within Run.
 type role interface {
 	statusText() string // the line that systemctl status shows
 	applyProgress() replica.Progress
@@ -102,8 +102,8 @@ type role interface {
 	shutdown(context.Context) error // is idempotent, and may follow a failed start
 }
 
-// Open starts a member. When it returns, the member is part of its cluster and
-// serves requests. If a step fails, Open closes what the steps before it have
+// Open starts the role that the data directory names. When it returns, that role serves
+// requests; a machine without a cluster then waits for one. If a step fails, Open closes what the steps before it have
 // opened. Errors that the administrator can fix wrap ErrConfig.
 func Open(ctx context.Context, o Options) (*Daemon, error) {
 	d := newDaemon(o)
@@ -120,13 +120,10 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 	err := runSteps(d.process, d.process.Advisor, []step{
 		{"open the data directory", d.process.OpenDataDir}, // first: its lock protects everything below
 		{listening, d.process.OpenListeners},               // early: clients wait instead of being refused
-		{"log in as an agent", func() error { return d.process.Joiner.LogInFromCredential(ctx) }},
-		{"check the settings", d.checkSettings}, // before a join uses up its token
-		{"check the data directory", func() error { return d.process.Joiner.CheckState() }},
-		{"join a cluster", func() error { return d.process.Joiner.AtStart(ctx) }},
+		{"check the settings", d.checkSettings},            // before a join uses up its token
 	})
 	if err == nil {
-		err = d.startOrJoin(ctx)
+		err = d.startOrFound(ctx, o.InitIfEmpty || d.process.IsTrial())
 	}
 	endReport() // or its last report could replace the reason below
 	if err != nil {
@@ -150,60 +147,77 @@ func newDaemon(o Options) *Daemon {
 	}
 }
 
-// errJoinInstead aborts the start of a member that joins another cluster instead.
-var errJoinInstead = errors.New("this member has never stored anything, and join names other members")
-
-// startOrJoin starts the member. One that ran before it got the setting join, and has
-// stored nothing, joins like a new one.
-func (d *Daemon) startOrJoin(ctx context.Context) error {
-	err := d.start(ctx, true)
-	if !errors.Is(err, errJoinInstead) {
-		return err
-	}
-	d.process.Log.Info(errJoinInstead.Error() + ": joining like a new member")
-	if err := d.shutdownToRestart(ctx, "joining a cluster"); err != nil {
-		return err
-	}
-	d.process.Dir.SetUnused(true)
-	next := step{"join a cluster", func() error { return d.process.Joiner.FromSettings(ctx) }}
-	if join.HasAgentToken() {
-		next = step{"log in as an agent", func() error { return d.process.Joiner.LogInFromCredential(ctx) }}
-	}
-	err = runSteps(d.process, d.process.Advisor, []step{next})
-	d.process.Dir.SetUnused(false)
+// startOrFound is the first start of a process.
+func (d *Daemon) startOrFound(ctx context.Context, initIfEmpty bool) error {
+	facts, err := d.readFacts()
 	if err != nil {
 		return err
 	}
-	return d.start(ctx, false)
+	if facts.State() != lifecycle.Waiting || facts.Removed {
+		return d.startRole(ctx, facts)
+	}
+	to, err := credential.ReadJoin(d.process.Config())
+	if err != nil {
+		return fmt.Errorf("check the settings: %w", err)
+	}
+	if !initIfEmpty || facts.Reason() != lifecycle.NoCluster || to.HasToken() {
+		return d.startRole(ctx, facts)
+	}
+	refusal, err := waiting.FoundAtStart(ctx, d.process)
+	switch {
+	case err != nil:
+		return fmt.Errorf("found a cluster: %w", err)
+	case refusal != nil:
+		return d.startWaiting(ctx, facts, refusal)
+	}
+	return d.start(ctx)
 }
 
 // start reads the state of the data directory, which is open, and runs its role.
-// With mayJoin, it may return errJoinInstead.
-func (d *Daemon) start(ctx context.Context, mayJoin bool) error {
-	facts, err := d.process.Dir.ReadFacts()
+func (d *Daemon) start(ctx context.Context) error {
+	facts, err := d.readFacts()
 	if err != nil {
-		return fmt.Errorf("check the data directory: %w", err)
+		return err
 	}
-	if facts.State() == lifecycle.Repairing {
+	return d.startRole(ctx, facts)
+}
+
+// readFacts refuses a member that may neither join nor run, before its start would wait for an address.
+// One whose log is missing is refused later, because it needs its listeners to ask for a repair.
+func (d *Daemon) readFacts() (facts lifecycle.Facts, err error) {
+	facts, err = d.process.Dir.ReadFacts()
+	switch {
+	case err != nil:
+	case facts.Reason() == lifecycle.Removed:
+		err = d.process.Joiner.CheckRejoin(facts)
+		facts.Rejoins = err == nil
+	case facts.Reason() != lifecycle.LogMissing:
+		err = d.process.Advisor().Refusal(facts)
+	}
+	if err != nil {
+		return facts, fmt.Errorf("check the data directory: %w", err)
+	}
+	return facts, nil
+}
+
+func (d *Daemon) startRole(ctx context.Context, facts lifecycle.Facts) error {
+	switch {
+	case facts.Reason() == lifecycle.Repairing:
 		return d.startRepair(ctx, nil)
-	}
-	if facts.State() == lifecycle.Removed && facts.Exchanged { // the previous run has learned it
-		if err := d.process.Joiner.AtStart(ctx); err != nil {
-			return err
-		}
-		return d.start(ctx, false)
+	case facts.State() == lifecycle.Waiting:
+		return d.startWaiting(ctx, facts, nil)
 	}
 	tasks, run := d.startTasks(ctx)
-	if facts.State().IsAgent() {
+	if facts.State() == lifecycle.Agent {
 		a := &agentRole{tasks: tasks}
 		d.role = a
 		return a.start(ctx, run)
 	}
-	m := &member{tasks: tasks, facts: facts, mayJoin: mayJoin}
+	m := &member{tasks: tasks, facts: facts}
 	d.role = m
-	err = m.start(ctx, run)
+	err := m.start(ctx, run)
 	if standin.MayRepair(d.process, err) {
 		return d.repairInstead(ctx, err)
 	}
-	return d.restartIfWithdrawn(ctx, err)
+	return d.restartIfYielded(ctx, err)
 }

@@ -4,7 +4,7 @@
 //
 //	Daemon             Open, Run, Close; starts a role, and another after a restart
 //	  process.Process  what outlives a restart: settings, data directory, listeners
-//	  role             one run, from start to shutdown: member, agentRole or repairRole
+//	  role             one run, from start to shutdown: member, agentRole or waitingRole
 //
 // Read [Open] and member.start first: they list the steps of a start, each with the
 // reason for its place. A stop takes them in reverse order. Package lifecycle has the states
@@ -17,7 +17,7 @@
 //	recovery        a survivor becomes a new cluster; also [Recover]
 //	restore         a backup becomes a new cluster; [Restore]
 //	repair/standin  a corrupt member that cannot run has itself replaced
-//	wiped           a machine that has lost the directory does not pose as its old cluster
+//	waiting         a machine without a cluster founds one on request, or joins one
 //
 // None of them calls this package. They ask the process for a restart or a stop, and [Daemon.Run]
 // carries it out.

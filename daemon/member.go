@@ -30,7 +30,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/scrub"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/internal/tracing"
-	"github.com/cleatd/cleat/daemon/internal/wiped"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/peer"
@@ -46,10 +46,7 @@ import (
 type member struct {
 	*tasks
 	facts   lifecycle.Facts
-	mayJoin bool // see checkInUse
 	stopped bool // shutdown was called
-
-	admitsDiscovery atomic.Bool // checkFormerCluster has passed
 
 	// openState
 	store        *kv.Store
@@ -93,7 +90,6 @@ type member struct {
 	repairs     *repair.Service
 	turns       *maintenance.Service
 	adminServer *adminserver.Server
-	wipeGuard   *wiped.Guard
 
 	// openTracing and serve
 	tracing   *tracing.Provider
@@ -107,8 +103,8 @@ type member struct {
 // start runs the member on the data directory, which is open. Its tasks get the context run,
 // which outlasts ctx. A step may refuse the start; package lifecycle lists the reasons.
 func (m *member) start(ctx, run context.Context) error {
-	checkFormerCluster := func(ctx context.Context) error { return m.checkFormerCluster(ctx, run) }
 	return runSteps(m.Process, m.Advisor, []step{
+		{"derive the address", func() error { return m.Joiner.DeriveHost(ctx) }},
 		{"open the network listeners", func() error { return m.openNetworkListeners(ctx) }},
 		{"check the data directory", func() error { return m.Advisor().Refusal(m.facts) }},
 		{"open the store", m.openState}, // before the log, which replays into it
@@ -121,11 +117,9 @@ func (m *member) start(ctx, run context.Context) error {
 		{"start background tasks", func() error { return m.startClusterTasks(run) }},
 		// Before the CA, whose keys are replicated:
 		{"form the cluster", func() error { return m.CancelOnFatal(ctx, m.formCluster) }},
+		{"prepare the second site", func() error { return m.CancelOnFatal(ctx, m.awaitSource) }},
 		{"create the certificates", func() error { return m.CancelOnFatal(ctx, m.openCertificates) }},
-		// Before anybody can connect to a member that is alone:
-		{"check whether to join a cluster", func() error { return m.CancelOnFatal(ctx, m.checkInUse) }},
 		{"accept other members", m.acceptPeers},
-		{"check for a former cluster", func() error { return m.CancelOnFatal(ctx, checkFormerCluster) }},
 		{"look for other restored members", func() error { return m.checkSiblings(ctx, run) }},
 		{"start background tasks", func() error { return m.startOutwardTasks(run) }},
 		{"start tracing", func() error { return m.openTracing(run) }},
@@ -156,7 +150,7 @@ func (m *member) checkCluster() error {
 		return err
 	}
 	if cluster != 0 && cluster != m.Dir.ClusterID() {
-		return lifecycle.Recovering.Errorf("data directory %s: member.json names cluster %s, "+
+		return settings.Refusef("data directory %s: member.json names cluster %s, "+
 			"the state belongs to cluster %s: if cleatd recover was interrupted, run it again",
 			m.Dir.Path(), hexid.Padded(m.Dir.ClusterID()), hexid.Padded(cluster))
 	}
@@ -201,8 +195,8 @@ func (m *member) assemble() {
 		Fail:         m.Fail,
 		Logger:       m.Log,
 		Yield: func() {
-			reopen := m.owner().ReopenKeepingData // a join may finish meanwhile
-			m.RequestRestart(process.Restart{Reason: "yielding to a recovered cluster", Prepare: reopen})
+			// A join may finish meanwhile.
+			m.RequestRestart(process.Restart{Reason: "yielding to a recovered cluster", Prepare: m.ReopenDataDir})
 		},
 	})
 	m.guard = disk.NewGuard(v, m.Reserve, m.quota, m.steps.DiskPoll, m.Log)
@@ -251,43 +245,10 @@ func (m *member) owner() handover.Member {
 	return handover.Member{Process: m.Process, View: m.view, Authority: m.pki}
 }
 
-// checkInUse returns errJoinInstead for a member that has run before, has stored nothing, and
-// now has settings that name other members.
-func (m *member) checkInUse(ctx context.Context) error {
-	if m.mayJoin && !m.facts.Blank && m.Joiner.CanJoinOthers() && m.owner().IsUnused(ctx) {
-		return errJoinInstead
-	}
-	return nil
-}
-
-func (m *member) newWipeGuard() *wiped.Guard {
-	return wiped.New(wiped.Config{
-		Member:         m.owner(),
-		Detector:       m.detector,
-		Note:           m.facts.Wiped,
-		SkipListening:  m.faults.skipListening,
-		FoundingPeriod: m.faults.foundingPeriod,
-	})
-}
-
-// checkFormerCluster returns wiped.ErrWiped if this machine has probably lost its data.
-func (m *member) checkFormerCluster(ctx, run context.Context) error {
-	mustRun, err := m.wipeGuard.Check(ctx)
-	if err != nil {
-		return err
-	}
-	if mustRun {
-		m.Supervise(run, "check for a former cluster", m.wipeGuard.Run)
-	}
-	m.admitsDiscovery.Store(true)
-	return nil
-}
-
-// startOutwardTasks starts the tasks that reach beyond the cluster. A member that joins
-// another one instead of serving must not run them.
+// startOutwardTasks starts the tasks that reach beyond the cluster. A member that yields
+// to another one must not run them.
 func (m *member) startOutwardTasks(run context.Context) error {
 	if m.state.Replicates() {
-		m.backups.Unused = m.owner().IsUnused
 		m.Supervise(run, "backup recipients", m.backups.RunAgreement)
 		m.Supervise(run, "backups", func(ctx context.Context) error { return m.backups.Run(ctx, m.Registry) })
 		m.Supervise(run, "continuous backup", func(ctx context.Context) error {

@@ -88,11 +88,7 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 	for labels, count := range refused {
 		send(descRefused, float64(count), labels[:]...)
 	}
-	others := m.detector.Running()
-	if m.state.Withholds() { // it has found one, and no longer probes
-		others = 1
-	}
-	send(descOthers, float64(others))
+	send(descOthers, float64(m.detector.Running()))
 	if m.Config().QuotaBytes > 0 {
 		send(descQuota, float64(m.Config().QuotaBytes))
 	}

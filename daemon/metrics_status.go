@@ -13,6 +13,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/daemon/internal/waiting"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
 )
@@ -37,9 +38,7 @@ var (
 	descReachable = describe("cleat_member_reachable",
 		"1 for this member and for each one that responded to it after the previous scrape, otherwise 0; by role: voter, learner.",
 		"server_id", "role")
-	descFaults = describe("cleat_faults",
-		"Faults that this member found in itself after the previous scrape, by check; cleatctl status describes them.",
-		"check")
+	descFaults = describe("cleat_faults", waiting.FaultsHelp, "check")
 )
 
 // exportStatus registers the metrics, and returns the gatherer for scrapes.
@@ -136,16 +135,17 @@ func ownFaults(s *admin.StatusResponse) map[string]int {
 // exportFaults registers the agent's counterpart of cleat_faults. Its status needs no call.
 func (a *agentRole) exportFaults() error {
 	running := a.agent // shutdown clears the field
-	return a.Registry.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+	return a.Registry.Register(newAgentFaults(func() int { return agentFaults(running.Status(), time.Now()) }))
+}
+
+func newAgentFaults(count func() int) prometheus.Collector {
+	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "cleat_agent_faults",
 		Help: "Users of the cluster whose requests the agent cannot forward, or 1 if it is logged out; cleatctl status says why.",
-	}, func() float64 { return float64(agentFaults(running.Status(), time.Now())) }))
+	}, func() float64 { return float64(count()) })
 }
 
 func agentFaults(s agent.Status, now time.Time) (count int) {
-	if len(s.Users) == 0 {
-		return 1
-	}
 	for _, u := range s.Users {
 		if !u.Connected || u.Problem != "" || now.After(u.NotAfter) {
 			count++

@@ -27,7 +27,6 @@ import (
 
 // openPeers starts the peer listener and lets this member call others.
 func (m *member) openPeers() {
-	m.wipeGuard = m.newWipeGuard()
 	m.adminServer = m.newAdminServer()
 	m.joins = membership.NewAdmission(m.members, m.pki)
 	m.repairs = repair.New(m.view, repair.Config{
@@ -58,7 +57,6 @@ func (m *member) openPeers() {
 	join := adminserver.NewJoinServer(m.pki, m.joins.Check, adminserver.Discovery{
 		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(m.Config()) }, Check: m.checkDiscovery,
 	}, m.Log)
-	established := m.wipeGuard.IsEstablished
 	m.peers.Start(m.pki, peer.Services{
 		HandleCall:       m.node.HandleCall,
 		HandleCheckpoint: m.node.ReceiveCheckpoint,
@@ -67,9 +65,8 @@ func (m *member) openPeers() {
 			admin.RegisterPeerActivityServer(r, m.activity)
 			repair.Register(r, m.repairs)
 		},
-		RegisterJoin:        func(r grpc.ServiceRegistrar) { join.Register(r); m.detector.Register(r, established) },
+		RegisterJoin:        func(r grpc.ServiceRegistrar) { join.Register(r); m.detector.Register(r) },
 		OnRefusedConnection: auditRefused(m.pki, listen.Peer),
-		OnStrayDial:         m.wipeGuard.NoteStrayDial,
 		OnRemoved:           func(exchanged bool) { m.onRemoved(nil, exchanged) },
 		WasExchanged:        func(id uint64) bool { return membership.WasExchanged(m.view.Machine, id) },
 		Supersedes:          m.detector.Supersedes,

@@ -14,11 +14,11 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/incarnation"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/repair/standin"
 	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/raft"
@@ -56,7 +56,7 @@ func (m *member) openRaft() error {
 		m.node, err = raft.Open(c, machine)
 	}
 	if errors.Is(err, raft.ErrRecovering) {
-		return m.Advisor().ToFinishRecovery(lifecycle.Recovering, err,
+		return m.Advisor().ToFinishRecovery(err,
 			"remove this member there, and run cleatd join with the arguments that cleatctl invite prints")
 	}
 	if err != nil {
@@ -103,7 +103,7 @@ func (m *member) checkSuperseded() error {
 		return nil
 	}
 	if !m.view.HasOtherVoters() && !m.facts.Yielded {
-		return lifecycle.SupersededAlone.Errorf("data directory %s: %s. "+
+		return settings.Refusef("data directory %s: %s. "+
 			"This member is the only voter and does not start, so join it with cleatd join instead",
 			m.Dir.Path(), why)
 	}
@@ -127,7 +127,7 @@ func noteDivergence(dir *datadir.Dir, err error, log *slog.Logger) error {
 		log.Warn("cannot record that the member has diverged; copy its data directory before it starts again",
 			"cause", failed)
 	}
-	return lifecycle.Outdated.Errorf("data directory %s: %w", dir.Path(), err)
+	return settings.Refusef("data directory %s: %w", dir.Path(), err)
 }
 
 // handleRequest handles a request of another member, or of this one.
@@ -166,6 +166,19 @@ func (m *member) formCluster(ctx context.Context) error {
 		return err
 	}
 	return m.members.Register(ctx)
+}
+
+// awaitSource makes a cluster that was founded as a second site withhold its empty store. The note stays
+// until the state has that fact, and nobody is served before.
+func (m *member) awaitSource(ctx context.Context) error {
+	_, noted, err := m.Dir.ReadNote(datadir.SecondSiteNote)
+	if !noted || m.state.Salvages() {
+		return err
+	}
+	if _, err := cluster.Committed(m.node.Propose(ctx, state.AwaitSourceCommand(true))); err != nil {
+		return err
+	}
+	return m.Dir.RemoveNote(datadir.SecondSiteNote)
 }
 
 // withApplyTimeout returns a context that is canceled when nothing has been applied for

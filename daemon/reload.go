@@ -163,15 +163,7 @@ func (m *member) applyConfig(next settings.Config, moves []listen.Move) {
 	m.server.RestrictAdministration(next.Administrators == settings.RootAdministrator)
 	m.port.Configure(process.OutsideConfig(&next))
 	m.ca.SetPolicy(next.ACMEPolicy())
-	for _, move := range moves {
-		for _, l := range move.Opened {
-			m.serveListener(move.Name, l)
-			m.Log.Info("listener moved", "listener", move.Name, "address", l.Addr())
-		}
-		for _, l := range move.Closing {
-			l.Retire() // the new one is open
-		}
-	}
+	m.serveMoves(moves)
 	if address := m.Listeners.PeerAddress(); address != "" && m.peers != nil {
 		m.node.Advertise(address)
 	}

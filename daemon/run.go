@@ -53,7 +53,7 @@ func (d *Daemon) restart(ctx context.Context, next process.Restart) error {
 		return fmt.Errorf("%s: %w", next.Reason, err)
 	}
 	_ = d.process.TakeFatal() // an error of the stopped member
-	return d.start(ctx, false)
+	return d.start(ctx)
 }
 
 // shutdownToRestart stops the member before this process changes or reopens its data

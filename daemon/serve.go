@@ -101,7 +101,6 @@ func (m *member) apiConfig(tokens *auth.JWT, gatherer prometheus.Gatherer) api.C
 		Deletes:             m.guard.Deletes(),
 		AuthorizeSocketUser: listen.AuthorizeSocketUser(m.Listeners.SocketPath(), os.Getuid()),
 		Hangs:               m.liveness.hangs,
-		Withheld:            func(bool) error { return m.wipeGuard.Refusal() },
 		PartialStatus:       m.adminServer.PartialStatus,
 		RegisterAdmin:       api.LogAdministration(m.Log, m.registerAdmin),
 		Tracer:              m.tracing.Tracer(),

@@ -13,15 +13,13 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/wiped"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/raft"
 )
 
 // A restored member yields if another machine already serves a restore of the same cluster;
-// see package splitbrain. It is the only voter, so in the state lifecycle.Yielded it applies
+// see package splitbrain. It is the only voter, so it is then lifecycle.Salvaging: it applies
 // its log and holds no election. It serves only its Unix socket and its metrics. It never joins
 // the other cluster by itself, because it may have the better backup.
 
@@ -29,7 +27,7 @@ import (
 var errYielded = errors.New("this member yields to another restored one")
 
 // shunsNetwork reports whether the member serves only its Unix socket and its metrics.
-func (m *member) shunsNetwork() bool { return m.facts.Yielded || m.state == lifecycle.Wiped }
+func (m *member) shunsNetwork() bool { return m.facts.Yielded }
 
 // checkSiblings is the last step of the start before the member saves backups or serves.
 func (m *member) checkSiblings(ctx, run context.Context) error {
@@ -49,16 +47,16 @@ func (m *member) checkSiblings(ctx, run context.Context) error {
 	})
 }
 
-// restartIfWithdrawn takes the result of a member's start, which may have found that another
+// restartIfYielded takes the result of a member's start, which may have found that another
 // cluster has the better claim to its clients.
-func (d *Daemon) restartIfWithdrawn(ctx context.Context, err error) error {
-	if !errors.Is(err, errYielded) && !errors.Is(err, wiped.ErrWiped) {
+func (d *Daemon) restartIfYielded(ctx context.Context, err error) error {
+	if !errors.Is(err, errYielded) {
 		return err
 	}
 	if err := d.shutdownToRestart(ctx, "yielding to another cluster"); err != nil {
 		return err
 	}
-	return d.start(ctx, false)
+	return d.start(ctx)
 }
 
 // checkDiscovery lets no machine join a member that may still yield.
@@ -66,10 +64,6 @@ func (m *member) checkDiscovery(ctx context.Context, r *admin.DiscoverRequest) e
 	if m.detector.Undecided() {
 		return status.Error(codes.Unavailable,
 			"it was restored, and is checking whether another machine was restored too")
-	}
-	if !m.admitsDiscovery.Load() && !m.HasPeers(m.view.Node) {
-		return status.Error(codes.Unavailable,
-			"it is new, and is checking whether another cluster expects a member at its address")
 	}
 	return m.joins.CheckDiscovery(ctx, r)
 }

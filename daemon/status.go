@@ -13,6 +13,9 @@ import (
 func (m *member) statusText() string {
 	members := m.node.Members()
 	role := roleText(m.view, members, m.Dir.Joined() != nil)
+	if state := m.facts.Status(); state != "" {
+		role = state + ", member"
+	}
 	parts := []string{role + " of cluster " + hexid.Padded(m.Dir.ClusterID())}
 	voters := 0
 	for _, server := range members {
@@ -40,8 +43,6 @@ func roleText(v cluster.View, members []raft.Member, joined bool) string {
 	own, s := v.Self, v.Node.Status()
 	_, listed := cluster.FindMember(members, own)
 	switch {
-	case v.State.Status() != "":
-		return v.State.Status() + ", member"
 	case len(members) > 0 && !listed, len(members) == 0 && joined:
 		return "waiting to be added as a member"
 	case s.Leader == own:

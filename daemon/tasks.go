@@ -44,6 +44,19 @@ func (t *tasks) serveNamed(names ...string) {
 	}
 }
 
+// serveMoves serves the listeners that a reload has opened, and closes those that they replace.
+func (t *tasks) serveMoves(moves []listen.Move) {
+	for _, move := range moves {
+		for _, l := range move.Opened {
+			t.serveListener(move.Name, l)
+			t.Log.Info("listener moved", "listener", move.Name, "address", l.Addr())
+		}
+		for _, l := range move.Closing {
+			l.Retire() // the new one is open
+		}
+	}
+}
+
 // serveMetrics serves a metrics listener. It warns if other machines can reach
 // it, because clients need no certificate.
 func (t *tasks) serveMetrics(run context.Context, l *listen.Listener, serve func(net.Listener) error) {

@@ -12,7 +12,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"slices"
 	"sync"
 	"time"
 
@@ -67,10 +66,6 @@ type Services struct {
 	// OnRefusedConnection logs a refused connection. If nil, the transport logs
 	// it.
 	OnRefusedConnection func(reason, remote string, err error)
-	// OnStrayDial is called when the other side opens a raft stream and refuses this
-	// member's certificate, as a member of another cluster does that expects its peer
-	// here. Nothing authenticates it. It must not block, and may be nil.
-	OnStrayDial func(remote string)
 	// OnRemoved is called when another member says that the cluster has removed
 	// this one. exchanged is that member's result of WasExchanged. It may be nil.
 	OnRemoved func(exchanged bool)
@@ -227,18 +222,14 @@ func (t *Transport) handshake(ctx context.Context, raw net.Conn) (*conn, error) 
 	l := &conn{raw: raw, opened: time.Now()}
 	config := t.credentials.PeerListenerTLS()
 	config.NextProtos = []string{raftProtocol, callProtocol}
-	getCertificate, wantsRaft := config.GetCertificate, false
+	getCertificate := config.GetCertificate
 	config.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-		wantsRaft = slices.Contains(hello.SupportedProtos, raftProtocol)
 		certificate, err := getCertificate(hello)
 		l.limitBy(certificate)
 		return certificate, err
 	}
 	c := tlsconn.Server(raw, config)
 	if err := c.HandshakeContext(ctx); err != nil {
-		if wantsRaft && refusedOurCertificate(err) && t.services.OnStrayDial != nil {
-			t.services.OnStrayDial(raw.RemoteAddr().String())
-		}
 		return nil, err
 	}
 	l.Conn, l.protocol = c, c.ConnectionState().NegotiatedProtocol

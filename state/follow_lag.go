@@ -15,12 +15,14 @@ import (
 //	divergedBucket  <ID of the source> -> 1, if the source has lost changes since
 //	successorBucket <ID of the source> -> the ID under which its history continues
 //	gapBucket       gapKey             -> 1, if a load has left keys of different revisions since
+//	gapBucket       awaitedKey         -> 1, if the cluster was founded to follow, and has no source yet
 const (
 	followBucket    = "follow"
 	divergedBucket  = "follow-diverged"
 	successorBucket = "follow-successor"
 	gapBucket       = "follow-gap"
 	gapKey          = "open"
+	awaitedKey      = "source-awaited"
 )
 
 func sourceKey(source uint64) []byte { return binary.BigEndian.AppendUint64(nil, source) }
@@ -40,6 +42,23 @@ func CaughtUpCommand(source uint64, at time.Time) []byte {
 // through states that the source never had.
 func OpenGapCommand() []byte {
 	return LedgerCommand(time.Time{}, []Op{{Bucket: gapBucket, Key: []byte(gapKey), Value: []byte{1}}})
+}
+
+// AwaitSourceCommand returns the command which makes [Machine.AwaitsSource] true, or false again.
+// The latter follows the [FollowCommand], so that the cluster is loading without an interruption.
+func AwaitSourceCommand(awaits bool) []byte {
+	op := Op{Bucket: gapBucket, Key: []byte(awaitedKey)}
+	if awaits {
+		op.Value = []byte{1}
+	}
+	return LedgerCommand(time.Time{}, []Op{op})
+}
+
+// AwaitsSource reports whether the cluster was founded to follow another one, and has not begun to.
+// It may be called concurrently.
+func (m *Machine) AwaitsSource() bool {
+	c := m.cluster.Load()
+	return c.loading && c.source == 0
 }
 
 // DivergedCommand returns the command which records that the source has lost changes, until
@@ -84,6 +103,7 @@ func (m *Machine) FollowLag(now time.Time) (lag time.Duration, known bool) {
 // changes, so that keys, users and roles may be missing. The end of the first snapshot does
 // not settle that, because the snapshot may come from a member that lags or is empty; the
 // first [CaughtUpCommand] does. It is true again after an [OpenGapCommand]. A take-over makes it false.
+// It is also true while the cluster awaits its source.
 //
 // It costs one atomic load, and may be called concurrently.
 func (m *Machine) Loading() bool { return m.cluster.Load().loading }
@@ -99,19 +119,19 @@ func (m *Machine) loadingDiffers(changedBuckets map[string]bool) bool {
 
 func readLoading(s scanner, source uint64) (bool, error) {
 	if source == 0 {
-		return false, nil
+		return hasItem(s, gapBucket, []byte(awaitedKey))
 	}
-	loading := true
-	err := s.Scan(tableLedger, ledgerKey(followBucket, sourceKey(source)), func(_, _ []byte) error {
-		loading = false
+	caughtUp, err := hasItem(s, followBucket, sourceKey(source))
+	if err != nil || !caughtUp {
+		return true, err
+	}
+	return hasItem(s, gapBucket, []byte(gapKey))
+}
+
+func hasItem(s scanner, bucket string, key []byte) (found bool, err error) {
+	err = s.Scan(tableLedger, ledgerKey(bucket, key), func(_, _ []byte) error {
+		found = true
 		return nil
 	})
-	if err != nil || loading {
-		return loading, err
-	}
-	err = s.Scan(tableLedger, ledgerKey(gapBucket, []byte(gapKey)), func(_, _ []byte) error {
-		loading = true
-		return nil
-	})
-	return loading, err
+	return found, err
 }

@@ -5,7 +5,6 @@ package server
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"net"
 	"sync"
@@ -15,7 +14,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
@@ -47,7 +45,6 @@ func (s *JoinServer) Discover(ctx context.Context, r *admin.DiscoverRequest) (*a
 	if err != nil {
 		return nil, s.refuse(ctx, err, "")
 	}
-	announceCluster(ctx)
 	if err := s.discovery.Check(ctx, r); err != nil {
 		return nil, s.refuse(ctx, err, "")
 	}
@@ -57,22 +54,6 @@ func (s *JoinServer) Discover(ctx context.Context, r *admin.DiscoverRequest) (*a
 	}
 	return &admin.DiscoverResponse{Proof: proof, Token: token.Text()}, nil
 }
-
-const clusterHeader = "cleat-has-cluster"
-
-// announceCluster tells the caller at once that this machine has a cluster's data and accepts
-// its token. Without a leader the call then times out, just as on a broken network.
-func announceCluster(ctx context.Context) {
-	_ = grpc.SendHeader(ctx, metadata.Pairs(clusterHeader, "true")) // fails only if the caller has left
-}
-
-type announcedError struct{ error }
-
-func (e announcedError) GRPCStatus() *status.Status { return status.Convert(e.error) }
-
-// FoundCluster reports whether [Discover] failed after the machine had said that it has a
-// cluster's data and accepts the token. Older members do not say so.
-func FoundCluster(err error) bool { return errors.As(err, new(announcedError)) }
 
 // exchangeProofs checks the client's proof, and returns this side's.
 func exchangeProofs(ctx context.Context, t pki.ClusterToken, proof []byte) ([]byte, error) {
@@ -94,22 +75,22 @@ func exchangeProofs(ctx context.Context, t pki.ClusterToken, proof []byte) ([]by
 type newcomer struct {
 	admin.UnimplementedEntryServer
 
-	token   pki.ClusterToken
-	founder string // "": the machine was in a cluster, so none may be founded
+	token func() (pki.ClusterToken, error)
+	agree func(*admin.DiscoverRequest) error
 }
 
 // Discover tells another machine with the cluster token that this one is new.
 func (n newcomer) Discover(ctx context.Context, r *admin.DiscoverRequest) (*admin.DiscoverResponse, error) {
-	proof, err := exchangeProofs(ctx, n.token, r.Proof)
+	t, err := n.token()
+	if err != nil {
+		return nil, status.Error(codes.PermissionDenied, pki.ErrClusterToken.Error()) // err may name a file
+	}
+	proof, err := exchangeProofs(ctx, t, r.Proof)
 	if err != nil {
 		return nil, status.Error(codes.PermissionDenied, err.Error())
 	}
-	if n.founder == "" {
-		announceCluster(ctx)
-		return nil, status.Error(codes.Unavailable, "it has the data of a cluster that removed it, and waits to join again")
-	}
-	if r.Founder != n.founder {
-		return nil, status.Errorf(codes.FailedPrecondition, "the first member in join is %s there and %s here: make the settings equal", n.founder, r.Founder)
+	if err := n.agree(r); err != nil {
+		return nil, err
 	}
 	return &admin.DiscoverResponse{Proof: proof}, nil
 }
@@ -118,9 +99,11 @@ func (n newcomer) Discover(ctx context.Context, r *admin.DiscoverRequest) (*admi
 const maxNewcomerConns = 64
 
 // ServeNewcomer responds to machines that look for a cluster, while this one is in none.
-// Founder is the member that founds it; if it is empty, this machine agrees to no new
-// cluster. Stop closes the listeners.
-func ServeNewcomer(t pki.ClusterToken, founder string, listeners ...net.Listener) (stop func(), err error) {
+// It says that it is new only if agree returns nil; the caller gets any error unchanged. Stop closes
+// the listeners.
+func ServeNewcomer(
+	token func() (pki.ClusterToken, error), agree func(*admin.DiscoverRequest) error, listeners ...net.Listener,
+) (stop func(), err error) {
 	config, err := pki.DiscoveryListenerTLS()
 	if err != nil {
 		return nil, err
@@ -129,7 +112,7 @@ func ServeNewcomer(t pki.ClusterToken, founder string, listeners ...net.Listener
 		grpc.Creds(credentials.NewTLS(config)),
 		grpc.MaxRecvMsgSize(4<<10), grpc.MaxConcurrentStreams(1), grpc.ConnectionTimeout(discoveryTimeout),
 	)
-	admin.RegisterEntryServer(server, newcomer{token: t, founder: founder})
+	admin.RegisterEntryServer(server, newcomer{token: token, agree: agree})
 	var running sync.WaitGroup
 	opening := accept.NewHandshakes()
 	for _, l := range listeners {
@@ -148,13 +131,9 @@ const discoveryTimeout = 5 * time.Second
 
 // Discover asks the machine at address for a join token. It returns nil if the machine
 // is in no cluster yet. The error is pki.ErrClusterToken if the machine does not have
-// the cluster token, a gRPC status from the machine, or a network error.
-func Discover(ctx context.Context, address string, t pki.ClusterToken, name string, format uint32, founder string) (*pki.Token, error) {
-	return DiscoverWith(ctx, address, t, &admin.DiscoverRequest{Name: name, Format: format, Founder: founder})
-}
-
-// DiscoverWith is Discover with all fields of the request. It sets the proof.
-func DiscoverWith(ctx context.Context, address string, t pki.ClusterToken, r *admin.DiscoverRequest) (*pki.Token, error) {
+// the cluster token, a gRPC status from the machine, or a network error. It sets the
+// proof in the request.
+func Discover(ctx context.Context, address string, t pki.ClusterToken, r *admin.DiscoverRequest) (*pki.Token, error) {
 	ctx, cancel := context.WithTimeout(ctx, discoveryTimeout)
 	defer cancel()
 	conn, err := dialTLS(ctx, address, pki.DiscoveryDialTLS())
@@ -166,13 +145,9 @@ func DiscoverWith(ctx context.Context, address string, t pki.ClusterToken, r *ad
 	if err != nil {
 		return nil, err
 	}
-	var header metadata.MD
 	response, err := callOver(conn, func(c admin.EntryClient) (*admin.DiscoverResponse, error) {
-		return c.Discover(ctx, r, grpc.Header(&header))
+		return c.Discover(ctx, r)
 	})
-	if err != nil && header.Get(clusterHeader) != nil {
-		return nil, announcedError{err}
-	}
 	if err != nil {
 		return nil, err
 	}

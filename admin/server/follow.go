@@ -164,6 +164,9 @@ func (f *Follower) Load(stream grpc.ClientStreamingServer[admin.LoadRequest, adm
 	if err := f.propose(ctx, state.FollowCommand(first.Source)); err != nil { // early: it may be refused
 		return err
 	}
+	if err := f.propose(ctx, state.AwaitSourceCommand(false)); err != nil {
+		return err
+	}
 	snapshot, err := f.receive(stream, first.Data)
 	if err != nil {
 		return err

@@ -142,6 +142,11 @@ func (s *Server) issue(ctx context.Context, r *admin.IssueCertificateRequest) ([
 	return issue(ctx, csr, profile, time.Duration(r.TtlSeconds)*time.Second)
 }
 
+// Init changes nothing, because this machine has a cluster.
+func (s *Server) Init(context.Context, *admin.InitRequest) (*admin.InitResponse, error) {
+	return new(admin.InitResponse), nil
+}
+
 // Join makes this member join another cluster.
 func (s *Server) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
 	if s.config.Join == nil {

@@ -31,8 +31,11 @@ const (
 // list them in faultAlerts.
 func Advise(s *admin.StatusResponse, now time.Time) Findings {
 	var f Findings
-	if s.GetAgent() != nil {
+	if w := s.GetWaiting(); w != nil || s.GetAgent() != nil {
 		f = adviseAgent(s.GetAgent(), now)
+		if w != nil {
+			f.add(Fault, w.GetCheck(), w.GetAdvice(), "%s", w.GetWhat())
+		}
 		f.reload("this machine", s)
 		f.kept("this machine", s)
 		return f
@@ -356,11 +359,6 @@ func adviseAgent(a *admin.Agent, now time.Time) Findings {
 	const logInAgain = "log in again: cleatctl login --agent, " +
 		"with a new token from cleatctl token create --client NAME on a member"
 	var f Findings
-	if len(a.GetUsers()) == 0 {
-		f.add(Fault, "agent",
-			logInAgain+"; or run cleatctl join, or start an empty cluster with cleatctl logout --agent --new-cluster",
-			"the agent is logged out and refuses all applications")
-	}
 	for _, u := range a.GetUsers() {
 		end := u.GetCertificate().GetNotAfter().AsTime()
 		problem := reason.New(reason.Reason(u.GetProblemReason()), u.GetProblem())

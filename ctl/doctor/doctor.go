@@ -13,7 +13,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/reason"
 )
 
 // Subject is the member to examine, as far as the caller knows it.
@@ -52,8 +51,10 @@ func Examine(ctx context.Context, s Subject) Findings {
 	e.memory()
 	e.openFiles()
 	e.clock()
-	if e.Status.GetAgent() == nil { // an agent stores nothing, and nobody connects to it over the network
+	if e.Status.GetAgent() == nil { // an agent stores nothing
 		e.disk()
+	}
+	if e.Status.GetAgent() == nil && e.Status.GetWaiting() == nil {
 		e.certificates()
 		e.exportedKey()
 		e.ports(ctx)
@@ -65,10 +66,6 @@ func Examine(ctx context.Context, s Subject) Findings {
 }
 
 func (e *examination) members() {
-	if reason.Is(e.Down, reason.MemberCorrupt) { // it has named the next step
-		e.add(Fault, "member", "", "%s", reason.Message(e.Down, reason.MemberCorrupt))
-		return
-	}
 	if e.Status == nil {
 		e.add(Fault, "member", "start it, then run cleatctl doctor again", "the member does not respond: %v", e.Down)
 		return

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -140,10 +141,10 @@ func (f *Follower) keptRevision(ctx context.Context, former uint64) (int64, erro
 // confirmedState is the state of this cluster after a linearizable read, which needs a quorum.
 //
 // Only such a state shows a take-over. A member that repairs itself is empty until it has
-// caught up, and one that has lost its data directory founds another cluster; neither follows
+// caught up, and one that has lost its data directory may be in another cluster; neither follows
 // a source. A recovered cluster has another ID too, but still follows.
 func (f *Follower) confirmedState(ctx context.Context) (*admin.FollowState, error) {
-	read, err := f.here.Get(ctx, "\x00", clientv3.WithCountOnly())
+	read, err := f.readHere(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("read from this cluster: %w", err)
 	}
@@ -151,14 +152,32 @@ func (f *Follower) confirmedState(ctx context.Context) (*admin.FollowState, erro
 	if err != nil {
 		return nil, err
 	}
-	if state.Revision < read.Header.Revision {
+	if state.Revision < read.Revision {
 		return nil, errors.New("the member on this machine has restarted with an older state")
 	}
-	before, now := f.hereID.Load(), read.Header.ClusterId
+	before, now := f.hereID.Load(), read.ClusterId
 	if before != 0 && before != now && state.Source != f.id {
 		return nil, refusal{fmt.Errorf("the member on this machine has left cluster %x, and its cluster %x does not follow the source: "+
 			"let it join the second site again, or run the command again to fill its cluster", before, now)}
 	}
 	f.hereID.Store(now)
 	return state, nil
+}
+
+// readHere makes a linearizable read in this cluster. One that awaits its source serves no keys, but
+// the list of its members.
+func (f *Follower) readHere(ctx context.Context) (*pb.ResponseHeader, error) {
+	state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
+	if err != nil {
+		return nil, err
+	}
+	if state.Loading && state.Source == 0 {
+		list, err := pb.NewClusterClient(f.hereConn()).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+		return list.GetHeader(), err
+	}
+	read, err := f.here.Get(ctx, "\x00", clientv3.WithCountOnly())
+	if err != nil {
+		return nil, err
+	}
+	return read.Header, nil
 }

@@ -75,7 +75,7 @@ func (b Build) App() *cli.App {
 	return &cli.App{
 		Name: "cleatd", Usage: "run a member of a cleat cluster",
 		Version:         buildinfo.Describe(b.Version, b.Commit),
-		HideHelpCommand: true, ArgsUsage: " ", Flags: flags(), Before: disableCoreDumps, Action: b.run,
+		HideHelpCommand: true, ArgsUsage: " ", Flags: runFlags(), Before: disableCoreDumps, Action: b.run,
 		Commands:     []*cli.Command{checkCommand(), reloadCommand(), b.recoverCommand(), b.restoreCommand(), b.joinCommand(), salvageCommand()},
 		OnUsageError: usageError,
 	}
@@ -87,7 +87,7 @@ func (b Build) App() *cli.App {
 func commandFirst(app *cli.App, args []string) []string {
 	at := 1
 	for at < len(args) && strings.HasPrefix(args[at], "-") && args[at] != "--" {
-		if name := strings.TrimLeft(args[at], "-"); !strings.Contains(name, "=") && !slices.Contains([]string{"help", "h", "version", "v"}, name) {
+		if name := strings.TrimLeft(args[at], "-"); !strings.Contains(name, "=") && !slices.Contains([]string{initFlag, "help", "h", "version", "v"}, name) {
 			at++ // all other flags take a value
 		}
 		at++
@@ -107,7 +107,7 @@ func commandFirst(app *cli.App, args []string) []string {
 
 // switches are the flags without a value.
 var switches = []string{
-	compactFlag, skipHashFlag, jsonFlag, forceFlag, ignoreBackupFlag, discardFlag, yesFlag, noWaitFlag,
+	compactFlag, skipHashFlag, jsonFlag, forceFlag, ignoreBackupFlag, discardFlag, yesFlag, noWaitFlag, initFlag,
 	"help", "h", "version", "v",
 }
 

@@ -37,6 +37,7 @@ listen; cleatctl doctor checks the ports.
 Example:
   cleatd check --config /etc/cleat/cleatd.toml`,
 		Flags: withSettings(nil,
+			&cli.BoolFlag{Name: initFlag, Hidden: true}, // so that it takes the command line of a start
 			&cli.BoolFlag{Name: jsonFlag, DisableDefaultText: true, Usage: "print the resulting settings as a JSON object"},
 		),
 		OnUsageError: usageError,

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -18,6 +19,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/logqueue"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/etcdflags"
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 // flags returns a flag for every setting. All take text, because package
@@ -28,6 +30,31 @@ func flags() []cli.Flag {
 		list = append(list, &cli.StringFlag{Name: s.Name, Usage: s.Usage + " [" + s.TakesEffect.String() + "]"})
 	}
 	return list
+}
+
+const initFlag = "init-if-empty"
+
+// runFlags returns the flags of cleatd itself. initFlag is no setting: a file outlives the data
+// directory, and would found a cluster again on a machine that has lost its disk.
+func runFlags() []cli.Flag {
+	return slices.Insert(flags(), 1, cli.Flag(&cli.BoolFlag{
+		Name: initFlag, DisableDefaultText: true,
+		Usage: "for throwaway data: create a cluster if the data directory is empty, as cleatctl init does, " +
+			"unless the settings have a token to join one [$" + settings.InitVariable + "]",
+	}))
+}
+
+// initIfEmpty reads the flag, or else its variable.
+func initIfEmpty(c *cli.Context) (bool, error) {
+	text := os.Getenv(settings.InitVariable)
+	if c.IsSet(initFlag) || text == "" {
+		return c.Bool(initFlag), nil
+	}
+	on, err := strconv.ParseBool(usertext.Word(text))
+	if err != nil {
+		return false, fmt.Errorf("%w: variable %s: %q is neither true nor false", daemon.ErrConfig, settings.InitVariable, text)
+	}
+	return on, nil
 }
 
 // withSettings returns the flags of a command in the order of its help: its own, the settings
@@ -121,6 +148,10 @@ func (b Build) run(c *cli.Context) error {
 		return err
 	}
 	o := b.options(config, config.LogLevel)
+	o.InitIfEmpty, err = initIfEmpty(c)
+	if err != nil {
+		return err
+	}
 	o.Reload = func() (settings.Config, error) { return load(c) }
 	o.Logger = slog.New(logqueue.Wrap(o.Logger.Handler())) // Open would, but other lines come first
 	log := o.Logger
@@ -129,9 +160,6 @@ func (b Build) run(c *cli.Context) error {
 		log.Warn(repeatWarning, "flags", flags, "advice", repeatAdvice)
 	}
 	logEtcdVariables(log, os.Environ())
-	if err := daemon.CheckEtcdVariables(&config, os.Environ()); err != nil {
-		return err
-	}
 	if host, err := os.Hostname(); err == nil {
 		logChangedName(log, host, config.Name)
 	}

@@ -264,9 +264,13 @@ func lineOf(raw []byte, name string) string {
 
 // environ refuses a CLEATD_* variable that is no setting, as file refuses such a key. Most
 // are misspelled, and the member would run without the backup or the restriction that was meant.
+// InitVariable is the variable of cleatd's flag --init-if-empty, which is no setting.
+const InitVariable = "CLEATD_INIT_IF_EMPTY"
+
 func (l *loader) environ(environ []string) {
 	values := variables(environ)
 	delete(values, "CLEATD_CONFIG")
+	delete(values, InitVariable)
 	for _, s := range All() {
 		if v, given := values[s.Env()]; given {
 			l.set(s, v, "variable "+s.Env(), "")

@@ -9,12 +9,8 @@
 package etcdflags
 
 import (
-	"fmt"
-	"os"
 	"slices"
 	"strings"
-
-	"go.yaml.in/yaml/v3"
 )
 
 // Advice returns what to do instead of a flag of etcd, which is given without dashes
@@ -51,27 +47,6 @@ func Variables(environ []string) (names []string) {
 	return names
 }
 
-// JoinVariable returns a variable with which etcd would not start as a cluster of one,
-// or "" if there is none. It reads the file that ETCD_CONFIG_FILE names. If that fails,
-// it returns the variable with the error, because the file may refer to other members.
-func JoinVariable(environ []string) (string, error) {
-	for _, pair := range environ {
-		name, value, _ := strings.Cut(pair, "=")
-		if !strings.HasPrefix(name, "ETCD_") {
-			continue
-		}
-		if Joins(FlagName(name), value) {
-			return name, nil
-		}
-		if path := unquote(value); FlagName(name) == "config-file" && path != "" {
-			if found, err := fileJoins(path); found || err != nil {
-				return name, err
-			}
-		}
-	}
-	return "", nil
-}
-
 // unquote removes the quotes that docker run --env-file keeps.
 func unquote(value string) string { return strings.Trim(value, `"' `) }
 
@@ -94,26 +69,4 @@ func Joins(flag, value string) bool {
 		return value == "on" || value == "readonly"
 	}
 	return false
-}
-
-func fileJoins(path string) (bool, error) {
-	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // a pipe would block
-		return false, fmt.Errorf("%s is not a regular file", path)
-	}
-	raw, err := os.ReadFile(path)
-	if err != nil {
-		return false, err
-	}
-	var flags map[string]any
-	if yaml.Unmarshal(raw, &flags) != nil { // its message may quote a password
-		return false, fmt.Errorf("%s is not a valid configuration of etcd; cleatd's own file is given with --config", path)
-	}
-	for flag, value := range flags {
-		if text, _ := value.(string); Joins(flag, text) {
-			return true, nil
-		}
-	}
-	discovery, _ := flags["discovery-config"].(map[string]any) // v3 discovery is a table
-	token, _ := discovery["token"].(string)
-	return token != "", nil
 }

@@ -76,6 +76,8 @@ const (
 const (
 	// MemberCorrupt means that the member waits for its repair. The message has the next step.
 	MemberCorrupt Reason = "MEMBER_CORRUPT"
+	// NoCluster means that the machine has no cluster yet. The message has the next step.
+	NoCluster Reason = "NO_CLUSTER"
 	// NotServing means that a member or an agent was reached, and has itself responded with
 	// Unavailable. gRPC uses the same code if it cannot connect.
 	NotServing Reason = "NOT_SERVING"

@@ -105,8 +105,9 @@ done
 
 if [ "$new" ]; then
 	for i in 1 2 3; do
-		eventually "member $i is up" ctl $i endpoint health
+		eventually "machine $i is up" test -S "$(socket $i)"
 	done
+	show 1 init
 	echo "1\$ cleatctl invite --uses 2"
 	line=$(ctl 1 invite --uses 2)
 	for i in 2 3; do

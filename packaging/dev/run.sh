@@ -21,7 +21,7 @@ fi
 
 # start LISTEN: start cleatd and wait until it answers or exits.
 start() {
-	bin/cleatd --data-dir "$PWD/run/data" --socket "$socket" --listen-client "$1" 2>>run/cleatd.log &
+	bin/cleatd --init-if-empty --data-dir "$PWD/run/data" --socket "$socket" --listen-client "$1" 2>>run/cleatd.log &
 	daemon=$!
 	until bin/cleatctl endpoint health >/dev/null 2>&1; do
 		kill -0 $daemon 2>/dev/null || return 1

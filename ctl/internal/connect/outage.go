@@ -36,7 +36,7 @@ const outageTimeout = 4 * time.Second
 var (
 	// knowOutages are the commands that report an outage themselves, or end one, once they
 	// are connected. With --user they do not get that far.
-	knowOutages = []string{"status", "top", "doctor", "recover", "join"}
+	knowOutages = []string{"status", "top", "doctor", "recover", "join", "init"}
 	// readingVerbs are the last words of the commands that change nothing.
 	readingVerbs = []string{
 		"get", "list", "status", "show", "history", "watch", "timetolive", "health", "hashkv", "audit", "top", "save", "verify", "crl", "render",
@@ -95,7 +95,7 @@ func ExplainingOutages(action cli.ActionFunc) cli.ActionFunc {
 				return failure.Explained(fmt.Errorf("%w: %s", err, why))
 			}
 		}
-		if err == nil || !failure.IsUnserved(err) {
+		if err == nil || !failure.IsUnserved(err) || failure.IsWaiting(err) {
 			return ExplainDenial(c, err)
 		}
 		outage, _ := FindOutage(c.Context, c)
@@ -162,6 +162,9 @@ func askSpace(ctx context.Context, conn grpc.ClientConnInterface) string {
 
 func askOutage(ctx context.Context, conn grpc.ClientConnInterface) string {
 	s, err := admin.NewAdminClient(conn).Status(ctx, &admin.StatusRequest{Members: true})
+	if w := s.GetWaiting(); w != nil {
+		return w.GetWhat() + ": " + w.GetAdvice()
+	}
 	if err != nil || s.GetRaft() == nil { // an agent, an older member or etcd
 		if s, err := pb.NewMaintenanceClient(conn).Status(ctx, new(pb.StatusRequest)); err == nil && s.GetLeader() == 0 {
 			return "the cluster has no leader: start the members that are down; cleatctl status on a member names them"
@@ -169,11 +172,6 @@ func askOutage(ctx context.Context, conn grpc.ClientConnInterface) string {
 		return ""
 	}
 	var reasons []string
-	for _, n := range s.GetNotices() {
-		if n.GetCheck() == "cluster" && n.GetFault() { // the member withholds its data
-			reasons = append(reasons, n.GetWhat()+": "+n.GetAdvice())
-		}
-	}
 	if f, down := doctor.Outage(s); down {
 		reasons = append(reasons, f.String())
 	}

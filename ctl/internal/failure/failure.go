@@ -220,7 +220,7 @@ func hint(err error) string {
 	case codes.Unimplemented:
 		return "the member does not support this request: it may be an older version, or not a cleat member"
 	case codes.Unavailable:
-		if reason.Is(err, reason.MemberCorrupt) { // it has named the next step
+		if IsWaiting(err) { // it has named the next step
 			return ""
 		}
 		if serverHasResponded(err) {
@@ -230,6 +230,11 @@ func hint(err error) string {
 			"a cleat member also requires --cacert, --cert and --key over the network"
 	}
 	return ""
+}
+
+// IsWaiting reports whether an error comes from a machine that serves no data, and says why.
+func IsWaiting(err error) bool {
+	return reason.Is(err, reason.NoCluster) || reason.Is(err, reason.MemberCorrupt)
 }
 
 // messageSizeHint returns what to try if gRPC has refused a message for its size, or nothing.

@@ -115,7 +115,6 @@ func (a *adminService) List(ctx context.Context, r *admin.ListBackupsRequest) (*
 			})
 		}
 	}
-	response.Unused = a.service.hasStoredNothing(ctx)
 	response.OtherHistories, err = a.service.otherHistories(ctx)
 	return response, err
 }

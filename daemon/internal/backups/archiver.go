@@ -45,7 +45,7 @@ type archiver struct {
 	compared   uint64        // Machine.Replacements when the last successful look began
 
 	stopping  bool           // this is the last step
-	unused    bool           // see errUnused
+	loading   bool           // see errLoading
 	looked    time.Time      // when the last step began
 	lacked    uint64         // the entry after the chain's end, if that step found it behind
 	written   chain.Position // the end of this member's last object
@@ -160,8 +160,8 @@ func (a *archiver) step(ctx context.Context) error {
 			return errNoQuorum
 		}
 	}
-	a.unused = a.hasNothingToSave(ctx)
-	if a.unused {
+	a.loading = a.Machine.Loading()
+	if a.loading {
 		return nil
 	}
 	if err := a.look(ctx); err != nil {
@@ -195,15 +195,6 @@ func (a *archiver) step(ctx context.Context) error {
 		return nil
 	}
 	return a.write(ctx)
-}
-
-// hasNothingToSave reports whether the cluster is in the state that errUnused describes.
-func (a *archiver) hasNothingToSave(ctx context.Context) bool {
-	if a.Machine.Loading() {
-		return true
-	}
-	keysNeverChanged := a.Store.Revision() == 1
-	return keysNeverChanged && a.Unused != nil && a.Unused(ctx)
 }
 
 // updateKeys sets a.keys to the recipients in effect. After a change, they can restore nothing until

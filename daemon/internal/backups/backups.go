@@ -50,10 +50,6 @@ import (
 type Service struct {
 	cluster.View
 
-	// Unused reports whether the cluster has never stored anything, and so needs no
-	// scheduled backup. It may be nil, and must be set before Run.
-	Unused func(context.Context) bool
-
 	dir      string // for temporary files
 	reserve  *disk.Reserve
 	settings *live.Settings
@@ -115,11 +111,7 @@ func (s *Service) Run(ctx context.Context, r prometheus.Registerer) error {
 					return cmp.Or(s.Node.AwaitReadIndex(ctx), errReplayed)
 				}
 				if s.Machine.Loading() {
-					return errUnused
-				}
-				mayBeUnused := s.Store.Revision() == 1 && s.Unused != nil
-				if mayBeUnused && (s.Unused(ctx) || ctx.Err() != nil) { // Unused cannot tell once ctx is done
-					return errUnused
+					return errLoading
 				}
 				_, err := s.Save(ctx, c, new(atomic.Int64), new(atomic.Int64))
 				return err

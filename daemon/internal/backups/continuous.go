@@ -167,7 +167,7 @@ func (a *archiver) publish() {
 		if a.restorable != nil {
 			on.status.Newest, on.index = a.restorable.Moment, a.restorable.To.Index
 		}
-		if a.unused && (a.Store.Revision() == 1 || a.Machine.Loading()) {
+		if a.loading && a.Machine.Loading() {
 			on.index = change
 		}
 		on.changes = append(on.changes, seenChange{change, now})

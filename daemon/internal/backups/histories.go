@@ -5,6 +5,7 @@ package backups
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -79,6 +80,24 @@ func (s *surveys) set(target string, found survey) {
 func targets(c *settings.Config) []string {
 	distinct := slices.Compact([]string{c.ContinuousBackupTo, c.BackupTo})
 	return slices.DeleteFunc(distinct, func(to string) bool { return to == "" })
+}
+
+// FindAny returns a target of the settings that has a backup of any cluster, or "".
+func FindAny(ctx context.Context, c *settings.Config) (string, error) {
+	for _, target := range targets(c) {
+		store, err := OpenObjects(c, target)
+		if err != nil {
+			return "", fmt.Errorf("open %s: %w", target, err)
+		}
+		chains, snapshots, err := listTarget(ctx, store)
+		if err != nil {
+			return "", fmt.Errorf("list %s: %w", target, err)
+		}
+		if len(chains)+len(snapshots) > 0 {
+			return target, nil
+		}
+	}
+	return "", nil
 }
 
 // RunSurveys looks for foreign writers, so that Status need not wait for a target.

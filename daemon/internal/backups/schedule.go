@@ -43,10 +43,8 @@ type schedule struct {
 // be due any more.
 var errReplayed = errors.New("the log was replayed")
 
-// errUnused: there is nothing to save yet, as during the first load of a second site. A machine
-// that has not joined its cluster would otherwise add the backups of a second one to a shared
-// directory.
-var errUnused = errors.New("the cluster has stored nothing")
+// errLoading: a second site has nothing to save until a load is complete.
+var errLoading = errors.New("the cluster has not loaded its source")
 
 const (
 	directoryPoll = 5 * time.Second
@@ -120,7 +118,7 @@ func (b *schedule) saveIfDue(ctx context.Context) (time.Duration, error) {
 	switch err := b.save(ctx); {
 	case errors.Is(err, errReplayed):
 		return 0, nil
-	case errors.Is(err, errUnused):
+	case errors.Is(err, errLoading):
 		return b.poll, nil
 	case err != nil:
 		return 0, err

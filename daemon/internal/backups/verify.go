@@ -79,16 +79,9 @@ func (a *adminService) Verify(
 	if status.Code(err) != codes.NotFound || r.GetName() != "" {
 		return err
 	}
-	if !v.hasStoredNothing(ctx) {
-		return v.explainNoBackup(err)
-	}
-	if !r.GetProbe() {
-		return err
-	}
-	return v.probeTargets(ctx)
+	return v.explainNoBackup(err)
 }
 
-// explainNoBackup is for a cluster that should have a backup.
 func (v *verification) explainNoBackup(notFound error) error {
 	now := v.ChainStatus()
 	if why := cmp.Or(now.Failure, v.Failure()); why != "" {

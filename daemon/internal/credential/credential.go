@@ -174,60 +174,85 @@ func S3Keys() (s3.Keys, error) {
 	return keys, nil
 }
 
-// Join is what a new member joins with. Without addresses, it founds a cluster.
+// Join is what a machine without a cluster gets into one with. At most one of the tokens is set, and
+// none without addresses.
 type Join struct {
-	Addresses []string
-	Cluster   *pki.ClusterToken // nil: it joins with Token
-	Token     pki.Token
+	Addresses  []string
+	AgentToken string
+	Cluster    *pki.ClusterToken
+	Token      *pki.Token
 }
 
-// ReadJoin refuses addresses without a token, and a join token without addresses: the
-// machine would found a cluster of its own.
+// HasToken reports whether the machine needs no administrator to get into a cluster.
+func (j Join) HasToken() bool { return j.AgentToken != "" || j.Cluster != nil || j.Token != nil }
+
+// ReadJoin refuses a token that is for joining, if there are no addresses to use it at.
 func ReadJoin(c *settings.Config) (j Join, err error) {
 	j.Addresses, err = JoinAddresses(c)
 	if err != nil {
 		return j, err
 	}
+	j.AgentToken, err = agentToken(j.Addresses)
+	if err != nil || j.AgentToken != "" {
+		return j, err
+	}
 	if len(j.Addresses) == 0 {
-		if _, err := JoinToken(c, nil); err != nil {
-			return j, nil // a template may give the founder a blank file or a placeholder
+		if token, _ := joinToken(c); token == nil { // a template may give the founder a blank file or a placeholder
+			return j, nil
 		}
-		return j, fmt.Errorf("%w: the join token in %s needs the setting join, or the credential join, with HOST:2380 of a member; to found a new cluster, remove the token",
+		return j, fmt.Errorf("%w: the join token in %s needs the setting join, or the credential join, with HOST:2380 of a member",
 			settings.ErrConfig, cmp.Or(c.TokenFile, "the credential "+tokenCredential))
 	}
 	if c.TokenFile == "" {
-		if t, err := ClusterToken(c); !errors.Is(err, ErrNoClusterToken) {
+		t, err := ClusterToken(c)
+		if err == nil {
 			j.Cluster = &t
+		}
+		if !errors.Is(err, ErrNoClusterToken) {
 			return j, err
 		}
 	}
-	j.Token, err = JoinToken(c, j.Addresses)
+	j.Token, err = joinToken(c)
 	return j, err
 }
 
-// JoinToken reads the join token from the file or the credential.
-func JoinToken(c *settings.Config, addresses []string) (pki.Token, error) {
+// agentToken reads the token with which the machine becomes an agent, or returns "" if it has none.
+func agentToken(addresses []string) (string, error) {
+	path, err := Path(AgentToken)
+	if err != nil || path == "" {
+		return "", err
+	}
+	raw, err := os.ReadFile(path)
+	token := strings.TrimSpace(string(usertext.Decode(raw)))
+	switch {
+	case err != nil:
+		return "", datadir.SettingError("credential "+AgentToken, err)
+	case len(addresses) == 0:
+		return "", fmt.Errorf("%w: %s needs the setting join, or the credential join, with HOST:2381 of a member",
+			settings.ErrConfig, path)
+	case token == "":
+		return "", fmt.Errorf("%w: %s: it is empty; write a token of cleatctl token create", settings.ErrConfig, path)
+	}
+	return token, nil
+}
+
+// joinToken reads the join token from the file or the credential. It returns nil if there is neither.
+func joinToken(c *settings.Config) (*pki.Token, error) {
 	path := c.TokenFile
 	if path == "" {
 		var err error
 		path, err = Path(tokenCredential)
-		if err != nil {
-			return pki.Token{}, err
+		if err != nil || path == "" {
+			return nil, err
 		}
-	}
-	if path == "" {
-		return pki.Token{}, fmt.Errorf("%w: this machine has no token to join the cluster at %s, and is not a member "+
-			"of it; if it has lost its data, follow docs/operate/recover.md; if it is new, run sudo cleatd "+
-			"join, or give it cluster-token-file, token-file, or the systemd credential %s",
-			settings.ErrConfig, strings.Join(addresses, ","), tokenCredential)
 	}
 	raw, err := os.ReadFile(path)
 	if err != nil {
-		return pki.Token{}, datadir.SettingError("token-file", err)
+		return nil, datadir.SettingError("token-file", err)
 	}
 	token, err := pki.ParseToken(strings.TrimSpace(string(raw)))
 	if err != nil {
-		return token, fmt.Errorf("%w: %s: %v", settings.ErrConfig, path, err)
+		return nil, fmt.Errorf("%w: %s: %v", settings.ErrConfig, path, err)
 	}
-	return token, nil
+	return &token, nil
 }

@@ -4,7 +4,7 @@
 // kept, moved aside or deleted.
 //
 //	LOCK         locked (flock) while a process uses the directory
-//	member.json  format, cluster ID, member ID, log store; written once
+//	member.json  format, cluster ID, member ID, log store; missing until a founding or a join
 //	state/       keys, leases, ledger (Pebble)
 //	raft/        log, term and vote, snapshots
 //	pki/         this member's key and certificate, the cluster key
@@ -38,7 +38,6 @@ import (
 
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -50,15 +49,14 @@ const dirFormat = 1
 // dataDirs hold the data of a member.
 var dataDirs = []string{"state", "raft", "pki"}
 
-// Dir is a data directory that this process has locked. Reopen, SetUnused and SetCluster
-// must not run concurrently with other methods.
+// Dir is a data directory that this process has locked. Reopen, Found, SetAdvertise and
+// SetCluster must not run concurrently with other methods.
 type Dir struct {
 	path    string
 	lock    *os.File
 	member  memberFile
 	created bool // by this start
 	isAgent bool // the machine has an agent in place of a member
-	unused  bool // the member has stopped and never stored anything, so moveAside keeps nothing
 
 	keptSizes sync.Map // bytes by name
 }
@@ -78,16 +76,19 @@ type memberFile struct {
 // Path returns the path of the directory.
 func (d *Dir) Path() string { return d.path }
 
-// ClusterID returns the ID of the member's cluster. An agent has none.
+// ClusterID returns the ID of the member's cluster. It panics without a member.
 func (d *Dir) ClusterID() uint64 { return mustHex(d.member.Cluster) }
 
-// MemberID returns the ID of the member. An agent has none.
+// MemberID returns the ID of the member. It panics without a member.
 func (d *Dir) MemberID() uint64 { return mustHex(d.member.Member) }
+
+// HasIdentity reports whether the directory has a member, and so the two IDs.
+func (d *Dir) HasIdentity() bool { return d.member.Member != "" }
 
 // Joined tells how the member joined. It is nil if the member created its cluster.
 func (d *Dir) Joined() *JoinRecord { return d.member.Joined }
 
-// Advertise returns the host with which the member joined, or "".
+// Advertise returns the host with which the member joined, or that it has derived, or "".
 func (d *Dir) Advertise() string { return d.member.Advertise }
 
 // Created reports whether this process created the member.
@@ -95,13 +96,6 @@ func (d *Dir) Created() bool { return d.created }
 
 // IsAgent reports whether the machine has an agent in place of a member.
 func (d *Dir) IsAgent() bool { return d.isAgent }
-
-// SetUnused declares whether the member has stopped without ever storing anything. If
-// so, the next change of owner deletes its data instead of keeping it.
-func (d *Dir) SetUnused(unused bool) { d.unused = unused }
-
-// Unused reports what SetUnused has declared. A change of owner resets it.
-func (d *Dir) Unused() bool { return d.unused }
 
 // mustHex parses an ID that load has checked.
 func mustHex(s string) uint64 {
@@ -112,7 +106,7 @@ func mustHex(s string) uint64 {
 	return v
 }
 
-// Open locks the data directory, and creates it if necessary. Errors wrap
+// Open locks the data directory, and creates it if necessary, without a member. Errors wrap
 // ErrConfig if the directory does not match the settings.
 func Open(path, raftLog string) (*Dir, error) {
 	if err := durable.MkdirAll(path); err != nil {
@@ -191,15 +185,6 @@ func (d *Dir) ChangesOwner() bool {
 	return d.JoinPending() || loggedIn && !d.isAgent || err != nil
 }
 
-// RemoveAgent deletes the identity of the agent, which has stopped.
-func (d *Dir) RemoveAgent() error {
-	gone := filepath.Join(d.path, agentDir+".new") // which a login removes, too
-	if err := errors.Join(os.RemoveAll(gone), durable.Rename(d.AgentPath(), gone)); err != nil {
-		return err
-	}
-	return os.RemoveAll(gone)
-}
-
 // syncNames makes the names durable on which a start will act. The previous process may
 // have ended between a rename and its sync, and a power loss would then undo the rename.
 // Pebble syncs state/ itself.
@@ -248,7 +233,7 @@ func (d *Dir) hasMember() bool { return exists(filepath.Join(d.path, "member.jso
 
 func (d *Dir) load(raftLog string) error {
 	if !d.hasMember() {
-		return d.create(raftLog)
+		return d.checkNoData(d.layout())
 	}
 	if err := d.readMember(); err != nil {
 		return err
@@ -271,21 +256,21 @@ func (d *Dir) readMember() error {
 	decoder.DisallowUnknownFields()
 	decodeErr := decoder.Decode(&d.member)
 	if decodeErr != nil && d.member.Format <= dirFormat { // a newer format may have more fields
-		return lifecycle.Corrupt.Errorf("%s is corrupt: %v; "+replaceAdvice, path, decodeErr)
+		return settings.Refusef("%s is corrupt: %v; "+replaceAdvice, path, decodeErr)
 	}
 	m := d.member
 	if m.Format > dirFormat {
-		return lifecycle.TooNew.Errorf("data directory %s has format %d, but this cleatd supports only %d: "+
+		return settings.Refusef("data directory %s has format %d, but this cleatd supports only %d: "+
 			"install a newer cleatd",
 			d.path, m.Format, dirFormat)
 	}
 	for _, id := range []string{m.Cluster, m.Member} {
 		if v, err := strconv.ParseUint(id, 16, 64); err != nil || v == 0 {
-			return lifecycle.Corrupt.Errorf("%s is corrupt: %q is not an ID; "+replaceAdvice, path, id)
+			return settings.Refusef("%s is corrupt: %q is not an ID; "+replaceAdvice, path, id)
 		}
 	}
 	if m.Format < 1 || m.RaftLog != "wal" && m.RaftLog != "boltdb" {
-		return lifecycle.Corrupt.Errorf("%s is corrupt: format %d, raft log %q; "+replaceAdvice, path, m.Format, m.RaftLog)
+		return settings.Refusef("%s is corrupt: format %d, raft log %q; "+replaceAdvice, path, m.Format, m.RaftLog)
 	}
 	return nil
 }
@@ -299,15 +284,6 @@ func (d *Dir) CheckRaftLog(raftLog string) error {
 			settings.ErrConfig, d.path, d.member.RaftLog, raftLog)
 	}
 	return nil
-}
-
-// create writes member.json into an empty directory.
-func (d *Dir) create(raftLog string) error {
-	if err := d.checkNoData(d.layout()); err != nil {
-		return err
-	}
-	d.newMember(raftLog)
-	return d.writeMember()
 }
 
 // newMember chooses the IDs of a new cluster and of its first member.
@@ -332,10 +308,21 @@ func (m memberFile) write(dir string) error {
 	return durable.WriteFile(filepath.Join(dir, "member.json"), append(raw, '\n'))
 }
 
+// SetAdvertise records the host of a member whose settings have none.
+func (d *Dir) SetAdvertise(host string) error {
+	m := d.member
+	m.Advertise = host
+	return d.replaceMember(m)
+}
+
 // SetCluster changes the cluster ID in member.json.
 func (d *Dir) SetCluster(cluster uint64) error {
 	m := d.member
 	m.Cluster, m.Joined = hexid.Padded(cluster), nil
+	return d.replaceMember(m)
+}
+
+func (d *Dir) replaceMember(m memberFile) error {
 	if err := m.write(d.path); err != nil {
 		return err
 	}

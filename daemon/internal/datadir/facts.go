@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -34,10 +35,10 @@ func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
 		return f, nil
 	}
 	f.WhyOutdated, f.Outdated, err = d.ReadNote(OutdatedNote)
-	if err != nil || f.State() == lifecycle.Outdated {
+	if err != nil || f.Reason() == lifecycle.Outdated {
 		return f, err
 	}
-	f.Wiped, _, err = d.ReadNote(WipedNote)
+	_, f.Wiped, err = d.ReadNote(WipedNote)
 	if err != nil {
 		return f, err
 	}
@@ -101,11 +102,11 @@ const replaceAdvice = "if its cluster runs, run cleatd join; " +
 // checkNoData refuses a directory that has data but no member.json. A new member would
 // destroy that data.
 func (d *Dir) checkNoData(f lifecycle.Facts) error {
-	switch s := f.State(); s {
+	switch f.Reason() {
 	case lifecycle.Restoring:
-		return s.Errorf("data directory %s: cleatd restore was interrupted: run it again", d.path)
+		return settings.Refusef("data directory %s: cleatd restore was interrupted: run it again", d.path)
 	case lifecycle.Orphaned:
-		return s.Errorf("data directory %s has %s/ but no member.json: "+replaceAdvice, d.path, f.Orphan)
+		return settings.Refusef("data directory %s has %s/ but no member.json: "+replaceAdvice, d.path, f.Orphan)
 	}
 	return nil
 }

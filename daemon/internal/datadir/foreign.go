@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -26,14 +25,14 @@ func CheckForeignFiles(c *settings.Config) error {
 	}
 	for _, dir := range []string{"snap", "wal"} {
 		if _, err := os.Stat(filepath.Join(c.DataDir, "member", dir)); err == nil {
-			return lifecycle.Foreign.Errorf("data directory %s holds etcd's data: "+
+			return settings.Refusef("data directory %s holds etcd's data: "+
 				"choose an empty data-dir and restore a snapshot of etcd into it with cleatd restore (man cleatd-restore)",
 				c.DataDir)
 		}
 	}
 	for _, e := range entries {
 		if isForeign(c, e) {
-			return lifecycle.Foreign.Errorf("data directory %s has no member but holds %s: "+
+			return settings.Refusef("data directory %s has no member but holds %s: "+
 				"choose an empty data-dir; to restore a snapshot into it, run cleatd restore",
 				c.DataDir, e.Name())
 		}

@@ -27,9 +27,9 @@ import (
 // Otherwise a crash could leave a directory that lacks files, and an operator could take it for a
 // copy of the data.
 //
-// This package deletes a former member's data on its own only if the member never stored anything
-// (see SetUnused). Everything else needs a call of DeleteKept: by an administrator, or with the
-// proof that kept.go of package membership or deletion.go of package repair describes.
+// This package never deletes a former member's data on its own. That needs a call of DeleteKept: by
+// an administrator, or with the proof that kept.go of package membership or deletion.go of package
+// repair describes.
 const (
 	keptDir        = "kept"
 	movingDir      = "kept.new"
@@ -80,10 +80,6 @@ func (d *Dir) finishMoveAside() error {
 	if !complete {
 		return nil
 	}
-	// The declaration is about the member that moves, and must not apply to the next one. It is
-	// in memory only, so after a crash even an unused member is kept.
-	neverStoredAnything := d.unused
-	d.unused = false
 	hasData := exists(filepath.Join(moving, "state")) || exists(filepath.Join(moving, "raft"))
 	if !hasData {
 		err := os.RemoveAll(moving)
@@ -92,14 +88,7 @@ func (d *Dir) finishMoveAside() error {
 	if err := durable.MkdirAll(d.KeptPath("")); err != nil {
 		return err
 	}
-	name := d.newKeptName()
-	if err := d.move(movingDir, filepath.Join(keptDir, name)); err != nil {
-		return err
-	}
-	if neverStoredAnything {
-		return d.DeleteKept(name)
-	}
-	return nil
+	return d.move(movingDir, filepath.Join(keptDir, d.newKeptName()))
 }
 
 // newKeptName returns the present time as a name, with a number if that name is taken.

@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/reason"
@@ -23,22 +23,25 @@ import (
 // the member ID, so a recovery or a join invalidates the note. RecoveredNote has only the
 // member ID, because it must outlast a recovery.
 const (
-	StartedNote    = "started"    // it has had a raft log; see NotePeers
-	RemovedNote    = "removed"    // the cluster has removed it; see Removal
-	OutdatedNote   = "outdated"   // it has newer data elsewhere, or has diverged; the text says why
-	SupersededNote = "superseded" // another cluster has taken the place of its own; see Supersession
-	WipedNote      = "wiped"      // it is a new founder, and another cluster expects a member here; the text says which
-	FoundingNote   = "founding"   // it has founded its cluster, and was unused at the uptime that is the text
-	RecoveredNote  = "recovered"  // it has been recovered; see Recovery
-	NamesakeNote   = "namesake"   // a running member had its name, which is the text
-	AwaitedNote    = "awaited"    // it is an unused founder and has seen clusters, whose addresses are the text
-	RepairNote     = "repair"     // it has found corruption; see Repair
-	TrialNote      = "trial"      // it has only ever run as a trial; see HasRegularData
+	StartedNote    = "started"     // it has had a raft log; see NotePeers
+	RemovedNote    = "removed"     // the cluster has removed it; see Removal
+	OutdatedNote   = "outdated"    // it has newer data elsewhere, or has diverged; the text says why
+	SupersededNote = "superseded"  // another cluster has taken the place of its own; see Supersession
+	RecoveredNote  = "recovered"   // it has been recovered; see Recovery
+	NamesakeNote   = "namesake"    // a running member had its name, which is the text
+	RepairNote     = "repair"      // it has found corruption; see Repair
+	TrialNote      = "trial"       // it has only ever run as a trial; see HasRegularData
+	SecondSiteNote = "second-site" // it was founded to follow another cluster, and its state does not say so yet
+
+	// WipedNote is only read. With it, version 0.1.0 marked a cluster that it had founded on an empty
+	// disk where another one expected a member.
+	WipedNote = "wiped"
 )
 
+// notes move with their member. Version 0.1.0 has also left the last two, which nothing reads.
 var notes = []string{
-	StartedNote, RemovedNote, OutdatedNote, SupersededNote, WipedNote, FoundingNote,
-	RecoveredNote, NamesakeNote, AwaitedNote, RepairNote, TrialNote,
+	StartedNote, RemovedNote, OutdatedNote, SupersededNote, RecoveredNote, NamesakeNote, RepairNote, TrialNote,
+	SecondSiteNote, WipedNote, "founding", "awaited",
 }
 
 func (d *Dir) noteHeading(name string) string {
@@ -194,7 +197,7 @@ func (d *Dir) SuspendRemoval() error {
 
 // RemovedError returns the error with which a removed member exits.
 func (d *Dir) RemovedError() error {
-	return lifecycle.Removed.Errorf("member %s was removed from cluster %s; "+
+	return settings.Refusef("member %s was removed from cluster %s; "+
 		"to join again, run cleatctl invite on a member, and cleatd join with the printed arguments here",
 		hexid.Padded(d.MemberID()), hexid.Padded(d.ClusterID()))
 }

@@ -77,7 +77,7 @@ func (d *Dir) BeginRestore(raftLog string) (*Dir, error) {
 }
 
 // AbortRestore frees the space of a failed restore. A directory without a member stays
-// marked, or its next start would found an empty cluster.
+// marked, or a bootstrap could found an empty cluster in it.
 func (d *Dir) AbortRestore() error {
 	if d.isOccupied() {
 		return removeAll(d.path, restoringFile)

@@ -39,18 +39,14 @@ func CheckTrial(path string) error {
 		settings.ErrConfig, path)
 }
 
-// NoteTrial records whether this start is a trial. For a trial it repeats CheckTrial,
-// now under the lock.
+// NoteTrial is called under the lock at each start. For a trial it repeats CheckTrial, and any other
+// start removes the note. Only Found writes it.
 func (d *Dir) NoteTrial(trial bool) error {
-	_, noted, _ := d.ReadNote(TrialNote) // as above; a member may have a directory of that name
-	switch {
-	case noted == trial:
+	if trial {
+		return CheckTrial(d.path)
+	}
+	if _, noted, _ := d.ReadNote(TrialNote); !noted { // as above; a member may have a directory of that name
 		return nil
-	case noted:
-		return d.RemoveNote(TrialNote)
 	}
-	if err := CheckTrial(d.path); err != nil {
-		return err
-	}
-	return d.WriteNote(TrialNote, "")
+	return d.RemoveNote(TrialNote)
 }

@@ -47,18 +47,18 @@ const (
 // Refusal returns the error of a member that does not start because of what its notes say.
 // It returns nil for a member that may run.
 func (a Advisor) Refusal(f lifecycle.Facts) error {
-	switch s := f.State(); s {
+	switch f.Reason() {
 	case lifecycle.RemovedRecovering:
 		cause := fmt.Errorf("%w of a member that was removed", raft.ErrRecovering)
-		return a.ToFinishRecovery(s, cause, "run cleatd join with the arguments that cleatctl invite prints there")
+		return a.ToFinishRecovery(cause, "run cleatd join with the arguments that cleatctl invite prints there")
 	case lifecycle.Removed:
 		return a.Dir.RemovedError()
 	case lifecycle.Outdated:
-		return s.Errorf("%s", f.WhyOutdated)
+		return settings.Refusef("%s", f.WhyOutdated)
 	case lifecycle.LogMissing:
 		logDir := filepath.Join(a.Dir.Path(), "raft")
 		cause := fmt.Errorf("%w: the log %s is missing, but the member has had one", raft.ErrDamaged, logDir)
-		return a.toReplace(s, cause)
+		return a.toReplace(cause)
 	}
 	return nil
 }
@@ -70,11 +70,10 @@ func (a Advisor) OnDisk(err error) error {
 	if errors.Is(err, settings.ErrConfig) {
 		return err
 	}
-	memberLacksFile := errors.Is(err, fs.ErrNotExist) && a.Dir != nil && !a.Dir.IsAgent()
+	memberLacksFile := errors.Is(err, fs.ErrNotExist) && a.Dir != nil && a.Dir.HasIdentity()
 	if memberLacksFile && !raft.HasFiles(filepath.Join(a.Path, "raft")) {
 		return settings.Refusef("data directory %s was deleted, moved or unmounted (%w): "+
-			"a start without it may found an empty cluster, so stop cleatd.socket too, and put it back; "+
-			"if it is lost, %s", a.Path, err, a.replacementSteps())
+			"put it back, and start cleatd; if it is lost, %s", a.Path, err, a.replacementSteps())
 	}
 	return a.OnFullDisk(a.OnBrokenDisk(err))
 }
@@ -97,7 +96,7 @@ func (a Advisor) OnDataDir(err error) error {
 	case errors.Is(err, raft.ErrWrongMember):
 		return settings.Refusef("data directory %s: member.json names another member than the raft log: %w", a.Path, err)
 	case IsAny(err, kv.ErrDamaged, raft.ErrDamaged):
-		return a.toReplace(lifecycle.Corrupt, err)
+		return a.toReplace(err)
 	}
 	return a.OnFormat(err)
 }
@@ -119,13 +118,13 @@ func CauseOf(err error) error {
 }
 
 // toReplace adds the next step for a corrupt data directory.
-func (a Advisor) toReplace(s lifecycle.State, cause error) error {
-	return corruptError{s.Errorf("data directory %s: %w; %s", a.Path, cause, a.nextStep()), cause}
+func (a Advisor) toReplace(cause error) error {
+	return corruptError{settings.Refusef("data directory %s: %w; %s", a.Path, cause, a.nextStep()), cause}
 }
 
 // Unrepaired returns the error of a corrupt member that gives up its repair. advice may be empty.
 func (a Advisor) Unrepaired(cause, reason, advice string) error {
-	return lifecycle.Corrupt.Errorf("data directory %s: %s; it is not repaired: %s; %s",
+	return settings.Refusef("data directory %s: %s; it is not repaired: %s; %s",
 		a.Path, cause, reason, cmp.Or(advice, a.nextStep()))
 }
 
@@ -186,7 +185,7 @@ func (a Advisor) OnFormat(err error) error {
 	if errors.Is(err, settings.ErrConfig) || !IsAny(err, kv.ErrFormat, raft.ErrFormat, state.ErrFormat, lease.ErrFormat) {
 		return err
 	}
-	return lifecycle.TooNew.Errorf("data directory %s: %w: install a newer cleatd", a.Path, err)
+	return settings.Refusef("data directory %s: %w: install a newer cleatd", a.Path, err)
 }
 
 // OnFullDisk adds advice to the error of a full disk.
@@ -226,8 +225,8 @@ func OneLine(err error) string {
 
 // ToFinishRecovery adds advice to raft.ErrRecovering. No start can succeed
 // before one of the two steps.
-func (a Advisor) ToFinishRecovery(s lifecycle.State, err error, instead string) error {
-	return s.Errorf("data directory %s: %w; finish the recovery: "+
+func (a Advisor) ToFinishRecovery(err error, instead string) error {
+	return settings.Refusef("data directory %s: %w; finish the recovery: "+
 		"run cleatd recover --force-new-cluster with this member's settings and user; "+
 		"if the old cluster has its majority again, instead %s",
 		a.Path, err, instead)

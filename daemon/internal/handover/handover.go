@@ -15,9 +15,7 @@
 // directory belongs to the new one, and the next start finishes the change if step 4 does not.
 // For a cleatd that is stopped, [Replacement] locks the directory, and a person takes step 2.
 //
-// The invariant: a handover deletes the data of the old member only if no key was ever written to
-// it, it has no lease, user or role, and its CA has served nobody else; see [Member.IsUnused]. That
-// must hold from step 2 until the member has stopped. Other data moves to kept/.
+// The invariant: a handover deletes no data of a member.
 //
 // Package join talks to the cluster, and package datadir moves the files.
 package handover
@@ -29,8 +27,10 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/process"
@@ -38,9 +38,11 @@ import (
 	"github.com/cleatd/cleat/pki"
 )
 
-// LeaveFunc is step 2 for the present owner. It refuses, or returns what changes the directory in
-// step 4.
-type LeaveFunc func() (prepare func() error, err error)
+// LeaveFunc is step 2 for the present owner. Its error is the refusal.
+type LeaveFunc func() error
+
+// MayLeave is the LeaveFunc of an owner that has nothing to lose.
+func MayLeave() error { return nil }
 
 // SwitchCluster makes this machine a member of the cluster that has created the request's token.
 // When it returns nil, the new identity is on disk, and the process restarts with it.
@@ -56,8 +58,7 @@ func SwitchCluster(
 	if err != nil {
 		return nil, err
 	}
-	prepare, err := leave()
-	if err != nil {
+	if err := leave(); err != nil {
 		return nil, err
 	}
 	if err := checkCanListen(p, r.Advertise); err != nil {
@@ -68,12 +69,47 @@ func SwitchCluster(
 		failIfReplaced(p, action, err)
 		return nil, err
 	}
-	p.RequestRestart(process.Restart{Reason: action, Prepare: prepare})
+	p.RequestRestart(process.Restart{Reason: action, Prepare: p.ReopenDataDir})
 	return &admin.JoinResponse{
 		ClusterId: admitted.ClusterID,
 		MemberId:  admitted.MemberID,
 		Learner:   admitted.Role == pki.RoleLearner,
 	}, nil
+}
+
+// BecomeAgent makes this machine an agent of the cluster that has created the request's token. When
+// it returns nil, the agent's identity is on disk, and the process restarts with it.
+func BecomeAgent(
+	ctx context.Context, p *process.Process, r *admin.LogInAgentRequest, leave LeaveFunc,
+) (*admin.LogInAgentResponse, error) {
+	const action = "becoming an agent"
+	if err := p.LockOwner(); err != nil {
+		return nil, err
+	}
+	defer p.UnlockOwner()
+	if r.Who != "" || r.Namespace != "" {
+		return nil, status.Error(codes.FailedPrecondition,
+			"this machine is no agent yet: log in without --for and --namespace first, for root and the group cleat")
+	}
+	if err := leave(); err != nil {
+		return nil, err
+	}
+	if err := agent.Create(ctx, p.Dir.AgentPath(), r.Address, r.Token); err != nil {
+		failIfReplaced(p, action, err)
+		return nil, join.LoginError(err)
+	}
+	p.Log.Info("logged in as an agent", "by", r.Address)
+	p.RequestRestart(process.Restart{Reason: action, Prepare: p.ReopenDataDir})
+	return describeLogin(p.Dir.AgentPath())
+}
+
+func describeLogin(agentDir string) (*admin.LogInAgentResponse, error) {
+	users, err := agent.Users(agentDir)
+	if err != nil {
+		return nil, status.Error(codes.Internal, err.Error())
+	}
+	leaf := users[0].Certificate()
+	return &admin.LogInAgentResponse{User: leaf.Subject.CommonName, NotAfter: timestamppb.New(leaf.NotAfter)}, nil
 }
 
 // checkCanListen refuses a host to advertise at which this machine cannot listen. After the

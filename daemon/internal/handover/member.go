@@ -3,16 +3,17 @@
 package handover
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/process"
@@ -30,41 +31,12 @@ type Member struct {
 
 // Join replaces this member by a new one in another cluster; see [SwitchCluster].
 func (m Member) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
-	return SwitchCluster(ctx, m.Process, r, func() (func() error, error) { return m.leave(ctx, r) })
+	return SwitchCluster(ctx, m.Process, r, func() error { return m.leave(ctx, r) })
 }
 
-// BecomeAgent replaces this member by an agent. When it returns nil, the agent's identity is on
-// disk, and the process restarts with it.
+// BecomeAgent replaces this member by an agent; see [BecomeAgent].
 func (m Member) BecomeAgent(ctx context.Context, r *admin.LogInAgentRequest) (*admin.LogInAgentResponse, error) {
-	const action = "becoming an agent"
-	if err := m.LockOwner(); err != nil {
-		return nil, err
-	}
-	defer m.UnlockOwner()
-	if r.Who != "" || r.Namespace != "" {
-		return nil, status.Error(codes.FailedPrecondition,
-			"this machine is no agent yet: log in without --for and --namespace first, for root and the group cleat")
-	}
-	prepare, err := m.leave(ctx, r)
-	if err != nil {
-		return nil, err
-	}
-	if err := agent.Create(ctx, m.Dir.AgentPath(), r.Address, r.Token); err != nil {
-		failIfReplaced(m.Process, action, err)
-		return nil, join.LoginError(err)
-	}
-	m.Log.Info("logged in as an agent", "by", r.Address)
-	m.RequestRestart(process.Restart{Reason: action, Prepare: prepare})
-	return describeLogin(m.Dir.AgentPath())
-}
-
-func describeLogin(agentDir string) (*admin.LogInAgentResponse, error) {
-	users, err := agent.Users(agentDir)
-	if err != nil {
-		return nil, status.Error(codes.Internal, err.Error())
-	}
-	leaf := users[0].Certificate()
-	return &admin.LogInAgentResponse{User: leaf.Subject.CommonName, NotAfter: timestamppb.New(leaf.NotAfter)}, nil
+	return BecomeAgent(ctx, m.Process, r, func() error { return m.leave(ctx, r) })
 }
 
 // leaveRequest is the request of a join or a login.
@@ -74,18 +46,12 @@ type leaveRequest interface {
 }
 
 // leave is the LeaveFunc of a running member.
-func (m Member) leave(ctx context.Context, r leaveRequest) (prepare func() error, err error) {
-	if refusal := m.checkMayLeave(ctx, r); refusal != nil {
-		if err := m.checkForeignToken(ctx, r.GetToken()); err != nil {
-			return nil, err
-		}
-		return nil, refusal
+func (m Member) leave(ctx context.Context, r leaveRequest) error {
+	refusal := m.checkMayLeave(ctx, r)
+	if refusal == nil {
+		return nil
 	}
-	caWasUsed := m.Authority.ObserveUse() // before IsUnused reads the ledger, so that no change is missed
-	if m.IsUnused(ctx) {
-		return func() error { return m.reopenDeletingIfEmpty(caWasUsed) }, nil
-	}
-	return m.ReopenKeepingData, nil
+	return cmp.Or(m.checkForeignToken(ctx, r.GetToken()), refusal)
 }
 
 // checkMayLeave refuses in two cases.
@@ -144,21 +110,36 @@ func (m Member) checkForeignToken(ctx context.Context, text string) error {
 		hexid.Padded(m.Dir.MemberID()), hexid.Padded(m.Dir.ClusterID()), next)
 }
 
-// ReopenKeepingData is the step of a restart that finishes a change of owner, if one is pending,
-// and moves this member's data to kept/.
-func (m Member) ReopenKeepingData() error {
-	m.Dir.SetUnused(false)
-	return m.Dir.Reopen(m.Config().RaftLog)
+// emptyRevision is the revision of a store to which no key was ever written.
+const emptyRevision = 1
+
+// describeData lists what a newly created member does not have and clients would miss. It returns
+// "" if there is nothing.
+func (m Member) describeData(ctx context.Context) string {
+	var found []string
+	if revision := m.Store.Revision(); revision > emptyRevision {
+		found = append(found, fmt.Sprintf("keys up to revision %d", revision))
+	}
+	if n := m.Machine.Leases().Len(); n > 0 {
+		found = append(found, fmt.Sprintf("%d leases", n))
+	}
+	if n := m.countValidTokens(ctx); n > 0 {
+		found = append(found, fmt.Sprintf("%d unused tokens", n))
+	}
+	return strings.Join(found, ", ")
 }
 
-// reopenDeletingIfEmpty is ReopenKeepingData for a member that was unused in step 2. Its data is
-// deleted, or every machine that joins would keep an empty store from its installation.
-//
-// The member has served clients since step 2, for as long as the admission took. So the state is
-// tested again, now that it can no longer change. Otherwise a write that was acknowledged in that
-// time would be deleted, and so would the key on which a new certificate depends. The ledger cannot
-// be read any more, so any change of the CA's records keeps the data, even this member's own renewal.
-func (m Member) reopenDeletingIfEmpty(caWasUsed func() bool) error {
-	m.Dir.SetUnused(m.stateIsEmpty() && !caWasUsed())
-	return m.Dir.Reopen(m.Config().RaftLog)
+// countValidTokens returns zero if the ledger cannot be read.
+func (m Member) countValidTokens(ctx context.Context) (n int) {
+	tokens, err := m.Authority.Tokens(ctx)
+	if err != nil {
+		return 0
+	}
+	for _, t := range tokens {
+		isValid := t.Left > 0 && t.Revoked.IsZero() && time.Now().Before(t.Expires)
+		if isValid {
+			n++
+		}
+	}
+	return n
 }

@@ -22,7 +22,7 @@ import (
 
 // Replacement is the locked data directory of a stopped cleatd, whose owner a restore or a join
 // replaces. It opens neither the store nor the log, so the old member need not be able to start.
-// For the same reason it cannot tell whether that member is unused, and asks a person.
+// For the same reason it cannot tell whether that member has data, and asks a person.
 type Replacement struct {
 	*datadir.Dir
 	occupied bool // it has data or an agent that somebody may miss
@@ -85,7 +85,7 @@ func JoinStopped(
 	}
 	p.Dir = target.Dir
 	p.Listeners = new(listen.Set)
-	p.Joiner = join.New(p.Dir, nil, p.Settings, p.Listeners, &p.StartProgress, p.NewestFormat, p.Log)
+	p.Joiner = join.New(p.Dir, nil, p.Settings, p.Listeners, p.NewestFormat, p.Log)
 	joined, err := joinAndReopen(p, r)
 	if err != nil {
 		return nil, adviseOnJoin(p, r.Address, err)
@@ -98,15 +98,14 @@ func JoinStopped(
 func joinAndReopen(p *process.Process, r *admin.JoinRequest) (*admin.JoinResponse, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), joinTimeout)
 	defer cancel()
-	alreadyConfirmed := func() (func() error, error) { return process.NoChange, nil }
-	joined, err := SwitchCluster(ctx, p, r, alreadyConfirmed)
+	joined, err := SwitchCluster(ctx, p, r, MayLeave) // a person has confirmed it
 	if err != nil {
 		return nil, err
 	}
 	if err := p.Dir.KeepOrphanedKeys(); err != nil {
 		return nil, err
 	}
-	if err := p.Dir.Reopen(p.Config().RaftLog); err != nil {
+	if err := p.ReopenDataDir(); err != nil {
 		return nil, err
 	}
 	return joined, nil

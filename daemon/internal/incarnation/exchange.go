@@ -15,7 +15,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/raft"
@@ -209,7 +209,7 @@ func (e *Exchange) stop(reason string, witness *admin.Incarnation) {
 			"cause", err)
 	}
 	e.table.refuse(reason)
-	e.fail(lifecycle.Outdated.Errorf("%s", why))
+	e.fail(settings.Refusef("%s", why))
 }
 
 // explain tells the operator why this member stops, and what to do.

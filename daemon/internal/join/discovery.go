@@ -7,151 +7,206 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
+	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/pki"
 )
 
-// Members that start with equal settings find one another. Each has the cluster token,
-// and join lists some of them. A new member asks all in the list:
+// Machines that start with equal settings find one another. Each has the cluster token, and asks all
+// machines of its group; see group.go:
 //
-//	one is in a cluster           join it
-//	all are new, this is first    found a cluster
-//	otherwise                     ask again
+//	one is in a cluster                      join it
+//	all agree, and this one is the founder   found a cluster
+//	otherwise                                ask again
 //
-// So a cluster is founded only once, even if the founder loses its data later: the
-// others have theirs, or do not respond.
+// A machine agrees only if all of the following holds. Each condition prevents a second cluster.
+//
+//   - It has no cluster's data, not even as a removed member. So a founder that loses its disk does
+//     not found again: the others have their data, or do not respond.
+//   - It has the same founder, and for a DNS name the same addresses. Otherwise two machines could each
+//     take themselves for the founder of one group.
+//   - No earlier founder of its group still runs outside the group. That one may have founded a
+//     cluster with this machine's agreement, just before a cache of the DNS went back to older records.
+//   - It has found no backup in its targets. If all machines have lost their disks, that is the only
+//     sign of the cluster that clients mean. Each machine looks, because a directory may be local.
+//
+// Not covered: a cluster without backups whose machines are all replaced at once, or none of which is
+// in the group any more. Its successor has another CA, so clients do not take it for the old one.
 
-var errAwaiting = errors.New("this member has seen a cluster and serves no second one: " +
-	"if that one is gone for good, remove its members from join")
-
-// joinOrFound joins the cluster of the members at the addresses, or founds it if this
-// one is the founder. With an empty founder it agrees to no new cluster.
-func (j *Joiner) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
-	peerAddress := j.settings.Config().PeerAddress(j.settings.Config().Advertise)
-	if err := j.listeners.Apply(ctx, listen.Addresses{Peer: peerAddress}, j.progress.SetWaiting); err != nil {
-		return err
-	}
-	stop, err := adminserver.ServeNewcomer(t, founder, j.listeners.Borrow(listen.Peer)...)
-	if err != nil {
-		return err
-	}
-	defer stop()
-	unclear := map[string]bool{}
-	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error {
-		return j.discover(ctx, t, addresses, founder, unclear)
-	})
+// vote is what this machine responds to a founder.
+type vote struct {
+	group     group
+	objection error // nil: it agrees to a cluster of that group
 }
 
-// discover asks all members once. The error is Unavailable if this member has to ask
-// again. unclear has the addresses at which a call broke or timed out, until they respond.
-func (j *Joiner) discover(
-	ctx context.Context, t pki.ClusterToken, addresses []string, founder string, unclear map[string]bool,
-) error {
-	own, name := j.listeners.PeerAddress(), j.settings.Config().Name
-	refusedName, _, err := j.dir.ReadNote(datadir.NamesakeNote)
+var (
+	errUndecided = errors.New("it does not agree to a new cluster yet, and cleatctl status there says why")
+	errHasData   = errors.New("it has the data of a cluster that removed it, and waits to join again")
+)
+
+// joinOrFound is one attempt of a machine with the cluster token.
+func (s *Search) joinOrFound(ctx context.Context, t pki.ClusterToken, join []string) (Outcome, error) {
+	g, err := s.findGroup(ctx, join)
+	if err != nil && s.rejoins { // it also knows the members of its time
+		g, err = group{addresses: join}, nil
+	}
 	if err != nil {
-		return err
+		return Outcome{}, status.Error(codes.Unavailable, err.Error())
 	}
-	var problems, refusals []error
-	for _, address := range addresses {
-		if address == own {
-			continue
-		}
-		token, err := adminserver.DiscoverWith(ctx, address, t, &admin.DiscoverRequest{
-			Name: name, Format: j.newestFormat, Founder: addresses[0], Namesake: refusedName == name,
-		})
-		if _, called := status.FromError(err); called {
-			unclear[address] = rpcerror.Unserved(err)
-		}
-		if err == nil && token == nil {
-			continue // it is new
-		}
-		if own == founder && j.dir.Unused() && showsCluster(err) {
-			if err := j.noteAwaited(address); err != nil {
-				return err
-			}
-		}
-		if err == nil {
-			err = j.joinOneOf(ctx, *token, []string{address})
-		}
-		if err == nil || datadir.IsDiskFailure(err) {
-			return err
-		}
-		if status.Code(err) == codes.AlreadyExists {
-			return cmp.Or(j.dir.WriteNote(datadir.NamesakeNote, name), err)
-		}
-		if own == founder && j.dir.Unused() && ctx.Err() == nil && !unclear[address] && !j.awaitsOneOf(addresses) {
-			refusals = append(refusals, fmt.Errorf("%s: %w", address, err))
-			continue // it has founded its cluster already, and leaves it only for one that responds
-		}
-		problems = append(problems, fmt.Errorf("%s: %s", address, status.Convert(err).Message()))
+	s.changeGroup(g)
+	if err := s.listen(s.settings.Config().PeerAddress(s.advertisedIn(g))); err != nil {
+		return Outcome{}, err
 	}
-	if len(problems) > 0 && j.dir.Unused() && j.awaitsOneOf(addresses) {
-		problems = append(problems, errAwaiting)
+	own := s.ownAddress(ctx, g)
+	responses, joined, err := s.askAll(ctx, t, g, own)
+	if joined || err != nil {
+		return Outcome{}, waitingFor(join, err)
 	}
+	objection := s.object(ctx, g, responses)
+	s.vote.Store(&vote{g, objection})
+	if err := s.whyNotFound(g, own, responses, objection); err != nil {
+		return Outcome{}, waitingFor(join, status.Error(codes.Unavailable, err.Error()))
+	}
+	s.log.Info("no machine has a cluster: founding one", "machines", g.addresses)
+	return Outcome{Founds: true, Advertise: g.derivedHost}, nil
+}
+
+// changeGroup withdraws the agreement to another group, before this machine acts for the new one.
+func (s *Search) changeGroup(g group) {
+	if g.isName && !slices.Contains(s.formerFounders, g.founder()) {
+		s.formerFounders = append(s.formerFounders, g.founder())
+	}
+	if !slices.Equal(s.vote.Load().group.addresses, g.addresses) {
+		s.vote.Store(&vote{g, errUndecided})
+	}
+}
+
+// listen responds to other machines at an address, or only at the peer listeners that systemd holds.
+func (s *Search) listen(address string) error {
+	if s.stopListening != nil && address == s.listening {
+		return nil
+	}
+	s.Close()
+	s.stopListening = nil
+	moves, err := s.listeners.OpenMovedAmong(listen.Addresses{Peer: address}, listen.Peer)
+	if err != nil {
+		return status.Error(codes.Unavailable, err.Error()) // at boot, the address may come later
+	}
+	s.listeners.Replace(moves)
+	token := func() (pki.ClusterToken, error) { return credential.ClusterToken(s.settings.Config()) }
+	stop, err := adminserver.ServeNewcomer(token, s.agree, s.listeners.Borrow(listen.Peer)...)
+	s.stopListening, s.listening = stop, address
+	return err
+}
+
+// agree is the response to another machine's request. It may be called concurrently.
+func (s *Search) agree(r *admin.DiscoverRequest) error {
+	v := s.vote.Load()
 	switch {
-	case len(problems) > 0:
-		return status.Error(codes.Unavailable, errors.Join(append(problems, refusals...)...).Error())
-	case founder == "":
-		return status.Error(codes.Unavailable, "no member is in a cluster; "+
-			"if the cluster is lost, this member may have the last copy of its data: "+
-			"stop cleatd, and run cleatd recover --force-new-cluster, or cleatd restore with a newer backup")
-	case own != founder:
-		return status.Errorf(codes.Unavailable, "%s has not founded the cluster yet; "+
-			"it does when that is its advertised address, and all members in join are started",
-			addresses[0])
-	case len(refusals) > 0:
-		j.log.Warn("cannot join another member; this one keeps its own cluster", "cause", errors.Join(refusals...))
-	default:
-		j.log.Info("no member has data: founding a cluster", "members", addresses)
-		return j.forgetOtherClusters(addresses)
+	case s.rejoins:
+		return status.Error(codes.Unavailable, errHasData.Error())
+	case v.objection != nil:
+		return status.Error(codes.Unavailable, errUndecided.Error())
+	case !slices.Equal(r.Addresses, v.group.resolved()):
+		return status.Errorf(codes.Unavailable, "join has other addresses there: %s", strings.Join(v.group.addresses, ","))
+	case r.Founder != v.group.founder():
+		return status.Errorf(codes.FailedPrecondition,
+			"the first member in join is %s there and %s here: make the settings equal", v.group.founder(), r.Founder)
 	}
 	return nil
 }
 
-// forgetOtherClusters is called once all machines at the addresses have proved to be new.
-func (j *Joiner) forgetOtherClusters(addresses []string) error {
-	if j.awaitsOneOf(addresses) {
-		if err := j.dir.WriteNote(datadir.AwaitedNote, ""); err != nil {
-			return err
+// askAll asks every other machine once, and joins the first cluster that admits this one. Otherwise it
+// returns the responses by address, of which nil is an agreement.
+func (s *Search) askAll(
+	ctx context.Context, t pki.ClusterToken, g group, own string,
+) (responses map[string]error, joined bool, _ error) {
+	name := s.settings.Config().Name
+	refusedName, _, err := s.dir.ReadNote(datadir.NamesakeNote)
+	if err != nil {
+		return nil, false, err
+	}
+	responses = map[string]error{}
+	for _, address := range slices.Concat(g.addresses, s.peers, s.formerFounders) {
+		if _, asked := responses[address]; asked || address == own {
+			continue
+		}
+		token, err := adminserver.Discover(ctx, address, t, &admin.DiscoverRequest{
+			Name: name, Format: s.newestFormat, Namesake: refusedName == name,
+			Founder: g.founder(), Addresses: g.resolved(),
+		})
+		if err == nil && token != nil {
+			err = s.joinOneOf(ctx, *token, []string{address}, g.derivedHost)
+			joined = err == nil
+		}
+		if joined || datadir.IsDiskFailure(err) {
+			return nil, joined, err
+		}
+		if status.Code(err) == codes.AlreadyExists {
+			return nil, false, cmp.Or(s.dir.WriteNote(datadir.NamesakeNote, name), err)
+		}
+		responses[address] = err
+	}
+	return responses, false, ctx.Err()
+}
+
+// foundingCheckInterval limits the listings of a bucket, each of which costs money.
+const foundingCheckInterval = 10 * time.Second
+
+// object returns why this machine does not agree to a new cluster, or nil.
+func (s *Search) object(ctx context.Context, g group, responses map[string]error) error {
+	if s.rejoins {
+		return errors.New("if the cluster is lost, this member may have the last copy of its data: " +
+			"stop cleatd, and run cleatd recover --force-new-cluster, or cleatd restore with a newer backup")
+	}
+	for _, address := range s.formerFounders {
+		response, asked := responses[address]
+		_, responds := status.FromError(response)
+		if asked && responds && !slices.Contains(g.addresses, address) {
+			return fmt.Errorf("%s was to found the cluster, and runs outside the addresses of join: stop it", address)
 		}
 	}
-	return j.dir.RemoveNote(datadir.WipedNote)
-}
-
-// showsCluster reports whether the result of a discovery comes from a cluster with this
-// member's token. Older members show that only by an invitation, a newer format or a namesake.
-func showsCluster(err error) bool {
-	if err == nil || adminserver.FoundCluster(err) {
-		return true
+	if time.Since(s.checked) > foundingCheckInterval {
+		s.objection = s.checkFounding(ctx)
+		if ctx.Err() == nil {
+			s.checked = time.Now()
+		}
 	}
-	return status.Code(err) == codes.OutOfRange || status.Code(err) == codes.AlreadyExists
+	return s.objection
 }
 
-// noteAwaited records a cluster's address, so that this member also waits for it after a
-// restart, instead of serving a second cluster.
-func (j *Joiner) noteAwaited(address string) error {
-	noted, _, err := j.dir.ReadNote(datadir.AwaitedNote)
-	if err != nil || slices.Contains(strings.Fields(noted), address) {
-		return err
+// whyNotFound returns what the founding waits for, or nil if this machine is to do it now.
+func (s *Search) whyNotFound(g group, own string, responses map[string]error, objection error) error {
+	var problems []string
+	for _, address := range slices.Sorted(maps.Keys(responses)) {
+		counts := slices.Contains(g.addresses, address) || slices.Contains(s.peers, address)
+		if err := responses[address]; err != nil && counts {
+			problems = append(problems, fmt.Sprintf("%s: %s", address, status.Convert(err).Message()))
+		}
 	}
-	return j.dir.WriteNote(datadir.AwaitedNote, strings.TrimSpace(noted+" "+address))
-}
-
-// awaitsOneOf reports whether this member has seen a cluster at one of the addresses, or
-// cannot tell. Any of them may then have that cluster's data.
-func (j *Joiner) awaitsOneOf(addresses []string) bool {
-	noted, _, err := j.dir.ReadNote(datadir.AwaitedNote)
-	listed := func(a string) bool { return slices.Contains(addresses, a) }
-	return err != nil || slices.ContainsFunc(strings.Fields(noted), listed)
+	if objection != nil {
+		problems = append(problems, objection.Error())
+	}
+	voters := s.settings.Config().Voters
+	switch {
+	case len(problems) > 0:
+		return errors.New(strings.Join(problems, "; "))
+	case g.isName && len(g.addresses) < voters:
+		return fmt.Errorf("the name has only the addresses %s, and voters is %d", strings.Join(g.addresses, ","), voters)
+	case own != g.founder():
+		return fmt.Errorf("%s has not founded the cluster yet; "+
+			"it does when that is its advertised address, and all machines in join are started", g.founder())
+	}
+	return nil
 }

@@ -26,7 +26,6 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/disk"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/live"
-	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -41,7 +40,7 @@ type Joiner struct {
 	reserve      *disk.Reserve
 	settings     *live.Settings
 	listeners    *listen.Set
-	progress     *systemd.StartProgress
+	network      network
 	newestFormat uint32
 	log          *slog.Logger
 }
@@ -52,7 +51,6 @@ func New(
 	reserve *disk.Reserve,
 	s *live.Settings,
 	listeners *listen.Set,
-	progress *systemd.StartProgress,
 	newestFormat uint32,
 	log *slog.Logger,
 ) *Joiner {
@@ -61,7 +59,7 @@ func New(
 		reserve:      reserve,
 		settings:     s,
 		listeners:    listeners,
-		progress:     progress,
+		network:      systemNetwork,
 		newestFormat: newestFormat,
 		log:          log,
 	}

@@ -153,7 +153,7 @@ func isWildcard(address string) bool {
 func HostAddress() string {
 	// Addresses for documentation, which are never in use (RFC 5737, RFC 3849).
 	for _, remote := range []string{"192.0.2.1", "2001:db8::1"} {
-		if host := sourceAddressTo(remote); host != "" {
+		if host := SourceAddressTo(remote); host != "" {
 			return host
 		}
 	}
@@ -163,7 +163,7 @@ func HostAddress() string {
 	}
 	for line := range strings.Lines(string(text)) {
 		neighbour := addressInRoute(line)
-		if host := sourceAddressTo(neighbour); neighbour != "" && host != "" {
+		if host := SourceAddressTo(neighbour); neighbour != "" && host != "" {
 			return host
 		}
 	}
@@ -187,8 +187,8 @@ func addressInRoute(line string) string {
 	return net.IP(ip[:]).String()
 }
 
-// sourceAddressTo returns the source address of packets to host. It sends none.
-func sourceAddressTo(host string) string {
+// SourceAddressTo returns the source address of packets to host, or "". It sends none.
+func SourceAddressTo(host string) string {
 	c, err := net.Dial("udp", net.JoinHostPort(host, "9"))
 	if err != nil {
 		return ""
@@ -201,9 +201,9 @@ func sourceAddressTo(host string) string {
 // Status returns the addresses of the open listeners, with the actual
 // ports.
 func (ls *Set) Status() *admin.Doors {
-	open := &admin.Doors{
-		Socket: ls.SocketPath(),
-		Client: ls.Named(Client)[0].Addr().String(),
+	open := &admin.Doors{Socket: ls.SocketPath()}
+	for _, l := range slices.Backward(ls.Named(Client)) { // the first one counts
+		open.Client = l.Addr().String()
 	}
 	for _, l := range ls.Named(Peer) {
 		open.Peer = l.Addr().String()

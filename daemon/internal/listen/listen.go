@@ -185,8 +185,13 @@ type Move struct {
 // OpenMoved opens the network listeners whose address has changed, in the settings or because a
 // name resolves to another one. Listeners inherited from systemd keep theirs. After an error no
 // listener was opened.
-func (ls *Set) OpenMoved(at Addresses) (moves []Move, err error) {
-	for _, name := range []string{Client, Peer, CA, Metrics, Agent} {
+func (ls *Set) OpenMoved(at Addresses) ([]Move, error) {
+	return ls.OpenMovedAmong(at, Client, Peer, CA, Metrics, Agent)
+}
+
+// OpenMovedAmong is OpenMoved for the listeners with the given names.
+func (ls *Set) OpenMovedAmong(at Addresses, names ...string) (moves []Move, err error) {
+	for _, name := range names {
 		ls.mu.Lock()
 		m := Move{Name: name, Closing: ls.network[name], address: at.of(name)}
 		was, here := ls.addresses[name]
@@ -304,13 +309,18 @@ func (ls *Set) Apply(ctx context.Context, at Addresses, setWaiting func(string))
 	if err != nil {
 		return err
 	}
+	ls.Replace(moves)
+	return nil
+}
+
+// Replace is CommitMoves for listeners that no server uses. It closes the old ones.
+func (ls *Set) Replace(moves []Move) {
 	ls.CommitMoves(moves)
 	for _, m := range moves {
 		for _, l := range m.Closing {
 			_ = l.Close() // a listener has nothing to lose
 		}
 	}
-	return nil
 }
 
 // AbortMoves closes the listeners that OpenMoved has opened.

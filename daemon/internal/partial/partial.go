@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package partial registers gRPC services that a role implements only in part. The remaining
-// methods return an error that explains the refusal. An agent, a wiped member, a trial and the
-// stand-in of a corrupt member use it.
+// methods return an error that explains the refusal. An agent, a trial and the waiting role use it.
 package partial
 
 import (
@@ -33,11 +32,10 @@ func Register(r grpc.ServiceRegistrar, service grpc.ServiceDesc, server any, exp
 	r.RegisterService(&service, server)
 }
 
-// Refusing is a registrar whose services return a refusal, except from the allowed unary methods.
+// Refusing is a registrar whose services return a refusal.
 type Refusing struct {
 	Next    grpc.ServiceRegistrar
 	Refusal error
-	Allowed []string // full names
 }
 
 // RegisterService implements grpc.ServiceRegistrar.
@@ -48,10 +46,8 @@ func (r Refusing) RegisterService(original *grpc.ServiceDesc, implementation any
 	refuse := func(any, context.Context, func(any) error, grpc.UnaryServerInterceptor) (any, error) {
 		return nil, r.Refusal
 	}
-	for i, method := range service.Methods {
-		if !slices.Contains(r.Allowed, "/"+service.ServiceName+"/"+method.MethodName) {
-			service.Methods[i].Handler = refuse
-		}
+	for i := range service.Methods {
+		service.Methods[i].Handler = refuse
 	}
 	for i := range service.Streams {
 		service.Streams[i].Handler = func(any, grpc.ServerStream) error { return r.Refusal }

@@ -2,7 +2,7 @@
 
 // Package process has the part of cleatd that outlives a restart.
 //
-// A role is what a cleatd runs as: a member, an agent, or the stand-in of a corrupt member. The
+// A role is what a cleatd runs as: a member, an agent, or a machine that waits to become one. The
 // data directory says which one. A restart stops the role, changes the directory, and starts the
 // role that the directory names then. The operating system's process continues, and keeps the
 // lock of the directory and its listeners.
@@ -15,7 +15,7 @@
 // [Process.LockOwner].
 //
 // A part that needs a stop or a restart only requests it here, and package daemon carries it
-// out. So packages handover, recovery, restore, standin and wiped use a Process without knowing
+// out. So packages handover, recovery, restore, standin and waiting use a Process without knowing
 // the roles. The commands that work on a stopped member use one that runs no role.
 package process
 
@@ -40,7 +40,6 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/memory"
 	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
@@ -102,7 +101,7 @@ func New(o Options) *Process {
 	return p
 }
 
-// OpenDataDir locks the data directory, and creates a member in one that has none. The caller
+// OpenDataDir locks the data directory, and creates an empty one if necessary. The caller
 // must close Dir unless it is nil, also after an error.
 func (p *Process) OpenDataDir() error {
 	err := datadir.CheckForeignFiles(p.Config())
@@ -120,15 +119,12 @@ func (p *Process) OpenDataDir() error {
 		return err
 	}
 	p.Reserve, err = disk.OpenReserve(p.Dir.Path(), p.Config().ReserveBytes, p.options.DiskSpace, p.Log)
-	if err != nil {
-		return err
-	}
-	if p.Dir.Created() {
-		p.Log.Info("data directory created", "path", p.Dir.Path(),
-			"cluster", hexid.Padded(p.Dir.ClusterID()), "member", hexid.Padded(p.Dir.MemberID()))
-	}
-	return nil
+	return err
 }
+
+// ReopenDataDir is the step of a restart that finishes a change of owner, if one is pending. The data
+// of the former member moves to kept/.
+func (p *Process) ReopenDataDir() error { return p.Dir.Reopen(p.Config().RaftLog) }
 
 // OpenListeners opens the Unix socket, and the listeners of a trial. Each role opens the network
 // listeners that it needs.
@@ -142,7 +138,7 @@ func (p *Process) OpenListeners() (err error) {
 	default:
 		p.Listeners, err = listen.Open(socket, p.advertised, p.Log)
 	}
-	p.Joiner = join.New(p.Dir, p.Reserve, p.Settings, p.Listeners, &p.StartProgress, p.NewestFormat, p.Log)
+	p.Joiner = join.New(p.Dir, p.Reserve, p.Settings, p.Listeners, p.NewestFormat, p.Log)
 	return err
 }
 
@@ -181,8 +177,8 @@ func (p *Process) advertised() listen.Advertised {
 // RaftDir returns the directory of the member's log.
 func (p *Process) RaftDir() string { return filepath.Join(p.Dir.Path(), "raft") }
 
-// RaftConfig returns what is needed to open the log without running it. It panics for an agent,
-// which has no member ID.
+// RaftConfig returns what is needed to open the log without running it. It panics without
+// a member.
 func (p *Process) RaftConfig() raft.Config {
 	return raft.Config{
 		Dir:      p.RaftDir(),

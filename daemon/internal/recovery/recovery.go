@@ -91,7 +91,7 @@ const IncompleteMember = "this member has joined, but has not got its cluster's 
 // Stopped recovers the member in the data directory of a process that has opened nothing yet.
 // Errors that the administrator can fix wrap settings.ErrConfig.
 func Stopped(p *process.Process, o Options) (_ Result, err error) {
-	// OpenDataDir would create a member, and a mistyped path would yield an empty cluster.
+	// OpenDataDir would create a directory at a mistyped path.
 	if _, err := os.Stat(filepath.Join(p.Config().DataDir, "member.json")); err != nil {
 		return Result{}, settings.Refusef("there is no member to recover: %v", err)
 	}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -42,11 +41,6 @@ func (m Running) Recover(ctx context.Context, request *admin.RecoverRequest) (*a
 	if !request.ForceNewCluster {
 		return nil, status.Error(codes.InvalidArgument,
 			"a recovery loses writes that this member has not received: it must be forced")
-	}
-	if m.State == lifecycle.Wiped {
-		// The member is alone, so it has lost no quorum and there is no log to compare. Its
-		// recovery is the administrator's decision to keep the new cluster; see package wiped.
-		return m.restart(new(survey), &admin.RecoverResponse{MemberId: m.Self, Revision: m.Store.Revision()})
 	}
 	commits, err := m.canCommit(ctx)
 	if err != nil {

@@ -15,34 +15,31 @@
 //	2 A backup is restored on      Each restored member asks the    All but one, before
 //	  several machines.            others before it first serves.   they serve.
 //
-//	3 A machine that has lost      The old cluster dials it, or     The founder, unless
-//	  its data founds a cluster.   responds at an address in join.  it is established.
+//	3 Machines have founded        Each finds another cluster at    Nobody.
+//	  clusters of their own.       an address in join.
 //
-//	4 Machines were used before    Each finds another cluster at    Nobody.
-//	  they got the setting join.   an address in join.
-//
-//	5 A backup is restored while   The restored member finds one    Nobody.
+//	4 A backup is restored while   The restored member finds one    Nobody.
 //	  the old members still run.   at an address from its snapshot.
 //
-//	6 Copies of the disks run as   A leader is known to a process   Nobody.
+//	5 Copies of the disks run as   A leader is known to a process   Nobody.
 //	  a cluster with the same ID.  that this cluster does not know.
 //
-// Case 1 is in superseded.go, case 2 in restored.go, case 3 in founder.go, and case 6 in copy.go.
-// The periodic probe in probe.go finds cases 4 and 5, and starts the checks for cases 1 and 6.
+// Case 1 is in superseded.go, case 2 in restored.go, and case 5 in copy.go. The periodic probe in
+// probe.go finds cases 3 and 4, and starts the checks for cases 1 and 5.
 //
 // # Who yields
 //
 // A member yields when it stops accepting writes in favor of another cluster. It writes a note
 // into its data directory and restarts, so the decision outlasts both the process and the other
 // cluster. It yields only where the choice is already made or costs little: in case 1 an operator
-// has declared the old cluster lost, in case 2 the member has accepted no write, and in case 3 its
-// cluster is unused or only minutes old. In the other cases both clusters may have writes that
-// matter, and most of the evidence is not authenticated. To act on it would let anybody who
-// controls an address stop a healthy cluster, so the member only reports a fault in its status.
+// has declared the old cluster lost, and in case 2 the member has accepted no write. In the other
+// cases both clusters may have writes that matter, and most of the evidence is not authenticated. To
+// act on it would let anybody who controls an address stop a healthy cluster, so the member only
+// reports a fault in its status.
 //
 // The invariant: yielding deletes nothing. The member keeps its store and its log, from which an
-// operator can still save its writes. Unless it has stored nothing, it joins the other cluster only
-// when an operator says so, and its data then moves to kept/.
+// operator can still save its writes. It joins the other cluster only when an operator says so, and its
+// data then moves to kept/.
 //
 // # Limits
 //
@@ -53,6 +50,5 @@
 // # Neighbours
 //
 // Package datadir stores the notes, and package lifecycle derives the states from them. Package
-// incarnation handles copies of a single member. Package daemon runs the [Detector], and package
-// wiped decides case 3.
+// incarnation handles copies of a single member. Package daemon runs the [Detector].
 package splitbrain

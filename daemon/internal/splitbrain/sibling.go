@@ -24,7 +24,7 @@ import (
 // siblingService is how a member asks a machine of another cluster about itself; restored.go
 // defines siblings. It has one method, with JSON in both directions, over a connection with
 // pki.JoinProtocol. Neither side is authenticated. A caller that knows no member ID of the snapshot
-// learns only whether the machine waits for a repair, and whether it is established.
+// learns only whether the machine waits for a repair.
 const siblingService = "cleat.restore.v1.Sibling"
 
 type siblingRequest struct {
@@ -34,10 +34,9 @@ type siblingRequest struct {
 
 // sibling is the response. It is named after its main use, but every member gives one.
 type sibling struct {
-	Phase       phase `json:"phase,omitempty"`       // notSibling, unless the two snapshots share a member
-	HasCaller   bool  `json:"has_caller,omitempty"`  // one of its members has the caller's address
-	Corrupt     bool  `json:"corrupt,omitempty"`     // it serves nothing, and waits for a repair
-	Established bool  `json:"established,omitempty"` // see EstablishedInJoin
+	Phase     phase `json:"phase,omitempty"`      // notSibling, unless the two snapshots share a member
+	HasCaller bool  `json:"has_caller,omitempty"` // one of its members has the caller's address
+	Corrupt   bool  `json:"corrupt,omitempty"`    // it serves nothing, and waits for a repair
 
 	// The caller adds these. They are not sent.
 	address string
@@ -47,24 +46,16 @@ type sibling struct {
 func (s sibling) serves() bool { return s.Phase == serving }
 
 // Register adds the service for siblings to the server for machines that are no members.
-func (d *Detector) Register(r grpc.ServiceRegistrar, established func(context.Context) bool) {
-	register(r, func(ctx context.Context, request siblingRequest) sibling {
-		s := d.describe(request)
-		s.Established = established(ctx)
-		return s
-	})
-}
+func (d *Detector) Register(r grpc.ServiceRegistrar) { register(r, d.describe) }
 
 // RegisterCorrupt is Register for a member that waits for its repair. It shows its cluster's
 // certificate, and would be taken for a second cluster after a recovery or a restore.
 func RegisterCorrupt(r grpc.ServiceRegistrar) {
-	register(r, func(context.Context, siblingRequest) sibling {
-		return sibling{Corrupt: true, Established: true}
-	})
+	register(r, func(siblingRequest) sibling { return sibling{Corrupt: true} })
 }
 
-func register(r grpc.ServiceRegistrar, describe func(context.Context, siblingRequest) sibling) {
-	handle := func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
+func register(r grpc.ServiceRegistrar, describe func(siblingRequest) sibling) {
+	handle := func(_ any, _ context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
 		raw := new(wrapperspb.BytesValue)
 		if err := decode(raw); err != nil {
 			return nil, err
@@ -73,7 +64,7 @@ func register(r grpc.ServiceRegistrar, describe func(context.Context, siblingReq
 		if err := json.Unmarshal(raw.Value, &request); err != nil {
 			return nil, status.Error(codes.InvalidArgument, err.Error())
 		}
-		text, err := json.Marshal(describe(ctx, request))
+		text, err := json.Marshal(describe(request))
 		return wrapperspb.Bytes(text), err
 	}
 	r.RegisterService(&grpc.ServiceDesc{

@@ -29,8 +29,11 @@ func StartCluster(t testing.TB, n int, flags ...string) Cluster {
 	var c Cluster
 	for i := range n {
 		name := fmt.Sprint("--name=m", i+1)
-		m := Start(t, append(Joinable(name), flags...)...)
-		if i > 0 {
+		m := New(t, append(Joinable(name), flags...)...)
+		if i == 0 {
+			m.Start(t)
+		} else {
+			m.StartWaiting(t)
 			m.Join(t, c[0])
 		}
 		c = append(c, m)

@@ -28,15 +28,25 @@ type Member struct {
 	Dir      string   // has the data directory and the socket, unless Flags name others
 	Flags    []string // of cleatd, as --flag=value; a later one overrides an earlier one, except a list
 	Env      []string // added to the test's environment for cleatd
+	Waits    bool     // an empty data directory founds no cluster, as without --init-if-empty
 	Cleatd   string   // the path of another cleatd than bin/cleatd, such as an older version
 	Cleatctl string   // the path of another cleatctl than bin/cleatctl
 }
 
-// Start returns a new member that is ready.
+// Start returns the only member of a new cluster, which is ready. With a token in its flags, it joins one.
 func Start(t testing.TB, flags ...string) *Member {
 	t.Helper()
 	m := New(t, flags...)
 	m.Start(t)
+	return m
+}
+
+// StartWaiting returns a new machine that has no cluster, and responds on its socket. It is for a test
+// that makes it join one, or log in as an agent.
+func StartWaiting(t testing.TB, flags ...string) *Member {
+	t.Helper()
+	m := New(t, flags...)
+	m.StartWaiting(t)
 	return m
 }
 
@@ -78,12 +88,24 @@ func (m *Member) Start(t testing.TB) {
 	}
 }
 
+// StartWaiting sets Waits, starts cleatd, and waits until it says what it waits for.
+func (m *Member) StartWaiting(t testing.TB) {
+	t.Helper()
+	m.Waits = true
+	m.Launch(t)
+	m.Await(t, `msg=waiting `, 1)
+}
+
 // Launch starts cleatd and does not wait for it.
 func (m *Member) Launch(t testing.TB) {
 	t.Helper()
 	paths := []string{"--data-dir=" + m.DataDir(), "--socket=" + m.Socket()}
 	command := exec.Command(program(t, m.Cleatd, "bin/cleatd"), slices.Concat(paths, m.Flags)...)
-	command.Env = append(os.Environ(), m.Env...)
+	command.Env = os.Environ()
+	if !m.Waits { // older versions refuse the flag, and only warn of the variable
+		command.Env = append(command.Env, "CLEATD_INIT_IF_EMPTY=true")
+	}
+	command.Env = append(command.Env, m.Env...)
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	m.Process = testprocess.Start(t, command)
 	// This runs before testprocess sends SIGTERM. A paused member would not react to that, and a

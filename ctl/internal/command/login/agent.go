@@ -38,7 +38,7 @@ func logInAgent(c *cli.Context, address, token string) error {
 		if err != nil {
 			return explainLoginError(address, reason.New(reason.Attached(err), status.Convert(err).Message()))
 		}
-		if _, err := awaitRestart(ctx, s.Admin(), "login", func(a *admin.Agent) bool { return a != nil }); err != nil {
+		if err := awaitRestart(ctx, s.Admin(), "login", func(a *admin.Agent) bool { return a != nil }); err != nil {
 			return err
 		}
 		acts := who + " acts"
@@ -49,17 +49,15 @@ func logInAgent(c *cli.Context, address, token string) error {
 	})
 }
 
-// awaitRestart returns the first status that shows the change.
-func awaitRestart(
-	ctx context.Context, calls admin.AdminClient, change string, done func(*admin.Agent) bool,
-) (*admin.Agent, error) {
+// awaitRestart waits for a status that shows the change.
+func awaitRestart(ctx context.Context, calls admin.AdminClient, change string, done func(*admin.Agent) bool) error {
 	for {
 		now, err := connect.PollStatus(ctx, calls)
 		if err == nil && done(now.GetAgent()) {
-			return now.GetAgent(), nil
+			return nil
 		}
 		if backoff.Sleep(ctx, connect.PollInterval) != nil {
-			return nil, fmt.Errorf("the %s is accepted, but cleatd has not restarted yet: "+
+			return fmt.Errorf("the %s is accepted, but cleatd has not restarted yet: "+
 				"check with cleatctl status (%v)", change, err)
 		}
 	}
@@ -68,7 +66,7 @@ func awaitRestart(
 func logOutAgent(c *cli.Context) error {
 	timeout := connect.TimeoutOr(c, loginTimeout)
 	return connect.WithMember(c, timeout, func(ctx context.Context, s *connect.Session) error {
-		response, err := s.Admin().LogOutAgent(ctx, &admin.LogOutAgentRequest{NewCluster: c.Bool("new-cluster")})
+		response, err := s.Admin().LogOutAgent(ctx, new(admin.LogOutAgentRequest))
 		if err != nil {
 			return fmt.Errorf("log out: %w", err)
 		}
@@ -76,18 +74,11 @@ func logOutAgent(c *cli.Context) error {
 			terminal.Note(c, "the certificates of %s stay valid until they expire "+
 				"for anyone who has a copy of the keys, unless they are revoked", strings.Join(users, ", "))
 		}
-		left, err := awaitRestart(ctx, s.Admin(), "logout", func(a *admin.Agent) bool {
-			return a == nil || len(a.GetUsers()) == 0 && !c.Bool("new-cluster")
-		})
-		if err != nil {
+		if err := awaitRestart(ctx, s.Admin(), "logout", func(a *admin.Agent) bool { return a == nil }); err != nil {
 			return err
 		}
-		if left == nil {
-			return s.Out.PrintOutcome(output.ProtoJSON(response),
-				"This machine is no agent any more; it has a new member without data")
-		}
 		return s.Out.PrintOutcome(output.ProtoJSON(response),
-			"The agent is logged out; it refuses applications until cleatctl login --agent or cleatctl join")
+			"The agent is logged out; the machine refuses applications until cleatctl login --agent, join or init")
 	})
 }
 
@@ -121,6 +112,9 @@ func agentList(ctx context.Context, s *connect.Session) error {
 	now, err := s.Admin().Status(ctx, &admin.StatusRequest{})
 	if err != nil {
 		return fmt.Errorf("get the status: %w", err)
+	}
+	if w := now.GetWaiting(); w != nil {
+		return fmt.Errorf("%s: %s", w.GetWhat(), w.GetAdvice())
 	}
 	if now.GetAgent() == nil {
 		return errors.New("this machine has a member and is no agent: cleatctl login --agent makes it one")

@@ -230,17 +230,13 @@ func logoutCommand() *cli.Command {
 valid until it expires; "cleatctl cert revoke" on a member revokes it.
 
 With --agent, this machine's certificates and keys are deleted. Its socket then refuses
-applications until "cleatctl login --agent", "cleatctl join" or --new-cluster.
+applications until "cleatctl login --agent", "cleatctl join" or "cleatctl init".
 
 Examples:
   cleatctl logout --context prod
   cleatctl logout --agent`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "agent", Usage: "Log this machine's agent out"},
-			&cli.BoolFlag{
-				Name:  "new-cluster",
-				Usage: "With --agent: start an empty cluster on this machine, which its applications then use",
-			},
 		},
 		Action: cmdline.WithoutArguments(logOut),
 	}
@@ -249,9 +245,6 @@ Examples:
 func logOut(c *cli.Context) error {
 	if c.Bool("agent") {
 		return logOutAgent(c)
-	}
-	if c.IsSet("new-cluster") {
-		return cmdline.Errorf("--new-cluster needs --agent")
 	}
 	out, err := output.NewPrinter(c, output.AnyFormat)
 	if err != nil {

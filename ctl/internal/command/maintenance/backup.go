@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -189,11 +188,7 @@ func backupList(ctx context.Context, s *connect.Session) error {
 		return err
 	}
 	// Scripts take each line of standard output for a backup of this cluster.
-	switch {
-	case len(table) > 1:
-	case response.GetUnused():
-		terminal.Note(s.CLI, "no backups yet: this cluster has stored nothing, and they begin with its first write; cleatctl backup verify tests the target now")
-	default:
+	if len(table) == 1 {
 		terminal.Note(s.CLI, "no backups of this cluster yet: cleatctl status shows whether they are failing")
 	}
 	for _, h := range dir.OtherHistories {
@@ -213,7 +208,7 @@ func backupVerify(c *cli.Context) (err error) {
 	if c.NArg() > 1 {
 		return cmdline.Errorf("backup verify takes one NAME, or none for the newest")
 	}
-	r := &admin.VerifyBackupRequest{Name: c.Args().First(), Probe: true}
+	r := &admin.VerifyBackupRequest{Name: c.Args().First()}
 	if c.IsSet("identity") {
 		r.Identity, err = agefile.ReadIdentityFile(c.String("identity"))
 		if err != nil {
@@ -230,9 +225,7 @@ func backupVerify(c *cli.Context) (err error) {
 		terminal.Note(c, "%s", warning)
 	}
 	switch {
-	case result.GetEncrypts() && r.Identity == nil:
-		terminal.Note(c, "the backups will be encrypted: to test their identity, run the command again with --identity FILE")
-	case result.GetDecrypted() || len(result.GetProbed()) > 0:
+	case result.GetDecrypted():
 	case result.GetBackup().GetEncrypted():
 		terminal.Note(c, "nothing was decrypted: to test that it can be restored, run the command again with --identity FILE")
 	case result.GetIdentityProven():
@@ -268,29 +261,11 @@ func followBackup(c *cli.Context, what string, begin func(context.Context, admin
 		if err != nil {
 			return connect.Interrupted(ctx, err)
 		}
-		if len(result.GetProbed()) > 0 {
-			return printProbe(s, result)
-		}
 		saved := newSavedBackup(result.GetBackup())
 		saved.Decrypted = result.GetDecrypted()
 		return s.Out.PrintOutcome(saved, "%s: %s, revision %d, %s", done(result), saved.File, saved.Revision, terminal.FormatBytes(saved.Size))
 	})
 	return result, err
-}
-
-// probedTargets is the result of backup verify in JSON if the cluster has stored nothing.
-type probedTargets struct {
-	Probed         []string `json:"probed"`
-	IdentityProven bool     `json:"identity_proven"`
-}
-
-func printProbe(s *connect.Session, result *admin.BackupProgress) error {
-	identity := ""
-	if result.GetIdentityProven() {
-		identity = ", and the identity fits backup-recipients"
-	}
-	return s.Out.PrintOutcome(probedTargets{result.GetProbed(), result.GetIdentityProven()},
-		"Ready: this member can write and read %s%s. There is no backup yet, because the cluster has stored nothing.", strings.Join(result.GetProbed(), " and "), identity)
 }
 
 func receiveBackup(s *connect.Session, steps grpc.ServerStreamingClient[admin.BackupProgress], what string) (*admin.BackupProgress, error) {
@@ -304,7 +279,7 @@ func receiveBackup(s *connect.Session, steps grpc.ServerStreamingClient[admin.Ba
 		if err != nil {
 			return nil, err
 		}
-		if step.GetBackup() != nil || len(step.GetProbed()) > 0 {
+		if step.GetBackup() != nil {
 			return step, nil
 		}
 		bar.Set(step.GetDone(), step.GetTotal())

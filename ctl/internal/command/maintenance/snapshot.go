@@ -124,7 +124,8 @@ func checkCurrent(ctx context.Context, s *connect.Session) error {
 	if err == nil {
 		return nil
 	}
-	if !failure.IsUnserved(err) && failure.ErrorCode(err) != codes.FailedPrecondition { // as of a wrong password
+	isOther := !failure.IsUnserved(err) && failure.ErrorCode(err) != codes.FailedPrecondition // as of a wrong password
+	if isOther || failure.IsWaiting(err) {
 		return fmt.Errorf("request a snapshot: %w", err)
 	}
 	return failure.Explained(fmt.Errorf("the member cannot confirm that its data is current (%w): "+

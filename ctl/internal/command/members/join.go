@@ -32,7 +32,7 @@ func inviteCommand() *cli.Command {
 		Usage: "Print the command with which another machine joins the cluster",
 		Description: `Run it on a member that other machines can reach (settings "listen-peer" and
 "advertise"); it uses the Unix socket. Then run the printed command on the new machine,
-whose member must have no data. The command contains a secret token; the cluster stores
+which must have no cluster yet. The command contains a secret token; the cluster stores
 only its hash.
 
 Examples:
@@ -115,18 +115,18 @@ const joinTimeout = 2 * time.Minute
 func joinCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "join",
-		Usage:     "Join this machine's member to a cluster",
+		Usage:     "Make this machine a member of a cluster",
 		ArgsUsage: "HOST[:2380]",
 		Description: `Run the command that "cleatctl invite" printed on a member; HOST is that member. It
-uses the Unix socket of this machine's member, which creates its own private key and
+uses the Unix socket of this machine's cleatd, which creates its own private key and
 verifies the cluster with the token.
 
 The member joins as a learner and becomes a voter once it has caught up, unless it
 was invited as a learner. The command waits for that; interrupting it does not stop
 the join. A member that already has data refuses to join unless --discard is given.
 
-The member must be running. If it is stopped, or cannot start because it was removed or
-is corrupt, run "cleatd join" with the same arguments.
+cleatd must be running. If it is stopped, or cannot start because its member was removed
+or is corrupt, run "cleatd join" with the same arguments.
 
 Examples:
   cleatctl join --token cleat1.SaZ….4Kc… 10.0.0.1:2380
@@ -159,7 +159,7 @@ func join(c *cli.Context) error {
 		return err
 	}
 	return withRunningMember(c, connect.TimeoutOr(c, joinTimeout), func(ctx context.Context, s *connect.Session) error {
-		response, err := requestJoin(ctx, s, request)
+		response, err := s.Admin().Join(ctx, request)
 		if err != nil {
 			return explainJoinError(request.GetAddress(), err)
 		}
@@ -172,23 +172,6 @@ func join(c *cli.Context) error {
 		votes, err := waitCaughtUp(s, response)
 		return errors.Join(printCaughtUp(s, response, err == nil, votes), err)
 	})
-}
-
-// A member that has just started may restart once, because it has found the cluster that it is
-// about to join. It aborts requests meanwhile, before they have any effect.
-const (
-	joinAttempts      = 10
-	joinRetryInterval = 300 * time.Millisecond
-)
-
-func requestJoin(ctx context.Context, s *connect.Session, request *admin.JoinRequest) (*admin.JoinResponse, error) {
-	for attempt := 1; ; attempt++ {
-		response, err := s.Admin().Join(ctx, request)
-		if status.Code(err) != codes.Aborted || attempt == joinAttempts ||
-			backoff.Sleep(ctx, joinRetryInterval) != nil {
-			return response, err
-		}
-	}
 }
 
 // printJoined reports the join before the member has caught up, since it cannot be

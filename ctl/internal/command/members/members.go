@@ -13,7 +13,7 @@ import "github.com/urfave/cli/v2"
 // Commands returns the commands in the order of the help.
 func Commands() []*cli.Command {
 	return []*cli.Command{
-		statusCommand(), topCommand(), uiCommand(), doctorCommand(), endpointCommand(), memberCommand(), inviteCommand(), joinCommand(),
-		moveLeaderCommand(), maintainCommand(), recoverCommand(), keptCommand(),
+		statusCommand(), topCommand(), uiCommand(), doctorCommand(), endpointCommand(), memberCommand(),
+		initCommand(), inviteCommand(), joinCommand(), moveLeaderCommand(), maintainCommand(), recoverCommand(), keptCommand(),
 	}
 }

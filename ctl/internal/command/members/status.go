@@ -87,9 +87,12 @@ func explainNoStatus(err error) error {
 func printClusterStatus(p *output.Printer, s *admin.StatusResponse, advice doctor.Findings, now time.Time, width int) {
 	var text strings.Builder
 	whole := &output.Printer{Out: bufio.NewWriter(&text)}
-	if s.GetAgent() != nil {
+	switch {
+	case s.GetWaiting() != nil:
+		printWaiting(whole, s, now)
+	case s.GetAgent() != nil:
 		printAgent(whole, s, now)
-	} else {
+	default:
 		printMemberTable(p, s, width)
 		printLocalMember(whole, s, now)
 	}
@@ -463,12 +466,16 @@ func statusDialer(c *cli.Context, traces []string, local func(*cli.Context) (con
 	return connect.Dialer{}, fmt.Errorf("%w; to ask the cluster that you are logged in to, add --context %s", err, name)
 }
 
+func printWaiting(p *output.Printer, s *admin.StatusResponse, now time.Time) {
+	p.Linef("machine       %s, waiting", s.GetName())
+	p.Linef("version       %s, up %s", s.GetVersion(), now.Sub(s.GetStarted().AsTime()).Round(time.Second))
+	p.Linef("listeners     %s", listeners(s.GetDoors()))
+}
+
 func printAgent(p *output.Printer, s *admin.StatusResponse, now time.Time) {
 	of := "a cluster that it has not reached yet"
 	if s.GetClusterId() != 0 {
 		of = fmt.Sprintf("cluster %x", s.GetClusterId())
-	} else if len(s.GetAgent().GetUsers()) == 0 {
-		of = "no cluster"
 	}
 	p.Linef("agent         %s, of %s", s.GetName(), of)
 	p.Linef("version       %s, up %s", s.GetVersion(), now.Sub(s.GetStarted().AsTime()).Round(time.Second))

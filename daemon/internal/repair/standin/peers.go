@@ -55,7 +55,8 @@ func (s *StandIn) OpenPeers(ctx context.Context) error {
 	return nil
 }
 
-func (s *StandIn) closePeers() {
+// ClosePeers stops responding to other members. It is idempotent, and may follow a failed start.
+func (s *StandIn) ClosePeers() {
 	if s.peers != nil {
 		_ = s.peers.Close() // nothing was received that could be lost
 	}
@@ -63,7 +64,7 @@ func (s *StandIn) closePeers() {
 
 func (s *StandIn) peerServices() peer.Services {
 	server := peerServer{role: s}
-	unavailable := s.refuseUnimplemented(codes.Unavailable)
+	unavailable := s.server.RefuseUnimplemented(codes.Unavailable) // other members take Unimplemented for consent
 	corrupt := errors.New("this member is corrupt")
 	return peer.Services{
 		HandleCall:       func(context.Context, uint64, []byte) ([]byte, error) { return nil, corrupt },
@@ -114,7 +115,7 @@ func (s peerServer) Dismiss(context.Context, *admin.DismissRequest) (*admin.Dism
 func (s peerServer) Status(context.Context, *admin.StatusRequest) (*admin.StatusResponse, error) {
 	end := s.role.logEnd
 	details := &admin.CorruptMember{LastTerm: end.Term, LastIndex: end.Index}
-	refusal, err := s.role.refusal(codes.Unavailable).WithDetails(details)
+	refusal, err := s.role.server.Refusal(codes.Unavailable).WithDetails(details)
 	if err != nil {
 		return nil, err
 	}

@@ -13,9 +13,9 @@ import (
 
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/join"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/repair"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki"
@@ -40,7 +40,7 @@ func (s *StandIn) run(ctx context.Context) error {
 		}
 		_ = retry.Wait(s.removed) // the loop tests for the cancellation
 	}
-	s.closePeers() // the others would take a removed member that listens for a second cluster
+	s.ClosePeers() // the others would take a removed member that listens for a second cluster
 
 	note, err := s.tasks.Dir.ReadRepair()
 	if err != nil {
@@ -93,7 +93,7 @@ func (s *StandIn) requestRemoval() error {
 		return s.tasks.Advisor().Unrepaired(request.Cause, response.Reason, response.Advice)
 	default:
 		if response.Reason != "" && !s.isRemovedOrStopping() {
-			s.reportWaiting(response)
+			s.server.Report(s.describe(response))
 		}
 	}
 	return nil
@@ -106,7 +106,7 @@ func (s *StandIn) giveUpAsOutdated(verdict repair.Response) error {
 	why := fmt.Sprintf("this member is corrupt (%s), and is not repaired: %s; %s",
 		s.request.Cause, verdict.Reason, verdict.Advice)
 	err := s.tasks.Dir.WriteNote(datadir.OutdatedNote, why)
-	return errors.Join(lifecycle.Outdated.Errorf("data directory %s: %s", s.tasks.Dir.Path(), why), err)
+	return errors.Join(settings.Refusef("data directory %s: %s", s.tasks.Dir.Path(), why), err)
 }
 
 // sendToLeader asks one member after the other to forward the request, until the leader has decided.
@@ -151,8 +151,7 @@ func (s *StandIn) noteRemoval() error {
 func (s *StandIn) joinAsSuccessor(ctx context.Context, token pki.Token) error {
 	retry := backoff.Delay{Min: minRetryDelay, Max: maxRetryDelay}
 	for ctx.Err() == nil {
-		restarts, err := s.requestAdmission(ctx, token)
-		if restarts || err != nil {
+		if err := s.server.Attempt(ctx, func(ctx context.Context) error { return s.requestAdmission(ctx, token) }); err != nil {
 			return err
 		}
 		_ = retry.Wait(ctx) // the loop tests for the cancellation
@@ -165,12 +164,8 @@ func (s *StandIn) joinAsSuccessor(ctx context.Context, token pki.Token) error {
 // Of the cluster's refusals, only that of a void token is final. The removal has revoked the member's
 // certificate, so the token is the machine's only credential. To give it up over a wrong clock or a
 // locked CA, which can be fixed, would leave the cluster a member short until somebody invites one.
-func (s *StandIn) requestAdmission(ctx context.Context, token pki.Token) (restarts bool, _ error) {
+func (s *StandIn) requestAdmission(ctx context.Context, token pki.Token) error {
 	p := s.tasks.Process
-	if err := p.LockOwner(); err != nil {
-		return false, nil // an administrator makes the machine join
-	}
-	defer p.UnlockOwner()
 	why := repair.Response{Reason: "no other member is known", Advice: repair.AskOthers}
 	rootIsMissing := false // that needs an administrator, so no other reason may hide it
 	for _, address := range otherAddresses(p) {
@@ -179,11 +174,12 @@ func (s *StandIn) requestAdmission(ctx context.Context, token pki.Token) (restar
 		cancel()
 		switch {
 		case err == nil:
-			return s.restartAs(successor), nil
+			s.restartAs(successor)
+			return nil
 		case datadir.IsDiskFailure(err), p.Dir.ChangesOwner(): // the next start finishes or repeats the attempt
-			return false, err
+			return err
 		case status.Code(err) == codes.PermissionDenied:
-			return false, s.giveUpToken(err)
+			return s.giveUpToken(err)
 		case errors.Is(err, pki.ErrTokenDigest): // not final: another address may still have a member with that root
 			rootIsMissing = true
 			why.Reason = "the member at " + address +
@@ -194,8 +190,10 @@ func (s *StandIn) requestAdmission(ctx context.Context, token pki.Token) (restar
 		}
 	}
 	why.Reason = "it was removed, and is not admitted again yet: " + why.Reason
-	s.reportWaiting(why)
-	return false, nil
+	if ctx.Err() == nil { // otherwise an administrator has interrupted the round
+		s.server.Report(s.describe(why))
+	}
+	return nil
 }
 
 // giveUpToken removes a void token from the note, which makes this an ordinary removed member. It
@@ -208,20 +206,9 @@ func (s *StandIn) giveUpToken(refusal error) error {
 }
 
 // restartAs is step 3.
-func (s *StandIn) restartAs(successor pki.Admission) (queued bool) {
+func (s *StandIn) restartAs(successor pki.Admission) {
 	s.tasks.Log.Warn("this member was corrupt, and is replaced by a new one that gets its data from the cluster",
 		"old", hexid.Padded(s.tasks.Dir.MemberID()), "member", hexid.Padded(successor.MemberID),
 		"cause", s.request.Cause)
-	return s.tasks.RequestRestart(process.Restart{Reason: RestartReason, Prepare: s.finishJoin})
-}
-
-// finishJoin moves the corrupt data to kept/, and gives the directory to the admitted member.
-func (s *StandIn) finishJoin() error { return s.tasks.Dir.Reopen(s.tasks.Config().RaftLog) }
-
-// reportWaiting shows the reason in the status, and logs it if it is new.
-func (s *StandIn) reportWaiting(why repair.Response) {
-	before := s.waiting.Swap(&why)
-	if before.Reason != why.Reason {
-		s.tasks.Log.Warn("the repair waits", "reason", why.Reason, "advice", why.Advice)
-	}
+	s.tasks.RequestRestart(process.Restart{Reason: RestartReason, Prepare: s.tasks.ReopenDataDir})
 }

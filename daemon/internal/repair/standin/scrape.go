@@ -6,79 +6,29 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"io"
-	"log/slog"
-	"net"
 	"net/http"
 	"slices"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
-	"golang.org/x/net/netutil"
 
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/outside"
+	"github.com/cleatd/cleat/daemon/internal/waiting"
 	"github.com/cleatd/cleat/internal/certificate"
 )
 
-// serveNetwork serves the metrics of a corrupt member wherever Prometheus may scrape them.
-// All other clients must go on to another member, so their connections are closed.
-func (s *StandIn) serveNetwork(run context.Context) {
-	metrics := promhttp.HandlerFor(s.tasks.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
-	probes := http.NewServeMux()
-	probes.Handle("/metrics", metrics)
-	probes.HandleFunc("/livez", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok\n") })
-	probes.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
-		http.Error(w, "this member is corrupt; run cleatctl status on its machine", http.StatusServiceUnavailable)
-	})
-	for _, l := range s.tasks.Listeners.Borrow(listen.Metrics) {
-		s.serveHTTP(run, l, nil, probes)
-	}
-	for _, l := range s.tasks.Listeners.Borrow(listen.CA) {
-		s.refuseAll(run, l)
-	}
+// serveScrapes serves the metrics of a corrupt member on the client port, where Prometheus may scrape
+// them. All other clients must go on to another member, so their connections are closed.
+func (s *StandIn) serveScrapes(run context.Context) {
 	if s.port == nil { // the certificate of a removed member is revoked
-		for _, l := range s.tasks.Listeners.Borrow(listen.Client) {
-			s.refuseAll(run, l)
-		}
+		s.server.RefuseAt(run, listen.Client)
 		return
 	}
+	metrics := promhttp.HandlerFor(s.tasks.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
 	s.tasks.Supervise(run, "outside certificates", s.port.Run)
 	for _, l := range s.tasks.Listeners.Borrow(listen.Client) {
-		s.serveHTTP(run, l, scrapeTLS(s.port), onlyMetrics(metrics))
+		s.server.ServeWeb(run, tls.NewListener(waiting.Limit(l), scrapeTLS(s.port)), onlyMetrics(metrics))
 	}
-}
-
-// maxScrapeConns keeps file descriptors for the repair. Further connections to a listener wait.
-const maxScrapeConns = 128
-
-// serveHTTP serves plain HTTP if config is nil.
-func (s *StandIn) serveHTTP(run context.Context, l net.Listener, config *tls.Config, handler http.Handler) {
-	l = netutil.LimitListener(l, maxScrapeConns)
-	if config != nil {
-		l = tls.NewListener(l, config)
-	}
-	web := &http.Server{
-		Handler:           handler,
-		ReadHeaderTimeout: 10 * time.Second,
-		IdleTimeout:       time.Minute,
-		MaxHeaderBytes:    16 << 10,
-		ErrorLog:          slog.NewLogLogger(s.tasks.Log.Handler(), slog.LevelDebug),
-	}
-	s.tasks.Go(func() { _ = web.Serve(l) }) // returns when the role stops
-	s.closeWith(run, web)
-}
-
-func (s *StandIn) refuseAll(run context.Context, l net.Listener) {
-	s.tasks.Go(func() { closeAll(l.Accept) })
-	s.closeWith(run, l)
-}
-
-func (s *StandIn) closeWith(run context.Context, c io.Closer) {
-	s.tasks.Go(func() {
-		<-run.Done()
-		_ = c.Close() // a listener has nothing to lose
-	})
 }
 
 const http1 = "http/1.1"

@@ -19,8 +19,8 @@
 // and later whether its data may be deleted. The stand-in's duty is to tell the leader truthfully
 // how far the member's history reaches; see [StandIn.Prepare].
 //
-// Meanwhile it responds to other members (peers.go), to administrators (socket.go) and to Prometheus
-// (scrape.go). Package daemon starts and stops it like any other role.
+// Meanwhile it responds to other members (peers.go) and to Prometheus on the client port (scrape.go).
+// It runs in the role of package waiting, which serves the socket and the metrics listener.
 package standin
 
 import (
@@ -30,14 +30,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/outside"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/repair"
+	"github.com/cleatd/cleat/daemon/internal/waiting"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/raft"
@@ -46,9 +44,10 @@ import (
 // RestartReason is the reason of the restarts into a repair and out of it.
 const RestartReason = "repairing this member"
 
-// StandIn is one run of the role. Its start is Prepare, OpenPeers and Serve, in this order.
+// StandIn is one run of a repair. Its start is Prepare, OpenPeers and Serve, in this order.
 type StandIn struct {
-	tasks *process.Tasks
+	tasks  *process.Tasks
+	server *waiting.Server
 
 	// removed is canceled once the member is removed, and also when the role stops. It is a context
 	// so that either interrupts the requests of step 1.
@@ -56,23 +55,18 @@ type StandIn struct {
 	markRemoved context.CancelFunc
 	exchanged   atomic.Bool // the removal was for the member's silence; set before markRemoved
 
-	waiting atomic.Pointer[repair.Response] // why the repair does not proceed; never nil
-
 	// Prepare and OpenPeers set these, before anything else reads them.
 	request repair.Request
 	logEnd  raft.LogEnd     // or the last applied entry, if the log is corrupt; zero if unknown
 	peers   *peer.Transport // nil if the member was removed before this run
 	port    *outside.Port   // nil if peers is
 	expires time.Time       // of the certificate; zero if a restart would not renew it
-
-	socket *grpc.Server // nil until Serve
 }
 
 // New returns a stand-in that uses tasks, whose context is run.
-func New(run context.Context, tasks *process.Tasks) *StandIn {
-	s := &StandIn{tasks: tasks}
+func New(run context.Context, tasks *process.Tasks, server *waiting.Server) *StandIn {
+	s := &StandIn{tasks: tasks, server: server}
 	s.removed, s.markRemoved = context.WithCancel(run)
-	s.waiting.Store(&repair.Response{Reason: "it is asking the other members", Advice: "nothing is to be done"})
 	return s
 }
 
@@ -100,12 +94,13 @@ func (s *StandIn) Prepare(cause error) error {
 		Position:  note.Applied,
 		Committed: knowsApplied,
 	}
+	if s.request.Cause == "" && cause != nil {
+		s.request.Cause = diagnosis.OneLine(cause)
+	}
+	s.server.Announce(s.describe(repair.Response{Reason: "it is asking the other members", Advice: "nothing is to be done"}))
 	if cause == nil {
 		s.markRemoved()
 		return nil
-	}
-	if s.request.Cause == "" {
-		s.request.Cause = diagnosis.OneLine(cause)
 	}
 	s.logEnd = note.Applied
 	logIsCorrupt := errors.Is(cause, raft.ErrDamaged)
@@ -122,32 +117,14 @@ func (s *StandIn) Prepare(cause error) error {
 	return nil
 }
 
-// Serve serves the Unix socket and the metrics, and begins the repair. It does not wait.
+// Serve serves the client port, and begins the repair. It does not wait.
 func (s *StandIn) Serve(run context.Context) {
 	repair.RegisterCorrupt(s.tasks.Registry, func() bool { return true })
-	s.serveSocket()
-	s.serveNetwork(run)
-	s.tasks.Supervise(run, "status", func(ctx context.Context) error {
-		return s.tasks.Systemd.ReportStatus(ctx, s.StatusText)
-	})
+	s.serveScrapes(run)
 	s.tasks.Supervise(run, "repair", s.run)
 }
 
-// StatusText is the line that systemctl status shows.
-func (s *StandIn) StatusText() string {
-	why := s.waiting.Load()
-	state := fmt.Sprintf("%s (%s): %s", lifecycle.Repairing.Status(), s.request.Cause, why.Reason)
-	return s.tasks.StatusLine([]string{state, why.Advice})
-}
-
-// Shutdown waits for the requests on the socket until ctx is done, and stops the tasks. It is
-// idempotent, and may follow a failed start.
-func (s *StandIn) Shutdown(ctx context.Context) {
-	if s.socket != nil {
-		disarm := context.AfterFunc(ctx, s.socket.Stop)
-		defer disarm()
-		s.socket.GracefulStop()
-	}
-	s.closePeers()
-	s.tasks.StopTasks()
+func (s *StandIn) describe(why repair.Response) waiting.Why {
+	what := fmt.Sprintf("this member is corrupt, waiting for its repair (%s): %s", s.request.Cause, why.Reason)
+	return waiting.Why{What: what, Advice: why.Advice}
 }

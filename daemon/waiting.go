@@ -1,0 +1,147 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/diagnosis"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/internal/repair/standin"
+	"github.com/cleatd/cleat/daemon/internal/waiting"
+	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/kv"
+)
+
+// waitingRole is one run of a machine that serves no data; see package waiting.
+type waitingRole struct {
+	*tasks
+	server  *waiting.Server
+	standIn *standin.StandIn // nil unless the machine has a corrupt member
+}
+
+func (d *Daemon) newWaitingRole(ctx context.Context, r lifecycle.Reason) (_ *waitingRole, run context.Context) {
+	tasks, run := d.startTasks(ctx)
+	w := &waitingRole{tasks: tasks, server: waiting.New(tasks.Tasks, r, d.version)}
+	w.serveListener = func(_ string, l *listen.Listener) { w.server.ServeMetrics(run, l) }
+	d.role = w
+	return w, run
+}
+
+// startWaiting runs a machine that is in no cluster. refusal says why it has not founded one at its
+// start, and may be nil.
+func (d *Daemon) startWaiting(ctx context.Context, facts lifecycle.Facts, refusal error) error {
+	w, run := d.newWaitingRole(ctx, facts.Reason())
+	idle := waiting.Idle(facts.Reason(), refusal)
+	serve := func() error {
+		to, _ := credential.ReadJoin(w.Config()) // the search reports an error
+		if to.HasToken() || facts.Removed {
+			w.server.Announce(waiting.Why{What: "this machine is looking for its cluster", Advice: "wait for it"})
+		} else {
+			w.server.Announce(idle)
+		}
+		if facts.LoggedOut || to.AgentToken != "" { // agents have an alert of their own
+			w.Registry.MustRegister(newAgentFaults(func() int { return 1 }))
+		}
+		w.serve(run)
+		w.server.RefuseAt(run, listen.Client)
+		w.Supervise(run, "join a cluster", func(ctx context.Context) error { return w.server.Search(ctx, facts, idle) })
+		return nil
+	}
+	return runSteps(w.Process, w.Advisor, []step{
+		{"open the network listeners", func() error {
+			return w.Listeners.Apply(ctx, listen.Addresses{Metrics: w.Config().ListenMetrics}, w.StartProgress.SetWaiting)
+		}},
+		{"serve requests", serve},
+	})
+}
+
+// repairInstead runs the repair in place of a member whose start has found corruption.
+func (d *Daemon) repairInstead(ctx context.Context, refusal error) error {
+	d.process.Fail(refusal) // a failed store may block the shutdown
+	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.stopTimeout)
+	defer cancel()
+	err := d.shutdownToRestart(closing, standin.RestartReason)
+	abandoned := d.role == nil
+	onlyStoreFailed := errors.Is(err, kv.ErrFailed) && !abandoned // as a corrupt one may
+	if err != nil && !onlyStoreFailed {
+		return err
+	}
+	_ = d.process.TakeFatal() // an error of the stopped member
+	return d.startRepair(ctx, diagnosis.CauseOf(refusal))
+}
+
+// startRepair runs a machine whose member is corrupt. cause is nil if the member was removed.
+func (d *Daemon) startRepair(ctx context.Context, cause error) error {
+	w, run := d.newWaitingRole(ctx, lifecycle.Repairing)
+	w.standIn = standin.New(run, w.Tasks, w.server)
+	serve := func() error {
+		w.serve(run)
+		w.standIn.Serve(run)
+		return nil
+	}
+	return runSteps(w.Process, w.Advisor, []step{
+		{"open the network listeners", func() error { return w.openNetworkListeners(ctx) }},
+		{"prepare the repair", func() error { return w.standIn.Prepare(cause) }},
+		{"connect to the other members", func() error { return w.standIn.OpenPeers(ctx) }},
+		{"serve requests", serve},
+	})
+}
+
+func (w *waitingRole) serve(run context.Context) {
+	w.server.Serve(run)
+	w.server.RefuseAt(run, listen.CA)
+	w.serveNamed(listen.Metrics)
+}
+
+func (w *waitingRole) statusText() string { return w.server.StatusText() }
+
+// applyProgress never shows a hang, because no log is open.
+func (w *waitingRole) applyProgress() replica.Progress { return replica.Progress{} }
+
+// takesEffect says when a changed setting applies. No member runs, so most apply at once, to the member
+// that follows. A repair keeps the addresses under which the cluster knows its member.
+func (w *waitingRole) takesEffect(s settings.Setting) settings.TakesEffect {
+	fixed := []string{"data-dir", "socket"}
+	if w.standIn != nil {
+		fixed = append(fixed, "name", "advertise", "listen-client", "listen-peer", "listen-ca", "raft-log")
+	}
+	if slices.Contains(fixed, s.Name) {
+		return settings.OnRestart
+	}
+	return settings.OnReload
+}
+
+func (w *waitingRole) reload(next settings.Config) process.ReloadResult {
+	r := separatePending(w.Config(), &next, w.takesEffect)
+	if err := cmp.Or(next.Validate(), cmp.Or(checkMember(&next)...)); err != nil {
+		return process.ReloadResult{Err: err}
+	}
+	moves, err := w.Listeners.OpenMovedAmong(listen.Addresses{Metrics: next.ListenMetrics}, listen.Metrics)
+	if err != nil {
+		return process.ReloadResult{Err: err}
+	}
+	w.Listeners.CommitMoves(moves)
+	w.serveMoves(moves)
+	announce := w.Settings.Replace(next)
+	w.level.Set(next.LogLevel)
+	w.Reserve.Set(next.ReserveBytes)
+	announce()
+	return r
+}
+
+func (w *waitingRole) shutdown(ctx context.Context) error {
+	w.server.Shutdown(ctx)
+	if w.standIn != nil {
+		w.standIn.ClosePeers()
+	}
+	w.StopTasks()
+	return nil
+}
