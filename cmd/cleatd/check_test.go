@@ -69,3 +69,16 @@ func TestCheck_NamesEachFault(t *testing.T) {
 		}
 	}
 }
+
+func TestCheck_WarnsOfAMisnamedDropIn(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.Mkdir(dir+"/conf.d", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	writer(t, dir+"/cleatd.toml")("")
+	writer(t, dir+"/conf.d/backup.conf")("invalid")
+	_, stderr, code := checked(t, nil, "--config", dir+"/cleatd.toml", "--data-dir", dir+"/data")
+	if code != 0 || !strings.Contains(stderr, "warning: "+dir+"/conf.d/backup.conf is not read") {
+		t.Errorf("code %d, %q", code, stderr)
+	}
+}

@@ -96,6 +96,31 @@ func TestReload_FailsWithTheReason(t *testing.T) {
 	}
 }
 
+func TestReload_FollowsTheDropIns(t *testing.T) {
+	dir := t.TempDir()
+	config, first, second := dir+"/cleatd.toml", dir+"/conf.d/1.toml", dir+"/conf.d/2.toml"
+	if err := os.Mkdir(filepath.Dir(first), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	writer(t, config)("max-txn-ops = 5\n")
+	writer(t, first)("max-txn-ops = 6\n")
+	p := start(t, dir, nil, "--config", config).ready()
+	reload := func(want string) {
+		t.Helper()
+		if printed, said, _ := executed(t, nil, "reload", "--socket", p.socket); !strings.Contains(printed+said, want) {
+			t.Errorf("printed %q, said %q; want %q", printed, said, want)
+		}
+	}
+	writer(t, second)("max-txn-ops = 7\n")
+	reload("max-txn-ops: 7 (was 6)")
+	writer(t, second)("\nmax-txn-ops = 0\n")
+	reload(second + ":2: max-txn-ops")
+	if err := os.RemoveAll(filepath.Dir(first)); err != nil {
+		t.Fatal(err)
+	}
+	reload("max-txn-ops: 5 (was 7)")
+}
+
 func TestReload_MovesTheClientListenerWithoutDroppingClients(t *testing.T) {
 	dir := t.TempDir()
 	config := filepath.Join(dir, "cleatd.toml")

@@ -65,7 +65,7 @@ func (e *examination) configuration(ctx context.Context) {
 		e.dataDir = e.settings["data-dir"]
 	}
 	e.add(OK, "configuration", "", "the settings are valid (%s)", from)
-	e.configFileMode(configFile(args, nil))
+	e.configFileModes(configFile(args, nil))
 }
 
 // configurationWarnings adds the warnings that cleatd check printed, unless the member
@@ -104,10 +104,30 @@ func configFile(args, environ []string) string {
 	return ""
 }
 
-func (e *examination) configFileMode(path string) {
-	if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o022 != 0 {
-		e.add(Warning, "configuration", "chmod go-w "+path, "other users can change %s (mode %04o)", path, info.Mode().Perm())
+// configFileModes also checks conf.d itself, because whoever can add a file there can change any setting.
+func (e *examination) configFileModes(file string) {
+	if file == "" {
+		return
 	}
+	for _, path := range append([]string{file, dropInDir(file)}, dropIns(file)...) {
+		// A drop-in may be a link to /dev/null.
+		if info, err := os.Stat(path); err == nil && info.Mode()&fs.ModeDevice == 0 && info.Mode().Perm()&0o022 != 0 {
+			e.add(Warning, "configuration", "chmod go-w "+path, "other users can change %s (mode %04o)", path, info.Mode().Perm())
+		}
+	}
+}
+
+func dropInDir(file string) string { return filepath.Join(filepath.Dir(file), "conf.d") }
+
+// dropIns returns the files that cleatd reads after this one.
+func dropIns(file string) (paths []string) {
+	entries, _ := os.ReadDir(dropInDir(file)) // cleatd check reports it
+	for _, entry := range entries {
+		if name := entry.Name(); filepath.Ext(name) == ".toml" && name[0] != '.' {
+			paths = append(paths, filepath.Join(dropInDir(file), name))
+		}
+	}
+	return paths
 }
 
 // commandLine returns the arguments and environment that the member was started
@@ -125,7 +145,7 @@ func (e *examination) commandLine() (args, environ []string, from string) {
 			return words[1:], strings.Split(strings.TrimSuffix(string(environ), "\x00"), "\x00"), fmt.Sprintf("from process %d", e.pid)
 		}
 	}
-	if _, err := os.Stat(DefaultConfigFile); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(DefaultConfigFile); !errors.Is(err, fs.ErrNotExist) || len(dropIns(DefaultConfigFile)) > 0 {
 		return []string{"--config", DefaultConfigFile}, own, DefaultConfigFile
 	}
 	return nil, own, "defaults, as " + DefaultConfigFile + " does not exist"

@@ -5,6 +5,8 @@
 package doctor
 
 import (
+	"errors"
+	"os"
 	"path/filepath"
 	"testing"
 
@@ -38,6 +40,21 @@ func TestConfiguration_OmitsWhatTheMemberReportsItself(t *testing.T) {
 	if len(p.Findings) != 1 || p.Findings[0].What != "new" {
 		t.Errorf("%v, want only the new warning", p.Findings)
 	}
+}
+
+func TestConfiguration_ReportsDropInsThatOthersCanChange(t *testing.T) {
+	dir := t.TempDir()
+	for name, mode := range map[string]os.FileMode{
+		"cleatd.toml": 0o644, "conf.d/a.toml": 0o644, "conf.d/b.toml": 0o664, "conf.d/b.toml~": 0o666, "conf.d/.b.toml": 0o666,
+	} {
+		writeFile(t, filepath.Join(dir, name), "", mode)
+	}
+	if err := errors.Join(os.Chmod(dir+"/conf.d", 0o777), os.Symlink(os.DevNull, dir+"/conf.d/c.toml")); err != nil {
+		t.Fatal(err)
+	}
+	p := new(examination)
+	p.configFileModes(dir + "/cleatd.toml")
+	p.expect(t, "drop-ins", "change "+dir+"/conf.d (mode 0777)", "change "+dir+"/conf.d/b.toml (mode 0664)")
 }
 
 func TestConfigFile_FlagOverridesVariable(t *testing.T) {

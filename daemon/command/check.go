@@ -26,11 +26,12 @@ func checkCommand() *cli.Command {
 		Name:      "check",
 		Usage:     "check a configuration and list all problems",
 		ArgsUsage: " ",
-		Description: `Reads the configuration file, variables and flags as cleatd does, and prints one
+		Description: `Reads the configuration files, variables and flags as cleatd does, and prints one
 line for each problem, with its source and what to write instead. The exit code
 is 2 if there is any. The command starts nothing and writes nothing. Like
-cleatd, it reads a file only if --config or CLEATD_CONFIG names one. Run it as the
-member's user to check the permissions of the files that the settings name.
+cleatd, it reads a file, and conf.d/*.toml beside it, only if --config or
+CLEATD_CONFIG names one. Run it as the member's user to check the permissions of
+these files and of those that the settings name.
 It warns of advertised addresses at which nothing would listen. It does not try to
 listen; cleatctl doctor checks the ports.
 
@@ -56,6 +57,9 @@ func check(c *cli.Context) error {
 	}
 	for _, n := range addressNotices(c.Context, &config) {
 		fmt.Fprintln(os.Stderr, warningPrefix+n.What+"; "+n.Advice)
+	}
+	for _, file := range settings.MisnamedFiles(c.String("config")) {
+		fmt.Fprintf(os.Stderr, "%s%s is not read; if it has settings, give it a name that ends in .toml\n", warningPrefix, file)
 	}
 	var problems settings.Problems
 	if !errors.As(err, &problems) {

@@ -72,22 +72,17 @@ func (p Problems) ErrorOrNil() error {
 	return fmt.Errorf("%w: %w", ErrConfig, p)
 }
 
-// Load returns the configuration from the defaults, the file at path (none if path
+// Load returns the configuration from the defaults, the [Files] of path (none if path
 // is empty), CLEATD_* variables and flags. A later source overrides an earlier one.
 // One source must not give a setting and its deprecated name different values.
-// Errors wrap ErrConfig and are Problems, except for a transient one of reading the file.
+// Errors wrap ErrConfig and are Problems, except for a transient one of reading a file.
 func Load(path string, environ []string, flags map[string]string) (Config, error) {
 	l := loader{config: Default(), origins: map[string]origin{}}
-	if path != "" {
-		raw, err := os.ReadFile(path)
-		switch {
-		case transient.Is(err):
+	for _, err := range l.files(path) {
+		if transient.Is(err) {
 			return l.config, fmt.Errorf("configuration file: %v", err)
-		case err != nil:
-			l.report("", "", "%v", err)
-		default:
-			l.file(path, raw)
 		}
+		l.report("", "", "%v", err)
 	}
 	l.layer++
 	l.environ(environ)
@@ -112,7 +107,7 @@ func Load(path string, environ []string, flags map[string]string) (Config, error
 
 type loader struct {
 	config   Config
-	layer    int               // counts the file, the environment and the flags
+	layer    int               // counts the files, the environment and the flags
 	origins  map[string]origin // by the current name of a setting
 	problems Problems
 }
@@ -169,6 +164,24 @@ func (l *loader) setList(s Setting, values []any, source, name string) {
 		return
 	}
 	l.set(s, strings.Join(texts, ","), source, name)
+}
+
+// files applies those that it can read, and returns the errors of the others.
+func (l *loader) files(path string) (unread []error) {
+	files, unlisted := Files(path)
+	for _, file := range files {
+		raw, err := os.ReadFile(file)
+		if err != nil {
+			unread = append(unread, err)
+			continue
+		}
+		l.layer++
+		l.file(file, raw)
+	}
+	if unlisted != nil {
+		unread = append(unread, unlisted)
+	}
+	return unread
 }
 
 func (l *loader) file(path string, raw []byte) {
@@ -306,7 +319,9 @@ var socketLine = regexp.MustCompile(`(?m)^[ \t]*socket[ \t]*=[ \t]*["']([^"'\n]*
 // report what is wrong.
 func SocketPath(path string, environ []string, flags map[string]string) string {
 	socket := Default().Socket
-	if raw, err := os.ReadFile(path); err == nil {
+	files, _ := Files(path) // the member reports what cannot be read
+	for _, name := range files {
+		raw, _ := os.ReadFile(name)
 		raw = usertext.Decode(raw)
 		var file struct{ Socket string }
 		if toml.Unmarshal(raw, &file) == nil {

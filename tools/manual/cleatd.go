@@ -94,6 +94,7 @@ func daemonPages(app *cli.App) []page {
 	first.words(daemonExit)
 	first.heading("files")
 	first.item(italic("/etc/cleat/cleatd.toml"), "The settings.")
+	first.item(italic("/etc/cleat/conf.d/*.toml"), "Settings that override those.")
 	first.item(italic("/var/lib/cleat"), "The data of the member, including its private keys. Whatever the mode of this directory, cleatd makes the data accessible to its own user alone.")
 	first.item(italic("/run/cleat/cleat.sock"), "The Unix socket for applications on this machine.")
 	first.seeAlso(see...)

@@ -45,7 +45,8 @@ func referencePages(checkout fs.FS) (map[string][]byte, error) {
 
 func settingsReference() *markdown {
 	m := newMarkdown("Settings")
-	m.block("cleatd reads its settings from `/etc/cleat/cleatd.toml`. [Change settings](../operate/configuration.md) shows how to apply them.")
+	m.block("cleatd reads its settings from `/etc/cleat/cleatd.toml` and `/etc/cleat/conf.d/*.toml`. " +
+		"[Change settings](../operate/configuration.md) shows how to apply them.")
 	m.words(settingsWords)
 	c := presets()
 	for _, s := range settings.All() {

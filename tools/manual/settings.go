@@ -24,6 +24,9 @@ func configFile() string {
 # commented out show their default. "systemctl reload cleatd" applies changes;
 # the log lists those that need "systemctl restart cleatd".
 #
+# The files conf.d/*.toml override this one. If your settings are there, an
+# upgrade of the package never asks about this file.
+#
 # To build a cluster, set advertise to the host name or address under which
 # other machines reach this one. Then "cleatctl invite" prints the command to
 # run on the next machine.
@@ -72,7 +75,7 @@ func wrapped(text string, width int) []string {
 func settingsPage() page {
 	p := page{name: "cleatd.toml", section: 5, what: "configuration file of cleatd"}
 	p.heading("synopsis")
-	fmt.Fprintf(&p.body, "%s\n", italic("/etc/cleat/cleatd.toml"))
+	fmt.Fprintf(&p.body, "%s\n.br\n%s\n", italic("/etc/cleat/cleatd.toml"), italic("/etc/cleat/conf.d/*.toml"))
 	p.heading("description")
 	p.words(settingsWords)
 	p.heading("settings")
@@ -93,8 +96,14 @@ const (
 	settingsWords = `The file is in TOML: one NAME = VALUE per line, with text in quotes, and # before a
 comment. An unknown name is an error.
 
+After the file, cleatd reads its drop-ins: the files in the directory conf.d beside it whose
+names end in .toml and do not begin with a dot, in the byte order of their names. A later file
+overrides an earlier one, and replaces a list as a whole. The directory may be missing, but the
+file must exist. A file or directory that cleatd cannot read is an error. All settings files
+in one directory share the drop-ins, so a second cleatd needs a directory of its own.
+
 An environment variable, CLEATD_ and the name in capitals with underscores instead
-of hyphens, overrides the file, and a flag, --NAME, overrides both. Durations are
+of hyphens, overrides the files, and a flag, --NAME, overrides both. Durations are
 written as 500ms, 10s, 5m, 24h or 90d, and sizes as a number of bytes, 8GB or 512MiB.
 
 Below, each setting is shown with its default value.`

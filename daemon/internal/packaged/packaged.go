@@ -36,9 +36,11 @@ const (
 	StateDir = "/var/lib/cleat"
 )
 
-// ConfigFile returns the path of the packaged settings, "" if they do not exist.
+// ConfigFile returns the path of the packaged settings, "" if they do not exist. They exist
+// if only drop-ins do, so that a command reports the missing file instead of using the defaults.
 func ConfigFile() string {
-	if _, err := os.Stat(configFile); errors.Is(err, fs.ErrNotExist) {
+	files, _ := settings.Files(configFile) // loading them reports it
+	if _, err := os.Stat(configFile); errors.Is(err, fs.ErrNotExist) && len(files) == 1 {
 		return ""
 	}
 	return configFile
