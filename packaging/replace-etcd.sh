@@ -14,7 +14,8 @@
 set -u
 set -f # an IPv6 address is no pattern
 
-config=$(readlink -f "${CLEATD_CONFIG:-/etc/cleat/cleatd.toml}")
+main_config=${CLEATD_CONFIG:-/etc/cleat/cleatd.toml}
+config=$(readlink -f "$main_config")
 record=${config%/*}/replace-etcd.record
 
 usage() {
@@ -64,6 +65,13 @@ has_moved() {
 	holders | grep -q '^cleatd '
 }
 
+# choose_config sets config to the last drop-in that sets listen-client, if there is one.
+choose_config() {
+	drop_in=$(set +f && grep -ls '^[[:space:]]*listen-client[[:space:]]*=' "$(dirname "$main_config")"/conf.d/*.toml |
+		LC_ALL=C sort | tail -n 1)
+	[ -z "$drop_in" ] || config=$(readlink -f "$drop_in")
+}
+
 new_settings() {
 	sed "s|^[[:space:]]*listen-client[[:space:]]*=.*|listen-client = \"$address\"|" "$config"
 }
@@ -101,7 +109,7 @@ warn_of_addresses() {
 
 # step_check prints warnings, and a line with the ID of the member and that of its cluster.
 step_check() {
-	for program in ss ip getent systemctl "cleatctl" "cleatd"; do
+	for program in awk ss ip getent systemctl "cleatctl" "cleatd"; do
 		command -v "$program" >/dev/null || fail "$program is not installed"
 	done
 	if [ ! -w "$config" ] || [ ! -w "${config%/*}" ]; then
@@ -109,10 +117,7 @@ step_check() {
 	fi
 	[ "$(grep -c '^[[:space:]]*listen-client[[:space:]]*=' "$config")" = 1 ] || fail "$config must set listen-client in one line"
 	! systemctl -q is-active cleatd-net.socket || fail "cleatd-net.socket overrides listen-client: disable it"
-	next=$(mktemp) || exit 1
-	trap 'rm -f "$next"' EXIT
-	new_settings >"$next" || exit 1
-	why=$(cleatd check --config "$next" 2>&1) || fail "cleatd would refuse the new settings: $why"
+	why=$(cleatd check --config "$main_config" --listen-client "$address" 2>&1) || fail "cleatd would refuse the new settings: $why"
 	why=$(systemctl reload cleatd 2>&1) || fail "cleatd cannot reload its present settings: $why"
 	if [ "$kind" = unit ]; then
 		systemctl -q is-active "$etcd" || fail "the unit $etcd is not active"
@@ -173,6 +178,7 @@ step_move() {
 machine_step() {
 	step=$1 kind=$2 etcd=$3 address=$4 sources=$5
 	kept=$(dirname "$(dirname "$etcd")")/${etcd##*/}.before-cleat
+	choose_config
 	case $step in
 	check) step_check ;;
 	identify) step_identify ;;

@@ -224,6 +224,24 @@ func TestReplaceEtcd_MovesAManifestOnlyOnceWarningsAreAccepted(t *testing.T) {
 	mustDo(t, g.connect(t, one), clientv3.OpPut("after", "v"))
 }
 
+func TestReplaceEtcd_ChangesTheDropInThatSetsThePort(t *testing.T) {
+	t.Parallel()
+	g := startMigration(t, "one")
+	one := g.machines[0]
+	settings := one.settings(t)
+	must(t, os.Mkdir(one.dir+"/conf.d", 0o700))
+	for _, name := range []string{"B.toml", "a.toml", "b.toml~"} {
+		testca.Write(t, one.dir+"/conf.d/"+name, settings)
+	}
+	testca.Write(t, one.dir+"/conf.d/c.toml", nil)
+	g.follow(t)
+	g.replace(t, "--unit etcd", g.machines, true, "has replaced etcd")
+	if after := one.settings(t); !slices.Equal(settings, after) {
+		t.Errorf("cleatd.toml has become\n%s", after)
+	}
+	mustDo(t, g.connect(t, one), clientv3.OpPut("after", "v"))
+}
+
 func TestReplaceEtcd_KillsOnlyTheFencedSource(t *testing.T) {
 	t.Parallel()
 	g, other := startMigration(t, "one"), startMigration(t, "other")
