@@ -54,7 +54,7 @@ type offline struct {
 func loadOffline(c *cli.Context) (m offline, err error) {
 	m.forPerson = term.IsTerminal(int(os.Stdout.Fd()))
 	path := packaged.ConfigFile()
-	if c.IsSet(outputFlag) && unix.Access(path, unix.R_OK) != nil { // it needs at most the settings of a bucket
+	if c.IsSet(outputFlag) && !isReadable(path) { // it needs at most the settings of a bucket
 		path = ""
 	}
 	if path == "" || c.String("config") != "" || c.IsSet("data-dir") || os.Getenv("CLEATD_DATA_DIR") != "" || c.IsSet(progressFlag) && !c.IsSet(outputFlag) {
@@ -69,6 +69,15 @@ func loadOffline(c *cli.Context) (m offline, err error) {
 		err = settings.Refusef("this user may not write to %s; run the command with sudo", m.config.DataDir)
 	}
 	return m, err
+}
+
+// isReadable reports whether this user may read a settings file and its drop-ins.
+func isReadable(path string) bool {
+	files, err := settings.Files(path)
+	for _, file := range files {
+		err = errors.Join(err, unix.Access(file, unix.R_OK))
+	}
+	return err == nil
 }
 
 func (m offline) asOwner(act func() error) error {
