@@ -57,7 +57,9 @@ func Check(path string, environ []string, flags map[string]string) (settings.Con
 			return c, found.ErrorOrNil()
 		}
 	}
-	add(append(checkMember(&c), checkAccessLog(&c), checkClusterToken(&c))...)
+	service := c
+	service.AuthToken = credential.Redirect(c.AuthToken)
+	add(append(checkMember(&service), checkAccessLog(&c), checkClusterToken(&c))...)
 	add(checkOutsideFiles(new(settings.Config), &c)...)
 	return c, found.ErrorOrNil()
 }

@@ -32,11 +32,13 @@ is 2 if there is any. The command starts nothing and writes nothing. Like
 cleatd, it reads a file, and conf.d/*.toml beside it, only if --config or
 CLEATD_CONFIG names one. Run it as the member's user to check the permissions of
 these files and of those that the settings name.
+For /etc/cleat/cleatd.toml it also uses the credentials that cleatd.service loads
+from /etc/credstore, which needs root, but not those that a drop-in of the unit adds.
 It warns of advertised addresses at which nothing would listen. It does not try to
 listen; cleatctl doctor checks the ports.
 
 Example:
-  cleatd check --config /etc/cleat/cleatd.toml`,
+  sudo cleatd check --config /etc/cleat/cleatd.toml`,
 		Flags: withSettings(nil,
 			&cli.BoolFlag{Name: initFlag, Hidden: true}, // so that it takes the command line of a start
 			&cli.BoolFlag{Name: jsonFlag, DisableDefaultText: true, Usage: "print the resulting settings as a JSON object"},
@@ -50,6 +52,7 @@ func check(c *cli.Context) error {
 	if c.Args().Present() {
 		return settings.Refusef("unexpected argument %q", c.Args().First())
 	}
+	denied := packaged.FindCredentials(c.String("config"))
 	config, err := daemon.Check(c.String("config"), os.Environ(), givenFlags(c))
 	host, _ := os.Hostname() // without it, config has a name for none
 	for _, warning := range warnings(config, os.Environ(), host) {
@@ -67,6 +70,9 @@ func check(c *cli.Context) error {
 			return err
 		}
 		return printValid(c, config)
+	}
+	if denied != nil { // only now, because most configurations need no credential
+		fmt.Fprintf(os.Stderr, "%sthe service's credentials were not checked (%v); run the command as root\n", warningPrefix, denied)
 	}
 	for _, p := range problems[:len(problems)-1] {
 		fmt.Fprintf(os.Stderr, "cleatd: %v\n", p)

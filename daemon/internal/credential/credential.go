@@ -37,8 +37,14 @@ const (
 	AgentToken             = "agent-token"   // the token with which the machine becomes an agent
 	S3                     = "s3-keys"       // the keys for the backups in a bucket
 	ClusterKey             = "cluster.key"   // replaces pki/cluster.key
+	jwtKey                 = "jwt-key"       // the setting auth-token names its path
 	Prefix                 = "cleatd."
 )
+
+// Names returns the credentials that cleatd.service loads.
+func Names() []string {
+	return []string{joinCredential, tokenCredential, clusterTokenCredential, AgentToken, S3, ClusterKey, jwtKey}
+}
 
 // ignoring counts the embedded members. Like the credentials, it describes the process.
 var ignoring atomic.Int64
@@ -57,7 +63,7 @@ func directory() string {
 	return os.Getenv("CREDENTIALS_DIRECTORY")
 }
 
-// provided has the paths of the credentials that Provide has set, by name.
+// provided has the paths of the credentials that Provide and ProvideFile have set, by name.
 var provided sync.Map
 
 // Provide sets a credential of a process that systemd has not started. It stays in memory.
@@ -68,6 +74,23 @@ func Provide(name string, text []byte) error {
 		_, err = unix.Write(fd, text)
 	}
 	return err
+}
+
+// ProvideFile is like Provide for a credential that is a file, which messages then name.
+func ProvideFile(name, path string) { provided.Store(name, path) }
+
+// Redirect replaces, in the value of a setting, the path at which cleatd.service finds a
+// credential with that of the provided one. The former exists only while the service runs.
+func Redirect(value string) string {
+	const serviceDirectory = "/run/credentials/cleatd.service/"
+	options := strings.Split(value, ",")
+	for i, option := range options {
+		before, name, _ := strings.Cut(option, serviceDirectory)
+		if path, found := provided.Load(name); found {
+			options[i] = before + path.(string)
+		}
+	}
+	return strings.Join(options, ",")
 }
 
 // Path returns the path of a credential, "" if there is none.
@@ -95,7 +118,7 @@ func Path(name string) (string, error) {
 // AnyIn reports whether a directory has one of cleatd's credentials.
 func AnyIn(dir string) bool {
 	files, _ := os.ReadDir(dir) // an unreadable one has none to use
-	names := []string{joinCredential, tokenCredential, clusterTokenCredential, AgentToken, S3, ClusterKey}
+	names := Names()
 	return slices.ContainsFunc(files, func(f os.DirEntry) bool { return slices.Contains(names, strings.TrimPrefix(f.Name(), Prefix)) })
 }
 

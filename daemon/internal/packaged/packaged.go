@@ -23,7 +23,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/fsuser"
 )
@@ -44,31 +43,6 @@ func ConfigFile() string {
 		return ""
 	}
 	return configFile
-}
-
-// LoadCredentials gives this process the service's cluster key and its keys for the bucket,
-// unless the environment has others. It needs root.
-func LoadCredentials() error {
-	names := []string{credential.ClusterKey}
-	if os.Getenv("AWS_ACCESS_KEY_ID") == "" {
-		names = append(names, credential.S3)
-	}
-	for _, name := range names {
-		path := "/etc/credstore/" + credential.Prefix + name
-		text, err := os.ReadFile(path)
-		sealed := "/etc/credstore.encrypted/" + credential.Prefix + name
-		if _, missing := os.Stat(sealed); missing == nil {
-			path = sealed
-			text, err = run("systemd-creds", "decrypt", "--name="+name, sealed, "-")
-		}
-		if err == nil {
-			err = credential.Provide(name, text)
-		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("%w: %v; replace or remove the credential %s", settings.ErrConfig, err, path)
-		}
-	}
-	return nil
 }
 
 // owner is the effective user while AsOwner runs, and otherwise 0.
