@@ -82,3 +82,20 @@ func TestClusterKey_MissingKeyLeavesTheMemberServing(t *testing.T) {
 		m.wantServiceOwnsData()
 	})
 }
+
+// TestClusterKey_AsAPlainCredential moves the key to /etc/credstore, and then seals it.
+func TestClusterKey_AsAPlainCredential(t *testing.T) {
+	const plain = "/etc/credstore/cleatd.cluster.key"
+	onEachRelease(t, func(t *testing.T, m *machine) {
+		m.installDeb(newestPackages)
+		m.run("cleatctl", "put", "foo", "bar")
+		m.sh("echo six words that nobody else knows > pass; cleatctl ca key export key.age --passphrase-file pass")
+		m.sh("mkdir -p /etc/credstore; mv /var/lib/cleat/pki/cluster.key " + plain + "; systemctl restart cleatd")
+		wantContains(t, m.run("cleatctl", "status"), "systemd credential")
+		m.run("cleatctl", "cert", "issue", "alice")
+
+		wantContains(t, m.sh("cleatctl ca key seal 2>&1"), plain+" still has")
+		m.sh("rm " + plain + "; systemctl restart cleatd")
+		m.run("cleatctl", "cert", "issue", "bob")
+	})
+}

@@ -54,7 +54,10 @@ The cluster key, which decrypts the CA's private keys, is stored in pki/cluster.
 it on disk only encrypted, as a systemd credential, type:
 
   # cleatctl ca key export cluster-key.age
-  # cleatctl ca key seal`
+  # cleatctl ca key seal
+
+If the key is not sealed, the service also accepts it in plain text, as "cleatctl ca key decrypt"
+prints it, in /etc/credstore/cleatd.cluster.key (mode 0600).`
 
 	daemonHangup = `Reload the configuration and the certificates. The log lists settings that need a restart. An invalid configuration changes nothing. cleatd reload does the same and reports the result.`
 

@@ -104,7 +104,10 @@ func Path(name string) (string, error) {
 	}
 	for _, file := range []string{name, Prefix + name} {
 		path := filepath.Join(dir, file)
-		_, err := os.Stat(path)
+		info, err := os.Stat(path)
+		if err == nil && isPlaceholder(path, info) {
+			continue
+		}
 		if err == nil {
 			return path, nil
 		}
@@ -113,6 +116,16 @@ func Path(name string) (string, error) {
 		}
 	}
 	return "", nil
+}
+
+// isPlaceholder recognizes the default that cleatd.service passes if the cluster key is not sealed.
+func isPlaceholder(path string, info fs.FileInfo) bool {
+	const placeholder = "none"
+	if info.Name() != ClusterKey || info.Size() != int64(len(placeholder)) { // a key is not copied into memory
+		return false
+	}
+	text, _ := os.ReadFile(path) // whoever reads the credential reports it
+	return string(text) == placeholder
 }
 
 // AnyIn reports whether a directory has one of cleatd's credentials.

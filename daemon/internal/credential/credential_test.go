@@ -6,6 +6,8 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -41,6 +43,49 @@ func TestJoinAddress_FromCredential(t *testing.T) {
 		if strings.Join(got, " ") != c.want || c.err == "" && err != nil || c.err != "" && (!errors.Is(err, settings.ErrConfig) || !strings.Contains(err.Error(), c.err)) {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}
+	}
+}
+
+func TestClusterKey_UnitsDefaultIsNoCredential(t *testing.T) {
+	unit, err := os.ReadFile("../../../packaging/systemd/cleatd.service")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, rest, _ := strings.Cut(string(unit), "\nSetCredential=cluster.key:")
+	unsealed, _, _ := strings.Cut(rest, "\n")
+	for name, c := range map[string]struct {
+		files map[string]string
+		want  string
+	}{
+		"no key":       {map[string]string{"cluster.key": unsealed}, ""},
+		"a plain key":  {map[string]string{"cluster.key": unsealed, "cleatd.cluster.key": "plain"}, "cleatd.cluster.key"},
+		"a sealed key": {map[string]string{"cluster.key": "seal", "cleatd.cluster.key": "plain"}, "cluster.key"},
+		"an empty key": {map[string]string{"cluster.key": ""}, "cluster.key"},
+	} {
+		dir := t.TempDir()
+		for file, text := range c.files {
+			if err := os.WriteFile(filepath.Join(dir, file), []byte(text), 0o400); err != nil {
+				t.Fatal(err)
+			}
+		}
+		t.Setenv("CREDENTIALS_DIRECTORY", dir)
+		if got, err := Path(ClusterKey); err != nil || strings.TrimPrefix(got, dir+"/") != c.want {
+			t.Errorf("%s: %q, %v", name, got, err)
+		}
+	}
+}
+
+func TestNames_AreThoseThatTheUnitLoads(t *testing.T) {
+	unit, err := os.ReadFile("../../../packaging/systemd/cleatd.service")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var loaded []string
+	for _, m := range regexp.MustCompile(`(?m)^LoadCredential=(.*:)?cleatd\.(.*)$`).FindAllStringSubmatch(string(unit), -1) {
+		loaded = append(loaded, m[2])
+	}
+	if !slices.Equal(slices.Sorted(slices.Values(loaded)), slices.Sorted(slices.Values(Names()))) {
+		t.Errorf("the unit loads %q, and the names are %q", loaded, Names())
 	}
 }
 

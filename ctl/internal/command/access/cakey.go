@@ -275,6 +275,7 @@ const (
 	daemonUnit       = "cleatd.service"
 	credentialName   = "cluster.key" // in LoadCredentialEncrypted= of the unit
 	sealedCredential = "/etc/credstore.encrypted/cleatd.cluster.key"
+	plainCredential  = "/etc/credstore/cleatd.cluster.key"
 )
 
 func caKeySealCommand() *cli.Command {
@@ -314,6 +315,9 @@ func caKeySeal(c *cli.Context) error {
 		if _, err := s.Admin().RemovePlainKey(ctx, &admin.RemovePlainKeyRequest{}); err != nil {
 			return fmt.Errorf("cluster key %s is sealed in %s, and still in the data directory: %s; %s needs LoadCredentialEncrypted=%s:%s",
 				id, path, failure.MemberMessage(err), daemonUnit, credentialName, path)
+		}
+		if _, err := os.Stat(plainCredential); err == nil {
+			terminal.Note(c, "%s still has a cluster key in plain text, which the member no longer uses: delete it", plainCredential)
 		}
 		return s.Out.PrintOutcome(keyResult{Key: id, File: path},
 			"Sealed cluster key %s in %s: the member uses it, and the data directory no longer has the key", id, path)
