@@ -49,6 +49,7 @@ WantedBy=multi-user.target
 		m.start()
 		m.awaitContent("/run/started", "port 82")
 		m.writeFile("/etc/cleat/render.d/web.tmpl", "port 1{{getv \"/web/port\"}}\n")
+		m.run("rm", "/bin/kill") // as without the package procps
 		m.run("systemctl", "reload", "cleatctl-render.service")
 		m.awaitContent("/run/reloaded", "port 182")
 	})

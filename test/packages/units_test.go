@@ -55,6 +55,26 @@ func verifyUnits(t *testing.T, manager string, names ...string) {
 	}
 }
 
+// The packages depend only on systemd and a shell.
+func TestUnits_RunOnlyProgramsThatThePackagesEnsure(t *testing.T) {
+	units, err := filepath.Glob(unitsDir + "/*.service")
+	if err != nil || len(units) == 0 {
+		t.Fatalf("units: %q, %v", units, err)
+	}
+	ensured := regexp.MustCompile(`^(/bin/sh|(/usr/bin/)?(cleatd|cleatctl|systemctl))$`)
+	for _, unit := range units {
+		text, err := os.ReadFile(unit)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range regexp.MustCompile(`(?m)^Exec\w+=[-+!@:]*(\S+)`).FindAllStringSubmatch(string(text), -1) {
+			if !ensured.MatchString(m[1]) {
+				t.Errorf("%s runs %s", filepath.Base(unit), m[1])
+			}
+		}
+	}
+}
+
 // TestUnits_ServiceIsSandboxed limits the exposure level, which ranges from 0
 // (safe) to 10.
 func TestUnits_ServiceIsSandboxed(t *testing.T) {
