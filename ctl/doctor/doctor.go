@@ -61,6 +61,7 @@ func Examine(ctx context.Context, s Subject) Findings {
 	}
 	e.socketFile()
 	e.systemd(ctx)
+	e.sealedKey(ctx)
 	e.versions()
 	return e.Findings
 }

@@ -99,6 +99,29 @@ func TestDoctor_FindsFaultsAndItsAdviceHelps(t *testing.T) {
 	})
 }
 
+// TestDoctor_ExplainsAKeyThatCannotBeDecrypted loses systemd's secret, which has the effect of a
+// cleared TPM, and follows the advice: first beside the running member, then after a failed start.
+func TestDoctor_ExplainsAKeyThatCannotBeDecrypted(t *testing.T) {
+	const loseSecret = "rm /var/lib/systemd/credential.secret"
+	onEachRelease(t, func(t *testing.T, m *machine) {
+		m.installDeb(newestPackages)
+		m.run("cleatctl", "put", "foo", "bar")
+		m.sh("echo six words that nobody else knows > pass; cleatctl ca key export key.age --passphrase-file pass")
+		m.sh("cleatctl ca key seal; " + loseSecret)
+		wantContains(t, fmt.Sprint(m.serviceFindings()), "next start will fail")
+
+		m.sh("cleatctl ca key seal; " + loseSecret + "; ! systemctl restart cleatd")
+		wantContains(t, fmt.Sprint(m.serviceFindings()), "move the file away")
+		m.sh(`mv /etc/credstore.encrypted/cleatd.cluster.key /root/
+			systemctl reset-failed cleatd.service cleatd.socket; systemctl start cleatd.socket cleatd.service`)
+		wantContains(t, m.run("cleatctl", "get", "foo"), "bar")
+		m.sh("cleatctl ca unlock key.age --passphrase-file pass; cleatctl ca key seal")
+		if found := m.serviceFindings(); len(found) > 0 {
+			t.Errorf("findings after the advice: %v", found)
+		}
+	})
+}
+
 // writeFileCommand returns a shell command that writes a file.
 func writeFileCommand(path, text string) string {
 	return fmt.Sprintf("mkdir -p $(dirname %[1]s); printf %[2]q > %[1]s", path, text)

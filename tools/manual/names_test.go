@@ -31,7 +31,7 @@ var (
 	proseWords = strings.Fields(`a again all already also and are as at before but by can cannot could did first for from here if in itself
 		may must never not of on once only or ran should so that the then there through to too until will with without would`)
 	// foreignFlags matches flags of other programs that a text names without the program.
-	foreignFlags = regexp.MustCompile(`^(etcd-.*|generate-bash-completion|health-cmd|read-only|tmpfs|set|force-conflicts|target-version|client-cert-auth|unit|manifest|accept-warnings|resume)$`)
+	foreignFlags = regexp.MustCompile(`^(etcd-.*|generate-bash-completion|health-cmd|read-only|tmpfs|set|force-conflicts|target-version|client-cert-auth|unit|manifest|accept-warnings|resume|tpm2-pcrs)$`)
 	// foreignText matches other programs' command lines, CSS variables, and names with a gap.
 	foreignText  = regexp.MustCompile(`\b(systemctl|journalctl|groupadd) [^;,&|\n]*| -- .*|var\(--|"--[a-z]+"[,:) ]|--[a-z-]+-(%s|…|$)|cleatctl \w+ %s \w+`)
 	foreignTable = regexp.MustCompile(`(?m)^\| Option of grpc-proxy .*\n(\|.*\n)*`)

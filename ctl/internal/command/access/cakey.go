@@ -286,7 +286,7 @@ func caKeySealCommand() *cli.Command {
 machine's TPM, if there is one, and a key that only root can read. The command checks
 that systemd can decrypt the credential, restarts the member with it, and then deletes
 the key from the data directory. If a step fails, it stops there, and the member keeps
-its key.
+its key. Updates of Secure Boot or the kernel do not invalidate the credential.
 
 Run it as root, and again after "cleatctl ca key rotate", once all members have the new
 key. The key must have been exported, or another member must have it, because nothing else
@@ -329,7 +329,8 @@ func sealClusterKey(c *cli.Context, path string) (id string, err error) {
 	if _, err := exec.LookPath("systemd-creds"); err != nil {
 		return "", errors.New("systemd-creds is missing: it needs systemd 250 or later, on the member's machine")
 	}
-	err = connect.WithMember(c, connect.TimeoutAtLeast(c, 30*time.Second), func(ctx context.Context, s *connect.Session) error {
+	const timeout = 2 * time.Minute // for four operations of a slow TPM
+	err = connect.WithMember(c, connect.TimeoutAtLeast(c, timeout), func(ctx context.Context, s *connect.Session) error {
 		if err := checkKeyCopies(ctx, s.Admin()); err != nil {
 			return err
 		}
@@ -369,25 +370,41 @@ func checkKeyCopies(ctx context.Context, member admin.AdminClient) error {
 	return errors.New("it was not exported, and no other member has it: run cleatctl ca key export FILE first")
 }
 
-// writeCredential encrypts the keys with systemd-creds and replaces the credential
-// once they were decrypted again.
+// writeCredential replaces the credential with the encrypted keys.
+//
+// The credential must not depend on how the machine boots. Before version 258, systemd binds it to
+// PCR 7 by default, which every update of Secure Boot's lists changes, on all members at once. But
+// systemd 252 cannot decrypt a credential that is bound to no PCR. There it is bound to PCR 22,
+// which is reserved for a dynamic launch: the TPM lets neither the firmware nor Linux extend it.
 func writeCredential(ctx context.Context, path string, keys []byte) error {
-	sealed, err := runProgram(ctx, keys, "systemd-creds", "encrypt", "--name="+credentialName, "-", "-")
+	sealed, err := encryptCredential(ctx, keys, "")
+	if err != nil {
+		sealed, err = encryptCredential(ctx, keys, "22")
+	}
 	if err != nil {
 		return err
-	}
-	again, err := runProgram(ctx, sealed, "systemd-creds", "decrypt", "--name="+credentialName, "-", "-")
-	if err != nil {
-		return err
-	}
-	defer clear(again)
-	if !bytes.Equal(again, keys) {
-		return errors.New("systemd-creds decrypted something else than it had encrypted")
 	}
 	if err := durable.MkdirAll(filepath.Dir(path)); err != nil { // Debian 12 has none
 		return err
 	}
 	return durable.WriteFile(path, sealed)
+}
+
+// encryptCredential fails unless systemd-creds also decrypts its result. Without a TPM, it ignores pcrs.
+func encryptCredential(ctx context.Context, keys []byte, pcrs string) ([]byte, error) {
+	sealed, err := runProgram(ctx, keys, "systemd-creds", "encrypt", "--name="+credentialName, "--tpm2-pcrs="+pcrs, "-", "-")
+	if err != nil {
+		return nil, err
+	}
+	again, err := runProgram(ctx, sealed, "systemd-creds", "decrypt", "--name="+credentialName, "-", "-")
+	if err != nil {
+		return nil, err
+	}
+	defer clear(again)
+	if !bytes.Equal(again, keys) {
+		return nil, errors.New("systemd-creds decrypted something else than it had encrypted")
+	}
+	return sealed, nil
 }
 
 // runProgram returns a program's standard output. The error has what it printed to

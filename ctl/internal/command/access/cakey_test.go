@@ -236,6 +236,24 @@ func TestClusterKeySeal_RemovesThePlainKeyLast(t *testing.T) {
 	}
 }
 
+func TestClusterKeySeal_DoesNotBindToSecureBoot(t *testing.T) {
+	// The first line of this program's credential is its PCRs.
+	const creds = `if [ $1 = encrypt ]; then
+			pcrs=7; for flag; do case $flag in --tpm2-pcrs=*) pcrs=${flag#*=};; esac; done; echo "$pcrs"
+		else
+			read -r pcrs; [ -n "$pcrs" ] || [ $version != 252 ] || exit 1
+		fi; /bin/cat`
+	for version, want := range map[string]string{"252": "22", "257": ""} {
+		path := filepath.Join(fakeSystemd(t, map[string]string{"systemd-creds": "version=" + version + "; " + creds}), "sealed")
+		if err := writeCredential(t.Context(), path, []byte(plainKey)); err != nil {
+			t.Fatalf("systemd %s: %v", version, err)
+		}
+		if text, err := os.ReadFile(path); string(text) != want+"\n"+plainKey {
+			t.Errorf("systemd %s: %q, %v; want the PCRs %q", version, text, err, want)
+		}
+	}
+}
+
 func TestClusterKeySeal_NeedsSystemdCreds(t *testing.T) {
 	fakeSystemd(t, nil)
 	s := new(sealAdmin)
