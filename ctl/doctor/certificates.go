@@ -42,7 +42,8 @@ func (e *examination) certificates() {
 			e.add(Fault, "certificates", "chmod 0600 "+path+"; if someone may have read it, start a new cluster from a snapshot", "other users can read %s (mode %04o)", path, info.Mode().Perm())
 		}
 	}
-	if _, err := os.Stat(filepath.Join(dir, "cluster.key")); err != nil && e.Status.GetClusterKey() == nil { // a running member knows whether it has the key from systemd
+	// A running member knows whether it has the key from systemd.
+	if _, err := os.Stat(filepath.Join(dir, "cluster.key")); err != nil && e.Status.GetClusterKey() == nil && !e.hasKeyCredential() {
 		e.add(Fault, "certificates", "restore it from another member or an export (cleatctl ca unlock FILE), unless it is a systemd credential", "%s: %v", dir, err)
 	}
 	leaf, err := verifyMember(dir, time.Now())

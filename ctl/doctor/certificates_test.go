@@ -55,6 +55,12 @@ func TestCertificates_AreVerifiedWithTheCA(t *testing.T) {
 	}
 	p.certificates()
 	p.expect(t, "no cluster key", "cluster.key: no such file")
+	for _, credential := range []string{sealedKeyFile, plainKeyFile} {
+		p.root = t.TempDir()
+		writeFile(t, filepath.Join(p.root, credential), "key", 0o600)
+		p.certificates()
+		p.expect(t, credential, "ok certificates")
+	}
 }
 
 func TestCertificates_OfBothCAsDuringARotation(t *testing.T) {

@@ -19,8 +19,18 @@ import (
 	"time"
 )
 
-// sealedKeyFile is where cleatctl ca key seal writes, and where the unit loads from.
-const sealedKeyFile = "/etc/credstore.encrypted/cleatd.cluster.key"
+// The files from which the unit loads the cluster key. cleatctl ca key seal writes the first.
+const (
+	sealedKeyFile = "/etc/credstore.encrypted/cleatd.cluster.key"
+	plainKeyFile  = "/etc/credstore/cleatd.cluster.key"
+)
+
+func (e *examination) hasKeyCredential() bool {
+	return slices.ContainsFunc([]string{sealedKeyFile, plainKeyFile}, func(file string) bool {
+		_, err := os.Stat(filepath.Join(e.root, file))
+		return err == nil
+	})
+}
 
 // sealedKey checks that systemd can decrypt the cluster key, now and after an update of Secure Boot's
 // lists. Otherwise the unit fails before cleatd runs, so cleatd cannot report it.
