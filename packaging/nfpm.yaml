@@ -31,6 +31,7 @@ contents:
   - { src: usr/bin/cleatctl, dst: /usr/bin/cleatctl, file_info: { mode: 0755 } }
 
   - { src: etc/cleat/cleatd.toml, dst: /etc/cleat/cleatd.toml, type: config|noreplace, file_info: { mode: 0644 } }
+  - { dst: /etc/cleat/conf.d, type: dir, file_info: { mode: 0755 } }
   - { src: etc/logrotate.d/cleat, dst: /etc/logrotate.d/cleat, type: config|noreplace, file_info: { mode: 0644 } }
 
   - { src: usr/lib/systemd/system/cleatd.service, dst: /usr/lib/systemd/system/cleatd.service }

@@ -21,6 +21,7 @@ var expectedFiles = map[string]string{
 	"/usr/bin/cleatd":                                    "-rwxr-xr-x",
 	"/usr/bin/cleatctl":                                  "-rwxr-xr-x",
 	"/etc/cleat/cleatd.toml":                             "-rw-r--r--",
+	"/etc/cleat/conf.d":                                  "drwxr-xr-x",
 	"/etc/logrotate.d/cleat":                             "-rw-r--r--",
 	"/usr/lib/systemd/system/cleatd.service":             "-rw-r--r--",
 	"/usr/lib/systemd/system/cleatd.socket":              "-rw-r--r--",
