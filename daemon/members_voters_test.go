@@ -5,12 +5,15 @@
 package daemon
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
@@ -250,4 +253,20 @@ func TestVoters_RepairEndsWithItsSuccessorAsAStandby(t *testing.T) {
 	one.awaitStatus(func(s *admin.StatusResponse) error {
 		return want(slices.ContainsFunc(s.Notices, (*admin.Notice).GetFault), false)
 	})
+}
+
+func TestMemberRemoval_RefusedIfTheQuorumWouldNeedTheHolderOfTheTurn(t *testing.T) {
+	members := startThree(t)
+	one, holder, other := members[0], members[1], members[2]
+	turn := holder.takeTurn()
+	testprocess.Eventually(t, "the refusal", func() error {
+		_, err := one.client.MemberRemove(testContext(t), other.d.process.Dir.MemberID())
+		if err == nil {
+			t.Fatal("the member is removed")
+		}
+		return want(errors.Is(err, rpctypes.ErrUnhealthy), true)
+	})
+	holder.failCommand(turn)
+	one.awaitHolder(0)
+	one.remove(other)
 }

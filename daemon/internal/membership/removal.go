@@ -27,7 +27,9 @@ import (
 // Any member accepts the request (Remove), and passes it to the leader. The leader makes one
 // removal at a time (RemoveAsLeader), in these steps:
 //
-//  1. It marks the member's record in the registry as leaving.
+//  1. It marks the member's record in the registry as leaving. It takes the mark back and refuses if
+//     the quorum would then need the voter that has the maintenance turn, and is about to stop. A
+//     member that takes the turn later finds the mark, and does not count on the marked one.
 //  2. It commits a receipt, which may later permit deleting the member's data; see kept.go.
 //  3. It removes the member from raft's configuration. Raft refuses that unless a majority of the
 //     remaining voters can commit now. The mark is then taken back.
@@ -176,6 +178,9 @@ func (s *Service) RemoveAsLeader(ctx context.Context, m raft.Member) (removed bo
 	if err := s.markLeaving(ctx, m.ID); err != nil {
 		return false, err
 	}
+	if s.wouldNeedTurnHolder(m.ID) {
+		return false, s.unmarkLeaving(ctx, m.ID)
+	}
 	receipt := s.storeReceipt(ctx, m.ID)
 	err = s.Node.Remove(ctx, m.ID)
 
@@ -208,6 +213,26 @@ func (s *Service) RemoveAsLeader(ctx context.Context, m raft.Member) (removed bo
 			"member", hexid.Padded(m.ID), "cause", err)
 	}
 	return true, nil
+}
+
+// wouldNeedTurnHolder reports whether a removal takes away a voter that can commit now, and leaves
+// no majority of such voters besides the one that has the maintenance turn.
+func (s *Service) wouldNeedTurnHolder(id uint64) bool {
+	holder := s.TurnHolder()
+	if holder == id || !s.votes(holder) || !s.votes(id) || s.lags(id) {
+		return false
+	}
+	remaining, staying := 0, 0
+	for _, m := range s.Node.Members() {
+		if m.Learner || m.ID == id {
+			continue
+		}
+		remaining++
+		if m.ID != holder && !s.lags(m.ID) {
+			staying++
+		}
+	}
+	return staying <= remaining/2
 }
 
 // handOverOwnRemoval transfers the leadership, and returns raft.ErrNoLeader so that the request goes
