@@ -84,6 +84,7 @@ var jsonCommands = []struct{ line, stdin, name, pattern string }{
 	{line: "member update {three} --peer-urls=https://drei:2380"},
 	{line: "member remove {three}"},
 	{line: "move-leader {two}"},
+	{line: "maintain --release {two}"},
 	{line: "snapshot save {dir}/backup.db"},
 	{line: "snapshot status {dir}/backup.db"},
 	{line: "snapshot restore {dir}/backup.db --data-dir={dir}/restored"},

@@ -107,3 +107,11 @@ func TestMaintain_KeepsTheTurnWhileItsCommandMayRun(t *testing.T) {
 		t.Errorf("a failed command printed %q", got)
 	}
 }
+
+func TestMaintain_RunsAtOnceOnAnAgentWithoutItsCluster(t *testing.T) {
+	m, agent := startAgent(t)
+	m.Shutdown(t)
+	if got := agent.must(t, "maintain -- echo ran"); got != "ran\n" {
+		t.Errorf("got %q", got)
+	}
+}

@@ -178,10 +178,21 @@ func (m *maintenance) attempt(
 ) (obstacle string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, turnCallTimeout)
 	defer cancel()
+	own, err := member.Status(ctx, new(admin.StatusRequest))
+	switch {
+	case err != nil:
+		return obstacleIn(err)
+	case own.GetAgent() != nil:
+		terminal.Note(m.cli, "this machine is an agent, so the command needs no turn")
+		return "", nil
+	case own.GetClusterId() == 0: // it has no cluster, or waits for its repair
+		terminal.Note(m.cli, "this machine serves no cluster, so the command needs no turn")
+		return "", nil
+	}
 	check, err := turns.CheckTurn(ctx, new(admin.CheckTurnRequest))
 	switch {
 	case err != nil:
-		return m.withoutTurns(ctx, member, err)
+		return obstacleIn(err)
 	case check.GetNeedless():
 		terminal.Note(m.cli, "this member takes no part in a cluster, so the command needs no turn")
 		return "", nil
@@ -190,9 +201,12 @@ func (m *maintenance) attempt(
 	case !m.tryLock(check.GetLockFile()):
 		return "another cleatctl maintain runs on this machine", nil
 	}
+	return m.take(ctx, turns)
+}
 
-	// An interruption must not hide from this process that its member has taken the turn.
-	ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), turnCallTimeout)
+// take is not interrupted, so that this process learns whether its member has the turn.
+func (m *maintenance) take(ctx context.Context, turns admin.MaintenanceClient) (obstacle string, err error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), turnCallTimeout)
 	defer cancel()
 	m.id = rand.Uint64() | 1
 	taken, err := turns.TakeTurn(ctx, &admin.TakeTurnRequest{Id: m.id})
@@ -208,23 +222,13 @@ func (m *maintenance) attempt(
 	return "", nil
 }
 
-// withoutTurns decides about a cleatd whose CheckTurn has failed. The command starts only if the
-// status shows that no member runs here. One that does not respond may be restarting, and
-// then count for the turn of another.
-func (m *maintenance) withoutTurns(
-	ctx context.Context, member admin.AdminClient, cause error,
-) (obstacle string, err error) {
-	own, err := member.Status(ctx, new(admin.StatusRequest))
-	switch code := failure.ErrorCode(cause); {
-	case err == nil && own.GetAgent() != nil:
-		terminal.Note(m.cli, "this machine is an agent, so the command needs no turn")
-		return "", nil
-	case err == nil && own.GetClusterId() == 0: // it has no cluster, or waits for its repair
-		terminal.Note(m.cli, "this machine serves no cluster, so the command needs no turn")
-		return "", nil
-	case code == codes.Unavailable || code == codes.DeadlineExceeded:
+// obstacleIn tells a failed call that is worth repeating from one that is not. A member that does
+// not respond is no reason to start: it may be restarting, and then count for the turn of another.
+func obstacleIn(cause error) (obstacle string, err error) {
+	switch failure.ErrorCode(cause) {
+	case codes.Unavailable, codes.DeadlineExceeded:
 		return "this machine's member does not serve; cleatctl status says why", nil
-	case code == codes.Unimplemented:
+	case codes.Unimplemented:
 		return "", failure.Explained(errors.New("the running cleatd is too old for turns: upgrade and restart it"))
 	}
 	return "", fmt.Errorf("ask for the turn: %w", cause)
