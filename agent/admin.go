@@ -21,6 +21,7 @@ import (
 // adminPrefixes begin the methods that members serve only on their sockets.
 var adminPrefixes = []string{
 	"/" + admin.Admin_ServiceDesc.ServiceName + "/", "/" + admin.Backup_ServiceDesc.ServiceName + "/", "/" + admin.Follow_ServiceDesc.ServiceName + "/",
+	"/" + admin.Maintenance_ServiceDesc.ServiceName + "/",
 }
 
 // adminService is a gRPC server within this process. Proxies forward the requests of

@@ -36,6 +36,7 @@ func (s *agentAdmin) register(r grpc.ServiceRegistrar) {
 	partial.Register(r, admin.Admin_ServiceDesc, s, s.explainMissing)
 	partial.Register(r, admin.Backup_ServiceDesc, admin.UnimplementedBackupServer{}, s.explainMissing)
 	partial.Register(r, admin.Follow_ServiceDesc, admin.UnimplementedFollowServer{}, s.explainMissing)
+	partial.Register(r, admin.Maintenance_ServiceDesc, admin.UnimplementedMaintenanceServer{}, s.explainMissing)
 	partial.Register(r, admin.Trust_ServiceDesc, admin.UnimplementedTrustServer{}, s.explainMissing)
 }
 

@@ -16,7 +16,6 @@ package main
 
 //go:generate go run . -reference ../..
 //go:generate go test ../../internal/etcdflags -update
-//go:generate go test ../../daemon/internal/lifecycle -run TestTable_IsInTheDocs -update
 
 import (
 	"bytes"
