@@ -8,12 +8,10 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -101,18 +99,15 @@ func TestGate_RefusalHasAReason(t *testing.T) {
 
 // etcd's JSON errors have only a code and a message.
 func TestGateway_LeavesOutReasons(t *testing.T) {
-	s := startServer(t, func(config *Config) {
-		config.Withheld = func(bool) error { return errCatchingUp }
-	})
-	refusal := fmt.Sprintf(`{"code":14,"message":%q}`, status.Convert(errCatchingUp).Message())
+	s := startServer(t, asUser)
+	s.apply(t, state.AwaitSourceCommand(true))
+	refusal := fmt.Sprintf(`{"code":14,"message":%q}`, status.Convert(errAwaitsSource).Message())
 	for path, want := range map[string]string{"/v3/kv/range": refusal, "/v3/watch": `{"error":` + refusal + `}`} {
 		if _, body := s.post(t, path, `{"key":"aw=="}`); compacted(t, body) != compacted(t, want) {
 			t.Errorf("%s: got %s, want %s", path, body, want)
 		}
 	}
 }
-
-var errTestWithheld = status.Error(codes.Unavailable, "withheld by the test")
 
 func TestGate_WithheldDataLeavesStatusAndLiveness(t *testing.T) {
 	for _, c := range []struct {
@@ -123,12 +118,10 @@ func TestGate_WithheldDataLeavesStatusAndLiveness(t *testing.T) {
 		{"a user", asUser, []string{"Status"}},
 		{"the administrator", func(*Config) {}, []string{"Status", "MemberList", "Alarm"}},
 	} {
-		s := startServer(t, func(config *Config) {
-			c.change(config)
-			config.Withheld = func(bool) error { return errTestWithheld }
-		})
+		s := startServer(t, c.change)
+		s.apply(t, state.AwaitSourceCommand(true))
 		for method, err := range s.callEveryMethod(t.Context(), s.dial(t)) {
-			want := errTestWithheld
+			want := errAwaitsSource
 			if slices.Contains(c.open, method) {
 				want = nil
 			}
@@ -142,22 +135,14 @@ func TestGate_WithheldDataLeavesStatusAndLiveness(t *testing.T) {
 				t.Errorf("%s: %d %s", path, code, body)
 			}
 		}
-		if code, body := s.post(t, "/v3/kv/range", `{"key":"aw=="}`); !strings.Contains(body, "withheld by the test") {
+		if code, body := s.post(t, "/v3/kv/range", `{"key":"aw=="}`); !strings.Contains(body, "is a second site") {
 			t.Errorf("the gateway: %d %s", code, body)
 		}
 	}
 }
 
 func TestGate_WithheldDataStopsARunningWatch(t *testing.T) {
-	var withheld atomic.Bool
-	s := startServer(t, func(c *Config) {
-		c.Withheld = func(bool) error {
-			if withheld.Load() {
-				return errTestWithheld
-			}
-			return nil
-		}
-	})
+	s := startServer(t, asUser)
 	watch, err := pb.NewWatchClient(s.dial(t)).Watch(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -167,9 +152,9 @@ func TestGate_WithheldDataStopsARunningWatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantStatus(t, "the creation", errorOf(watch.Recv()), nil)
-	withheld.Store(true)
+	s.apply(t, state.AwaitSourceCommand(true))
 	s.apply(t, state.PutCommand(state.Identity{Root: true}, &pb.PutRequest{Key: []byte("k")}))
-	wantStatus(t, "the event", errorOf(watch.Recv()), errTestWithheld)
+	wantStatus(t, "the event", errorOf(watch.Recv()), errAwaitsSource)
 }
 
 func TestGate_SecondSiteServesNoClientDuringItsFirstLoad(t *testing.T) {

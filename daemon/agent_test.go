@@ -23,7 +23,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -71,7 +70,7 @@ func TestAgent_OpensItsSocketToAll(t *testing.T) {
 	if mode := socketMode(t, o); mode != agentSocketMode {
 		t.Errorf("mode %o of an agent's socket", mode)
 	}
-	if _, err := two.adminClient().LogOutAgent(testContext(t), &admin.LogOutAgentRequest{NewCluster: true}); err != nil {
+	if _, err := two.adminClient().LogOutAgent(testContext(t), new(admin.LogOutAgentRequest)); err != nil {
 		t.Fatal(err)
 	}
 	two.awaitStatus(func(s *admin.StatusResponse) error {
@@ -127,7 +126,7 @@ func TestAgent_LogsInWithACredential(t *testing.T) {
 // From the moment in which agent/ has its name, the machine is an agent, whatever the
 // member has left.
 func TestAgent_FinishesAnInterruptedLogin(t *testing.T) {
-	one, o := startMember(t, advertisedOptions(t, "one")), advertisedOptions(t, "two")
+	one, o := startMember(t, advertisedOptions(t, "one")), withoutCluster(advertisedOptions(t, "two"))
 	two := startMember(t, o)
 	two.becomeAgent(one, "alice")
 	if err := two.shutdown(); err != nil {
@@ -244,8 +243,8 @@ func TestAgent_NeedsOnlyTheIdentitiesOfItsRules(t *testing.T) {
 	must(t, two.shutdown())
 
 	must(t, os.Remove(filepath.Join(users, "alice", "client.pem")))
-	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "delete the contents of "+filepath.Dir(users)+",") {
-		t.Errorf("without the key of a rule: %v; want advice that spares kept/ and agent/", err)
+	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "delete "+filepath.Dir(users)+",") {
+		t.Errorf("without the key of a rule: %v; want advice that spares kept/", err)
 	}
 	must(t, errors.Join(os.RemoveAll(filepath.Dir(users)), os.Mkdir(filepath.Dir(users), 0o700)))
 	startMember(t, o).wantLoggedOut()
@@ -287,7 +286,7 @@ func TestAgent_KeepsAFileDescriptorForEachUpstreamConnection(t *testing.T) {
 
 func (m *testMember) wantLoggedOut() {
 	m.t.Helper()
-	if _, err := m.client.Put(testContext(m.t), "k", "lost"); err == nil || !strings.Contains(err.Error(), agent.ErrLoggedOut.Error()) {
+	if _, err := m.client.Put(testContext(m.t), "k", "lost"); err == nil || !strings.Contains(err.Error(), "logged out") {
 		m.t.Fatalf("a put after the logout: %v", err)
 	}
 }

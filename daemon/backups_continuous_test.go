@@ -374,14 +374,10 @@ func TestContinuous_GetsABaseButNoNewChainFromTheMemberThatStopsLast(t *testing.
 	}
 }
 
-func TestContinuous_BeginsAtAStopOnlyIfTheClusterIsUsed(t *testing.T) {
+func TestContinuous_BeginsAtTheLatestAtAStop(t *testing.T) {
 	o, to := testOptions(t, shortDir(t)), t.TempDir()
 	continuously(&o, to)
 	o.Config.ContinuousBackupEvery = time.Hour
-	must(t, startMember(t, o).shutdown())
-	if found, err := os.ReadDir(to); len(found) > 0 || err != nil {
-		t.Fatalf("an unused cluster has saved %v, %v", found, err)
-	}
 	m := startMember(t, o)
 	m.mustPut("k", "v")
 	must(t, m.shutdown())

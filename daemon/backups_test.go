@@ -301,36 +301,3 @@ func TestBackups_LeaveTheReserveOfTheirDisk(t *testing.T) {
 		}
 	}
 }
-
-// A certificate does not raise the revision, but is worth a backup.
-func TestBackups_BeginWhenTheClusterStoresSomething(t *testing.T) {
-	m := startMember(t, testOptions(t, shortDir(t)))
-	if !m.member().backups.Unused(testContext(t)) {
-		t.Error("a new cluster would save scheduled backups")
-	}
-	m.issue()
-	if m.member().backups.Unused(testContext(t)) {
-		t.Error("a CA would save no scheduled backups")
-	}
-}
-
-func TestBackups_SkipAnUnusedCluster(t *testing.T) {
-	o := testOptions(t, shortDir(t))
-	o.Config.BackupTo = t.TempDir()
-	o.Config.BackupRecipients = plaintext
-	r := beginReloading(t, o)
-	must(t, r.reloadWith(func(c *settings.Config) { c.BackupEvery *= 2 }).Err)
-	r.mustPut("k", "v")
-	must(t, r.reloadWith(func(c *settings.Config) { c.BackupEvery *= 3 }).Err) // which ends the wait for the next poll
-	var all []archive.Backup
-	testprocess.Eventually(t, "a backup", func() (err error) {
-		all, err = r.member().listBackups(t)
-		if err == nil && len(all) == 0 {
-			err = errors.New("there is none")
-		}
-		return err
-	})
-	if len(all) != 1 || all[0].Revision != 2 {
-		t.Errorf("the backups are %+v, want one with the key", all)
-	}
-}

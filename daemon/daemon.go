@@ -52,7 +52,7 @@ type Options struct {
 	Steps   Steps // for the simulator only
 
 	// InitIfEmpty founds a cluster at the start, as cleatctl init would, if the data directory is
-	// empty and the settings have no token with which to join one. A trial always does.
+	// empty and the settings have no token with which to join another machine. A trial always does.
 	InitIfEmpty bool
 
 	// Embedded says that the process belongs to another program, as with cleattest. The member
@@ -123,7 +123,7 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 		{"check the settings", d.checkSettings},            // before a join uses up its token
 	})
 	if err == nil {
-		err = d.startOrFound(ctx, o.InitIfEmpty || d.process.IsTrial())
+		err = d.startOrFound(ctx)
 	}
 	endReport() // or its last report could replace the reason below
 	if err != nil {
@@ -148,7 +148,7 @@ func newDaemon(o Options) *Daemon {
 }
 
 // startOrFound is the first start of a process.
-func (d *Daemon) startOrFound(ctx context.Context, initIfEmpty bool) error {
+func (d *Daemon) startOrFound(ctx context.Context) error {
 	facts, err := d.readFacts()
 	if err != nil {
 		return err
@@ -160,10 +160,10 @@ func (d *Daemon) startOrFound(ctx context.Context, initIfEmpty bool) error {
 	if err != nil {
 		return fmt.Errorf("check the settings: %w", err)
 	}
-	if !initIfEmpty || facts.Reason() != lifecycle.NoCluster || to.HasToken() {
+	if !d.initIfEmpty || facts.Reason() != lifecycle.NoCluster || to.HasToken() {
 		return d.startRole(ctx, facts)
 	}
-	refusal, err := waiting.FoundAtStart(ctx, d.process)
+	refusal, err := waiting.FoundAtStart(ctx, d.process, facts)
 	switch {
 	case err != nil:
 		return fmt.Errorf("found a cluster: %w", err)

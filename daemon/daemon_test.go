@@ -13,6 +13,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -21,15 +22,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
@@ -66,7 +65,7 @@ func testOptions(t *testing.T, dir string) Options {
 	})
 	return Options{
 		Config: c, Level: new(slog.LevelVar), Logger: slog.New(slog.NewTextHandler(log, nil)), stopTimeout: testTimeout,
-		faults: faults{skipListening: true},
+		InitIfEmpty: true,
 	}
 }
 
@@ -96,14 +95,55 @@ func (s *logBuffer) Write(p []byte) (int, error) {
 	return s.text.Write(p)
 }
 
-// startMember starts a member and runs it.
+// startMember starts cleatd and runs it. If it has a token to join a cluster, it waits for that.
 func startMember(t *testing.T, o Options) *testMember {
+	t.Helper()
+	m, joins := startMachine(t, o)
+	if joins {
+		m.awaitAdmission()
+	}
+	return m
+}
+
+// startMachine starts cleatd and runs it. It reports whether the machine is yet to join by its settings.
+func startMachine(t *testing.T, o Options) (_ *testMember, joins bool) {
 	t.Helper()
 	d, err := Open(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return runMember(t, o, d)
+	w, waits := d.role.(*waitingRole)
+	to, _ := credential.ReadJoin(&o.Config) // the start has refused what it cannot use
+	return runMember(t, o, d), waits && w.standIn == nil && to.HasToken()
+}
+
+// awaitAdmission waits until the machine is a member or an agent.
+func (m *testMember) awaitAdmission() {
+	m.t.Helper()
+	m.awaitStatus(func(s *admin.StatusResponse) error {
+		if s.Waiting != nil {
+			return errors.New(s.Waiting.What)
+		}
+		return nil
+	})
+}
+
+// awaitWaiting waits until the machine's reason to wait has all parts.
+func (m *testMember) awaitWaiting(parts ...string) {
+	m.t.Helper()
+	m.awaitStatus(func(s *admin.StatusResponse) error {
+		why := s.GetWaiting().GetWhat() + ": " + s.GetWaiting().GetAdvice()
+		if slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(why, part) }) {
+			return fmt.Errorf("it says %q, want %q", why, parts)
+		}
+		return nil
+	})
+}
+
+// withoutCluster returns options with which an empty data directory founds no cluster.
+func withoutCluster(o Options) Options {
+	o.InitIfEmpty = false
+	return o
 }
 
 // runMember runs a member that is open.
@@ -242,10 +282,17 @@ func (m *testMember) invite(r *admin.InviteRequest) *admin.InviteResponse {
 }
 
 // join makes the member join another's cluster, and waits until it has restarted
-// there.
+// there. If it had founded an empty cluster, it deletes that, as an operator would.
 func (m *testMember) join(by *admin.InviteResponse) uint64 {
 	m.t.Helper()
-	return m.joinWith(&admin.JoinRequest{Token: by.Token, Address: by.Address})
+	before := m.d.process.Dir.KeptNames()
+	id := m.joinWith(&admin.JoinRequest{Token: by.Token, Address: by.Address})
+	for _, name := range m.d.process.Dir.KeptNames() {
+		if !slices.Contains(before, name) {
+			must(m.t, m.d.process.DeleteKept(name))
+		}
+	}
+	return id
 }
 
 // joinWith is join with any request.
@@ -253,15 +300,12 @@ func (m *testMember) joinWith(r *admin.JoinRequest) uint64 {
 	m.t.Helper()
 	calls, ctx := m.adminClient(), testContext(m.t)
 	joined, err := calls.Join(ctx, r)
-	for status.Code(err) == codes.Aborted && backoff.Sleep(ctx, 10*time.Millisecond) == nil { // as cleatctl: it may restart as a wiped member
-		joined, err = calls.Join(ctx, r)
-	}
 	if err != nil {
 		m.t.Fatal(err)
 	}
 	m.awaitStatus(func(s *admin.StatusResponse) error {
 		if s.MemberId != joined.MemberId || s.Raft.Leader == 0 {
-			return fmt.Errorf("member %x follows %x", s.MemberId, s.Raft.Leader)
+			return fmt.Errorf("member %x follows %x", s.MemberId, s.GetRaft().GetLeader())
 		}
 		return nil
 	})
@@ -292,8 +336,8 @@ func (m *testMember) awaitStatus(fits func(*admin.StatusResponse) error) {
 func (m *testMember) awaitVoter() {
 	m.t.Helper()
 	m.awaitStatus(func(s *admin.StatusResponse) error {
-		if s.Raft.Learner {
-			return errors.New("a learner still")
+		if s.Raft == nil || s.Raft.Learner {
+			return errors.New("it does not vote yet")
 		}
 		return nil
 	})
@@ -319,6 +363,7 @@ func startThreeWith(t *testing.T, change func(*Options)) []*testMember {
 	var members []*testMember
 	for _, name := range []string{"one", "two", "three"} {
 		o := advertisedOptions(t, name)
+		o.InitIfEmpty = len(members) == 0
 		change(&o)
 		members = append(members, startMember(t, o))
 	}

@@ -5,19 +5,15 @@
 package daemon
 
 import (
-	"context"
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
-	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/internal/testsupport/unraced"
@@ -55,61 +51,32 @@ func equalOptions(t *testing.T, names ...string) []Options {
 // startTogether starts members that wait for one another.
 func startTogether(t *testing.T, options []Options) []*testMember {
 	t.Helper()
-	open := make([]*Daemon, len(options))
-	var starts errgroup.Group
-	for i, o := range options {
-		starts.Go(func() (err error) {
-			open[i], err = Open(t.Context(), o)
-			return err
-		})
+	var members, joining []*testMember
+	for _, o := range options {
+		m, joins := startMachine(t, o)
+		members = append(members, m)
+		if joins {
+			joining = append(joining, m)
+		}
 	}
-	if err := starts.Wait(); err != nil {
-		t.Fatal(err)
-	}
-	var members []*testMember
-	for i, o := range options {
-		members = append(members, runMember(t, o, open[i]))
+	for _, m := range joining {
+		m.awaitAdmission()
 	}
 	return members
 }
 
-// startUntilLogged starts a member until its log has all parts of a message, and stops
-// the start.
-func startUntilLogged(t *testing.T, o Options, parts ...string) {
+// startWaiting starts a machine, and waits until its reason to wait has all parts.
+func startWaiting(t *testing.T, o Options, parts ...string) *testMember {
 	t.Helper()
-	startWaiting(t, o, parts...)()
+	m, _ := startMachine(t, o)
+	m.awaitWaiting(parts...)
+	return m
 }
 
-// startWaiting starts a member until its log has all parts of a message. The function
-// that it returns stops the start.
-func startWaiting(t *testing.T, o Options, parts ...string) func() {
+// startUntilWaiting is startWaiting, and stops the machine again.
+func startUntilWaiting(t *testing.T, o Options, parts ...string) {
 	t.Helper()
-	log := new(logBuffer)
-	o.Logger = slog.New(slog.NewTextHandler(log, nil))
-	ctx, stop := context.WithCancel(t.Context())
-	t.Cleanup(stop)
-	ended := make(chan error, 1)
-	go func() {
-		d, err := Open(ctx, o)
-		if err == nil {
-			err = errors.Join(errors.New("the member has started"), d.Close())
-		}
-		ended <- err
-	}()
-	testprocess.Eventually(t, strings.Join(parts, ", "), func() error {
-		for _, part := range parts {
-			if !strings.Contains(log.String(), part) {
-				return fmt.Errorf("%q is missing in: %s", part, log.String())
-			}
-		}
-		return nil
-	})
-	return func() {
-		stop()
-		if err := <-ended; !errors.Is(err, context.Canceled) {
-			t.Errorf("the start ended with %v, want the cancellation", err)
-		}
-	}
+	must(t, startWaiting(t, o, parts...).shutdown())
 }
 
 func TestDiscovery_FoundsOneClusterOnce(t *testing.T) {
@@ -168,8 +135,8 @@ func TestDiscovery_RemovedMemberJoinsAgainIfSet(t *testing.T) {
 
 func TestDiscovery_FounderWaitsForAll(t *testing.T) {
 	options := equalOptions(t, "one", "two")
-	startUntilLogged(t, options[0], "cannot join the cluster", options[0].Config.Join[1], "refused")
-	startUntilLogged(t, options[1], "cannot join the cluster", options[0].Config.Join[0], "refused")
+	startUntilWaiting(t, options[0], "cannot join the cluster", options[0].Config.Join[1], "refused")
+	startUntilWaiting(t, options[1], "cannot join the cluster", options[0].Config.Join[0], "refused")
 	for _, m := range startTogether(t, options) {
 		m.awaitVoter()
 	}
@@ -181,12 +148,10 @@ func TestDiscovery_RefusesOtherTokensAndTakenNames(t *testing.T) {
 	startMember(t, options[0])
 	stranger := options[1]
 	stranger.Config.ClusterTokenFile = writeClusterToken(t)
-	startUntilLogged(t, stranger, "the other machine has another one")
+	startUntilWaiting(t, stranger, "the other machine has another one")
 	namesake := options[1]
 	namesake.Config.Name = "one"
-	if _, err := Open(t.Context(), namesake); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "change the setting name") {
-		t.Errorf("a machine with the name of a member: %v", err)
-	}
+	startUntilWaiting(t, namesake, "change the setting name")
 	startMember(t, options[1]).awaitVoter()
 }
 
@@ -199,15 +164,11 @@ func TestDiscovery_NamesakeEvictsNoRestartingMember(t *testing.T) {
 		return o
 	}
 	refused := namesake()
-	if _, err := Open(t.Context(), refused); !errors.Is(err, ErrConfig) {
-		t.Fatalf("beside the member: %v", err)
-	}
+	startUntilWaiting(t, refused, "has the name")
 	members[2].awaitKnown(members[0])
 	must(t, members[2].shutdown())
-	startUntilLogged(t, namesake(), "may be restarting")
-	if _, err := Open(t.Context(), refused); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatctl member remove") {
-		t.Fatalf("while the member restarts: %v", err)
-	}
+	startUntilWaiting(t, namesake(), "may be restarting")
+	startUntilWaiting(t, refused, "cleatctl member remove")
 	again := startMember(t, options[2])
 	again.has("k")
 
@@ -229,4 +190,34 @@ func TestDiscovery_ReplacesADisplacedMember(t *testing.T) {
 		return want(len(m.PeerURLs), 0)
 	})
 	startMember(t, options[2]).has("k")
+}
+
+// A directory may be on a local disk, so that only a machine other than the founder has the backups.
+func TestDiscovery_FoundsNoClusterWhileAnyMachineSeesABackup(t *testing.T) {
+	lost, backups := testOptions(t, shortDir(t)), t.TempDir()
+	continuously(&lost, backups)
+	must(t, startMember(t, lost).shutdown())
+	options := equalOptions(t, "one", "two")
+	continuously(&options[1], backups)
+	two := startWaiting(t, options[1], "cleatd restore "+backups)
+	one := startWaiting(t, options[0], options[1].Config.ListenPeer, "does not agree")
+	one.refusesInit("by itself")
+	must(t, one.init(&admin.InitRequest{ForceNewCluster: true}))
+	two.awaitVoter()
+}
+
+func TestDiscovery_FounderThatHasNobodyToAskNeedsInit(t *testing.T) {
+	o := withoutCluster(equalOptions(t, "one")[0])
+	m := startWaiting(t, o, "no other machine", "cleatctl init")
+	must(t, m.init(new(admin.InitRequest)))
+	m.awaitVoter()
+
+	startMember(t, equalOptions(t, "throwaway")[0]).awaitVoter() // with --init-if-empty
+}
+
+func TestDiscovery_FounderWaitsForAMemberThatCannotAdmitIt(t *testing.T) {
+	options := equalOptions(t, "one", "two")
+	options[1].Config.Join = nil
+	must(t, startMember(t, options[1]).member().pki.Lock(testContext(t), false))
+	startUntilWaiting(t, options[0], options[1].Config.ListenPeer, "locked")
 }

@@ -61,14 +61,11 @@ func TestJoin_FromCredentials(t *testing.T) {
 	t.Setenv("CREDENTIALS_DIRECTORY", credentials)
 	o := advertisedOptions(t, "two")
 	o.Config.Join = []string{invitation.Address}
-	_, err := Open(t.Context(), o)
-	if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "the systemd credential join-token") {
-		t.Errorf("without the credential: %v", err)
-	}
+	two := startMember(t, withoutCluster(o))
+	two.awaitWaiting("cleatctl invite")
 	if err := os.WriteFile(filepath.Join(credentials, "join-token"), []byte(invitation.Token), 0o400); err != nil {
 		t.Fatal(err)
 	}
-	two := startMember(t, o)
 	two.awaitVoter()
 	if m := one.list()["two"]; m == nil || m.id != two.d.process.Dir.MemberID() {
 		t.Errorf("it joined as %+v", m)

@@ -6,7 +6,6 @@ package daemon
 
 import (
 	"errors"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -97,58 +96,11 @@ func TestKept_DiscardedDataStaysUntilItIsDeleted(t *testing.T) {
 	}
 }
 
-func TestKept_JoinKeepsEverythingButAnUnusedMember(t *testing.T) {
-	one := startMember(t, advertisedOptions(t, "one"))
-	for name, c := range map[string]struct {
-		use  func(*testMember) error
-		kept int
-	}{
-		"unused":      {func(*testMember) error { return nil }, 0},
-		"role":        {func(m *testMember) error { _, err := m.client.RoleAdd(testContext(t), "r"); return err }, 1},
-		"certificate": {func(m *testMember) error { m.issue(); return nil }, 1},
-	} {
-		m := startMember(t, advertisedOptions(t, name))
-		must(t, c.use(m))
-		m.join(one.invite(&admin.InviteRequest{}))
-		m.awaitKept(c.kept)
-	}
-}
-
-func TestKept_JoinKeepsAMemberThatIsUsedDuringItsAdmission(t *testing.T) {
-	one := startMember(t, advertisedOptions(t, "one"))
-	for name, use := range map[string]func(*testMember){
-		"certificate": func(m *testMember) { m.issue() },
-		"token":       func(m *testMember) { m.invite(&admin.InviteRequest{}) },
-		"key":         func(m *testMember) { m.mustPut("k", "v") },
-	} {
-		m := startMember(t, advertisedOptions(t, name))
-		invitation := one.invite(&admin.InviteRequest{})
-		connected, used := make(chan struct{}), make(chan struct{})
-		proxy := forwardWith(t, invitation.Address, func(number int, _, _ net.Conn) bool {
-			if number == 0 {
-				close(connected)
-				<-used
-			}
-			return false
-		})
-		request := &admin.JoinRequest{Token: invitation.Token, Address: proxy.Addr().String()}
-		calls, ctx, joined := m.adminClient(), testContext(t), make(chan error, 1)
-		go func() { joined <- second(calls.Join(ctx, request)) }()
-		select {
-		case <-connected:
-		case err := <-joined:
-			t.Fatalf("%s: the join has returned early, with %v", name, err)
-		}
-		use(m)
-		close(used)
-		must(t, <-joined)
-		m.awaitStatus(func(s *admin.StatusResponse) error {
-			return want(s.ClusterId, one.d.process.Dir.ClusterID())
-		})
-		if kept := m.d.process.Dir.KeptNames(); len(kept) != 1 {
-			t.Errorf("%s: it keeps %v", name, kept)
-		}
-	}
+func TestKept_JoinKeepsEvenAMemberWithoutKeys(t *testing.T) {
+	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
+	invitation := one.invite(&admin.InviteRequest{})
+	two.joinWith(&admin.JoinRequest{Token: invitation.Token, Address: invitation.Address})
+	two.awaitKept(1)
 }
 
 func TestKept_RejoinDeletesOnlyWhatTheClusterHas(t *testing.T) {
@@ -199,11 +151,12 @@ func TestKept_DataWithAnUnfinishedRecoveryStays(t *testing.T) {
 	options := equalOptions(t, "one", "two")
 	members, o := startRejoining(t, options), options[1]
 	members[0].remove(members[1])
-	d := newDaemon(o)
-	must(t, d.process.OpenDataDir(), d.process.OpenListeners())
-	must(t, d.process.Joiner.AtStart(testContext(t))) // it stops between the admission and the catch-up
-	path := d.process.Dir.KeptPath(d.process.Dir.KeptNames()[0])
-	must(t, d.Close())
+	by := members[0].invite(&admin.InviteRequest{})
+	_, err := Join(o, &admin.JoinRequest{Token: by.Token, Address: by.Address}, agree) // it has not caught up
+	must(t, err)
+	paths, err := filepath.Glob(filepath.Join(o.Config.DataDir, "kept", "*"))
+	must(t, err, want(len(paths), 1))
+	path := paths[0]
 	kept, err := datadir.Open(path, o.Config.RaftLog)
 	must(t, err)
 	must(t, kept.SuspendRemoval(), kept.Close()) // the first step of a recovery
@@ -219,9 +172,7 @@ func TestRejoin_NeedsRoomForASecondCopy(t *testing.T) {
 	members[0].remove(members[1])
 	full := options[1]
 	full.faults.diskSpace = func(string) (free, total int64, err error) { return 100, 1 << 30, nil }
-	if _, err := Open(t.Context(), full); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "no room") {
-		t.Errorf("on a full disk: %v", err)
-	}
+	startUntilWaiting(t, full, "no room", "cleatctl kept delete")
 	startMember(t, options[1]).has("k")
 }
 
@@ -254,7 +205,7 @@ func TestRejoin_NeverFoundsACluster(t *testing.T) {
 	members := startRejoining(t, options)
 	members[1].remove(members[0])
 	must(t, members[1].shutdown())
-	startUntilLogged(t, options[0], "cannot join the cluster", options[1].Config.ListenPeer)
+	startUntilWaiting(t, options[0], "cannot join the cluster", options[1].Config.ListenPeer)
 	startMember(t, options[1])
 	startMember(t, options[0]).has("k")
 }
@@ -265,9 +216,9 @@ func TestRejoin_KeepsTheLastCopyForARecovery(t *testing.T) {
 	members := startRejoining(t, options)
 	members[0].remove(members[1])
 	must(t, members[0].shutdown(), os.RemoveAll(options[0].Config.DataDir))
-	stop := startWaiting(t, options[1], "cannot join the cluster")
-	startUntilLogged(t, options[0], "has the data of a cluster that removed it")
-	stop()
+	removed := startWaiting(t, options[1], "cannot join the cluster")
+	startUntilWaiting(t, options[0], "has the data of a cluster that removed it")
+	must(t, removed.shutdown())
 	_, err := Recover(options[1], RecoverOptions{})
 	must(t, err)
 	startMember(t, options[1]).has("k")

@@ -220,8 +220,10 @@ func alertOnRecovery(t *testing.T, p *monitoring) {
 func alertOnWipedMachine(t *testing.T, p *monitoring) {
 	p.targets = startThreeWith(t, withMetricsListener(t))
 	p.targets[0].mustPut("k", "v")
-	p.targets[2] = startMember(t, p.targets[2].wipe())
-	p.expect(wipedFault, "CleatSecondCluster", "CleatQuorumAtRisk")
+	o := withoutCluster(p.targets[2].restartOptions())
+	must(t, p.targets[2].shutdown(), os.RemoveAll(o.Config.DataDir))
+	p.targets[2] = startMember(t, o)
+	p.expect("has no cluster", "CleatMemberFault", "CleatQuorumAtRisk")
 }
 
 func alertOnSecondCluster(t *testing.T, p *monitoring) {

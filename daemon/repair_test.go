@@ -116,18 +116,6 @@ func (m *testMember) awaitKeys() {
 	m.checkKeys(repairKeys, repairSize)
 }
 
-// awaitWaiting waits until cleatctl status says why a repair does not proceed.
-func (m *testMember) awaitWaiting(reason string) {
-	m.t.Helper()
-	calls := m.adminClient()
-	testprocess.Eventually(m.t, "the repair waits", func() error {
-		if _, err := calls.Status(testContext(m.t), &admin.StatusRequest{}); err == nil || !strings.Contains(err.Error(), reason) {
-			return fmt.Errorf("the status is %v", err)
-		}
-		return nil
-	})
-}
-
 func (m *testMember) wantRefusal(parts ...string) {
 	m.t.Helper()
 	err := m.awaitExit()

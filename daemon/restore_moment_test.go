@@ -67,7 +67,7 @@ func newMishap(t *testing.T) (h mishap) {
 		must(t, err)
 		must(t, os.Rename(filepath.Join(c.BackupTo, saved.Name()), filepath.Join(h.snapshots, saved.Name())))
 	}
-	m.mustPut("k", "first") // an unused cluster is not backed up
+	m.mustPut("k", "first")
 	archived()
 	h.revoked = m.issue()
 	lease, err := m.client.Grant(testContext(t), 600)

@@ -5,7 +5,6 @@ package daemon
 import (
 	"errors"
 	"os"
-	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -14,11 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/process"
 	"github.com/cleatd/cleat/daemon/internal/recovery"
-	"github.com/cleatd/cleat/raft"
 )
 
 // failingManifest fails the first write to the manifest after broken is set. Pebble
@@ -51,24 +47,6 @@ func TestRestart_ExitsIfTheStoreStaysOpen(t *testing.T) {
 		return nil
 	}}
 	checkRestartable(t, m.awaitExit())
-}
-
-func TestRestart_UnusedMemberExitsIfTheStoreStaysOpen(t *testing.T) {
-	invitation := startMember(t, advertisedOptions(t, "one")).invite(&admin.InviteRequest{})
-	o := advertisedOptions(t, "two")
-	o.Config.Join, o.Config.TokenFile = []string{invitation.Address}, filepath.Join(t.TempDir(), "token")
-	write(t, o.Config.TokenFile, invitation.Token)
-	dir, err := datadir.Open(o.Config.DataDir, o.Config.RaftLog)
-	must(t, err)
-	must(t, os.Mkdir(filepath.Join(dir.Path(), "state"), 0o700), dir.Close()) // as after a failed first start
-	var broken atomic.Bool
-	o.faults.state = failingManifest(&broken)
-	o.faults.raft = func(*raft.Config) { broken.Store(true) } // the store is open by then
-	d, err := Open(testContext(t), o)
-	if err == nil {
-		must(t, d.Close())
-	}
-	checkRestartable(t, err)
 }
 
 func TestRestart_SaysToRepeatARecoveryThatHasNotBegun(t *testing.T) {

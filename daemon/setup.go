@@ -20,6 +20,7 @@ type setup struct {
 	level        *slog.LevelVar
 	logs         *logqueue.Handler // that of the process's logger
 	embedded     bool
+	initIfEmpty  bool
 	version      string
 	stopTimeout  time.Duration
 	closeTimeout time.Duration
@@ -33,6 +34,7 @@ func newSetup(o Options, logs *logqueue.Handler) *setup {
 		level:        o.Level,
 		logs:         logs,
 		embedded:     o.Embedded,
+		initIfEmpty:  o.InitIfEmpty || len(o.Trial) > 0,
 		version:      o.Version,
 		stopTimeout:  cmp.Or(o.stopTimeout, defaultStopTimeout),
 		closeTimeout: cmp.Or(o.closeTimeout, defaultCloseTimeout),

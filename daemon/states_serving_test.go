@@ -57,32 +57,34 @@ type entryPoint struct {
 // if it returns the cluster's key, and as refused only if it gets no response from the store.
 var servingTable = []servingRow{
 	// socket, client port, gateway, snapshot, backup, CRL, agent port, peers, liveness, recover, salvage
-	{lifecycle.Foreign, "", "- - - - - - - - - - -", fromNothing("member/wal")},
-	{lifecycle.LoggedOut, "", "- - - - - - - - - - -", (*origins).loggedOutAgent},
+	{lifecycle.Refused, "with foreign files", "- - - - - - - - - - -", fromNothing("member/wal")},
+	{lifecycle.Waiting, "logged out", "- - - - - - - - x - -", (*origins).loggedOutAgent},
+	{lifecycle.Waiting, "without a cluster", "- - - - - - - - x - -", (*origins).noCluster},
 	{lifecycle.Agent, "", "x - - x - - x - - - -", (*origins).agent},
-	{lifecycle.Joining, "", "- - - - - - - x x - -", (*origins).interruptedJoin},
-	{lifecycle.Restoring, "", "- - - - - - - - - - -", fromNothing("restoring")},
-	{lifecycle.Orphaned, "", "- - - - - - - - - - x", fromFollower(without("member.json"))},
-	{lifecycle.TooNew, "", "- - - - - - - - - - -", fromFollower(withNewerFormat)},
-	{lifecycle.RemovedRecovering, "", "- - - - - - - - - x x", fromFollower(marked(datadir.RemovedNote, "raft/recovering"))},
-	{lifecycle.Repairing, "", "- - - - - - - x x - -", fromFollower(marked(noLog), withRepairs)},
-	{lifecycle.Removed, "", "- - - - - - - - - x x", fromFollower(marked(datadir.RemovedNote))},
-	{lifecycle.Outdated, "", "- - - - - - - - - x -", fromFollower(marked(datadir.OutdatedNote))},
-	{lifecycle.LogMissing, "", "- - - - - - - - - - -", fromFollower(marked(noLog))},
-	{lifecycle.Corrupt, "", "- - - - - - - - - - x", fromFollower(marked("state/CORRUPT"))},
-	{lifecycle.Recovering, "", "- - - - - - - - - x x", fromFollower(marked("raft/recovering"))},
-	{lifecycle.SupersededAlone, "", "- - - - - - - - - x -", fromFounder(marked(datadir.SupersededNote))},
-	{lifecycle.Yielded, "", "x - - x - - - - x x -", fromFounder(withYield)},
-	{lifecycle.SupersededSalvaging, "", "x x x x - x - - x x -", fromFollower(marked(datadir.SupersededNote, "state/SALVAGE"))},
+	{lifecycle.Active, "after an interrupted join", "- - - - - - - x x - -", (*origins).interruptedJoin},
+	{lifecycle.Refused, "restoring", "- - - - - - - - - - -", fromNothing("restoring")},
+	{lifecycle.Refused, "without member.json", "- - - - - - - - - - x", fromFollower(without("member.json"))},
+	{lifecycle.Refused, "too new", "- - - - - - - - - - -", fromFollower(withNewerFormat)},
+	{lifecycle.Refused, "removed and recovering", "- - - - - - - - - x x", fromFollower(marked(datadir.RemovedNote, "raft/recovering"))},
+	{lifecycle.Waiting, "for a repair", "- - - - - - - x x - -", fromFollower(marked(noLog), withRepairs)},
+	{lifecycle.Refused, "removed", "- - - - - - - - - x x", fromFollower(marked(datadir.RemovedNote))},
+	{lifecycle.Refused, "outdated", "- - - - - - - - - x -", fromFollower(marked(datadir.OutdatedNote))},
+	{lifecycle.Refused, "without its log", "- - - - - - - - - - -", fromFollower(marked(noLog))},
+	{lifecycle.Refused, "corrupt", "- - - - - - - - - - x", fromFollower(marked("state/CORRUPT"))},
+	{lifecycle.Refused, "recovering", "- - - - - - - - - x x", fromFollower(marked("raft/recovering"))},
+	{lifecycle.Refused, "superseded as the only voter", "- - - - - - - - - x -", fromFounder(marked(datadir.SupersededNote))},
+	{lifecycle.Salvaging, "after a yield", "x - - x - - - - x x -", fromFounder(withYield)},
+	{lifecycle.Salvaging, "and superseded", "x x x x - x - - x x -", fromFollower(marked(datadir.SupersededNote, "state/SALVAGE"))},
 	{lifecycle.Salvaging, "", "x x x x - x - - x x x", fromFollower(marked("state/SALVAGE"))},
 	{lifecycle.Superseded, "", "x x x x - x - - x x -", fromFollower(marked(datadir.SupersededNote))},
-	{lifecycle.Wiped, "", "- - - - - - - - x x -", fromFounder(marked(datadir.WipedNote))},
-	{lifecycle.New, "", "x x x x x x - x x - -", (*origins).newCluster},
+	{lifecycle.Waiting, "marked as wiped", "- - - - - - - - x x -", fromFounder(marked(datadir.WipedNote))},
+	{lifecycle.Active, "new", "x x x x x x - x x - -", (*origins).newCluster},
 	{lifecycle.Active, "", "x x x x x x - x x x x", fromFounder()},
 	{lifecycle.Active, "without a quorum", "x x x x - x - x x x x", fromFollower()},
 	{lifecycle.Active, "joined, and without data", "- - - - - - - x x - -", (*origins).emptyJoiner},
 	{lifecycle.Active, "after a crash", "- - - - - - - x x x x", (*origins).crashedFollower},
 	{lifecycle.Active, "a second site in its first load", "x - - - - x - x x x x", (*origins).loadingSite},
+	{lifecycle.Active, "a second site without a source", "- - - - - x - x x x x", (*origins).awaitingSite},
 }
 
 type servingRow struct {
@@ -93,8 +95,9 @@ type servingRow struct {
 }
 
 func TestStates_HaveARowForEachEntryPoint(t *testing.T) {
-	for s := range lifecycle.Table {
-		state := lifecycle.State(s)
+	for _, state := range []lifecycle.State{
+		lifecycle.Active, lifecycle.Waiting, lifecycle.Agent, lifecycle.Superseded, lifecycle.Salvaging, lifecycle.Refused,
+	} {
 		if !slices.ContainsFunc(servingTable, func(r servingRow) bool { return r.state == state }) {
 			t.Errorf("servingTable has no row for the state %q", state)
 		}
@@ -150,7 +153,7 @@ func (s *site) check(t *testing.T, row servingRow) {
 	s.toRecover, s.toSalvage = copyOptions(t, s.Options), copyOptions(t, s.Options)
 	s.toRecover.Config.RaftLog = s.Config.RaftLog
 	d, err := Open(t.Context(), s.Options)
-	if row.state.Refuses() != errors.Is(err, ErrConfig) || err != nil && !row.state.Refuses() {
+	if refuses := row.state == lifecycle.Refused; refuses != errors.Is(err, ErrConfig) || err != nil && !refuses {
 		t.Fatalf("the start returned %v", err)
 	}
 	if err == nil {
@@ -171,7 +174,7 @@ func (s *site) check(t *testing.T, row servingRow) {
 func (s *site) run(t *testing.T, d *Daemon, want lifecycle.State) {
 	m, isMember := d.role.(*member)
 	running := runMember(t, s.Options, d)
-	if isMember && m.state != want && want != lifecycle.Joining { // the start finishes a join
+	if isMember && m.state != want {
 		t.Errorf("the member is %v", m.state)
 	}
 	if s.empty {

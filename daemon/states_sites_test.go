@@ -14,7 +14,6 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/state"
 )
@@ -125,8 +124,8 @@ func (o *origins) crashedFollower(t *testing.T) *site { return o.copyOf(t, o.cra
 func (o *origins) interruptedJoin(t *testing.T) *site {
 	s := o.newSite(t)
 	must(t, os.CopyFS(filepath.Join(s.Config.DataDir, "joining"), os.DirFS(o.joiner.Config.DataDir)))
-	if facts, err := datadir.Inspect(s.Config.DataDir, s.Config.RaftLog); facts.State() != lifecycle.Joining {
-		t.Fatalf("the directory is %v, %v", facts.State(), err)
+	if facts, err := datadir.Inspect(s.Config.DataDir, s.Config.RaftLog); !facts.Joining {
+		t.Fatalf("the directory has %+v, %v", facts, err)
 	}
 	return s
 }
@@ -149,8 +148,25 @@ func (o *origins) loadingSite(t *testing.T) *site {
 	return s
 }
 
-func (o *origins) startAgent(t *testing.T) (*site, *testMember) {
+func (o *origins) noCluster(t *testing.T) *site {
 	s := o.newSite(t)
+	s.InitIfEmpty = false
+	return s
+}
+
+// awaitingSite returns a cluster that was founded to follow another one.
+func (o *origins) awaitingSite(t *testing.T) *site {
+	s := o.noCluster(t)
+	s.empty = true
+	m := startMember(t, s.Options)
+	must(t, m.init(&admin.InitRequest{SecondSite: true}))
+	m.awaitAdmission()
+	must(t, m.shutdown())
+	return s
+}
+
+func (o *origins) startAgent(t *testing.T) (*site, *testMember) {
+	s := o.noCluster(t)
 	m := startMember(t, s.Options)
 	m.becomeAgent(o.running, "root") // who may save snapshots
 	return s, m

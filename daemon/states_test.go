@@ -29,21 +29,21 @@ func wantStart(markers []string, alone bool) (lifecycle.State, string) {
 	salvage, superseded := has("state/SALVAGE"), has(datadir.SupersededNote)
 	switch {
 	case has(datadir.RemovedNote) && has("raft/recovering"):
-		return lifecycle.RemovedRecovering, "unfinished recovery of a member that was removed"
+		return lifecycle.Refused, "unfinished recovery of a member that was removed"
 	case has(datadir.RemovedNote):
-		return lifecycle.Removed, "was removed from cluster"
+		return lifecycle.Refused, "was removed from cluster"
 	case has(datadir.OutdatedNote):
-		return lifecycle.Outdated, "the text of outdated"
+		return lifecycle.Refused, "the text of outdated"
 	case has(noLog):
-		return lifecycle.LogMissing, "is missing, but the member has had one"
+		return lifecycle.Refused, "is missing, but the member has had one"
 	case has("state/CORRUPT") && !salvage:
-		return lifecycle.Corrupt, "records corruption"
+		return lifecycle.Refused, "records corruption"
 	case has("raft/recovering") && !salvage:
-		return lifecycle.Recovering, "finish the recovery"
+		return lifecycle.Refused, "finish the recovery"
 	case superseded && alone:
-		return lifecycle.SupersededAlone, "the text of superseded. This member is the only voter"
+		return lifecycle.Refused, "the text of superseded. This member is the only voter"
 	case superseded && salvage:
-		return lifecycle.SupersededSalvaging, "superseded by a recovery"
+		return lifecycle.Salvaging, "superseded by a recovery"
 	case salvage:
 		return lifecycle.Salvaging, "salvaging, only serializable reads"
 	case superseded:
@@ -74,7 +74,7 @@ func mark(t *testing.T, o Options, markers []string) {
 func checkStart(t *testing.T, o Options, want lifecycle.State, says string) {
 	t.Helper()
 	d, err := Open(testContext(t), o)
-	if want.Refuses() != errors.Is(err, ErrConfig) || err != nil && !strings.Contains(err.Error(), says) {
+	if (want == lifecycle.Refused) != errors.Is(err, ErrConfig) || err != nil && !strings.Contains(err.Error(), says) {
 		t.Errorf("the start returned %v, want %v with %q", err, want, says)
 	}
 	if err != nil {

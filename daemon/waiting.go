@@ -8,6 +8,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
@@ -27,9 +28,9 @@ type waitingRole struct {
 	standIn *standin.StandIn // nil unless the machine has a corrupt member
 }
 
-func (d *Daemon) newWaitingRole(ctx context.Context, r lifecycle.Reason) (_ *waitingRole, run context.Context) {
+func (d *Daemon) newWaitingRole(ctx context.Context) (_ *waitingRole, run context.Context) {
 	tasks, run := d.startTasks(ctx)
-	w := &waitingRole{tasks: tasks, server: waiting.New(tasks.Tasks, r, d.version)}
+	w := &waitingRole{tasks: tasks}
 	w.serveListener = func(_ string, l *listen.Listener) { w.server.ServeMetrics(run, l) }
 	d.role = w
 	return w, run
@@ -38,8 +39,9 @@ func (d *Daemon) newWaitingRole(ctx context.Context, r lifecycle.Reason) (_ *wai
 // startWaiting runs a machine that is in no cluster. refusal says why it has not founded one at its
 // start, and may be nil.
 func (d *Daemon) startWaiting(ctx context.Context, facts lifecycle.Facts, refusal error) error {
-	w, run := d.newWaitingRole(ctx, facts.Reason())
-	idle := waiting.Idle(facts.Reason(), refusal)
+	w, run := d.newWaitingRole(ctx)
+	w.server = waiting.New(w.Tasks, facts, w.version)
+	idle := w.server.Idle(refusal)
 	serve := func() error {
 		to, _ := credential.ReadJoin(w.Config()) // the search reports an error
 		if to.HasToken() || facts.Removed {
@@ -52,10 +54,19 @@ func (d *Daemon) startWaiting(ctx context.Context, facts lifecycle.Facts, refusa
 		}
 		w.serve(run)
 		w.server.RefuseAt(run, listen.Client)
-		w.Supervise(run, "join a cluster", func(ctx context.Context) error { return w.server.Search(ctx, facts, idle) })
+		w.Supervise(run, "join a cluster", func(ctx context.Context) error {
+			return w.server.Search(ctx, idle, w.initIfEmpty)
+		})
 		return nil
 	}
+	finishLogout := func() error {
+		if !facts.LoggedOut {
+			return nil
+		}
+		return agent.LogOut(w.Dir.AgentPath())
+	}
 	return runSteps(w.Process, w.Advisor, []step{
+		{"delete the agent's keys", finishLogout},
 		{"open the network listeners", func() error {
 			return w.Listeners.Apply(ctx, listen.Addresses{Metrics: w.Config().ListenMetrics}, w.StartProgress.SetWaiting)
 		}},
@@ -80,7 +91,8 @@ func (d *Daemon) repairInstead(ctx context.Context, refusal error) error {
 
 // startRepair runs a machine whose member is corrupt. cause is nil if the member was removed.
 func (d *Daemon) startRepair(ctx context.Context, cause error) error {
-	w, run := d.newWaitingRole(ctx, lifecycle.Repairing)
+	w, run := d.newWaitingRole(ctx)
+	w.server = waiting.NewForRepair(w.Tasks, w.version)
 	w.standIn = standin.New(run, w.Tasks, w.server)
 	serve := func() error {
 		w.serve(run)

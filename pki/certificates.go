@@ -8,15 +8,11 @@ import (
 	"crypto/x509"
 	"fmt"
 	"math/big"
-	"slices"
 
 	"github.com/smallstep/certificates/authority/provisioner"
 
-	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/revocation"
-	"github.com/cleatd/cleat/pki/internal/stepdb"
-	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 // IssuedCertificate is a certificate in the ledger, where it stays for a week after
@@ -27,26 +23,6 @@ type IssuedCertificate = revocation.IssuedCertificate
 // which they expire. A nil fits matches all.
 func (a *Authority) ListIssued(ctx context.Context, fits func(IssuedCertificate) bool) ([]IssuedCertificate, error) {
 	return a.issued.List(ctx, fits)
-}
-
-// ObserveUse returns a function that reports whether this member has applied a change of the
-// certificates, the tokens or the CA since the call. That function reads only memory, so it also
-// works after the member has stopped. It always returns false without Config.Replica.
-func (a *Authority) ObserveUse() (used func() bool) {
-	var changes []<-chan struct{}
-	for _, bucket := range []string{stepdb.CertificatesBucket, token.Bucket, ledger.CABucket} {
-		changes = append(changes, ledger.Changed(a.config.Replica, bucket))
-	}
-	return func() bool { return slices.ContainsFunc(changes, isClosed) }
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }
 
 // FindIssued returns the certificate with a serial number, which may be decimal or

@@ -31,7 +31,7 @@ import (
 // One rename makes it Dir, so that a crash leaves all of them or none.
 const joiningSuffix = ".joining"
 
-// JoinAttempt is a machine that is about to become a member. It has a key and a
+// JoinAttempt is a machine that is about to become a member. It has a
 // token, but no CA yet. It is not safe for concurrent use.
 type JoinAttempt struct {
 	// Credential is the same as in the [Config] of the future member.
@@ -42,7 +42,7 @@ type JoinAttempt struct {
 	key   crypto.Signer
 }
 
-// Join creates the key of a member whose Dir will be dir. After an interrupted
+// Join begins the join of a member whose Dir will be dir. After an interrupted
 // attempt it uses the same key again, by which the cluster recognizes the machine.
 // The error is ErrAlreadyJoined if dir is not empty.
 func Join(dir string, t Token) (*JoinAttempt, error) {
@@ -54,22 +54,28 @@ func Join(dir string, t Token) (*JoinAttempt, error) {
 		return nil, fmt.Errorf("%w: %s", ErrAlreadyJoined, dir)
 	}
 	j := &JoinAttempt{dir: dir, token: t}
-	if err := durable.MkdirAll(j.staging("")); err != nil {
-		return nil, err
-	}
-	text, _ := os.ReadFile(j.staging(identityFile)) // without a readable key, it makes a new one
-	j.key, err = parseSigner(text)
-	if err == nil {
-		return j, nil
-	}
-	j.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, err
-	}
-	if err := writeIdentity(j.staging(identityFile), j.key); err != nil {
-		return nil, fmt.Errorf("save the new member's key: %w", err)
+	text, _ := os.ReadFile(j.staging(identityFile)) // without a readable key, Request makes a new one
+	if key, err := parseSigner(text); err == nil {
+		j.key = key
 	}
 	return j, nil
+}
+
+// createKey waits for the first request. A machine that has never reached its cluster then has no
+// key, which the copies of its disk would share.
+func (j *JoinAttempt) createKey() error {
+	if err := durable.MkdirAll(j.staging("")); err != nil {
+		return err
+	}
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return err
+	}
+	if err := writeIdentity(j.staging(identityFile), key); err != nil {
+		return fmt.Errorf("save the new member's key: %w", err)
+	}
+	j.key = key
+	return nil
 }
 
 func (j *JoinAttempt) staging(name string) string { return filepath.Join(j.dir+joiningSuffix, name) }
@@ -118,6 +124,11 @@ func verifyJoinChain(t Token, chain []*x509.Certificate, now time.Time) error {
 // Request returns the request to send over that connection. Name and hosts are the
 // same as in the [Config] of the future member.
 func (j *JoinAttempt) Request(name string, hosts []string) (JoinRequest, error) {
+	if j.key == nil {
+		if err := j.createKey(); err != nil {
+			return JoinRequest{}, err
+		}
+	}
 	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, j.key)
 	return JoinRequest{Token: j.token, CSR: csr, Name: name, Hosts: hosts, Time: time.Now()}, err
 }

@@ -46,7 +46,7 @@ func TestDiscover_GivesATokenForOneMachine(t *testing.T) {
 	s, token := start(t), newClusterToken(t)
 	var objection error
 	address := startDiscovery(t, s.authority, token, &objection)
-	found, err := Discover(t.Context(), address, token, "blue", 1, "one:2380")
+	found, err := Discover(t.Context(), address, token, &admin.DiscoverRequest{Name: "blue", Format: 1, Founder: "one:2380"})
 	if err != nil || found == nil {
 		t.Fatalf("%v, %v", found, err)
 	}
@@ -63,10 +63,10 @@ func TestDiscover_RefusalMakesNoToken(t *testing.T) {
 	s, token := start(t), newClusterToken(t)
 	objection := status.Error(codes.AlreadyExists, "the name is taken")
 	address := startDiscovery(t, s.authority, token, &objection)
-	if _, err := Discover(t.Context(), address, newClusterToken(t), "blue", 1, ""); status.Code(err) != codes.PermissionDenied {
+	if _, err := Discover(t.Context(), address, newClusterToken(t), &admin.DiscoverRequest{Name: "blue", Format: 1}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("another cluster token: %v", err)
 	}
-	if _, err := Discover(t.Context(), address, token, "blue", 1, ""); status.Code(err) != codes.AlreadyExists {
+	if _, err := Discover(t.Context(), address, token, &admin.DiscoverRequest{Name: "blue", Format: 1}); status.Code(err) != codes.AlreadyExists {
 		t.Errorf("a name that is taken: %v", err)
 	}
 	if list, err := s.client.ListTokens(t.Context(), &admin.ListTokensRequest{}); err != nil || len(list.Tokens) != 0 {
@@ -94,7 +94,7 @@ func TestDiscover_RequiresProofFromTheServer(t *testing.T) {
 	admin.RegisterEntryServer(server, impostor{})
 	go func() { _ = server.Serve(l) }() // ends with Stop
 	defer server.Stop()
-	if _, err := Discover(t.Context(), l.Addr().String(), newClusterToken(t), "blue", 1, ""); !errors.Is(err, pki.ErrClusterToken) {
+	if _, err := Discover(t.Context(), l.Addr().String(), newClusterToken(t), &admin.DiscoverRequest{Name: "blue", Format: 1}); !errors.Is(err, pki.ErrClusterToken) {
 		t.Errorf("%v, want ErrClusterToken", err)
 	}
 }
@@ -105,18 +105,23 @@ func TestNewcomer_SaysThatItIsNew(t *testing.T) {
 		t.Fatal(err)
 	}
 	token, address := newClusterToken(t), l.Addr().String()
-	stop, err := ServeNewcomer(token, "one:2380", l)
+	stop, err := ServeNewcomer(func() (pki.ClusterToken, error) { return token, nil }, func(r *admin.DiscoverRequest) error {
+		if r.Founder != "one:2380" {
+			return status.Error(codes.FailedPrecondition, "the founder is one:2380")
+		}
+		return nil
+	}, l)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer stop()
-	if found, err := Discover(t.Context(), address, token, "blue", 1, "one:2380"); err != nil || found != nil {
+	if found, err := Discover(t.Context(), address, token, &admin.DiscoverRequest{Name: "blue", Format: 1, Founder: "one:2380"}); err != nil || found != nil {
 		t.Errorf("%v, %v; want no token", found, err)
 	}
-	if _, err := Discover(t.Context(), address, newClusterToken(t), "blue", 1, "one:2380"); status.Code(err) != codes.PermissionDenied {
+	if _, err := Discover(t.Context(), address, newClusterToken(t), &admin.DiscoverRequest{Name: "blue", Format: 1, Founder: "one:2380"}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("another cluster token: %v", err)
 	}
-	if _, err := Discover(t.Context(), address, token, "blue", 1, "two:2380"); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "one:2380") {
+	if _, err := Discover(t.Context(), address, token, &admin.DiscoverRequest{Name: "blue", Format: 1, Founder: "two:2380"}); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "one:2380") {
 		t.Errorf("another founder: %v", err)
 	}
 }

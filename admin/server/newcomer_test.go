@@ -15,7 +15,7 @@ func TestNewcomer_AbandonsASilentClient(t *testing.T) {
 		silent, accepted := net.Pipe()
 		defer silent.Close()
 		l := handoff.New("test")
-		stop, err := ServeNewcomer(newClusterToken(t), "", l)
+		stop, err := ServeNewcomer(nil, nil, l)
 		if err != nil {
 			t.Fatal(err)
 		}

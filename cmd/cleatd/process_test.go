@@ -69,7 +69,7 @@ func launch(t *testing.T, environ []string, name string, args ...string) *proces
 // output, so that a test finds only what cleatd has written to its standard error.
 func launchCommand(t *testing.T, environ []string, cmd *exec.Cmd) *process {
 	t.Helper()
-	cmd.Env = append(append(os.Environ(), "CLEAT_TEST_MAIN=1"), environ...)
+	cmd.Env = append(append(os.Environ(), "CLEAT_TEST_MAIN=1", "CLEATD_INIT_IF_EMPTY=true"), environ...)
 	cmd.Stdout = io.Discard
 	p := &process{Process: testprocess.Start(t, cmd), t: t, cmd: cmd}
 	t.Cleanup(p.Kill) // it has exited already if all went well

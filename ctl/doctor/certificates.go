@@ -28,7 +28,7 @@ func (e *examination) certificates() {
 	dir := filepath.Join(e.dataDir, "pki")
 	files, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) && e.Status == nil {
-		e.add(OK, "certificates", "", "there are none yet; the first start creates them")
+		e.add(OK, "certificates", "", "there are none yet; cleatctl init or a join creates them")
 		return
 	}
 	if err != nil {

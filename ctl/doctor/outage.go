@@ -50,7 +50,7 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 		f.Mend = "wait for the election; if no leader is elected, check that the members can connect to each other's peer listeners"
 	default:
 		f.Mend = "start cleatd there, or restore the connection"
-		if second := secondCluster(s); second != nil { // a reinstalled machine founds one, and this member may be the last copy
+		if second := secondCluster(s); second != nil { // it may be new, and this member may be the last copy
 			f.Mend = fmt.Sprintf("start them with their data, and do not discard this member's: the second cluster at %s may be empty or outdated", second.GetAddress())
 		}
 		lastResort = "if they are lost for good, " + lastResortOf(s)

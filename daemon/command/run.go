@@ -40,7 +40,7 @@ func runFlags() []cli.Flag {
 	return slices.Insert(flags(), 1, cli.Flag(&cli.BoolFlag{
 		Name: initFlag, DisableDefaultText: true,
 		Usage: "for throwaway data: create a cluster if the data directory is empty, as cleatctl init does, " +
-			"unless the settings have a token to join one [$" + settings.InitVariable + "]",
+			"unless the settings have a token to join another machine [$" + settings.InitVariable + "]",
 	}))
 }
 

@@ -6,7 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -50,56 +49,28 @@ func TestTable_HasEachFlagOnce(t *testing.T) {
 	}
 }
 
-func TestJoinVariable_FindsOtherMembers(t *testing.T) {
-	file := func(text string) string {
-		path := filepath.Join(t.TempDir(), "etcd.yml")
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return "ETCD_CONFIG_FILE=" + path
-	}
+func TestJoins_FindsOtherMembers(t *testing.T) {
 	for pair, joins := range map[string]bool{
-		"ETCD_INITIAL_CLUSTER_STATE=existing":                   true,
-		`ETCD_INITIAL_CLUSTER_STATE="existing"`:                 true,
-		"ETCD_INITIAL_CLUSTER=a=http://a:1,b=http://b:1":        true,
-		"ETCD_INITIAL_CLUSTER=a=http://a:1, b=http://b:1":       true,
-		"ETCD_DISCOVERY=https://discovery.example.org/1":        true,
-		"ETCD_DISCOVERY_SRV=example.org":                        true,
-		"ETCD_DISCOVERY_ENDPOINTS=a:1":                          true,
-		"ETCD_PROXY=on":                                         true,
-		file("initial-cluster: a=http://a:1,b=http://b:1"):      true,
-		file(`{"initial-cluster-state": "existing"}`):           true,
-		file("discovery-config: {token: a}"):                    true,
-		"ETCD_INITIAL_CLUSTER_STATE=new":                        false,
-		"ETCD_INITIAL_CLUSTER=a=http://a:1,a=http://other:1,":   false,
-		"ETCD_INITIAL_CLUSTER_TOKEN=x":                          false,
-		"ETCD_DISCOVERY=":                                       false,
-		"ETCD_PROXY=off":                                        false,
-		"ETCD_VERSION=v3.5.9":                                   false,
-		"DISCOVERY=x":                                           false,
-		"ETCD_CONFIG_FILE=":                                     false,
-		strings.Replace(file("name: a"), "=", `="`, 1) + `"`:    false,
-		file("name: a\ndiscovery:\ninitial-cluster-state: new"): false,
+		"initial-cluster-state=new":                        false,
+		`initial-cluster-state="Existing"`:                 true,
+		"initial-cluster=a=http://a:2380,a=http://b:2380":  false,
+		"initial-cluster=a=http://a:2380, b=http://b:2380": true,
+		"discovery-srv=":                                   false,
+		"discovery-srv=example.org":                        true,
+		"proxy=off":                                        false,
+		"proxy=on":                                         true,
 	} {
-		if got, err := JoinVariable([]string{pair}); err != nil || (got != "") != joins || !strings.HasPrefix(pair, got) {
-			t.Errorf("%s: got %q, %v", pair, got, err)
-		}
-	}
-	for _, unreadable := range []string{"ETCD_CONFIG_FILE=" + t.TempDir(), file("") + ".missing", file("{"), file("join = ['a:1']")} {
-		if got, err := JoinVariable([]string{unreadable}); err == nil || got != "ETCD_CONFIG_FILE" {
-			t.Errorf("%s: got %q, %v", unreadable, got, err)
+		if flag, value, _ := strings.Cut(pair, "="); Joins(flag, value) != joins {
+			t.Errorf("%s: got %v", pair, !joins)
 		}
 	}
 }
 
-// Only a variable that is reported as ignored can refuse a start.
-func FuzzJoinVariable(f *testing.F) {
-	f.Add("INITIAL_CLUSTER", "a=http://a:1,b=http://b:1")
-	f.Add("DISCOVERY_SRV", `""`)
-	f.Fuzz(func(t *testing.T, name, value string) {
-		environ := []string{"ETCD_" + name + "=" + value}
-		if got, _ := JoinVariable(environ); got != "" && len(Variables(environ)) != 1 {
-			t.Errorf("%q refuses a start, and has no advice", environ)
+func FuzzJoins(f *testing.F) {
+	f.Add("a=http://a:2380,b=http://b:2380")
+	f.Fuzz(func(t *testing.T, value string) {
+		if Joins("initial-cluster", value) && !strings.ContainsAny(value, ", \n") {
+			t.Errorf("%q has one member", value)
 		}
 	})
 }

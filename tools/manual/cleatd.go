@@ -16,9 +16,11 @@ const (
 etcd's v3 API. Clients connect over the network with mutual TLS, or on this machine
 through a Unix socket, where the kernel identifies the user.
 
-With an empty data directory, cleatd creates a cluster with one member and its own
-certificate authority. To add a machine, run "cleatctl invite" on a member and the
-printed command on the new machine; see cleatctl-join(1).
+With an empty data directory, cleatd waits, and serves no data. "cleatctl init" creates a
+cluster with one member and its own certificate authority. To add a machine, run
+"cleatctl invite" on a member and the printed command on the new machine; see
+cleatctl-init(1) and cleatctl-join(1). For throwaway data, --init-if-empty or the variable
+CLEATD_INIT_IF_EMPTY=true creates the cluster at the start. It is no setting of cleatd.toml.
 
 Every setting is a key in the configuration file, an environment variable CLEATD_NAME,
 and a flag. Variables override the file, and flags override both; cleatd.toml(5) describes

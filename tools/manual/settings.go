@@ -112,7 +112,7 @@ Below, each setting is shown with its default value.`
 
   advertise = "10.0.0.1"
 
-A machine that joins automatically at its first start, with the token in the systemd
+A machine that joins automatically, with the token in the systemd
 credential join-token (see cleatd(8)):
 
   advertise = "10.0.0.2"
@@ -129,8 +129,9 @@ access to it, since it contains private keys. Do not replace its folders by symb
 Under systemd, the unit must permit writing to another directory: see cleatd(8).`,
 	"socket": `Under systemd, cleatd.socket defines the path (systemctl edit cleatd.socket). This setting applies when cleatd opens the
 socket itself.`,
-	"advertise": `A host name or address without a port, not 0.0.0.0 or ::. Set it on every machine of a cluster: other members connect to it, and
-certificates contain it. When it changes, the member issues itself a new certificate. Without it, a member that listens on all
+	"advertise": `A host name or address without a port, not 0.0.0.0 or ::. Other members connect to it, and
+certificates contain it. A machine with join and a cluster token, and without listen-peer, derives it: its own address among those in
+join, or else the one from which it reaches them. Set it on every other machine of a cluster. When it changes, the member issues itself a new certificate. Without it, a member that listens on all
 addresses (as with cleatd-net.socket) advertises the address from which it connects to others.`,
 	"advertise-client": `The member list, logins and agents give this address to clients, and the member's certificate contains its host.
 Logins also use that host if the CA listens on all addresses or on that of the client listener. Without this setting, a member whose
@@ -163,11 +164,12 @@ of members are always refused. Use the same value on all members: each applies i
 	"acme-allow": `For example ["127.0.0.0/8"]. To validate a name, the member fetches a page from it. By default it does not connect to
 such addresses, because an ACME client could then reach services that only listen locally.`,
 	"acme-deny": `For example ["10.9.0.0/16"]. Takes precedence over acme-allow.`,
-	"join": `A machine that has data or other members stays in its cluster whatever this setting is. Keep the setting after the
-first start, and list all members or at least three. To join manually, use cleatctl join.`,
-	"cluster-token-file": `Make it with "openssl rand -base64 32". A new member asks those in join for their cluster; the token proves to
-each side that the other belongs to it, and is never sent. The first in join, as its own advertise setting names it, founds the
-cluster when all others have responded that they are new. A machine that lost its data replaces the member of its name. The file is
+	"join": `A member stays in its cluster whatever this setting is. List all members or at least three, or with voters give one DNS
+name that has the addresses of all machines. To join manually, use cleatctl join.`,
+	"cluster-token-file": `Make it with "openssl rand -base64 32". A machine without a cluster asks those in join for theirs; the token proves to
+each side that the other belongs to it, and is never sent. The first in join founds the cluster when all others, and at least one, have
+responded that they have none and have found no backup. With a DNS name that is the lowest address, once there are as many as voters says.
+A machine that lost its data replaces the member of its name. The file is
 read whenever a machine asks, and must be readable by the user cleat and by nobody else.`,
 	"on-removal": `With rejoin, a machine is a member for as long as cleatd runs on it, as containers expect: one that "cleatctl member
 leave" or "member remove" has removed joins again at its next start.`,
@@ -176,7 +178,7 @@ unless it has the turn for maintenance. The leader's value applies. Members of "
 	"repairs-per-day": `A repair needs three voters, and a healthy majority among the others. The member keeps its name and address, and gets
 a new ID. Its old data is moved to kept/, and deleted only if the cluster is known to have all of it. A member that exceeds the limit
 exits, because its disk is probably failing. One that keeps twice as many directories waits for "cleatctl kept delete".`,
-	"token-file": `The file contains the token that cleatctl invite printed after --token, and is read only at the first start. It must be
+	"token-file": `The file contains the token that cleatctl invite printed after --token, and is read only while the machine has no cluster. It must be
 readable by the user cleat and by nobody else.`,
 	"log-level": `The level debug logs every request, without keys and values. A reload applies a new level.`,
 	"max-request-bytes": `As in etcd. Every member keeps a request in memory and writes it to the log as one entry, so that large requests delay

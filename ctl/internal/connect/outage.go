@@ -17,6 +17,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
@@ -25,6 +27,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // Without a leader, requests time out or wait, and none says why. So a command that fails
@@ -37,6 +40,8 @@ var (
 	// knowOutages are the commands that report an outage themselves, or end one, once they
 	// are connected. With --user they do not get that far.
 	knowOutages = []string{"status", "top", "doctor", "recover", "join", "init"}
+	// patientVerbs are those of readingVerbs whose commands keep running, and so wait for a cluster.
+	patientVerbs = []string{"watch", "top", "render", "exec", "ui"}
 	// readingVerbs are the last words of the commands that change nothing.
 	readingVerbs = []string{
 		"get", "list", "status", "show", "history", "watch", "timetolive", "health", "hashkv", "audit", "top", "save", "verify", "crl", "render",
@@ -52,6 +57,7 @@ type attempt struct {
 	folder      atomic.Value // a string; see AdviseFolder
 	unconnected atomic.Bool  // it could not connect, so it has sent nothing
 	read, wrote atomic.Bool  // it has sent such a request; see observe
+	impatient   bool         // it fails at once at a machine that serves no data
 }
 
 // otherCluster is the second cluster of a command that copies keys.
@@ -85,6 +91,9 @@ func ForgetCluster(c *cli.Context) { attemptOf(c).dialer.Store(nil) }
 func ExplainingOutages(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		path, a := cmdline.CommandPath(c), new(attempt)
+		verb := path[strings.LastIndex(path, " ")+1:]
+		reads := slices.Contains(readingVerbs, verb)
+		a.impatient = reads && !slices.Contains(patientVerbs, verb)
 		c.App.Metadata[attemptKey] = a
 		var reported string
 		stop := InBackground(c.Context, func(ctx context.Context) { reported = reportOutage(ctx, c) })
@@ -99,7 +108,6 @@ func ExplainingOutages(action cli.ActionFunc) cli.ActionFunc {
 			return ExplainDenial(c, err)
 		}
 		outage, _ := FindOutage(c.Context, c)
-		reads := slices.Contains(readingVerbs, path[strings.LastIndex(path, " ")+1:])
 		return failure.Unserved{Err: err, Outage: outage, Reported: outage == reported, Changes: !reads && a.mayHaveChanged()}
 	}
 }
@@ -201,7 +209,11 @@ func (a *attempt) observe() []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, request, response any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
 			a.record(method, request)
-			return invoke(ctx, method, request, response, conn, options...)
+			err := invoke(ctx, method, request, response, conn, options...)
+			if a.impatient && reason.Attached(err) == reason.NoCluster { // etcd's client would retry Unavailable
+				return reason.Error(codes.FailedPrecondition, reason.NoCluster, status.Convert(err).Message())
+			}
+			return err
 		}),
 		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
 			a.record(method, nil)

@@ -6,6 +6,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -86,6 +88,9 @@ func targets(c *settings.Config) []string {
 func FindAny(ctx context.Context, c *settings.Config) (string, error) {
 	for _, target := range targets(c) {
 		store, err := OpenObjects(c, target)
+		if err == nil && !s3.IsURL(target) { // a missing directory is empty, unless its disk is not mounted
+			_, err = os.Stat(filepath.Dir(filepath.Clean(target)))
+		}
 		if err != nil {
 			return "", fmt.Errorf("open %s: %w", target, err)
 		}

@@ -21,9 +21,19 @@ func mustOpenDir(t *testing.T, path string) *Dir {
 	return d
 }
 
+// mustFound opens a directory, and founds a cluster in it.
+func mustFound(t *testing.T, path string) *Dir {
+	t.Helper()
+	d := mustOpenDir(t, path)
+	if err := d.Found(Founding{RaftLog: "wal"}); err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
 func TestDataDir_KeepsItsIDs(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "data")
-	first := mustOpenDir(t, path)
+	first := mustFound(t, path)
 	if !first.created || first.ClusterID() == 0 || first.MemberID() == 0 {
 		t.Errorf("new directory: %+v", first)
 	}

@@ -38,7 +38,7 @@ func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
 	if err != nil || f.Reason() == lifecycle.Outdated {
 		return f, err
 	}
-	_, f.Wiped, err = d.ReadNote(WipedNote)
+	f.Wiped, _, err = d.ReadNote(WipedNote)
 	if err != nil {
 		return f, err
 	}

@@ -28,14 +28,14 @@ func TestSupersession_GivesTheStateAndTheMessage(t *testing.T) {
 		name    string
 		message string
 		rest    string // of the file
-		want    lifecycle.State
+		want    lifecycle.Reason
 	}{
 		{"an older version has yielded", oldYieldMessage, "\n", lifecycle.Yielded},
-		{"an older version has found a recovery", oldRecoveryMessage, "\n", lifecycle.Superseded},
+		{"an older version has found a recovery", oldRecoveryMessage, "\n", lifecycle.Recovered},
 		{"a yield may have any wording", "reworded", "\ncause: restore\n", lifecycle.Yielded},
-		{"the cause overrides the old phrase", oldYieldMessage, "\ncause: recovery\n", lifecycle.Superseded},
-		{"an unknown cause counts as a recovery", oldYieldMessage, "\ncause: other\n", lifecycle.Superseded},
-		{"only the last cause counts", "member a\ncause: restore", "\ncause: recovery\n", lifecycle.Superseded},
+		{"the cause overrides the old phrase", oldYieldMessage, "\ncause: recovery\n", lifecycle.Recovered},
+		{"an unknown cause counts as a recovery", oldYieldMessage, "\ncause: other\n", lifecycle.Recovered},
+		{"only the last cause counts", "member a\ncause: restore", "\ncause: recovery\n", lifecycle.Recovered},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			path := testprocess.MemoryDir(t)
@@ -49,8 +49,8 @@ func TestSupersession_GivesTheStateAndTheMessage(t *testing.T) {
 			defer d.Close()
 
 			facts, err := d.ReadFacts()
-			if err != nil || facts.State() != c.want || facts.Superseded != c.message {
-				t.Errorf("it is %v with %q, want %v: %v", facts.State(), facts.Superseded, c.want, err)
+			if err != nil || facts.Reason() != c.want || facts.Superseded != c.message {
+				t.Errorf("it is %v with %q, want %v: %v", facts.Reason(), facts.Superseded, c.want, err)
 			}
 			if text, _, err := d.ReadNote(SupersededNote); text != c.message {
 				t.Errorf("the text of the note is %q, want only the message: %v", text, err)

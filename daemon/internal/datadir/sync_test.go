@@ -71,8 +71,12 @@ func openAndClose(path string) error {
 
 func createJoinKey(path string) error {
 	dir, err := (&Dir{path: path}).BeginJoin()
+	if err != nil {
+		return err
+	}
+	attempt, err := pki.Join(dir, pki.Token{})
 	if err == nil {
-		_, err = pki.Join(dir, pki.Token{})
+		_, err = attempt.Request("one", nil)
 	}
 	return err
 }
@@ -98,11 +102,6 @@ func TestJoin_SyncsThePathOfANewKey(t *testing.T) {
 // The earlier attempt may have ended because a sync failed.
 func TestJoin_SyncsThePathOfAnEarlierKey(t *testing.T) {
 	expectSyncs(t, createJoinKey, createJoinKey, ".", "joining", "joining/pki.joining")
-}
-
-func TestRemoveAgent_SyncsItsRename(t *testing.T) {
-	expectSyncs(t, func(path string) error { return os.Mkdir(filepath.Join(path, agentDir), 0o700) },
-		func(path string) error { return (&Dir{path: path}).RemoveAgent() }, ".")
 }
 
 func TestBackup_SyncsTheNameOfANewDir(t *testing.T) {

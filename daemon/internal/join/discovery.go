@@ -41,6 +41,10 @@ import (
 //   - It has found no backup in its targets. If all machines have lost their disks, that is the only
 //     sign of the cluster that clients mean. Each machine looks, because a directory may be local.
 //
+// The founder needs at least one other machine to agree, unless the operator has said that there is none:
+// by voters = 1, or by --init-if-empty. With a DNS name it needs as many as voters says, because the name
+// may list only the machines that have booted so far.
+//
 // Not covered: a cluster without backups whose machines are all replaced at once, or none of which is
 // in the group any more. Its successor has another CA, so clients do not take it for the old one.
 
@@ -202,11 +206,16 @@ func (s *Search) whyNotFound(g group, own string, responses map[string]error, ob
 	switch {
 	case len(problems) > 0:
 		return errors.New(strings.Join(problems, "; "))
+	case g.isName && voters == 0:
+		return errors.New("no machine has a cluster, and a name with several addresses founds one only with the setting voters")
 	case g.isName && len(g.addresses) < voters:
 		return fmt.Errorf("the name has only the addresses %s, and voters is %d", strings.Join(g.addresses, ","), voters)
 	case own != g.founder():
 		return fmt.Errorf("%s has not founded the cluster yet; "+
 			"it does when that is its advertised address, and all machines in join are started", g.founder())
+	case len(g.addresses) == 1 && voters != 1 && !s.foundsAlone:
+		return errors.New("join names no other machine that could tell whether there is a cluster: " +
+			"list them all, or create one with cleatctl init")
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // group is the machines that the setting join names. That is a list, whose first machine is the
-// founder. With the setting voters it may also be one DNS name, whose lowest address is the founder.
+// founder, or one DNS name, whose lowest address is the founder.
 type group struct {
 	addresses   []string // the founder's first
 	isName      bool     // they are those of a DNS name
@@ -57,10 +57,12 @@ func resolve(ctx context.Context, address string) (found []netip.AddrPort) {
 func (j *Joiner) findGroup(ctx context.Context, join []string) (g group, err error) {
 	c := j.settings.Config()
 	g.addresses = join
-	_, notLiteral := netip.ParseAddrPort(join[0])
-	g.isName = c.Voters > 0 && len(join) == 1 && notLiteral != nil
-	if g.isName {
-		g.addresses = oneFamily(j.network.resolve(ctx, join[0]), c.Advertise)
+	if _, err := netip.ParseAddrPort(join[0]); err != nil && len(join) == 1 {
+		resolved := oneFamily(j.network.resolve(ctx, join[0]), c.Advertise)
+		g.isName = c.Voters > 0 || len(resolved) > 1
+		if g.isName {
+			g.addresses = resolved
+		}
 	}
 	if len(g.addresses) == 0 {
 		return g, fmt.Errorf("the name in join, %s, has no address", join[0])
@@ -110,22 +112,36 @@ func (n network) deriveHost(ctx context.Context, addresses []string) (string, er
 		strings.Join(addresses, ","))
 }
 
-// DeriveHost gives a member the address that a machine with its settings derives, unless it has one.
-// That is a machine with join and a cluster token; the member was created by init or by a restore.
+// DeriveHost is called at the start of a member. If its settings are those of a machine that derives its
+// address, it records one: unless the member has one already, which this machine still has. So it covers
+// a member that init or a restore has created, and a machine whose address has changed.
 func (j *Joiner) DeriveHost(ctx context.Context) error {
-	c := j.settings.Config()
-	if !lacksAddress(c) || j.dir.Advertise() != "" {
+	c, recorded := j.settings.Config(), j.dir.Advertise()
+	if !lacksAddress(c) {
 		return nil
 	}
 	to, err := credential.ReadJoin(c)
-	if err != nil || to.Cluster == nil { // a member starts without its token
+	if err != nil || to.Cluster == nil || recorded != "" && !j.network.hasLost(recorded) { // a member starts without its token
 		return nil
 	}
 	g, err := j.findGroup(ctx, to.Addresses)
-	if err != nil { // as when the name lists only healthy members
-		g.derivedHost = listen.HostAddress()
+	if err != nil {
+		j.log.Warn("cannot derive this member's address; set advertise, or restart cleatd once the cause is gone", "cause", err)
+		return nil
 	}
 	return j.dir.SetAdvertise(g.derivedHost)
+}
+
+// hasLost reports whether host is an IP address that this machine does not have.
+func (n network) hasLost(host string) bool {
+	ip, err := netip.ParseAddr(host)
+	return err == nil && !ip.IsLoopback() && n.source(host) != host
+}
+
+// IsAloneInJoin reports whether the setting join names no machine but this one.
+func (j *Joiner) IsAloneInJoin(ctx context.Context, join []string) bool {
+	g, err := j.findGroup(ctx, join)
+	return err == nil && len(g.addresses) == 1 && j.ownAddress(ctx, g) == g.founder()
 }
 
 // advertisedIn returns the host at which the group reaches this machine, or "".
@@ -139,7 +155,7 @@ func (j *Joiner) advertisedIn(g group) string {
 // A list is compared with the setting advertise as text, because the DNS may still give another
 // machine's name the address that this one has now, as in Kubernetes.
 func (j *Joiner) ownAddress(ctx context.Context, g group) string {
-	own := j.listeners.PeerAddress()
+	own := cmp.Or(j.listeners.PeerAddress(), j.settings.Config().PeerAddress(j.advertisedIn(g)))
 	if _, port, err := net.SplitHostPort(own); err == nil && g.derivedHost != "" {
 		own = net.JoinHostPort(g.derivedHost, port)
 	}
@@ -150,18 +166,21 @@ func (j *Joiner) ownAddress(ctx context.Context, g group) string {
 }
 
 // findOwn returns the first of the addresses that resolves to own, or "". The machine's own name
-// counts too if it resolves to loopback.
+// counts too if it resolves to loopback. A name that several machines share is nobody's, or each of them
+// would take itself for the founder.
 func (n network) findOwn(ctx context.Context, addresses []string, own string) string {
 	ours := n.resolve(ctx, own)
 	hostname, _ := n.hostname() // without one, no name matches
 	for _, address := range addresses {
 		host, _, _ := net.SplitHostPort(address) // the settings have checked it
 		isOwnName := hostname != "" && strings.EqualFold(firstLabel(host), firstLabel(hostname))
-		for _, a := range n.resolve(ctx, address) {
+		isOurs := func(a netip.AddrPort) bool {
 			samePort := len(ours) > 0 && a.Port() == ours[0].Port()
-			if slices.Contains(ours, a) || isOwnName && a.Addr().IsLoopback() && samePort {
-				return address
-			}
+			return slices.Contains(ours, a) || isOwnName && a.Addr().IsLoopback() && samePort
+		}
+		resolved := n.resolve(ctx, address)
+		if slices.ContainsFunc(resolved, isOurs) && len(oneFamily(resolved, "")) == 1 {
+			return address
 		}
 	}
 	return ""

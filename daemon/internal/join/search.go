@@ -35,6 +35,7 @@ type Search struct {
 	rejoins bool     // the machine has a cluster's data, and so agrees to no new cluster
 	peers   []string // the other members at its removal
 
+	foundsAlone   bool // see NewSearch
 	checkFounding func(context.Context) error
 	checked       time.Time // when checkFounding last ran
 	objection     error     // its result
@@ -46,9 +47,10 @@ type Search struct {
 }
 
 // NewSearch returns the search of a machine in the state lifecycle.Waiting. checkFounding returns why
-// no cluster may be founded, or nil. The caller must call Close.
-func (j *Joiner) NewSearch(f lifecycle.Facts, checkFounding func(context.Context) error) *Search {
-	s := &Search{Joiner: j, rejoins: f.Removed, peers: f.Peers, checkFounding: checkFounding}
+// no cluster may be founded, or nil. With foundsAlone, a founder needs no other machine in join.
+// The caller must call Close.
+func (j *Joiner) NewSearch(f lifecycle.Facts, foundsAlone bool, checkFounding func(context.Context) error) *Search {
+	s := &Search{Joiner: j, rejoins: f.Removed, peers: f.Peers, foundsAlone: foundsAlone, checkFounding: checkFounding}
 	s.vote.Store(&vote{objection: errUndecided})
 	return s
 }
@@ -93,7 +95,8 @@ func (s *Search) Close() {
 
 func (s *Search) readJoin(c *settings.Config) (credential.Join, error) {
 	if s.rejoins {
-		return readRejoin(c)
+		to, err := readRejoin(c)
+		return to, cmp.Or(err, s.checkRoomForCopy())
 	}
 	return credential.ReadJoin(c)
 }
@@ -134,9 +137,6 @@ func (j *Joiner) CheckRejoin(f lifecycle.Facts) error {
 		return fmt.Errorf("%w; on-removal = %q does that with join and a cluster token: %w",
 			j.dir.RemovedError(), settings.RejoinOnRemoval, err)
 	}
-	if err := j.checkRoomForCopy(); err != nil {
-		return err
-	}
 	j.log.Warn("the cluster has removed this member: joining again as a new one",
 		"cluster", hexid.Padded(j.dir.ClusterID()), "member", hexid.Padded(j.dir.MemberID()))
 	return nil
@@ -150,11 +150,9 @@ func (j *Joiner) checkRoomForCopy() error {
 	if err != nil || free >= need {
 		return nil
 	}
-	return settings.Refusef("member %s was removed from its cluster, "+
+	return fmt.Errorf("member %s was removed from its cluster, "+
 		"and its disk has no room to join again while it keeps the old data: %s is free, %s is needed; "+
-		"enlarge the disk, or if the cluster is healthy, "+
-		"run cleatd join with the arguments that cleatctl invite prints, "+
-		"start cleatd, and free the space with cleatctl kept delete",
+		"enlarge the disk, or free space with cleatctl kept delete",
 		hexid.Padded(j.dir.MemberID()), humanize.Bytes(uint64(free)), humanize.Bytes(uint64(need)))
 }
 

@@ -98,7 +98,7 @@ type Facts struct {
 	LogMissing       bool
 	Superseded       string // names the cluster that has taken this one's place; empty: there is none
 	Yielded          bool   // that cluster is another restore of the same one, and no recovery
-	Wiped            bool   // version 0.1.0 has founded the cluster by itself, and then found another one
+	Wiped            string // says which other cluster version 0.1.0 has found, after it had founded one by itself
 
 	// Rejoins is known from the settings: the removed member joins again by itself.
 	Rejoins bool
@@ -139,7 +139,7 @@ func (f Facts) Reason() Reason {
 		return Salvage
 	case f.Superseded != "":
 		return Recovered
-	case f.Wiped:
+	case f.Wiped != "":
 		return Wiped
 	case f.Blank:
 		return NoCluster

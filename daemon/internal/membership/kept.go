@@ -22,12 +22,11 @@ import (
 // datadir). That may be the last copy of acknowledged writes, so its fate depends on what is known
 // about the former member:
 //
-//	it never stored anything                     deleted at once, by package datadir
 //	it was corrupt, and this member repairs it   see deletion.go in package repair
 //	it followed this cluster until its removal   deleted when this member has caught up; see below
 //	otherwise                                    kept until an administrator deletes it
 //
-// The third case rests on a receipt. That is a random value which the leader commits to the ledger
+// The second case rests on a receipt. That is a random value which the leader commits to the ledger
 // just before it removes the member. The member notes the receipt in its own directory if it has
 // applied that entry, or if the leader that it follows sends it along with the dismissal. Either
 // way, the member's history is that of the cluster that made the receipt.

@@ -22,7 +22,7 @@
 //
 // The invariant: a failure or a crash leaves the old member or the new one, never a mixture. One
 // rename in step 7 decides which. If a directory without an old member has reached step 6, it does
-// not start until the restore is repeated, because it would found an empty cluster.
+// not start until the restore is repeated, because a bootstrap could found an empty cluster in it.
 //
 // The new cluster and its member have new IDs, so no member of the backup's cluster can take part
 // in it. Package splitbrain looks for those, and for other restores of the same cluster. Package

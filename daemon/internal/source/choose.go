@@ -122,7 +122,7 @@ func (r *restore) whyContestedBy(ctx context.Context, own history, other *candid
 	case descends:
 		return fmt.Sprintf("descends from cluster %016x, whose history this member has", own.cluster)
 	case !r.Member.hasInLineage(other.cluster):
-		// The member may be that of an abandoned restore, or an empty cluster that started on a lost disk.
+		// The member may be that of an abandoned restore, or a new cluster that was founded on a lost disk.
 		return "is neither this member's nor one of its ancestors"
 	case r.KeysOnly:
 		return ""

@@ -73,7 +73,7 @@ func (m *Member) readStore(ctx context.Context, path string) error {
 		return nil
 	}
 	m.Ancestors = summary.Ledger.Ancestors()
-	// On a new machine, the package has started an empty cluster. That says nothing about which
+	// An empty cluster, as after an init by mistake, says nothing about which
 	// history the user wants.
 	neverHadKeys := summary.Revision <= 1 && len(m.Ancestors) == 0
 	if neverHadKeys {

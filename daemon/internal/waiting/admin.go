@@ -54,7 +54,7 @@ func (a adminServer) Init(ctx context.Context, r *admin.InitRequest) (*admin.Ini
 	}
 	defer s.tasks.UnlockOwner()
 	if !r.ForceNewCluster {
-		if err := checkInit(ctx, s.tasks.Process); err != nil {
+		if err := checkInit(ctx, s.tasks.Process, s.facts); err != nil {
 			return nil, status.Error(codes.FailedPrecondition, err.Error())
 		}
 	}

@@ -29,15 +29,16 @@ const waysForward = "create one with cleatctl init, join one with the command th
 
 // Idle returns what a machine waits for whose settings have no token. refusal is that of
 // [FoundAtStart], or nil.
-func Idle(r lifecycle.Reason, refusal error) Why {
+func (s *Server) Idle(refusal error) Why {
 	switch {
 	case refusal != nil:
 		return Why{"this machine has no cluster, and has not created one", refusal.Error()}
-	case r == lifecycle.LoggedOut:
+	case s.reason == lifecycle.LoggedOut:
 		return Why{"this machine's agent is logged out, so it has no cluster", waysForward}
-	case r == lifecycle.Wiped:
-		return Why{"this machine has no cluster: it had founded one where another was expected", waysForward +
-			"; each moves its data to kept/, and cleatd recover --force-new-cluster serves that data instead"}
+	case s.reason == lifecycle.Wiped:
+		return Why{s.facts.Wiped, "join that cluster with the command that cleatctl invite prints there, " +
+			"or stop cleatd and restore its backup with cleatd restore; both move this machine's data to kept/, " +
+			"and cleatd recover --force-new-cluster serves that data instead"}
 	}
 	return Why{"this machine has no cluster", waysForward}
 }
@@ -45,16 +46,18 @@ func Idle(r lifecycle.Reason, refusal error) Why {
 // Search gets the machine into a cluster as its settings say, and then requests a restart. It reports
 // idle while they have no token. It retries until ctx is done, even after a refusal: an administrator
 // can then correct the cause, or give a command instead. Only a failure of the disk is an error.
-func (s *Server) Search(ctx context.Context, f lifecycle.Facts, idle Why) error {
+// foundsAlone is that of [join.Joiner.NewSearch].
+func (s *Server) Search(ctx context.Context, idle Why, foundsAlone bool) error {
 	p := s.tasks.Process
-	search := p.Joiner.NewSearch(f, func(ctx context.Context) error { return checkBackups(ctx, p) })
+	search := p.Joiner.NewSearch(s.facts, foundsAlone, func(ctx context.Context) error { return checkPast(ctx, p, s.facts) })
 	defer search.Close()
 	for {
 		settings, pause := p.Settings.Current(), retryInterval
 		err := s.Attempt(ctx, func(ctx context.Context) error {
 			outcome, err := search.Try(ctx)
 			switch {
-			case err == nil && outcome.Founds:
+			case outcome.Founds && ctx.Err() != nil: // a stop or an administrator has come first
+			case outcome.Founds:
 				s.restartAsFounder(outcome.Advertise, false)
 			case err == nil:
 				p.RequestRestart(process.Restart{Reason: "joining a cluster", Prepare: p.ReopenDataDir})
@@ -66,7 +69,7 @@ func (s *Server) Search(ctx context.Context, f lifecycle.Facts, idle Why) error 
 			case rpcerror.Unserved(err):
 				s.Report(Why{describe(err), "this machine keeps trying"})
 			default:
-				s.Report(Why{describe(err), "correct that and reload cleatd, or join with the command that cleatctl invite prints"})
+				s.Report(Why{describe(err), "correct that and restart cleatd, or join with the command that cleatctl invite prints"})
 				pause = refusedInterval
 			}
 			return nil

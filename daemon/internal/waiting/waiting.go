@@ -48,6 +48,7 @@ func (w Why) String() string { return w.What + ": " + w.Advice }
 // Server is one run of the role. It is safe for concurrent use.
 type Server struct {
 	tasks   *process.Tasks
+	facts   lifecycle.Facts
 	reason  lifecycle.Reason
 	version string
 	started time.Time
@@ -64,9 +65,14 @@ type Server struct {
 	loggedAt  time.Time
 }
 
-// New returns the server of a machine that waits for a reason of the state lifecycle.Waiting.
-func New(tasks *process.Tasks, r lifecycle.Reason, version string) *Server {
-	return &Server{tasks: tasks, reason: r, version: version, started: time.Now()}
+// New returns the server of a machine whose facts give the state lifecycle.Waiting.
+func New(tasks *process.Tasks, f lifecycle.Facts, version string) *Server {
+	return &Server{tasks: tasks, facts: f, reason: f.Reason(), version: version, started: time.Now()}
+}
+
+// NewForRepair returns the server of a machine whose member is corrupt.
+func NewForRepair(tasks *process.Tasks, version string) *Server {
+	return &Server{tasks: tasks, reason: lifecycle.Repairing, version: version, started: time.Now()}
 }
 
 // Serve serves the Unix socket, and returns at once. Report must have been called.

@@ -64,9 +64,6 @@ An encrypted snapshot needs --identity. Without it, only the hashes of an encryp
 are checked. The member keeps the identity in memory for this call, and records that it
 fits backup-recipients, which clears the warning in "cleatctl status".
 
-A cluster that has stored nothing has no backup. There the member tests the identity against
-backup-recipients, and writes, reads and deletes a small object in each target.
-
 Examples:
   cleatctl backup verify
   cleatctl backup verify --identity identity.txt`,

@@ -29,11 +29,12 @@ func initCommand() *cli.Command {
 		ArgsUsage: " ",
 		Description: `Run it once, on the first machine; it uses the Unix socket. The cluster gets a new ID,
 CA and cluster key. Other machines join it with the command that "cleatctl invite" prints.
-On a machine that has a member, the command changes nothing and exits with 0.
+On a machine whose member runs, the command changes nothing and exits with 0.
 
-It refuses if a backup target in the settings has a backup or cannot be listed, or if a
-cluster responds at an address in the setting "join". This machine may then have lost its
-disk, and should join that cluster, or restore its backup with "cleatd restore".
+It refuses if another cluster may be meant, as after the loss of a disk: if a backup target
+has a backup, if a cluster responds at an address in the setting "join", or if it cannot
+tell. Join that cluster then, or restore its backup with "cleatd restore". A machine with
+"join" and a token needs no init, and refuses it too.
 
 Examples:
   cleatctl init
@@ -45,7 +46,7 @@ Examples:
 			},
 			&cli.BoolFlag{
 				Name:  "force-new-cluster",
-				Usage: "Create the cluster despite backups or a cluster in \"join\"; --yes cannot replace it",
+				Usage: "Create the cluster even if another one may be meant; --yes cannot replace it",
 			},
 		},
 		Action: initCluster,
