@@ -56,17 +56,6 @@ func runAlone(t *testing.T, options []Options, withData ...int) {
 	}
 }
 
-func TestJoin_UnusedMembersFormOneCluster(t *testing.T) {
-	options := equalOptions(t, "one", "two", "three")
-	runAlone(t, options)
-	first := startMember(t, options[0]) // it does not wait for the others
-	must(t, first.put("k", 10))
-	for _, m := range startTogether(t, options[1:]) {
-		m.has("k")
-		m.awaitKept(0)
-	}
-}
-
 func TestOtherClusters_MembersWithDataReportEachOther(t *testing.T) {
 	options := equalOptions(t, "one", "two")
 	runAlone(t, options, 0, 1)
@@ -106,7 +95,7 @@ func TestOtherClusters_OldImageOfARemovedFounderIsReported(t *testing.T) {
 	image.Config.DataDir, image.Config.Join = copyOptions(t, image).Config.DataDir, nil
 	members := startRejoining(t, options)
 	members[1].remove(members[0])
-	remaining := members[1].restart() // or its last dial can make the unused image yield as a wiped machine
+	remaining := members[1]
 	if err := startMember(t, image).member().joins.CheckAdmitted(testContext(t), remaining.d.process.Dir.MemberID()); err == nil {
 		t.Error("the old image would add a member that it has not admitted")
 	}

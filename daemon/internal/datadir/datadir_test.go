@@ -77,7 +77,7 @@ func TestDataDir_RefusesWhatDoesNotMatch(t *testing.T) {
 
 func TestDataDir_UnlockedAfterRefusal(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "data")
-	if err := mustOpenDir(t, path).Close(); err != nil {
+	if err := mustFound(t, path).Close(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Open(path, "boltdb"); err == nil {
@@ -112,7 +112,7 @@ func TestDataDir_MoveAsideContinuesAfterACrash(t *testing.T) {
 	parts := []string{"state", "raft", "pki", "member.json"}
 	for done := range len(parts) + 1 {
 		path := t.TempDir()
-		old := mustOpenDir(t, path)
+		old := mustFound(t, path)
 		for _, dir := range []string{"state", "raft", "pki", "joining/pki", movingDir} {
 			mkdir(t, filepath.Join(path, dir))
 		}
