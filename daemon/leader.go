@@ -21,6 +21,7 @@ func (m *member) lead(ctx context.Context, term uint64) error {
 	g.Go(func() error { return m.clock.collectExpired(ctx) })
 	g.Go(func() error { return m.members.CompleteChanges(ctx, term) })
 	g.Go(func() error { return m.members.ExchangeVoters(ctx, term) })
+	g.Go(func() error { return m.members.AbandonRemovals(ctx) })
 	g.Go(func() error { return m.members.RaiseFormat(ctx) })
 	g.Go(func() error { return m.clock.recordTimes(ctx, term) })
 	g.Go(func() error { return m.divergence.Run(ctx) })

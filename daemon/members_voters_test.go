@@ -270,3 +270,12 @@ func TestMemberRemoval_RefusedIfTheQuorumWouldNeedTheHolderOfTheTurn(t *testing.
 	one.awaitHolder(0)
 	one.remove(other)
 }
+
+func TestMemberRemoval_InterruptedOneDoesNotBlockTurnsForEver(t *testing.T) {
+	members := startThreeWith(t, func(o *Options) { o.Config.ElectionTimeout = 250 * time.Millisecond })
+	one := members[0]
+	must(t, markLeaving(testContext(t), one.member().node, members[2].d.process.Dir.MemberID()))
+	one.awaitObstacle("three is being removed")
+	one.takeTurn()
+	one.awaitRoles("one three two |")
+}

@@ -129,7 +129,7 @@ func ledgerKey(member uint64) []byte { return []byte(hexid.Padded(member)) }
 // ExchangeVoters removes silent members and finishes successions, while this member leads in term.
 // It never fails.
 func (s *Service) ExchangeVoters(ctx context.Context, term uint64) error {
-	var counts silences
+	var counts streaks
 	for previous := time.Now(); ; {
 		began, round := time.Now(), time.After(s.Settings.Config().ElectionTimeout)
 		var silent []uint64
@@ -151,7 +151,7 @@ func (s *Service) ExchangeVoters(ctx context.Context, term uint64) error {
 }
 
 // removeOneSilent removes a member that has been silent for long enough, if the conditions hold.
-func (s *Service) removeOneSilent(ctx context.Context, term uint64, counts silences, since time.Time) error {
+func (s *Service) removeOneSilent(ctx context.Context, term uint64, counts streaks, since time.Time) error {
 	for _, id := range slices.Sorted(maps.Keys(counts)) {
 		limit := standbyLostAfter
 		if s.votes(id) {
@@ -317,10 +317,10 @@ func (s *Service) withdrawals() (commands [][]byte) {
 		deletion := state.Op{Bucket: successionBucket, Key: []byte(successionKey), If: state.Equals, Old: next.raw}
 		commands = append(commands, state.LedgerCommand(time.Now(), []state.Op{deletion}))
 	}
-	for _, record := range s.Machine.Members() {
-		if record.Leaving && slices.Contains(s.MemberIDs(), record.ID) && WasExchanged(s.Machine, record.ID) {
+	for _, id := range s.markedMembers() {
+		if WasExchanged(s.Machine, id) {
 			const leaving = false
-			commands = append(commands, state.MemberLeaveCommand(cluster.Root, record.ID, leaving))
+			commands = append(commands, state.MemberLeaveCommand(cluster.Root, id, leaving))
 		}
 	}
 	return commands

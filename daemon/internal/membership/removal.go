@@ -17,6 +17,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -40,7 +41,8 @@ import (
 // With the setting voters, a standby may be promoted before step 1; see exchange.go.
 //
 // If the leader stops after step 3, the next one finds a marked record whose member is not in the
-// configuration, and deletes it (finishRemovals).
+// configuration, and deletes it (finishRemovals). If it stops before, the request has failed, and the
+// mark is taken back after a while (AbandonRemovals).
 //
 // The invariant: a member is dismissed only after its removal from the configuration is committed.
 // A dismissed member does not start again. If raft still counted it as a voter, a cluster of two
@@ -273,6 +275,37 @@ func (s *Service) dismiss(ctx context.Context, m raft.Member, receipt []byte) {
 	if err != nil {
 		s.Logger.Info("cannot inform the removed member", "member", hexid.Padded(m.ID), "cause", err)
 	}
+}
+
+// AbandonRemovals takes back the marks of removals that were interrupted before step 3, while this
+// member leads. Nobody counts on a marked voter, so one that stayed marked would keep the others from
+// their maintenance turns. It waits LostAfter election timeouts, because a former leader may still
+// forward step 3, and the mark is what lets this one finish that. It never fails.
+func (s *Service) AbandonRemovals(ctx context.Context) error {
+	var marked streaks
+	for backoff.Sleep(ctx, s.Settings.Config().ElectionTimeout) == nil {
+		if !s.removalLock.TryLock() {
+			continue // a removal is in progress
+		}
+		marked = marked.after(s.markedMembers())
+		for _, id := range s.markedMembers() {
+			if marked.lasts(id, LostAfter) {
+				_ = s.unmarkLeaving(ctx, id) // the next round repeats it
+			}
+		}
+		s.removalLock.Unlock()
+	}
+	return nil
+}
+
+// markedMembers returns the members that are marked as leaving, and still in raft's configuration.
+func (s *Service) markedMembers() (ids []uint64) {
+	for _, record := range s.Machine.Members() {
+		if record.Leaving && slices.Contains(s.MemberIDs(), record.ID) {
+			ids = append(ids, record.ID)
+		}
+	}
+	return ids
 }
 
 // markLeaving records that a member's removal has begun.

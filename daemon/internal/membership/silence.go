@@ -12,22 +12,23 @@ import (
 	"github.com/cleatd/cleat/raft"
 )
 
-// silences counts for each member the consecutive rounds in which it was silent. A round lasts at
-// least one election timeout. The counts belong to one leadership, and to one goroutine.
-type silences map[uint64]int
+// streaks counts for each member the consecutive rounds in which something held, such as that it was
+// silent. A round lasts at least one election timeout. The counts belong to one leadership, and to
+// one goroutine.
+type streaks map[uint64]int
 
-// after returns the counts after a round in which these members were silent.
-func (c silences) after(silent []uint64) silences {
-	next := silences{}
-	for _, id := range silent {
+// after returns the counts after a round in which it held for these members.
+func (c streaks) after(members []uint64) streaks {
+	next := streaks{}
+	for _, id := range members {
 		next[id] = c[id] + 1
 	}
 	return next
 }
 
-// lasts reports whether a member has been silent for so many election timeouts. The first round
+// lasts reports whether it has held for a member for so many election timeouts. The first round
 // only marks the beginning.
-func (c silences) lasts(id uint64, timeouts int) bool { return c[id] > timeouts }
+func (c streaks) lasts(id uint64, timeouts int) bool { return c[id] > timeouts }
 
 // silentMembers returns the members that may be exchanged and are silent. since is when the previous
 // round began.

@@ -5,7 +5,7 @@ package membership
 import "testing"
 
 func TestSilence_BeginsAgainAfterOneSignOfLife(t *testing.T) {
-	var counts silences
+	var counts streaks
 	for round := range LostAfter + 1 {
 		if counts.lasts(1, LostAfter) {
 			t.Fatalf("lost after %d rounds", round)
