@@ -69,7 +69,8 @@ func unfitness(m *admin.MemberStatus, q admin.Quorum, leaving bool) string {
 }
 
 // expectedVoters describes the members that are to vote, and lack the data for that. A learner
-// that has caught up is left out: if it is not promoted at once, it may never be.
+// that has caught up counts only if a seat is free, as between the two steps of an exchange.
+// Otherwise it may never be promoted.
 func expectedVoters(s *admin.StatusResponse, inRepair []state.Member) (causes []string) {
 	for _, m := range inRepair {
 		causes = append(causes, m.Name+" is being repaired")
@@ -79,8 +80,12 @@ func expectedVoters(s *admin.StatusResponse, inRepair []state.Member) (causes []
 			continue
 		}
 		own := m.GetStatus()
-		if own.GetRaft().GetCatchingUp() || !own.CanCommit(s.NewestLagReport()) {
+		switch {
+		case s.IsFull():
+		case own.GetRaft().GetCatchingUp() || !own.CanCommit(s.NewestLagReport()):
 			causes = append(causes, nameOf(m)+" has joined and has not caught up")
+		case s.Seats() >= admin.FewestWithSpare:
+			causes = append(causes, nameOf(m)+" is about to become a voter")
 		}
 	}
 	return causes

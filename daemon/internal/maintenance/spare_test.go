@@ -75,3 +75,13 @@ func TestSpare_NeedsAQuorumOfTheOtherVoters(t *testing.T) {
 		}
 	}
 }
+
+func TestSpare_WaitsForTheSecondStepOfAnExchange(t *testing.T) {
+	for seats, want := range map[int64]string{2: "", 3: "the quorum needs this member while c is about to become a voter"} {
+		s, registry, inRepair := clusterOf("up up standby")
+		s.Voters = seats
+		if got := whyNeeded(s, registry, inRepair); got != want {
+			t.Errorf("with voters = %d: got %q, want %q", seats, got, want)
+		}
+	}
+}
