@@ -85,12 +85,7 @@ func (m *testMember) logOutAgent() {
 	m.t.Helper()
 	_, err := m.adminClient().LogOutAgent(testContext(m.t), new(admin.LogOutAgentRequest))
 	must(m.t, err)
-	m.awaitStatus(func(s *admin.StatusResponse) error {
-		if s.Waiting == nil {
-			return errors.New("it is logged in")
-		}
-		return nil
-	})
+	m.awaitWaiting("logged out")
 }
 
 // awaitValue waits until the client, which may have to connect again, reads k.

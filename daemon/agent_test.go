@@ -73,12 +73,7 @@ func TestAgent_OpensItsSocketToAll(t *testing.T) {
 	if _, err := two.adminClient().LogOutAgent(testContext(t), new(admin.LogOutAgentRequest)); err != nil {
 		t.Fatal(err)
 	}
-	two.awaitStatus(func(s *admin.StatusResponse) error {
-		if s.Agent != nil {
-			return errors.New("it is an agent")
-		}
-		return nil
-	})
+	two.awaitWaiting("logged out")
 	if mode := socketMode(t, o); mode != memberSocketMode {
 		t.Errorf("mode %o after the logout", mode)
 	}

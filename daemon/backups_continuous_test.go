@@ -247,7 +247,7 @@ func stoppedLoneFollower(t *testing.T) (Options, age.Identity) {
 	leader, o := startMember(t, advertisedOptions(t, "one")), advertisedOptions(t, "two")
 	continuously(&o, t.TempDir())
 	_, o.Config.BackupRecipients = newRecipient()
-	follower := startMember(t, o)
+	follower := startMember(t, withoutCluster(o))
 	follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
 	follower.awaitArchived()
 	must(t, follower.shutdown())

@@ -100,6 +100,7 @@ func TestRecipients_ChangeOnlyWhenTheVotersWithTheSettingAgree(t *testing.T) {
 		o := advertisedOptions(t, name)
 		continuously(&o, to)
 		o.Config.BackupRecipients = [][]string{old, old, nil}[i]
+		o.InitIfEmpty = i == 0
 		members = append(members, beginReloading(t, o))
 		if i > 0 {
 			members[i].join(members[0].invite(&admin.InviteRequest{}))
@@ -211,7 +212,7 @@ func TestRecipients_ALearnerWithOthersSavesItsLastWritesForTheClusters(t *testin
 	o = advertisedOptions(t, "two")
 	saveOnlyAtStops(t, &o, to)
 	_, o.Config.BackupRecipients = newRecipient()
-	follower := startMember(t, o)
+	follower := startMember(t, withoutCluster(o))
 	follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
 	follower.awaitWrite()
 	acknowledged := follower.member().store.Revision()

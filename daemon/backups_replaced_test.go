@@ -100,7 +100,7 @@ func (r *replacement) takeImage(learner Options) (last uint64) {
 	r.image = filepath.Join(shortDir(t), "image")
 	r.voter = r.options("one")
 	r.leader = startMember(t, r.voter)
-	r.learner = beginReloading(t, learner)
+	r.learner = beginReloading(t, withoutCluster(learner))
 	r.learner.join(r.leader.invite(&admin.InviteRequest{Learner: true}))
 	r.learner.awaitArchived()
 	last = r.learner.member().node.Status().Last

@@ -71,7 +71,7 @@ func TestCheck_FirstStart(t *testing.T) {
 		want  string
 	}{
 		"nothing":                          {flags: map[string]string{"data-dir": empty}},
-		"a join without a token":           {flags: map[string]string{"data-dir": empty, "join": "a:1"}, want: "if it has lost its data"},
+		"a join without a token":           {flags: map[string]string{"data-dir": empty, "join": "a:1"}},
 		"a missing token file":             {flags: map[string]string{"data-dir": empty, "join": "a:1", "token-file": "/none"}, want: "/none"},
 		"a missing cluster token":          {flags: map[string]string{"data-dir": empty, "cluster-token-file": "/none"}, want: "/none"},
 		"a cluster token of /dev/null":     {flags: map[string]string{"data-dir": empty, "join": "a:1", "cluster-token-file": "/dev/null"}, want: "openssl rand"},

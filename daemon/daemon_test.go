@@ -120,18 +120,13 @@ func startMachine(t *testing.T, o Options) (_ *testMember, joins bool) {
 // awaitAdmission waits until the machine is a member or an agent.
 func (m *testMember) awaitAdmission() {
 	m.t.Helper()
-	m.awaitStatus(func(s *admin.StatusResponse) error {
-		if s.Waiting != nil {
-			return errors.New(s.Waiting.What)
-		}
-		return nil
-	})
+	m.awaitStatus(func(*admin.StatusResponse) error { return nil })
 }
 
 // awaitWaiting waits until the machine's reason to wait has all parts.
 func (m *testMember) awaitWaiting(parts ...string) {
 	m.t.Helper()
-	m.awaitStatus(func(s *admin.StatusResponse) error {
+	m.awaitAnyStatus(func(s *admin.StatusResponse) error {
 		why := s.GetWaiting().GetWhat() + ": " + s.GetWaiting().GetAdvice()
 		if slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(why, part) }) {
 			return fmt.Errorf("it says %q, want %q", why, parts)
@@ -312,8 +307,19 @@ func (m *testMember) joinWith(r *admin.JoinRequest) uint64 {
 	return joined.MemberId
 }
 
-// awaitStatus waits until the member's status has no error by fits.
+// awaitStatus waits until the machine is a member or an agent, and its status has no error by fits.
 func (m *testMember) awaitStatus(fits func(*admin.StatusResponse) error) {
+	m.t.Helper()
+	m.awaitAnyStatus(func(s *admin.StatusResponse) error {
+		if s.Waiting != nil {
+			return errors.New(s.Waiting.What)
+		}
+		return fits(s)
+	})
+}
+
+// awaitAnyStatus is awaitStatus for a machine that may be waiting.
+func (m *testMember) awaitAnyStatus(fits func(*admin.StatusResponse) error) {
 	m.t.Helper()
 	calls, ctx := m.adminClient(), testContext(m.t)
 	for {
@@ -336,7 +342,7 @@ func (m *testMember) awaitStatus(fits func(*admin.StatusResponse) error) {
 func (m *testMember) awaitVoter() {
 	m.t.Helper()
 	m.awaitStatus(func(s *admin.StatusResponse) error {
-		if s.Raft == nil || s.Raft.Learner {
+		if s.Raft.Learner {
 			return errors.New("it does not vote yet")
 		}
 		return nil

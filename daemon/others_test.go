@@ -30,7 +30,7 @@ import (
 func (m *testMember) awaitFinding(grade doctor.Grade, text string) {
 	m.t.Helper()
 	calls := m.adminClient()
-	m.awaitStatus(func(*admin.StatusResponse) error {
+	m.awaitAnyStatus(func(*admin.StatusResponse) error {
 		s, err := calls.Status(testContext(m.t), &admin.StatusRequest{Members: true})
 		if err != nil {
 			return err

@@ -36,7 +36,7 @@ func TestRecover_RefusesWhileACorruptMemberHasANewerLog(t *testing.T) {
 	must(t, c.members[0].shutdown())
 	c.corrupt(1)
 	c.start(1).awaitWaiting("no other member responds")
-	_, refusal := c.members[1].adminClient().Status(testContext(t), new(admin.StatusRequest))
+	_, refusal := c.members[1].adminClient().Invite(testContext(t), new(admin.InviteRequest))
 	if got := reason.Attached(refusal); got != reason.MemberCorrupt {
 		t.Errorf("%v has the reason %q", refusal, got)
 	}
