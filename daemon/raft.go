@@ -66,7 +66,14 @@ func (m *member) openRaft() error {
 	if err != nil && !m.state.Salvages() { // a salvage has applied all that it will
 		return m.Advisor().OnDataDir(err)
 	}
-	m.machine.ForgetLogins(end.Term, end.Index)
+	machine := m.machine
+	err = m.UnlessFatal(func() error { // the replay holds the machine's lock, forever if the store fails
+		machine.ForgetLogins(end.Term, end.Index)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
 	m.incarnations.StartAt(m.node.Status())
 	m.assemble()
 	if err := m.Dir.NoteStart(); err != nil && !datadir.IsDiskFull(err) {
