@@ -64,6 +64,14 @@ func Check(path string, environ []string, flags map[string]string) (settings.Con
 	return c, found.ErrorOrNil()
 }
 
+// LacksToken reports whether a machine has no cluster, and the setting join without a token for it.
+// That is valid, but unattended machines would wait forever.
+func LacksToken(c *settings.Config) bool {
+	facts, _ := datadir.Inspect(c.DataDir, c.RaftLog) // Check reports the errors
+	to, err := credential.ReadJoin(c)
+	return facts.State() == lifecycle.Waiting && err == nil && len(to.Addresses) > 0 && !to.HasToken()
+}
+
 // checkMember returns the errors, some of them nil, for which a member refuses valid
 // settings on this machine. Check, the start and a reload all call it.
 func checkMember(c *settings.Config) []error {

@@ -223,7 +223,7 @@ func alertOnWipedMachine(t *testing.T, p *monitoring) {
 	o := withoutCluster(p.targets[2].restartOptions())
 	must(t, p.targets[2].shutdown(), os.RemoveAll(o.Config.DataDir))
 	p.targets[2] = startMember(t, o)
-	p.expect("has no cluster", "CleatMemberFault", "CleatQuorumAtRisk")
+	p.expect("has no cluster", "CleatMemberFault", "CleatMemberUnreachable", "CleatQuorumAtRisk")
 }
 
 func alertOnSecondCluster(t *testing.T, p *monitoring) {

@@ -31,6 +31,9 @@ type faultAlert struct {
 // in real members. A notice needs no row: ownFaults exports it, and CleatMemberFault fires.
 var faultAlerts = []faultAlert{
 	{"Advise", 1, "accepts no more writes", "CleatNoLeader"},
+	{"Advise", 1, "this machine has no cluster", "CleatMemberFault"},
+	{"Advise", 0, "is logged out", "CleatAgentFault"}, // the same use, as the next
+	{"Advise", 0, "waiting for its repair", "CleatMemberCorrupt CleatRepairUnfinished"},
 	{"outage", 1, "accepts no more writes", "CleatNoLeader"},
 	{"outage", 1, "has no leader", "CleatNoLeader"},
 	{"otherClusters", 5, "a second cluster", "CleatSecondCluster"},
@@ -52,7 +55,6 @@ var faultAlerts = []faultAlert{
 	{"certificate", 1, "was not renewed in time", "CleatCertificateExpires"},
 	{"caCertificates", 1, "certificate is valid only from", "CleatCertificateNotYetValid"},
 	{"caCertificates", 1, "certificate expired on", "CleatCertificateExpires"},
-	{"adviseAgent", 1, "is logged out", "CleatAgentFault"},
 	{"adviseAgent", 1, "is not connected", "CleatAgentFault"},
 	{"adviseAgent", 1, "the agent reaches has a quorum", "CleatAgentFault"},
 	{"adviseAgent", 2, "certificate for user", "CleatAgentFault"}, // it has expired or is refused

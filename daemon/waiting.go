@@ -8,6 +8,8 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
@@ -49,10 +51,11 @@ func (d *Daemon) startWaiting(ctx context.Context, facts lifecycle.Facts, refusa
 		} else {
 			w.server.Announce(idle)
 		}
+		faults := w.server.Faults()
 		if facts.LoggedOut || to.AgentToken != "" { // agents have an alert of their own
-			w.Registry.MustRegister(newAgentFaults(func() int { return 1 }))
+			faults = newAgentFaults(func() int { return 1 })
 		}
-		w.serve(run)
+		w.serve(run, faults)
 		w.server.RefuseAt(run, listen.Client)
 		w.Supervise(run, "join a cluster", func(ctx context.Context) error {
 			return w.server.Search(ctx, idle, w.initIfEmpty)
@@ -95,7 +98,7 @@ func (d *Daemon) startRepair(ctx context.Context, cause error) error {
 	w.server = waiting.NewForRepair(w.Tasks, w.version)
 	w.standIn = standin.New(run, w.Tasks, w.server)
 	serve := func() error {
-		w.serve(run)
+		w.serve(run, w.server.Faults())
 		w.standIn.Serve(run)
 		return nil
 	}
@@ -107,7 +110,8 @@ func (d *Daemon) startRepair(ctx context.Context, cause error) error {
 	})
 }
 
-func (w *waitingRole) serve(run context.Context) {
+func (w *waitingRole) serve(run context.Context, faults prometheus.Collector) {
+	w.Registry.MustRegister(faults)
 	w.server.Serve(run)
 	w.server.RefuseAt(run, listen.CA)
 	w.serveNamed(listen.Metrics)

@@ -21,7 +21,7 @@ func activate(t *testing.T, dir, names string, listen ...string) *process {
 	if _, err := exec.LookPath("systemd-socket-activate"); err != nil && os.Geteuid() != 0 {
 		t.Skip("there is no systemd-socket-activate: apt-get install systemd") // as root `make test-all` has installed it
 	}
-	args := []string{"--fdname=" + names, "--setenv=CLEAT_TEST_MAIN"}
+	args := []string{"--fdname=" + names, "--setenv=CLEAT_TEST_MAIN", "--setenv=CLEATD_INIT_IF_EMPTY"}
 	for _, l := range listen {
 		args = append(args, "-l", l)
 	}

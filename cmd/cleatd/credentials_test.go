@@ -67,7 +67,8 @@ func TestCheck_FindsTheCredentialsOfTheService(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c.files["etc/cleat/cleatd.toml"] = ""
 			c.files["etc/cleat/conf.d/a.toml"] = "data-dir = '/run/data'\nadvertise = '127.0.0.1'\njoin = '127.0.0.1:2380'\n"
-			if got := runOnMachine(t, c.files, c.command); !strings.Contains(got, c.want) {
+			got := runOnMachine(t, c.files, c.command)
+			if !strings.Contains(got, c.want) || c.want != missing && strings.Contains(got, missing) {
 				t.Errorf("want %q in\n%s", c.want, got)
 			}
 		})

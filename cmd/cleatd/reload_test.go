@@ -207,11 +207,11 @@ func TestStart_CanBeStoppedWhileItWaits(t *testing.T) {
 	two := start(t, filepath.Join(dir, "two"), []string{
 		"NOTIFY_SOCKET=" + filepath.Join(dir, "notify"), "CREDENTIALS_DIRECTORY=" + dir,
 	})
-	two.await(`cannot join the cluster.*join=127.0.0.1:1`)
+	two.await(`cannot join the cluster at 127.0.0.1:1`)
 	if err := two.cmd.Process.Signal(syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
-	notified.await("EXTEND_TIMEOUT_USEC=30000000\nSTATUS=starting: waiting for 127.0.0.1:1 to admit this machine: ")
+	notified.await("STATUS=waiting: cannot join the cluster at 127.0.0.1:1: ")
 	if code := two.end(syscall.SIGTERM); code != 0 {
 		t.Errorf("exit code %d", code)
 	}

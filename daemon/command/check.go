@@ -64,15 +64,20 @@ func check(c *cli.Context) error {
 	for _, file := range settings.MisnamedFiles(c.String("config")) {
 		fmt.Fprintf(os.Stderr, "%s%s is not read; if it has settings, give it a name that ends in .toml\n", warningPrefix, file)
 	}
+	lacksToken := daemon.LacksToken(&config)
+	switch {
+	case denied != nil && (err != nil || lacksToken): // only then, because most configurations need no credential
+		fmt.Fprintf(os.Stderr, "%sthe service's credentials were not checked (%v); run the command as root\n", warningPrefix, denied)
+	case lacksToken:
+		fmt.Fprintln(os.Stderr, warningPrefix+"this machine has no token to use at the addresses in join; "+
+			"set cluster-token-file or token-file, or it waits for cleatctl init or cleatctl join")
+	}
 	var problems settings.Problems
 	if !errors.As(err, &problems) {
 		if err != nil {
 			return err
 		}
 		return printValid(c, config)
-	}
-	if denied != nil { // only now, because most configurations need no credential
-		fmt.Fprintf(os.Stderr, "%sthe service's credentials were not checked (%v); run the command as root\n", warningPrefix, denied)
 	}
 	for _, p := range problems[:len(problems)-1] {
 		fmt.Fprintf(os.Stderr, "cleatd: %v\n", p)

@@ -3,7 +3,6 @@
 package command
 
 import (
-	"context"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -63,40 +62,5 @@ func TestEtcdVariables_AreLoggedWithoutTheirValues(t *testing.T) {
 	logEtcdVariables(log, []string{"ETCD_NAME=a", "ETCD_DISCOVERY_PASSWORD=hunter2"})
 	if got := output.String(); !strings.Contains(got, "CLEATD_NAME") || !strings.Contains(got, "ETCD_DISCOVERY_PASSWORD") || strings.Contains(got, "hunter2") {
 		t.Errorf("logged %s", got)
-	}
-}
-
-func TestEtcdVariables_RefuseOnlyAFirstStartWithoutJoin(t *testing.T) {
-	t.Setenv("ETCD_INITIAL_CLUSTER_STATE", "existing")
-	const refusal = "ETCD_INITIAL_CLUSTER_STATE says that this machine belongs to a cluster"
-	dir := filepath.Join(t.TempDir(), "data")
-	flags := []string{"--data-dir", dir, "--socket", dir + "/s", "--listen-client", "127.0.0.1:0"}
-	check := func(more ...string) string {
-		_, stderr := run(slices.Concat([]string{"check"}, flags, more)...)
-		return stderr
-	}
-
-	canceled, cancel := context.WithCancel(t.Context())
-	cancel() // a member that starts in spite of the variable stops at once
-	if err := (Build{}).App().RunContext(canceled, append([]string{"cleatd"}, flags...)); err == nil || !strings.Contains(err.Error(), refusal) {
-		t.Errorf("first start: %v", err)
-	}
-	if _, err := os.Stat(dir); err == nil {
-		t.Error("the refused start has created the data directory")
-	}
-	if got := check(); !strings.Contains(got, refusal) {
-		t.Errorf("check before the first start: %s", got)
-	}
-	if got := check("--join", "127.0.0.1:1"); strings.Contains(got, refusal) {
-		t.Errorf("with join: %s", got)
-	}
-	if err := os.MkdirAll(filepath.Join(dir, "state"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(filepath.Join(dir, "member.json"), []byte(`{"format": 1, "cluster_id": "1", "member_id": "2", "raft_log": "wal"}`), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if got := check(); got != "" {
-		t.Errorf("a member that has run: %s", got)
 	}
 }

@@ -52,6 +52,9 @@ func TestOfflineCommands_NameCleatctlWhileTheMemberRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer dir.Close()
+	if err := dir.Found(datadir.Founding{RaftLog: settings.Default().RaftLog}); err != nil {
+		t.Fatal(err)
+	}
 	for _, line := range []string{"recover", "recover --force-new-cluster", "join --token x --discard 127.0.0.1"} {
 		args := append(strings.Fields(line), "--data-dir", path)
 		if code, stderr := run(args...); code == 0 || !strings.Contains(stderr, "use cleatctl "+args[0]+" instead") {

@@ -77,13 +77,17 @@ func NewForRepair(tasks *process.Tasks, version string) *Server {
 
 // Serve serves the Unix socket, and returns at once. Report must have been called.
 func (s *Server) Serve(run context.Context) {
-	faults := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "cleat_faults", Help: FaultsHelp}, []string{"check"})
-	faults.WithLabelValues(s.check()).Set(1)
-	s.tasks.Registry.MustRegister(faults)
 	s.serveSocket(run)
 	s.tasks.Supervise(run, "status", func(ctx context.Context) error {
 		return s.tasks.Systemd.ReportStatus(ctx, s.StatusText)
 	})
+}
+
+// Faults returns the metric cleat_faults, with the waiting as its one fault.
+func (s *Server) Faults() prometheus.Collector {
+	faults := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "cleat_faults", Help: FaultsHelp}, []string{"check"})
+	faults.WithLabelValues(s.check()).Set(1)
+	return faults
 }
 
 // FaultsHelp describes the metric cleat_faults, which members have too.

@@ -13,13 +13,10 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
 	"github.com/cleatd/cleat/ctl/internal/ctltest"
 	"github.com/cleatd/cleat/ctl/internal/failure"
-	"github.com/cleatd/cleat/internal/reason"
 )
 
 func TestDoctor_WorksWhileTheMemberIsDown(t *testing.T) {
@@ -62,13 +59,14 @@ echo '{"data-dir":"/nowhere"}'
 type corruptMember struct{ ctltest.Admin }
 
 func (*corruptMember) Status(context.Context, *admin.StatusRequest) (*admin.StatusResponse, error) {
-	return nil, reason.Error(codes.FailedPrecondition, reason.MemberCorrupt, "it waits for a repair")
+	why := &admin.Notice{Check: "repair", What: "it waits for a repair", Advice: "start the others", Fault: true}
+	return &admin.StatusResponse{Waiting: why}, nil
 }
 
 func TestDoctor_RepeatsTheMessageOfACorruptMember(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	_, stdout, _ := ctltest.Run(t, "doctor", "--socket", ctltest.Serve(t, new(corruptMember)))
-	if !strings.Contains(stdout, "\nfault    member         it waits for a repair\n") {
+	if !strings.Contains(stdout, "\nfault    repair         it waits for a repair: start the others\n") {
 		t.Error(stdout)
 	}
 }
