@@ -3098,7 +3098,10 @@ type StatusResponse struct {
 	// waiting is set if this machine serves no data: it has no cluster yet, or its
 	// member waits for a repair. It has the reason and the next step. The IDs and
 	// all fields about raft and data are then missing.
-	Waiting       *Notice `protobuf:"bytes,43,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	Waiting *Notice `protobuf:"bytes,43,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// joins_by_itself is set with waiting if the machine may become a member at any
+	// moment, without a command: by a token in its settings, a rejoin or a repair.
+	JoinsByItself bool `protobuf:"varint,44,opt,name=joins_by_itself,json=joinsByItself,proto3" json:"joins_by_itself,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3383,6 +3386,13 @@ func (x *StatusResponse) GetWaiting() *Notice {
 		return x.Waiting
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetJoinsByItself() bool {
+	if x != nil {
+		return x.JoinsByItself
+	}
+	return false
 }
 
 // DataFormat tells whether a downgrade is still possible. The cluster upgrades its format
@@ -4508,6 +4518,7 @@ type MemberStatus struct {
 	Learner        bool                   `protobuf:"varint,3,opt,name=learner,proto3" json:"learner,omitempty"`                                       // a learner now
 	Announced      bool                   `protobuf:"varint,4,opt,name=announced,proto3" json:"announced,omitempty"`                                   // added but not joined yet
 	LearnerForGood bool                   `protobuf:"varint,9,opt,name=learner_for_good,json=learnerForGood,proto3" json:"learner_for_good,omitempty"` // a permanent learner
+	Leaving        bool                   `protobuf:"varint,12,opt,name=leaving,proto3" json:"leaving,omitempty"`                                      // its removal has begun
 	Address        string                 `protobuf:"bytes,10,opt,name=address,proto3" json:"address,omitempty"`                                       // of its peer listener; empty if unknown
 	// status is missing if the member did not answer; unreached says why.
 	Status    *StatusResponse `protobuf:"bytes,5,opt,name=status,proto3" json:"status,omitempty"`
@@ -4584,6 +4595,13 @@ func (x *MemberStatus) GetAnnounced() bool {
 func (x *MemberStatus) GetLearnerForGood() bool {
 	if x != nil {
 		return x.LearnerForGood
+	}
+	return false
+}
+
+func (x *MemberStatus) GetLeaving() bool {
+	if x != nil {
+		return x.Leaving
 	}
 	return false
 }
@@ -7810,7 +7828,7 @@ const file_admin_proto_rawDesc = "" +
 	"\alearner\x18\x05 \x01(\bR\alearner\"C\n" +
 	"\rStatusRequest\x12\x18\n" +
 	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
-	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xaa\f\n" +
+	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xd2\f\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -7854,7 +7872,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x05agent\x18( \x01(\v2\x15.cleat.admin.v1.AgentR\x05agent\x12(\n" +
 	"\x04turn\x18) \x01(\v2\x14.cleat.admin.v1.TurnR\x04turn\x12\x16\n" +
 	"\x06voters\x18* \x01(\x03R\x06voters\x120\n" +
-	"\awaiting\x18+ \x01(\v2\x16.cleat.admin.v1.NoticeR\awaiting\"|\n" +
+	"\awaiting\x18+ \x01(\v2\x16.cleat.admin.v1.NoticeR\awaiting\x12&\n" +
+	"\x0fjoins_by_itself\x18, \x01(\bR\rjoinsByItself\"|\n" +
 	"\n" +
 	"DataFormat\x12\x18\n" +
 	"\acurrent\x18\x01 \x01(\rR\acurrent\x12\x12\n" +
@@ -7941,13 +7960,14 @@ const file_admin_proto_rawDesc = "" +
 	" \x01(\tR\rproblemReason\"6\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x03R\x03pid\x12\x19\n" +
-	"\bdata_dir\x18\x02 \x01(\tR\adataDir\"\xa8\x03\n" +
+	"\bdata_dir\x18\x02 \x01(\tR\adataDir\"\xc2\x03\n" +
 	"\fMemberStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\alearner\x18\x03 \x01(\bR\alearner\x12\x1c\n" +
 	"\tannounced\x18\x04 \x01(\bR\tannounced\x12(\n" +
 	"\x10learner_for_good\x18\t \x01(\bR\x0elearnerForGood\x12\x18\n" +
+	"\aleaving\x18\f \x01(\bR\aleaving\x12\x18\n" +
 	"\aaddress\x18\n" +
 	" \x01(\tR\aaddress\x126\n" +
 	"\x06status\x18\x05 \x01(\v2\x1e.cleat.admin.v1.StatusResponseR\x06status\x12\x1c\n" +

@@ -25,9 +25,10 @@ const (
 )
 
 type CheckTurnRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	IntendedVoters int64                  `protobuf:"varint,1,opt,name=intended_voters,json=intendedVoters,proto3" json:"intended_voters,omitempty"` // that of the last CheckTurnResponse in this wait, or 0
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CheckTurnRequest) Reset() {
@@ -60,6 +61,13 @@ func (*CheckTurnRequest) Descriptor() ([]byte, []int) {
 	return file_maintenance_proto_rawDescGZIP(), []int{0}
 }
 
+func (x *CheckTurnRequest) GetIntendedVoters() int64 {
+	if x != nil {
+		return x.IntendedVoters
+	}
+	return 0
+}
+
 type CheckTurnResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Obstacle string                 `protobuf:"bytes,1,opt,name=obstacle,proto3" json:"obstacle,omitempty"` // why the member must wait; empty: it need not
@@ -69,9 +77,12 @@ type CheckTurnResponse struct {
 	LockFile string `protobuf:"bytes,2,opt,name=lock_file,json=lockFile,proto3" json:"lock_file,omitempty"`
 	// needless is set if the member takes no part in a cluster, as when it is superseded. It gets no
 	// turn, and can stop at any time.
-	Needless      bool `protobuf:"varint,3,opt,name=needless,proto3" json:"needless,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Needless bool `protobuf:"varint,3,opt,name=needless,proto3" json:"needless,omitempty"`
+	// intended_voters is how many voters the cluster is meant to have. The caller passes it to its
+	// next calls, so that a cluster which loses a voter during the wait is not taken for a small one.
+	IntendedVoters int64 `protobuf:"varint,4,opt,name=intended_voters,json=intendedVoters,proto3" json:"intended_voters,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CheckTurnResponse) Reset() {
@@ -125,11 +136,19 @@ func (x *CheckTurnResponse) GetNeedless() bool {
 	return false
 }
 
+func (x *CheckTurnResponse) GetIntendedVoters() int64 {
+	if x != nil {
+		return x.IntendedVoters
+	}
+	return 0
+}
+
 type TakeTurnRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"` // random, not zero, and new in each call
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Id             uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`                                              // random, not zero, and new in each call
+	IntendedVoters int64                  `protobuf:"varint,2,opt,name=intended_voters,json=intendedVoters,proto3" json:"intended_voters,omitempty"` // as in CheckTurnRequest
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TakeTurnRequest) Reset() {
@@ -165,6 +184,13 @@ func (*TakeTurnRequest) Descriptor() ([]byte, []int) {
 func (x *TakeTurnRequest) GetId() uint64 {
 	if x != nil {
 		return x.Id
+	}
+	return 0
+}
+
+func (x *TakeTurnRequest) GetIntendedVoters() int64 {
+	if x != nil {
+		return x.IntendedVoters
 	}
 	return 0
 }
@@ -470,14 +496,17 @@ var File_maintenance_proto protoreflect.FileDescriptor
 
 const file_maintenance_proto_rawDesc = "" +
 	"\n" +
-	"\x11maintenance.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\"\x12\n" +
-	"\x10CheckTurnRequest\"h\n" +
+	"\x11maintenance.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\";\n" +
+	"\x10CheckTurnRequest\x12'\n" +
+	"\x0fintended_voters\x18\x01 \x01(\x03R\x0eintendedVoters\"\x91\x01\n" +
 	"\x11CheckTurnResponse\x12\x1a\n" +
 	"\bobstacle\x18\x01 \x01(\tR\bobstacle\x12\x1b\n" +
 	"\tlock_file\x18\x02 \x01(\tR\blockFile\x12\x1a\n" +
-	"\bneedless\x18\x03 \x01(\bR\bneedless\"!\n" +
+	"\bneedless\x18\x03 \x01(\bR\bneedless\x12'\n" +
+	"\x0fintended_voters\x18\x04 \x01(\x03R\x0eintendedVoters\"J\n" +
 	"\x0fTakeTurnRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x06R\x02id\".\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12'\n" +
+	"\x0fintended_voters\x18\x02 \x01(\x03R\x0eintendedVoters\".\n" +
 	"\x10TakeTurnResponse\x12\x1a\n" +
 	"\bobstacle\x18\x01 \x01(\tR\bobstacle\"c\n" +
 	"\x14FinishCommandRequest\x12\x0e\n" +
