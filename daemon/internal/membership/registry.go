@@ -164,31 +164,6 @@ func (s *Service) CompleteChanges(ctx context.Context, term uint64) error {
 	}
 }
 
-// promoteLearners gives new voters their vote once they have caught up.
-// Permanent learners stay learners. It returns false if a new voter still has no
-// vote.
-func (s *Service) promoteLearners(ctx context.Context) (done bool) {
-	done = true
-	for _, m := range s.Node.Members() {
-		record, known := s.Machine.Member(m.ID)
-		if !m.Learner || known && record.Learner {
-			continue
-		}
-		done = false
-		if !known {
-			continue
-		}
-		err := s.Node.Promote(ctx, m.ID)
-		switch {
-		case err == nil:
-			s.Logger.Info("learner promoted to voter", "member", hexid.Padded(m.ID), "name", record.Name)
-		case !errors.Is(err, raft.ErrLearnerNotReady) && ctx.Err() == nil:
-			s.Logger.Warn("cannot promote a learner; retrying", "member", hexid.Padded(m.ID), "cause", err)
-		}
-	}
-	return done
-}
-
 // finishRemovals deletes the records of members that a former leader has removed
 // from raft's configuration only. It returns false if a removal is in progress.
 func (s *Service) finishRemovals(ctx context.Context) (done bool) {

@@ -75,14 +75,11 @@ func (s *Service) reportsHealth(ctx context.Context, m raft.Member) bool {
 	return err == nil && !own.GetCorrupt() && own.GetSpace().GetOk() && !own.GetSpace().GetStalled()
 }
 
-// fillSeats promotes a standby if a seat is free, or all of them without the setting voters. It
+// fillSeats promotes a standby if a seat is free, as one always is without the setting voters. It
 // returns false if there may be more to do.
 //
 // If no standby is healthy, another one gets the seat. It has caught up, so its vote is better than none.
 func (s *Service) fillSeats(ctx context.Context, term uint64) (done bool) {
-	if _, limited := s.freeSeats(); !limited {
-		return s.promoteLearners(ctx)
-	}
 	if s.isFull() || len(s.standbys()) == 0 {
 		return true
 	}
