@@ -3,8 +3,10 @@
 package doctor
 
 import (
+	"crypto/x509"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/dustin/go-humanize/english"
 
@@ -48,6 +50,10 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 		f.Mend = "run cleatctl status on another member, and fix what it reports"
 	case len(missing) == 0 || reached >= quorum:
 		f.Mend = "wait for the election; if no leader is elected, check that the members can connect to each other's peer listeners"
+	case secondCluster(s) == nil && slices.ContainsFunc(votersOf(s), hasUnknownCA):
+		f.Mend = "a certificate there is from a CA that this member does not know, so do not recover this member: " +
+			"if cleatctl status there shows this cluster, it has removed this member and rotated its root CA; " +
+			"run cleatctl invite there, and its command here with --discard"
 	default:
 		f.Mend = "start cleatd there, or restore the connection"
 		if second := secondCluster(s); second != nil { // it may be new, and this member may be the last copy
@@ -56,6 +62,12 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 		lastResort = "if they are lost for good, " + lastResortOf(s)
 	}
 	return f, lastResort
+}
+
+// hasUnknownCA reports whether a member runs, with a certificate that the asking one cannot verify. The
+// cause arrives as a string.
+func hasUnknownCA(m *admin.MemberStatus) bool {
+	return strings.Contains(m.GetUnreached(), x509.UnknownAuthorityError{}.Error())
 }
 
 // Recovered returns a member of this cluster that now runs a cluster of its own, or nil.

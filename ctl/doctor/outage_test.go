@@ -53,6 +53,9 @@ func TestOutage_AdvisesOnlyWhatCanWork(t *testing.T) {
 		"a machine was reinstalled":          {sees("member", 9), "do not discard this member's: the second cluster at b:2380 may be empty", true},
 		"join names another cluster":         {sees("join", 9), "cleatctl recover on one (1)", true},
 		"the disks were copied":              {sees("copy", 2), "cleatctl recover on one (1)", true},
+		"the root CA was rotated without this member": {func(s *admin.StatusResponse) {
+			cluster.Member(s, 2).Unreached = "TLS handshake with member 2: x509: certificate signed by unknown authority"
+		}, "run cleatctl invite there, and its command here with --discard", false},
 		"an election": {func(s *admin.StatusResponse) {
 			cluster.Member(s, 2).Status = &admin.StatusResponse{Raft: new(admin.Raft)}
 		}, "three (3) is missing: wait for the election", false},
