@@ -13,8 +13,11 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -208,9 +211,24 @@ func memberRemove(ctx context.Context, s *connect.Session, id uint64) error {
 func requestRemoval(ctx context.Context, s *connect.Session, id uint64) error {
 	response, err := s.MemberRemove(ctx, id)
 	if err != nil {
-		return fmt.Errorf("remove member %x: %w", id, err)
+		return fmt.Errorf("remove member %x: %w", id, explainByTurn(ctx, s, id, err))
 	}
 	return printChanged(s, (*pb.MemberRemoveResponse)(response), id, "removed from")
+}
+
+// explainByTurn names the other voter that has the turn, if a removal was refused for the quorum's sake.
+// The refusal itself is etcd's error, which clients compare, and so cannot say that.
+func explainByTurn(ctx context.Context, s *connect.Session, id uint64, refusal error) error {
+	if !errors.Is(failure.EtcdError(refusal), rpctypes.ErrUnhealthy) {
+		return refusal
+	}
+	all, _ := s.Admin().Status(ctx, &admin.StatusRequest{Members: true}) // without it, the usual hint applies
+	holder := cluster.Member(all, currentTurn(all).GetMember())
+	if holder == nil || holder.GetId() == id || holder.GetLearner() {
+		return refusal
+	}
+	return failure.Explained(fmt.Errorf("%w: the other voters are too few while %s has the turn for maintenance; "+
+		"repeat this when cleatctl status shows that the turn has ended", refusal, cluster.Name(all, holder.GetId())))
 }
 
 func memberUpdateCommand() *cli.Command {

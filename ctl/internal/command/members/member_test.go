@@ -24,6 +24,7 @@ type fakeCluster struct {
 	leader  uint64
 	asked   any
 	reports *admin.StatusResponse
+	refusal error // of a removal
 }
 
 func (c *fakeCluster) header() *pb.ResponseHeader {
@@ -50,7 +51,7 @@ func (c *fakeCluster) MemberRemove(_ context.Context, r *pb.MemberRemoveRequest)
 		return nil, rpctypes.ErrGRPCNoLeader
 	}
 	c.asked = r.GetID()
-	return &pb.MemberRemoveResponse{Header: c.header()}, nil
+	return &pb.MemberRemoveResponse{Header: c.header()}, c.refusal
 }
 
 // fakeMaintenance answers as its Maintenance service.
@@ -174,5 +175,16 @@ func TestMoveLeader_AsksTheLeader(t *testing.T) {
 	nobody := &fakeCluster{}
 	if code, _, stderr := ctltest.Run(t, "move-leader", "a2", "--socket", nobody.open(t)); code != failure.ExitFailed || !strings.Contains(stderr, "knows a leader") {
 		t.Errorf("without a leader: exit code %d, %q", code, stderr)
+	}
+}
+
+func TestMemberRemove_NamesTheHolderOfTheTurn(t *testing.T) {
+	for holder, want := range map[uint64]string{0: "too few members are connected", 2: "two (2) has the turn", 3: "too few members are connected"} {
+		c := &fakeCluster{leader: 1, reports: threeMembers(), refusal: rpctypes.ErrGRPCUnhealthy}
+		c.reports.Turn = &admin.Turn{Member: holder}
+		code, _, stderr := ctltest.Run(t, "member", "remove", "3", "--socket", c.open(t))
+		if code == failure.ExitOK || !strings.Contains(stderr, want) || strings.Count(stderr, "too few") != 1 {
+			t.Errorf("holder %d: exit code %d: %s", holder, code, stderr)
+		}
 	}
 }
