@@ -64,7 +64,8 @@ const removalTimeout = 10 * time.Second
 // etcd's client library.
 var errOnlyVoter = status.Error(codes.Unknown, rpctypes.ErrorDesc(rpctypes.ErrGRPCMemberNotEnoughStarted))
 
-// Remove removes a member permanently, and cancels its repair if it has one. The leader does the
+// Remove removes a member permanently, and cancels its repair if it has one. A member that was
+// exchanged, and has not learned that yet, then follows on-removal. The leader does the
 // removal, because a member that removes itself loses its connections before that is complete.
 func (s *Service) Remove(ctx context.Context, id uint64) error {
 	s.Departure.calls.RLock()
@@ -97,14 +98,20 @@ func (s *Service) requestRemoval(ctx context.Context, id uint64) error {
 	_, registered := s.Machine.Member(id)
 	members := s.Node.Members()
 	m, listed := cluster.FindMember(members, id)
-	switch {
-	case listed && len(members) == 1:
+	if listed && len(members) == 1 {
 		return errOnlyVoter
-	case listed:
+	}
+	if listed {
 		return s.askLeaderToRemove(ctx, m)
+	}
+	exchanged := WasExchanged(s.Machine, id)
+	if err := s.clearExchanged(ctx, id); err != nil {
+		return err
+	}
+	switch {
 	case registered: // it has not joined yet
 		return s.propose(ctx, state.MemberRemoveCommand(cluster.Root, id))
-	case repairCanceled: // its repair has removed it already
+	case repairCanceled, exchanged: // its repair or the leader has removed it already
 		return nil
 	}
 	return rpctypes.ErrGRPCMemberNotFound
