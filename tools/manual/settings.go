@@ -174,7 +174,8 @@ read whenever a machine asks, and must be readable by the user cleat and by nobo
 	"on-removal": `With rejoin, a machine is a member for as long as cleatd runs on it, as containers expect: one that "cleatctl member
 leave" or "member remove" has removed joins again at its next start.`,
 	"voters": `Set it to 3 or 5 where automation replaces machines. A voter is silent after 30 election timeouts without a response,
-unless it has the turn for maintenance. The leader's value applies. Members of "cleatctl invite --learner" never vote.`,
+or after 1,200 if it has the turn for maintenance. An exchange needs a quorum, so with 2 a silent voter is never replaced.
+The leader's value applies. Members of "cleatctl invite --learner" never vote.`,
 	"repairs-per-day": `A repair needs three voters, and a healthy majority among the others. The member keeps its name and address, and gets
 a new ID. Its old data is moved to kept/, and deleted only if the cluster is known to have all of it. A member that exceeds the limit
 exits, because its disk is probably failing. One that keeps twice as many directories waits for "cleatctl kept delete".`,

@@ -50,6 +50,10 @@ import (
 //     member's sandbox does not permit, and reports a signal that it gets. A command that the
 //     shutdown kills has failed, but does not end the turn.
 //
+// With the setting voters, the leader removes a holder that stays silent for longer than a reboot takes
+// (condition 3 in exchange.go of package membership). That ends its turn safely: the quorum no longer
+// counts on that member, and the next one waits until the cluster can spare it.
+//
 // Conditions 2 and 5 are in memory, so a restart lifts them: it is the downtime that they wait
 // for. The period is measured by the monotonic clock, and nothing here reads the time of day.
 //

@@ -51,10 +51,14 @@ import (
 //     Without it: A decides, and is paused. B is elected, and C returns. A resumes, and forwards
 //     the removal of a healthy voter to B.
 //
-//  3. The voter does not have the maintenance turn. The leader checks that again after it has
-//     committed the marks, so it has then applied every turn that was given before them.
+//  3. If the voter has the maintenance turn, it has been silent for rebootLostAfter election timeouts.
+//     The leader checks that again after it has committed the marks, so it has then applied every
+//     turn that was given before them.
 //
-//     Without it, every reboot beside a standby would cost a copy of all data.
+//     Without the longer limit, every reboot beside a standby would cost a copy of all data. Without
+//     any limit: C does not survive its reboot, and keeps its seat and the turn. Automation replaces B
+//     next, and A is left without a quorum, although D is ready. A reboot that outlasts the limit
+//     is an exchange like any other, and loses no data: C returns as a standby.
 //
 //  4. No seat is free, and a standby has caught up and is healthy. Or the cluster has too many
 //     voters, and the seat is to go.
@@ -89,14 +93,19 @@ import (
 // A repair removes its member at once, and a standby may take the free seat before the successor has
 // joined. The successor is then a standby, which completes the repair (HasRole).
 //
-// A standby that stays silent for standbyLostAfter is removed like a silent voter, since the data
-// format and a rotation of the CA wait for all members. Permanent learners are never touched.
+// A standby that stays silent for rebootLostAfter is removed like a silent voter, with or without the
+// turn, since the data format and a rotation of the CA wait for all members. Permanent learners are
+// never touched.
 //
 // What is not covered:
 //
 //   - A standby that fails between the two steps. After C's removal the cluster is as it was with C
 //     down, but C can return only by a join. Before C's removal, four voters tolerate that failure,
 //     but no other.
+//   - A second voter of three that fails before the first one is exchanged, which takes longer if that
+//     one has the turn.
+//   - A member that returns after a rotation of the root CA. It and the others refuse each other's
+//     certificates, so it does not learn of its removal, and needs an invitation.
 //   - A voter that returns between the last round and its removal. It joins again.
 //   - A majority that runs on old disk images, while only the silent voter has the newer writes. That
 //     member joins the older history, and its data stays in kept/, which the status reports.
@@ -104,9 +113,18 @@ import (
 //   - Members of a version without the setting. As leaders they promote every standby, and they do
 //     not tell a removed member that it was exchanged.
 
-// standbyLostAfter is how many election timeouts a standby may be silent: ten minutes by default. Its
-// absence costs no vote, so it gets the time for a reboot.
-const standbyLostAfter = 1200
+// rebootLostAfter is how many election timeouts a member may be silent if it gets the time for a
+// reboot: ten minutes by default.
+const rebootLostAfter = 1200
+
+// silenceLimit returns how many election timeouts a member may be silent. The holder of the turn has
+// announced its reboot, and the absence of a standby costs no vote.
+func silenceLimit(votes, hasTurn bool) int {
+	if votes && !hasTurn {
+		return LostAfter
+	}
+	return rebootLostAfter
+}
 
 const (
 	// exchangedBucket is the ledger's bucket of the members that are removed for their silence. The
@@ -153,14 +171,10 @@ func (s *Service) ExchangeVoters(ctx context.Context, term uint64) error {
 // removeOneSilent removes a member that has been silent for long enough, if the conditions hold.
 func (s *Service) removeOneSilent(ctx context.Context, term uint64, counts streaks, since time.Time) error {
 	for _, id := range slices.Sorted(maps.Keys(counts)) {
-		limit := standbyLostAfter
-		if s.votes(id) {
-			limit = LostAfter
-		}
-		if !counts.lasts(id, limit) {
+		if !s.isLost(counts, id) {
 			continue
 		}
-		if removed, err := s.removeSilent(ctx, term, id, since); removed || err != nil {
+		if removed, err := s.removeSilent(ctx, term, id, counts, since); removed || err != nil {
 			return err
 		}
 	}
@@ -169,11 +183,13 @@ func (s *Service) removeOneSilent(ctx context.Context, term uint64, counts strea
 
 // removeSilent marks a member, and removes it from raft's configuration. CompleteChanges does the
 // rest: it deletes the record and fills the seat, or withdraws the marks if the member has stayed.
-func (s *Service) removeSilent(ctx context.Context, term, id uint64, since time.Time) (removed bool, _ error) {
+func (s *Service) removeSilent(
+	ctx context.Context, term, id uint64, counts streaks, since time.Time,
+) (removed bool, _ error) {
 	unlock := s.LockRemovals()
 	defer unlock()
 	record, known := s.Machine.Member(id)
-	if !known || s.isProtected(id) || s.votes(id) && !s.canDoWithoutVoter(ctx) {
+	if !known || !s.isLost(counts, id) || s.votes(id) && !s.canDoWithoutVoter(ctx) {
 		return false, nil
 	}
 	err := s.commitToLedger(ctx,
@@ -185,7 +201,7 @@ func (s *Service) removeSilent(ctx context.Context, term, id uint64, since time.
 	if err := s.markLeaving(ctx, id); err != nil {
 		return false, err
 	}
-	if !s.isSilent(ctx, id, since) || s.isProtected(id) {
+	if !s.isSilent(ctx, id, since) || !s.isLost(counts, id) {
 		return false, nil
 	}
 	if slices.Contains(s.MemberIDs(), id) {
@@ -197,9 +213,10 @@ func (s *Service) removeSilent(ctx context.Context, term, id uint64, since time.
 	return true, nil
 }
 
-// isProtected reports whether condition 3 or 5 fails for a member.
-func (s *Service) isProtected(id uint64) bool {
-	return s.TurnHolder() == id || cluster.IsCorrupt(s.Machine)
+// isLost reports whether a member's silence has reached its limit, and condition 5 holds.
+func (s *Service) isLost(counts streaks, id uint64) bool {
+	limit := silenceLimit(s.votes(id), s.TurnHolder() == id)
+	return counts.lasts(id, limit) && !cluster.IsCorrupt(s.Machine)
 }
 
 // canDoWithoutVoter reports whether condition 4 holds.
@@ -212,8 +229,8 @@ func (s *Service) canDoWithoutVoter(ctx context.Context) bool {
 	return healthy
 }
 
-// clearExchanged deletes the mark that a failed exchange has left. It precedes every other removal,
-// after which the member must follow on-removal.
+// clearExchanged deletes the mark of an exchange, which may have failed. It precedes every other
+// removal, after which the member must follow on-removal.
 func (s *Service) clearExchanged(ctx context.Context, id uint64) error {
 	if !WasExchanged(s.Machine, id) {
 		return nil

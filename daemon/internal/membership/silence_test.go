@@ -20,3 +20,14 @@ func TestSilence_BeginsAgainAfterOneSignOfLife(t *testing.T) {
 		t.Errorf("the counts are %v; only member 1 was silent in every round", counts)
 	}
 }
+
+func TestSilence_TurnLengthensTheLimitToThatOfAStandby(t *testing.T) {
+	const votes, hasTurn = true, true
+	standby := silenceLimit(!votes, !hasTurn)
+	if voter := silenceLimit(votes, !hasTurn); voter != LostAfter || standby <= voter {
+		t.Errorf("a voter has the limit %d, and a standby %d", voter, standby)
+	}
+	if voter, other := silenceLimit(votes, hasTurn), silenceLimit(!votes, hasTurn); voter != standby || other != standby {
+		t.Errorf("with the turn, a voter has the limit %d and a standby %d; want %d", voter, other, standby)
+	}
+}
