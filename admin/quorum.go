@@ -43,7 +43,11 @@ const FewestWithSpare = 3
 // Quorum describes the voters of a cluster at the time of a status.
 type Quorum struct {
 	Voters int
-	Ready  []uint64 // the IDs of the voters that can commit now
+
+	// Ready has the IDs of the voters that can commit now, except those that are corrupt or leaving.
+	// These may be removed at any moment, so they count as stopped. That is on the safe side: a
+	// majority of the voters is also a majority of those that remain.
+	Ready []uint64
 }
 
 // Quorum counts the voters in a status that has those of all members.
@@ -54,7 +58,7 @@ func (s *StatusResponse) Quorum() (q Quorum) {
 			continue
 		}
 		q.Voters++
-		if m.GetStatus().CanCommit(lagging) {
+		if m.GetStatus().CanCommit(lagging) && !m.IsCorrupt() && !m.GetLeaving() {
 			q.Ready = append(q.Ready, m.GetId())
 		}
 	}

@@ -24,3 +24,31 @@ func TestQuorum_CountsOnlyVotersThatCanCommit(t *testing.T) {
 		t.Errorf("the leader reports no lag: %+v", q)
 	}
 }
+
+func TestQuorum_DoesNotCountOnAVoterThatMayBeRemoved(t *testing.T) {
+	s := &StatusResponse{Members: []*MemberStatus{
+		{Id: 1, Status: new(StatusResponse)},
+		{Id: 2, Status: &StatusResponse{Corrupt: true}},
+		{Id: 3, Status: new(StatusResponse), Leaving: true},
+	}}
+	if q := s.Quorum(); q.Voters != 3 || len(q.Ready) != 1 || q.Ready[0] != 1 {
+		t.Errorf("%+v", q)
+	}
+}
+
+func TestIntendedVoters_AreTheSeatsOrTheHighestCount(t *testing.T) {
+	members := []*MemberStatus{{Id: 1}, {Id: 2}, {Id: 3, Learner: true}, {Id: 4, Learner: true, LearnerForGood: true}}
+	for name, c := range map[string]struct{ seats, seen, absent, want int }{
+		"a learner is to vote":      {want: 3},
+		"one has gone":              {seen: 4, want: 4},
+		"one is to return":          {seen: 3, absent: 1, want: 4},
+		"seats are free":            {seats: 5, want: 5},
+		"the setting overrides all": {seats: 2, seen: 3, absent: 1, want: 2},
+		"there are too many voters": {seats: 1, want: 2},
+	} {
+		s := &StatusResponse{Members: members, Voters: int64(c.seats)}
+		if got := s.IntendedVoters(c.seen, c.absent); got != c.want {
+			t.Errorf("%s: got %d, want %d", name, got, c.want)
+		}
+	}
+}

@@ -174,6 +174,32 @@ func TestTurn_EndsByAReleaseOrARemoval(t *testing.T) {
 	two.awaitObstacle("one has the turn")
 }
 
+func TestTurn_WaitOutlastsTheRemovalOfAVoter(t *testing.T) {
+	c := startRepairCluster(t, func(*Options) {})
+	one, three := c.members[0], c.members[2]
+	three.takeTurn()
+	check, err := one.member().turns.CheckTurn(testContext(t), new(admin.CheckTurnRequest))
+	must(t, err, want(check.GetIntendedVoters(), 3))
+	holder := c.stop(2)
+	testprocess.Eventually(t, "the removal", func() error { return second(one.client.MemberRemove(testContext(t), holder)) })
+	testprocess.Eventually(t, "the obstacle", func() error {
+		r, err := one.member().turns.TakeTurn(testContext(t), &admin.TakeTurnRequest{Id: 1, IntendedVoters: check.IntendedVoters})
+		if err != nil || r.Obstacle == "" {
+			t.Fatalf("the member has got the turn, or failed: %v", err)
+		}
+		return want(strings.Contains(r.Obstacle, "only 2 of its 3 voters"), true)
+	})
+}
+
+func TestTurn_MachineSaysWhetherItJoinsByItself(t *testing.T) {
+	for joins, o := range map[bool]Options{true: equalOptions(t, "one", "two")[0], false: withoutCluster(testOptions(t, shortDir(t)))} {
+		m, _ := startMachine(t, o)
+		m.awaitAnyStatus(func(s *admin.StatusResponse) error {
+			return errors.Join(want(s.Waiting != nil, true), want(s.JoinsByItself, joins))
+		})
+	}
+}
+
 func TestTurn_IsGivenDespiteANoSpaceAlarm(t *testing.T) {
 	m := startMember(t, testOptions(t, shortDir(t)))
 	alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: m.member().view.Self, Alarm: pb.AlarmType_NOSPACE}
@@ -190,7 +216,9 @@ func TestRepair_WaitsForTheTurnOfAnotherVoter(t *testing.T) {
 	id := c.members[0].takeTurn()
 	old := c.stop(2)
 	c.corrupt(2)
-	c.start(2).awaitWaiting(fmt.Sprintf("%s has the turn for maintenance", c.options[0].Config.Name))
+	standIn := c.start(2)
+	standIn.awaitWaiting(fmt.Sprintf("%s has the turn for maintenance", c.options[0].Config.Name))
+	standIn.awaitAnyStatus(func(s *admin.StatusResponse) error { return want(s.JoinsByItself, true) })
 	c.wantMember(old)
 	c.members[0].failCommand(id)
 	c.awaitRepaired(2, old)

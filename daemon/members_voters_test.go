@@ -191,6 +191,45 @@ func TestVoters_RemovedMemberFollowsOnRemoval(t *testing.T) {
 	startMember(t, c.options["c"]).wantRefusal("was removed")
 }
 
+func TestVoters_ExchangedMemberThatIsRemovedFollowsOnRemoval(t *testing.T) {
+	c := startSeated(t, "a", "b", "c")
+	a := c.members["a"]
+	c.add("d")
+	id := c.stop("c")
+	a.awaitRoles("a b d |")
+	a.removeID(id)
+	for _, name := range []string{"a", "b", "d"} {
+		c.members[name].has("k") // it has applied the removal
+	}
+	startMember(t, c.options["c"]).wantRefusal("was removed")
+}
+
+func TestVoters_MemberThatDiesWithTheTurnIsExchanged(t *testing.T) {
+	c := startSeated(t, "a", "b", "c")
+	a := c.members["a"]
+	c.add("d").awaitStandby(0)
+	c.members["c"].takeTurn()
+	c.stop("c")
+	delete(c.members, "c")
+	for _, m := range c.members { // this shortens the rounds; raft keeps the timeout of its start
+		next := *m.d.process.Config()
+		next.ElectionTimeout = 5 * time.Millisecond
+		m.d.process.Settings.Replace(next)()
+	}
+	a.awaitRoles("a b d |")
+	a.takeTurn()
+}
+
+func TestVoters_TurnWaitsForTheSuccessorOfAVoterThatHasLeft(t *testing.T) {
+	c := startSeated(t, "a", "b", "c")
+	a := c.members["a"]
+	a.remove(c.members["c"])
+	a.awaitObstacle("only 2 of its 3 voters")
+	c.add("d")
+	a.takeTurn()
+	a.awaitRoles("a b d |")
+}
+
 func TestVoters_SuccessionIsFinishedOrWithdrawnByAnyLeader(t *testing.T) {
 	c := startSeated(t, "a", "b", "c")
 	a := c.members["a"]
@@ -240,7 +279,9 @@ func TestVoters_RepairEndsWithItsSuccessorAsAStandby(t *testing.T) {
 	startMember(t, o).join(one.invite(&admin.InviteRequest{}))
 	c.corrupt(2)
 	successor := c.start(2)
-	successor.awaitStatus(func(s *admin.StatusResponse) error { return want(s.MemberId != old && !s.Raft.Replaying, true) })
+	successor.awaitStatus(func(s *admin.StatusResponse) error {
+		return want(s.MemberId != old && !s.Raft.Replaying, true)
+	})
 	successor.awaitKept(0)
 	testprocess.Eventually(t, "three of four vote", func() error {
 		roles, err := one.roles()

@@ -4,6 +4,7 @@ package maintenance
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -13,87 +14,75 @@ import (
 )
 
 // whyNeeded returns why the cluster cannot spare the member that has reported s, or "" if it can.
-// registry is the member registry, and inRepair are the members that a repair has removed from it.
+// intended is the result of [admin.StatusResponse.IntendedVoters], and inRepair are the members that a
+// repair has removed.
 //
-// The test is [admin.Quorum.CanSpare]. A voter that is corrupt or leaving counts as stopped,
-// because it may be removed at any moment. That is on the safe side: a majority of the voters is
-// also a majority of those that remain.
-//
-// A cluster of fewer than three voters can never spare one, so waiting would not help. But it does
-// help while such a cluster is about to have three, as in the middle of a repair.
-func whyNeeded(s *admin.StatusResponse, registry, inRepair []state.Member) string {
-	if s.GetRaft().GetLearner() {
+// The test is [admin.Quorum.CanSpare]. It is skipped only if the cluster is meant to have fewer than
+// three voters: that one can never spare a voter, so waiting would not help. The present number does
+// not tell. Three voters are two in the middle of a replacement or a repair, and the successor needs
+// both in order to join.
+func whyNeeded(s *admin.StatusResponse, intended int, inRepair []state.Member) string {
+	q := s.Quorum()
+	if s.GetRaft().GetLearner() || intended < admin.FewestWithSpare || q.CanSpare(s.GetMemberId()) {
 		return ""
 	}
-	q := s.Quorum()
-	if q.Voters < admin.FewestWithSpare {
-		expected := expectedVoters(s, inRepair)
-		if q.Voters+len(expected) < admin.FewestWithSpare {
-			return ""
-		}
-		return neededWhile(expected)
-	}
-	stopping := []uint64{s.GetMemberId()}
 	var causes []string
 	for _, m := range s.GetMembers() {
-		if m.GetId() == s.GetMemberId() || m.GetLearner() || m.GetAnnounced() {
-			continue
-		}
-		leaving := slices.ContainsFunc(registry, func(r state.Member) bool { return r.ID == m.GetId() && r.Leaving })
-		if cause := unfitness(m, q, leaving); cause != "" {
-			stopping = append(stopping, m.GetId())
-			causes = append(causes, nameOf(m)+" "+cause)
+		votes := !m.GetLearner() && !m.GetAnnounced()
+		if votes && m.GetId() != s.GetMemberId() && !slices.Contains(q.Ready, m.GetId()) {
+			causes = append(causes, nameOf(m)+" "+unfitness(m))
 		}
 	}
-	if q.CanSpare(stopping...) {
-		return ""
+	if q.Voters < admin.FewestWithSpare {
+		causes = append(causes, expectedVoters(s, inRepair)...)
 	}
-	return neededWhile(causes)
+	if len(causes) > 0 {
+		slices.Sort(causes)
+		return neededWhile + strings.Join(causes, " and ")
+	}
+	advice := "run this command again"
+	if s.Seats() > 0 {
+		advice = "lower the setting voters"
+	}
+	return fmt.Sprintf("%sthe cluster has only %d of its %d voters; add a machine, or %s if the cluster is to stay smaller",
+		neededWhile, q.Voters, intended, advice)
 }
 
-// unfitness says why the quorum cannot count on a voter, or is "" if it can.
-func unfitness(m *admin.MemberStatus, q admin.Quorum, leaving bool) string {
+const neededWhile = "the quorum needs this member while "
+
+// unfitness says why a voter is not ready.
+func unfitness(m *admin.MemberStatus) string {
 	switch {
-	case m.GetCorrupt() != nil || m.GetStatus().GetCorrupt():
+	case m.IsCorrupt():
 		return "is corrupt"
 	case m.GetStatus() == nil:
 		return "does not respond"
-	case leaving:
+	case m.GetLeaving():
 		return "is being removed"
 	case m.GetStatus().GetSpace().GetStalled():
 		return "has a full disk"
-	case !slices.Contains(q.Ready, m.GetId()):
-		return "is catching up"
 	}
-	return ""
+	return "is catching up"
 }
 
-// expectedVoters describes the members that are to vote, and lack the data for that. A learner
-// that has caught up counts only if a seat is free, as between the two steps of an exchange.
-// Otherwise it may never be promoted.
+// expectedVoters describes the members that are to vote, and do not yet.
 func expectedVoters(s *admin.StatusResponse, inRepair []state.Member) (causes []string) {
 	for _, m := range inRepair {
 		causes = append(causes, m.Name+" is being repaired")
 	}
 	for _, m := range s.GetMembers() {
-		if !m.GetLearner() || m.GetLearnerForGood() || m.GetAnnounced() {
-			continue
-		}
-		own := m.GetStatus()
-		switch {
-		case s.IsFull():
+		switch own := m.GetStatus(); {
+		case m.GetLearnerForGood():
+		case m.GetAnnounced():
+			causes = append(causes, nameOf(m)+" was added and has not joined")
+		case !m.GetLearner():
 		case own.GetRaft().GetCatchingUp() || !own.CanCommit(s.NewestLagReport()):
 			causes = append(causes, nameOf(m)+" has joined and has not caught up")
-		case s.Seats() >= admin.FewestWithSpare:
+		default:
 			causes = append(causes, nameOf(m)+" is about to become a voter")
 		}
 	}
 	return causes
-}
-
-func neededWhile(causes []string) string {
-	slices.Sort(causes)
-	return "the quorum needs this member while " + strings.Join(causes, " and ")
 }
 
 func nameOf(m *admin.MemberStatus) string { return cmp.Or(m.GetName(), hexid.Padded(m.GetId())) }

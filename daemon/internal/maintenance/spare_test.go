@@ -11,7 +11,7 @@ import (
 )
 
 // clusterOf has one word for each of the members a, b, c and so on. The status is that of a.
-func clusterOf(words string) (s *admin.StatusResponse, registry, inRepair []state.Member) {
+func clusterOf(words string) (s *admin.StatusResponse, inRepair []state.Member) {
 	s = &admin.StatusResponse{MemberId: 1, Raft: new(admin.Raft)}
 	lags := new(admin.LagReport)
 	for i, word := range strings.Fields(words) {
@@ -21,7 +21,7 @@ func clusterOf(words string) (s *admin.StatusResponse, registry, inRepair []stat
 			continue
 		}
 		m := &admin.MemberStatus{
-			Id: id, Name: name, Announced: word == "announced", LearnerForGood: word == "learner",
+			Id: id, Name: name, Announced: word == "announced", LearnerForGood: word == "learner", Leaving: word == "leaving",
 			Learner: word == "learner" || word == "joining" || word == "standby",
 			Status: &admin.StatusResponse{
 				MemberId: id, Corrupt: word == "corrupt", Space: &admin.Space{Stalled: word == "stalled"},
@@ -35,10 +35,9 @@ func clusterOf(words string) (s *admin.StatusResponse, registry, inRepair []stat
 			lags.Members = append(lags.Members, &admin.Lag{Member: id})
 		}
 		s.Members = append(s.Members, m)
-		registry = append(registry, state.Member{ID: id, Leaving: word == "leaving"})
 	}
 	s.Raft.Learner = s.Members[0].Learner
-	return s, registry, inRepair
+	return s, inRepair
 }
 
 func TestSpare_NeedsAQuorumOfTheOtherVoters(t *testing.T) {
@@ -61,8 +60,8 @@ func TestSpare_NeedsAQuorumOfTheOtherVoters(t *testing.T) {
 		"up up":                "",
 		"up joining":           "",
 		"up up learner":        "",
-		"up up announced":      "",
-		"up standby standby":   "",
+		"up up announced":      "c was added and has not joined",
+		"up up standby":        "c is about to become a voter",
 		"up up joining":        "c has joined and has not caught up",
 		"up up repairing":      "c is being repaired",
 		"up joining repairing": "b has joined and has not caught up and c is being repaired",
@@ -70,18 +69,29 @@ func TestSpare_NeedsAQuorumOfTheOtherVoters(t *testing.T) {
 		if want != "" {
 			want = "the quorum needs this member while " + want
 		}
-		if got := whyNeeded(clusterOf(members)); got != want {
+		s, inRepair := clusterOf(members)
+		if got := whyNeeded(s, s.IntendedVoters(0, len(inRepair)), inRepair); got != want {
 			t.Errorf("%s: got %q, want %q", members, got, want)
 		}
 	}
 }
 
-func TestSpare_WaitsForTheSecondStepOfAnExchange(t *testing.T) {
-	for seats, want := range map[int64]string{2: "", 3: "the quorum needs this member while c is about to become a voter"} {
-		s, registry, inRepair := clusterOf("up up standby")
-		s.Voters = seats
-		if got := whyNeeded(s, registry, inRepair); got != want {
-			t.Errorf("with voters = %d: got %q, want %q", seats, got, want)
+func TestSpare_WaitsInTheMiddleOfAReplacement(t *testing.T) {
+	for _, c := range []struct {
+		members     string
+		seats, seen int
+		want        string
+	}{
+		{"up up standby", 2, 3, ""},
+		{"up up standby", 3, 0, "c is about to become a voter"},
+		{"up up", 3, 0, "only 2 of its 3 voters; add a machine, or lower the setting voters"},
+		{"up up", 0, 3, "only 2 of its 3 voters; add a machine, or run this command again"},
+		{"up up down", 1, 0, "c does not respond"},
+	} {
+		s, _ := clusterOf(c.members)
+		s.Voters = int64(c.seats)
+		if got := whyNeeded(s, s.IntendedVoters(c.seen, 0), nil); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
+			t.Errorf("%+v: got %q", c, got)
 		}
 	}
 }

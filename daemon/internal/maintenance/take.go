@@ -48,27 +48,31 @@ import (
 // What is not covered:
 //
 //   - A voter that fails, or is stopped without the turn, after step 3.
-//   - Clusters of one or two voters, which have no quorum while a voter is down.
+//   - Clusters that are meant to have one or two voters, which have no quorum while a voter is down.
+//     Without the setting voters, that includes one whose third voter was removed before the wait began,
+//     until its successor has joined.
+//   - A learner that stores its turn while its promotion is in flight. It stops as a voter.
 //   - An explicit release while the command may still stop the member.
 //   - A leader of a version without turns. It stores the turn, but its repairs and removals do not
 //     consider it.
 
 // CheckTurn implements admin.MaintenanceServer.
-func (s *Service) CheckTurn(ctx context.Context, _ *admin.CheckTurnRequest) (*admin.CheckTurnResponse, error) {
+func (s *Service) CheckTurn(ctx context.Context, r *admin.CheckTurnRequest) (*admin.CheckTurnResponse, error) {
 	if !s.State.Replicates() {
 		return &admin.CheckTurnResponse{Needless: true}, nil
 	}
-	if _, obstacle := s.check(ctx); obstacle != "" {
-		return &admin.CheckTurnResponse{Obstacle: obstacle}, nil
+	_, intended, obstacle := s.check(ctx, int(r.IntendedVoters))
+	if obstacle == "" && s.downtime.host.commandRuns() {
+		obstacle = "another cleatctl maintain runs on this machine"
 	}
-	if s.downtime.host.commandRuns() {
-		return &admin.CheckTurnResponse{Obstacle: "another cleatctl maintain runs on this machine"}, nil
+	if obstacle != "" {
+		return &admin.CheckTurnResponse{Obstacle: obstacle, IntendedVoters: int64(intended)}, nil
 	}
 	name, err := s.downtime.host.createLockFile()
 	if err != nil {
 		s.Logger.Warn("cannot create the lock file for maintenance", "cause", err)
 	}
-	return &admin.CheckTurnResponse{LockFile: name}, nil
+	return &admin.CheckTurnResponse{LockFile: name, IntendedVoters: int64(intended)}, nil
 }
 
 // TakeTurn implements admin.MaintenanceServer.
@@ -79,14 +83,14 @@ func (s *Service) TakeTurn(ctx context.Context, r *admin.TakeTurnRequest) (*admi
 	if !s.State.Replicates() {
 		return nil, status.Error(codes.FailedPrecondition, "this member takes no part in a cluster, and needs no turn")
 	}
-	return &admin.TakeTurnResponse{Obstacle: s.take(ctx, r.Id)}, nil
+	return &admin.TakeTurnResponse{Obstacle: s.take(ctx, r.Id, int(r.IntendedVoters))}, nil
 }
 
 // take returns "" if the command with the ID may start. Run ends a turn that it leaves behind.
-func (s *Service) take(ctx context.Context, id uint64) (obstacle string) {
+func (s *Service) take(ctx context.Context, id uint64, seen int) (obstacle string) {
 	s.writing.Lock()
 	defer s.writing.Unlock()
-	old, obstacle := s.check(ctx)
+	old, intended, obstacle := s.check(ctx, seen)
 	if obstacle != "" {
 		return obstacle
 	}
@@ -101,7 +105,7 @@ func (s *Service) take(ctx context.Context, id uint64) (obstacle string) {
 	if !stored {
 		return "another member has just taken the turn"
 	}
-	if obstacle := s.checkSpare(ctx); obstacle != "" {
+	if _, obstacle := s.checkSpare(ctx, intended); obstacle != "" {
 		return obstacle
 	}
 	transfer, cancel := context.WithTimeout(ctx, stepTimeout)
@@ -118,25 +122,30 @@ func (s *Service) take(ctx context.Context, id uint64) (obstacle string) {
 const noQuorum = "this member has no quorum, or has not caught up; cleatctl status says why"
 
 // check is step 1. A member may renew its own turn for another command once the last one has exited.
-func (s *Service) check(ctx context.Context) (t turn, obstacle string) {
+// It counts the voters whatever the obstacle is, because one may be removed before that is gone.
+func (s *Service) check(ctx context.Context, seen int) (t turn, intended int, obstacle string) {
 	t, err := s.readCurrent(ctx)
+	intended, obstacle = s.checkSpare(ctx, seen)
 	switch {
 	case err != nil:
-		return t, noQuorum
+		obstacle = noQuorum
 	case t.Member != 0 && t.Member != s.Self:
-		return t, s.MemberName(t.Member) + " has the turn"
+		obstacle = s.MemberName(t.Member) + " has the turn"
 	case s.downtime.awaitsReport(t.ID):
-		return t, fmt.Sprintf("this member has the turn for another command; if that one no longer runs, "+
+		obstacle = fmt.Sprintf("this member has the turn for another command; if that one no longer runs, "+
 			"run cleatctl maintain --release %s", s.MemberName(s.Self))
 	}
-	return t, s.checkSpare(ctx)
+	return t, intended, obstacle
 }
 
-// checkSpare returns why the cluster cannot spare this member now, or "".
-func (s *Service) checkSpare(ctx context.Context) (obstacle string) {
+// checkSpare returns how many voters the cluster is meant to have, and why it cannot spare this member
+// now, or "". seen is that number from the previous check of the same wait, or 0.
+func (s *Service) checkSpare(ctx context.Context, seen int) (intended int, obstacle string) {
 	all, err := s.Status(ctx, &admin.StatusRequest{Members: true})
 	if err != nil {
-		return "this member cannot get its status: " + status.Convert(err).Message()
+		return seen, "this member cannot get its status: " + status.Convert(err).Message()
 	}
-	return whyNeeded(all, s.Machine.Members(), s.InRepair())
+	inRepair := s.InRepair()
+	intended = all.IntendedVoters(seen, len(inRepair))
+	return intended, whyNeeded(all, intended, inRepair)
 }

@@ -29,7 +29,7 @@ func (s *Service) Statuses(ctx context.Context, metrics []string) []*admin.Membe
 	var requests sync.WaitGroup
 	for _, m := range s.Known() {
 		record, _ := s.Machine.Member(m.ID) // zero if the member has just been removed
-		entry := &admin.MemberStatus{Id: m.ID, Name: m.Name, Learner: m.IsLearner, LearnerForGood: record.Learner}
+		entry := &admin.MemberStatus{Id: m.ID, Name: m.Name, Learner: m.IsLearner, LearnerForGood: record.Learner, Leaving: record.Leaving}
 		all = append(all, entry)
 		at, listed := cluster.FindMember(servers, m.ID)
 		entry.Address = at.Address

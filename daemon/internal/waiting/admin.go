@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/handover"
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/membership"
@@ -31,6 +32,7 @@ func (a adminServer) Status(_ context.Context, r *admin.StatusRequest) (*admin.S
 	why := s.why.Load()
 	return &admin.StatusResponse{
 		Waiting:       &admin.Notice{Check: s.check(), What: why.What, Advice: why.Advice, Fault: true},
+		JoinsByItself: s.joinsByItself(),
 		Version:       s.version,
 		Name:          p.Config().Name,
 		Doors:         p.Listeners.Status(),
@@ -98,6 +100,13 @@ func (a adminServer) Reload(ctx context.Context, _ *admin.ReloadRequest) (*admin
 // hasMember reports whether the machine has the data of a cluster that clients have used.
 func (s *Server) hasMember() bool {
 	return s.reason == lifecycle.Repairing || s.reason == lifecycle.Rejoining
+}
+
+// joinsByItself reports whether the machine may become a member without a command. A token that cannot
+// be read counts, because the next attempt reads it again.
+func (s *Server) joinsByItself() bool {
+	to, err := credential.ReadJoin(s.tasks.Config())
+	return s.hasMember() || err != nil || to.Cluster != nil || to.Token != nil
 }
 
 // leave gives up a repair or a rejoin that cannot finish, as after a recovery of another member. That

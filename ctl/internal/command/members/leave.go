@@ -212,8 +212,7 @@ func waitWhileNeeded(ctx context.Context, member admin.AdminClient, pods func(co
 
 // quorumWatch compares successive statuses of one member.
 type quorumWatch struct {
-	// size is the highest number of voters, future voters and wanted pods so far. It does
-	// not drop between the removal of a dead member and the arrival of its replacement.
+	// size is the last result of [admin.StatusResponse.IntendedVoters].
 	size int
 	// needed counts the statuses in which the quorum needed the member, and spare those since.
 	needed, spare int
@@ -224,13 +223,10 @@ type quorumWatch struct {
 // status looks the same. Members that were held leave in the order of their IDs, so that
 // the later one sees the earlier one stop.
 func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
-	var joining, rank, up int // up counts only other voters
+	var rank, up int // up counts only other voters
 	voting := false
 	for _, m := range own.GetMembers() {
 		if m.GetLearner() || m.GetAnnounced() {
-			if !m.GetLearnerForGood() {
-				joining++
-			}
 			continue
 		}
 		if m.GetId() < own.GetMemberId() {
@@ -244,7 +240,7 @@ func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
 		}
 	}
 	quorum := own.Quorum()
-	q.size = max(q.size, quorum.Voters+joining)
+	q.size = own.IntendedVoters(q.size, 0)
 	canSpare := quorum.CanSpare(own.GetMemberId())
 	if !canSpare && (up+1 >= quorum.Majority() || q.needed > 0) {
 		q.needed, q.spare = q.needed+1, 0
@@ -259,9 +255,6 @@ func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
 
 // expectsSpare reports whether the cluster is to have a quorum without one of its voters.
 func (q *quorumWatch) expectsSpare(own *admin.StatusResponse, pods int) bool {
-	if seats := own.Seats(); seats > 0 && seats < admin.FewestWithSpare { // its standbys will not add a voter
-		return false
-	}
 	if pods != math.MaxInt {
 		learners := 0 // their pods will never vote
 		for _, m := range own.GetMembers() {
@@ -269,7 +262,7 @@ func (q *quorumWatch) expectsSpare(own *admin.StatusResponse, pods int) bool {
 				learners++
 			}
 		}
-		q.size = max(q.size, pods-learners)
+		q.size = own.IntendedVoters(max(q.size, pods-learners), 0)
 	}
 	return min(q.size, pods) >= admin.FewestWithSpare
 }

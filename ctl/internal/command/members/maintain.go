@@ -34,8 +34,9 @@ func maintainCommand() *cli.Command {
 		ArgsUsage: "-- COMMAND [ARG...]",
 		Description: `Waits until no other member has the turn and the other voters are a quorum, at most for
 --command-timeout if that is given. It then takes the turn, hands over the leadership,
-and runs COMMAND, whose exit code it returns. With fewer than three voters it waits only
-for the turn. On an agent or a machine without a cluster, it runs COMMAND at once.
+and runs COMMAND, whose exit code it returns. If the cluster is meant to have fewer than
+three voters, it waits only for the turn. On an agent, and on a machine that has no
+cluster and does not join one by itself, it runs COMMAND at once.
 
 The turn ends when COMMAND has exited and the member has restarted and caught up, when
 COMMAND fails, or when the member is removed. If COMMAND succeeds without a restart, it
@@ -104,6 +105,8 @@ type maintenance struct {
 	cli     *cli.Context
 	dialer  connect.Dialer
 	signals *signals
+
+	intendedVoters int64 // as the member has last reported it
 
 	id   uint64   // of the TakeTurn that must be followed by a report; 0: there is none
 	lock *os.File // nil: not locked
@@ -185,14 +188,18 @@ func (m *maintenance) attempt(
 	case own.GetAgent() != nil:
 		terminal.Note(m.cli, "this machine is an agent, so the command needs no turn")
 		return "", nil
-	case own.GetClusterId() == 0: // it has no cluster, or waits for its repair
+	case own.GetJoinsByItself(): // it could become a voter while the command runs
+		return "this machine may become a member at any moment; cleatctl status says what it waits for", nil
+	case own.GetClusterId() == 0:
 		terminal.Note(m.cli, "this machine serves no cluster, so the command needs no turn")
 		return "", nil
 	}
-	check, err := turns.CheckTurn(ctx, new(admin.CheckTurnRequest))
-	switch {
-	case err != nil:
+	check, err := turns.CheckTurn(ctx, &admin.CheckTurnRequest{IntendedVoters: m.intendedVoters})
+	if err != nil {
 		return obstacleIn(err)
+	}
+	m.intendedVoters = check.GetIntendedVoters()
+	switch {
 	case check.GetNeedless():
 		terminal.Note(m.cli, "this member takes no part in a cluster, so the command needs no turn")
 		return "", nil
@@ -209,7 +216,7 @@ func (m *maintenance) take(ctx context.Context, turns admin.MaintenanceClient) (
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), turnCallTimeout)
 	defer cancel()
 	m.id = rand.Uint64() | 1
-	taken, err := turns.TakeTurn(ctx, &admin.TakeTurnRequest{Id: m.id})
+	taken, err := turns.TakeTurn(ctx, &admin.TakeTurnRequest{Id: m.id, IntendedVoters: m.intendedVoters})
 	if err != nil {
 		return "", fmt.Errorf("take the turn: %w", err)
 	}

@@ -8,6 +8,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -28,24 +29,26 @@ type turnServer struct {
 	obstacles []string     // guarded by mu, like all fields; of the next calls of CheckTurn
 	take      func() error // runs in TakeTurn
 	taken     uint64
+	intended  []int64 // of each request; every check responds with 3
 	report    *admin.FinishCommandRequest
 }
 
-func (s *turnServer) CheckTurn(context.Context, *admin.CheckTurnRequest) (*admin.CheckTurnResponse, error) {
+func (s *turnServer) CheckTurn(_ context.Context, r *admin.CheckTurnRequest) (*admin.CheckTurnResponse, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.intended = append(s.intended, r.IntendedVoters)
 	if len(s.obstacles) == 0 {
-		return &admin.CheckTurnResponse{LockFile: "lock"}, nil
+		return &admin.CheckTurnResponse{LockFile: "lock", IntendedVoters: 3}, nil
 	}
 	obstacle := s.obstacles[0]
 	s.obstacles = s.obstacles[1:]
-	return &admin.CheckTurnResponse{Obstacle: obstacle}, nil
+	return &admin.CheckTurnResponse{Obstacle: obstacle, IntendedVoters: 3}, nil
 }
 
 func (s *turnServer) TakeTurn(_ context.Context, r *admin.TakeTurnRequest) (_ *admin.TakeTurnResponse, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.taken = r.Id
+	s.taken, s.intended = r.Id, append(s.intended, r.IntendedVoters)
 	if s.take != nil {
 		err = s.take()
 	}
@@ -123,6 +126,23 @@ func TestMaintain_SaysEachObstacleOnce(t *testing.T) {
 	code, stdout, stderr := ctltest.Run(t, "maintain", "--socket", s.open(t), "--", "/bin/sh", "-c", "echo ran")
 	const want = "cleatctl: waiting: two has the turn\ncleatctl: this member has the turn\ncleatctl: the turn has ended\n"
 	if code != 0 || stdout != "ran\n" || stderr != want {
+		t.Errorf("exit code %d, %q, %q", code, stdout, stderr)
+	}
+}
+
+func TestMaintain_RemembersHowManyVotersTheClusterHad(t *testing.T) {
+	fakeSystemd(t, "b false", "running")
+	s := &turnServer{obstacles: []string{"three does not respond"}}
+	code, _, stderr := ctltest.Run(t, "maintain", "--socket", s.open(t), "--", "/bin/sh", "-c", ":")
+	if code != 0 || !slices.Equal(s.intended, []int64{0, 3, 3}) {
+		t.Errorf("exit code %d, %q; the requests had %v", code, stderr, s.intended)
+	}
+}
+
+func TestMaintain_WaitsOnAMachineThatJoinsByItself(t *testing.T) {
+	socket := (&ctltest.Admin{Reports: &admin.StatusResponse{Waiting: new(admin.Notice), JoinsByItself: true}}).Open(t)
+	code, stdout, stderr := ctltest.Run(t, "maintain", "--socket", socket, "--command-timeout=2s", "--", "/bin/sh", "-c", "echo ran")
+	if code != 1 || stdout != "" || !strings.Contains(stderr, "may become a member") {
 		t.Errorf("exit code %d, %q, %q", code, stdout, stderr)
 	}
 }

@@ -260,6 +260,7 @@ func TestStatus_SaysHowManyMoreVotersMayFail(t *testing.T) {
 		{func(*admin.StatusResponse) {}, "quorum        3 of 3 voters ready; 1 more may fail\n", "1"},
 		{func(s *admin.StatusResponse) { s.Members[1].Status = nil }, "2 of 3 voters ready; no more may fail\n", "0"},
 		{func(s *admin.StatusResponse) { s.Members[1].Status, s.Members[2].Status = nil, nil }, "1 of 3 voters ready; writes need 2\n", "-1"},
+		{func(s *admin.StatusResponse) { s.Members[1].Leaving = true }, "2 of 3 voters ready; no more may fail\n", "0"},
 		{turn, "3 of 3 voters ready, 1 in maintenance; no more may fail\n" +
 			"maintenance   two (2) has had the turn for 1m0s: a shutdown is scheduled\n", "0"},
 		{func(s *admin.StatusResponse) { turn(s); s.Members[1].Status = nil }, "2 of 3 voters ready; no more may fail\n" +
