@@ -96,6 +96,7 @@ func requests() map[string]proto.Message {
 		local + "Join":                                                   &admin.JoinRequest{Token: "x", Address: "y", Discard: true},
 		local + "DeleteKept":                                             &admin.DeleteKeptRequest{Name: "20261226T101500Z"},
 		local + "Recover":                                                &admin.RecoverRequest{ForceNewCluster: true},
+		local + "Init":                                                   &admin.InitRequest{SecondSite: true},
 		local + "Reload":                                                 &admin.ReloadRequest{},
 		local + "CreateToken":                                            &admin.CreateTokenRequest{Client: "x", TtlSeconds: 9, Uses: 2},
 		local + "CreateStepToken":                                        &admin.CreateStepTokenRequest{Profile: "client", Name: "x"},

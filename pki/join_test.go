@@ -238,6 +238,7 @@ func TestJoin_LeavesAllFilesOrNoneAfterACrash(t *testing.T) {
 		})
 		t.Run(name+" was half written", func(t *testing.T) {
 			j := join(t, token)
+			admit(t, a, j, 2)
 			if err := os.WriteFile(j.staging(name+".tmp"), []byte("-----BEG"), 0o644); err != nil {
 				t.Fatal(err)
 			}
@@ -260,6 +261,9 @@ func TestJoin_LeavesAllFilesOrNoneAfterACrash(t *testing.T) {
 	})
 	t.Run("the key was damaged", func(t *testing.T) {
 		j := join(t, token)
+		if err := j.createKey(); err != nil {
+			t.Fatal(err)
+		}
 		if err := os.WriteFile(j.staging(identityFile), []byte("-----BEG"), 0o600); err != nil {
 			t.Fatal(err)
 		}
