@@ -28,7 +28,18 @@ var supported = []string{module + "/admin", module + "/cleattest", module + "/cl
 
 // accepted has apidiff's messages for the deliberate breaks since the release. Each has an
 // upgrade step in the changelog.
-var accepted = []string{}
+var accepted = []string{
+	"(*admin_BackupProgress).GetEncrypts: removed",
+	"(*admin_BackupProgress).GetProbed: removed",
+	"(*admin_ListBackupsResponse).GetUnused: removed",
+	"(*admin_LogOutAgentRequest).GetNewCluster: removed",
+	"(*admin_VerifyBackupRequest).GetProbe: removed",
+	"admin_BackupProgress.Encrypts: removed",
+	"admin_BackupProgress.Probed: removed",
+	"admin_ListBackupsResponse.Unused: removed",
+	"admin_LogOutAgentRequest.NewCluster: removed",
+	"admin_VerifyBackupRequest.Probe: removed",
+}
 
 // newRPC matches a method that was added to the interface of a generated gRPC client.
 // Programs call these interfaces and do not implement them.

@@ -61,7 +61,7 @@ func startMember(t *testing.T) member {
 	app.HideHelp, app.HideVersion = true, true // these flags are globals, which cleatctl writes too
 	go func() {
 		ended <- app.RunContext(ctx, []string{
-			"cleatd", "--name=one", "--data-dir=" + filepath.Join(dir, "data"), "--socket=" + m.socket, "--log-level=error", "--backup-recipients=none", "--backup-to=" + filepath.Join(dir, "backups"),
+			"cleatd", "--init-if-empty", "--name=one", "--data-dir=" + filepath.Join(dir, "data"), "--socket=" + m.socket, "--log-level=error", "--backup-recipients=none", "--backup-to=" + filepath.Join(dir, "backups"),
 			"--advertise=127.0.0.1", "--listen-client=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0",
 			"--acme-names=*.example.internal", "--metrics-users=10", "--listen-metrics=" + m.metrics,
 		})
