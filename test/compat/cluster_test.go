@@ -324,11 +324,13 @@ func addCleatd(c *cluster, learner bool) *member {
 		"--election-timeout=1s", // etcd's default: an election changes the outcome of a scenario
 		administerAsEtcd,
 	)
-	m := testcluster.Start(c.TB, slices.Concat(flags, inMemory(c.TB), c.flags)...)
+	m := testcluster.New(c.TB, slices.Concat(flags, inMemory(c.TB), c.flags)...)
 	var remote endpoint
 	if len(c.members) == 0 {
+		m.Start(c.TB)
 		remote = tlsEndpoint(c.TB, m)
 	} else {
+		m.StartWaiting(c.TB)
 		var inviteFlags []string
 		if learner {
 			inviteFlags = []string{"--learner"}

@@ -7,6 +7,7 @@ package crash
 import (
 	"crypto/tls"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"testing"
 
@@ -57,7 +58,11 @@ func startWith(t *testing.T, programs [3]string, flags []string, prepare func(*c
 		own := testcluster.Joinable(fmt.Sprint("--name=m", i+1), "--listen-peer="+peer, "--listen-client="+client)
 		m := newMember(t, slices.Concat(own, flags, []string{"--listen-metrics=" + c.metrics[i]})...)
 		m.Cleatd = program
-		m.Start(t)
+		if i == 0 || filepath.Base(program) == "previous" { // 0.1.0 does not wait: it founds a cluster, which the join replaces
+			m.Start(t)
+		} else {
+			m.StartWaiting(t)
+		}
 		c.members = append(c.members, m)
 		c.clients[i] = m.Client(t)
 		if i == 0 {

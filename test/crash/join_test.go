@@ -57,7 +57,7 @@ func TestJoin_SurvivesKillsWhileCatchingUp(t *testing.T) {
 
 	line := strings.Fields(leader.Ctl(t, "invite"))
 	began = time.Now()
-	joining.Start(t)
+	joining.StartWaiting(t)
 	joining.Ctl(t, append(line[1:], "--no-wait")...)
 	stop := keepWriting(t, leaderClient)
 	longest := time.Duration(*keys) * 2 * time.Microsecond // about as long as it takes to catch up

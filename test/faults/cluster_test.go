@@ -45,6 +45,10 @@ func startCluster(t *testing.T, members int, program string) *cluster {
 		c.members = append(c.members, newMember(t, dir, place, c.network.namespaces[place], program))
 	}
 	c.members[0].launch()
+	c.eventually("the first member creates the cluster", func(context.Context) error {
+		_, err := c.members[0].ctl("init")
+		return err
+	})
 	c.members[0].attachClients()
 	c.awaitServing(c.members[0])
 	for _, m := range c.members[1:] {
@@ -67,10 +71,11 @@ func (c *cluster) awaitServing(m *member) {
 }
 
 // join adds a new machine to the cluster with an invitation. Clients reach it
-// only after that, because until then it is a cluster of its own.
+// from its start, and it must serve none of them until it has joined.
 func (c *cluster) join(m, helper *member) {
 	c.t.Helper()
 	m.launch()
+	m.attachClients()
 	c.eventually("the member joins with an invitation", func(context.Context) error {
 		line, err := helper.ctl("invite")
 		if err != nil {
@@ -82,7 +87,6 @@ func (c *cluster) join(m, helper *member) {
 		}
 		return err
 	})
-	m.attachClients()
 	c.awaitServing(m)
 }
 

@@ -79,7 +79,7 @@ func (m *member) saveDisk() {
 func (m *member) disk() string { return m.base }
 
 // socket is the path on which the current machine listens. clientSocket is a link
-// to it that clients use. It exists while the machine belongs to the cluster.
+// to it that clients use. It is missing from a removal until the next machine starts.
 func (m *member) socket() string       { return fmt.Sprint(m.base, "-", m.generation, ".sock") }
 func (m *member) clientSocket() string { return m.base + ".sock" }
 

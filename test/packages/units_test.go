@@ -119,7 +119,7 @@ func TestAppArmor_AllowsWhatTheMemberReads(t *testing.T) {
 	trace, socket := filepath.Join(dir, "trace"), filepath.Join(dir, "s")
 	// With -D, the process that the test starts and kills is cleatd itself.
 	member := exec.CommandContext(t.Context(), "strace", "-D", "-f", "-e", "trace=openat", "-o", trace, filepath.Join(root, "usr/bin/cleatd"),
-		"--data-dir", filepath.Join(dir, "data"), "--socket", socket, "--listen-client", "127.0.0.1:0", "--reserve-bytes", "0")
+		"--init-if-empty", "--data-dir", filepath.Join(dir, "data"), "--socket", socket, "--listen-client", "127.0.0.1:0", "--reserve-bytes", "0")
 	if err := member.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -30,6 +30,14 @@ func start(t *testing.T, flags ...string) *testcluster.Member {
 	return m
 }
 
+// startWaiting is start for a machine that is to join a cluster or to log in as an agent.
+func startWaiting(t *testing.T, flags ...string) *testcluster.Member {
+	t.Helper()
+	m := &testcluster.Member{Dir: testprocess.TempDir(t), Flags: flags}
+	m.StartWaiting(t)
+	return m
+}
+
 // startMember starts a member at clientAddress, and issues the certificate of one client. Its
 // files are below dir, which a test may open to a program of another user.
 func startMember(t *testing.T, dir string) (*testcluster.Member, testcluster.Certificate) {
@@ -42,7 +50,7 @@ func startMember(t *testing.T, dir string) (*testcluster.Member, testcluster.Cer
 func startAgent(t *testing.T, listen string) {
 	t.Helper()
 	login := start(t, "--advertise=127.0.0.1").Ctl(t, "token", "create", "--client", "app")
-	agent := start(t, "--listen-client=127.0.0.1:0", "--listen-agent="+listen)
+	agent := startWaiting(t, "--listen-client=127.0.0.1:0", "--listen-agent="+listen)
 	agent.Ctl(t, append(strings.Fields(login)[1:], "--agent")...)
 }
 

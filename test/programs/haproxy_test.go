@@ -187,9 +187,11 @@ func TestHAProxy_BalancesClientsDuringARollingRestart(t *testing.T) {
 	var members testcluster.Cluster
 	for i, name := range names {
 		host := fmt.Sprint("127.0.0.", i+1)
-		m := start(t, "--name="+name, "--advertise="+host, "--listen-metrics="+host+":2382",
+		m := startWaiting(t, "--name="+name, "--advertise="+host, "--listen-metrics="+host+":2382",
 			"--cert-names=etcd.example.internal,127.0.0.100")
-		if i > 0 {
+		if i == 0 {
+			m.Ctl(t, "init")
+		} else {
 			m.Join(t, members[0])
 		}
 		members = append(members, m)

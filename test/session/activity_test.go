@@ -37,7 +37,7 @@ func TestActivity_OneSocketShowsTheCluster(t *testing.T) {
 	one, agent := startAgent(t, joinable...)
 	one.must(t, "user add alice --no-password")
 	one.must(t, "user grant-role alice root") // the agent's user
-	two := startCleatd(t, append([]string{"--name=two"}, joinable...)...)
+	two := startWaiting(t, append(joinable, "--name=two")...)
 	join, address := one.invite(t, "--learner")
 	two.must(t, join+" "+address)
 	start := func(m member, line string) *testprocess.Process {

@@ -29,7 +29,7 @@ import (
 // startAgent starts a member, and an agent of its cluster with the user alice.
 func startAgent(t testing.TB, flags ...string) (m, agent member) {
 	t.Helper()
-	m, agent = startWithCA(t, flags...), startCleatd(t, "--name=agent")
+	m, agent = startWithCA(t, flags...), startWaiting(t, "--name=agent")
 	login := m.createToken(t, "--client alice")
 	if out := agent.must(t, login+" --agent"); out != "This machine is an agent: root and the group cleat act as user alice of the cluster\n" {
 		t.Errorf("login --agent printed %q", out)
@@ -96,11 +96,11 @@ func TestAgent_BecomesAMemberAgain(t *testing.T) {
 	agent.must(t, "put k v")
 	agent.must(t, "logout --agent")
 	for _, line := range []string{"get k", "put k other", "ls", "status", "invite"} {
-		if out, stderr, ok := agent.ctl(t, line); ok || !strings.Contains(out+stderr, "--new-cluster") {
+		if out, stderr, ok := agent.ctl(t, line); ok || !strings.Contains(out+stderr, "cleatctl init") {
 			t.Errorf("%s after the logout: %v, %s%s", line, ok, out, stderr)
 		}
 	}
-	agent.must(t, "logout --agent --new-cluster")
+	agent.must(t, "init")
 	if got := agent.must(t, "get k"); got != "" {
 		t.Errorf("the new member has %q", got)
 	}
@@ -219,10 +219,9 @@ func TestAgent_GoesOnAtAnotherMember(t *testing.T) {
 		return []string{"--name=" + name, "--data-dir=" + filepath.Join(dir, name)}
 	}
 	one, agent := startAgent(t, flags("one")...)
-	join, address := one.invite(t, "--uses 2")
-	members := map[string]member{"one": one, "two": startWithCA(t, flags("two")...), "three": startWithCA(t, flags("three")...)}
+	members := map[string]member{"one": one}
 	for _, name := range []string{"two", "three"} {
-		members[name].must(t, join+" "+address)
+		members[name] = startJoined(t, one, flags(name)...)
 	}
 	testprocess.Eventually(t, "the agent knows all members", func() error {
 		if out := agent.must(t, "status --json"); strings.Count(out, "https://127.0.0.1:") != 3 {
@@ -265,7 +264,7 @@ func TestAgent_ServesRenderAndRegisterOverRestarts(t *testing.T) {
 	t.Parallel()
 	dir := testprocess.TempDir(t)
 	address, agentFlags := "--listen-client="+freeAddress(t), []string{"--data-dir=" + dir + "/agent", "--socket=" + dir + "/s"}
-	m, agent := startWithCA(t, "--data-dir="+dir+"/member", address), startCleatd(t, agentFlags...)
+	m, agent := startWithCA(t, "--data-dir="+dir+"/member", address), startWaiting(t, agentFlags...)
 	agent.must(t, m.createToken(t, "--client alice")+" --agent")
 	const uid = 61234
 	agent.must(t, m.createToken(t, "--client web")+" --agent --for 61234 --namespace /app")

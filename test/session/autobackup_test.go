@@ -13,7 +13,7 @@ import (
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
-// The story of a member with backup-to: it saves once it has data, again when asked, notices a
+// The story of a member with backup-to: it saves after its start, again when asked, notices a
 // corrupt file, and a new member starts from the good one.
 func TestBackup_MadeByTheMemberItself(t *testing.T) {
 	t.Parallel()

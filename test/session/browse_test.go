@@ -43,12 +43,7 @@ func wantOutputs(t *testing.T, run func(testing.TB, string) string, outputs map[
 func TestBrowse_AtAFollower(t *testing.T) {
 	t.Parallel()
 	one := startCleatd(t, joinable...)
-	join, address := one.invite(t, "--uses 2")
-	var two, m member
-	for _, name := range []string{"--name=two", "--name=three"} {
-		two, m = m, startCleatd(t, append([]string{name}, joinable...)...)
-		m.must(t, join+" "+address)
-	}
+	two, m := startJoined(t, one, "--name=two"), startJoined(t, one, "--name=three")
 	one.putTree(t)
 	wantOutputs(t, m.must, map[string]string{
 		"ls":                      "/",

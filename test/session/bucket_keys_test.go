@@ -10,8 +10,8 @@ import (
 	"github.com/cleatd/cleat/internal/testsupport/s3server"
 )
 
-func TestBucket_WrongKeysFailVerifyAndLeaveTheStatusUnknown(t *testing.T) {
-	t.Setenv("AWS_ACCESS_KEY_ID", s3server.ID)
+func TestBucket_WrongKeysFailInitAndVerifyAndLeaveTheStatusUnknown(t *testing.T) {
+	t.Setenv("AWS_ACCESS_KEY_ID", "mistyped")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", s3server.Secret)
 	t.Setenv("AWS_SESSION_TOKEN", "")
 	s := s3server.Start(t)
@@ -19,10 +19,9 @@ func TestBucket_WrongKeysFailVerifyAndLeaveTheStatusUnknown(t *testing.T) {
 	if s.CAFile != "" {
 		flags = append(flags, "--backup-s3-ca-file="+s.CAFile)
 	}
-	chainMember{t: t, member: startCleatd(t, flags...)}.expect("backup verify", true, "Ready: this member can write and read s3://")
-
-	t.Setenv("AWS_ACCESS_KEY_ID", "mistyped")
-	m := chainMember{t: t, member: startCleatd(t, flags...)}
+	m := chainMember{t: t, member: startWaiting(t, flags...)}
+	m.expect("init", false, "cannot tell whether a cluster has left backups.*InvalidAccessKeyId")
+	m.expect("init --force-new-cluster", true, "created")
 	m.expect("backup verify", false, "InvalidAccessKeyId")
 	m.expect("put foo bar", true, "OK")
 	m.await("status", "what can be restored is unknown: [^\n]*InvalidAccessKeyId")

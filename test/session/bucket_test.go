@@ -28,11 +28,7 @@ func TestBucket_RestoresALostCluster(t *testing.T) {
 	}
 
 	one := startCleatd(t, flags...)
-	others := []member{startCleatd(t, append(joinable, "--name=two")...), startCleatd(t, append(joinable, "--name=three")...)}
-	join, address := one.invite(t, "--uses 2")
-	for _, m := range others {
-		m.must(t, join+" "+address)
-	}
+	others := []member{startJoined(t, one, "--name=two"), startJoined(t, one, "--name=three")}
 	others[0].must(t, "put foo bar")
 	one.must(t, "backup now")
 	newest, _, _ := strings.Cut(strings.TrimPrefix(one.must(t, "backup verify"), "Good: "), ",")
@@ -54,9 +50,8 @@ func TestBucket_RestoresALostCluster(t *testing.T) {
 	if out := restore(bucket, data); !strings.Contains(out, "The newest backup was "+bucket+"/"+newest+".\n") {
 		t.Fatalf("restore printed %s", out)
 	}
-	restored, again := startCleatd(t, append(flags, "--data-dir="+data)...), startCleatd(t, append(joinable, "--name=two")...)
-	join, address = restored.invite(t, "")
-	again.must(t, join+" "+address)
+	restored := startCleatd(t, append(flags, "--data-dir="+data)...)
+	again := startJoined(t, restored, "--name=two")
 	if got := again.must(t, "get foo"); got != "foo\nbar\n" {
 		t.Errorf("the restored cluster has %q", got)
 	}

@@ -60,9 +60,8 @@ func (m member) dataDir(t *testing.T) string {
 
 func TestStatusAndDoctor_FindFaults(t *testing.T) {
 	t.Parallel()
-	one, two := startCleatd(t, append(joinable, "--name=one")...), startCleatd(t, append(joinable, "--name=two")...)
-	join, address := one.invite(t, "")
-	two.must(t, join+" "+address)
+	one := startCleatd(t, joinable...)
+	two := startJoined(t, one, "--name=two")
 	testprocess.Eventually(t, "both members are healthy", func() error {
 		status, stderr, ok := one.ctl(t, "status")
 		if !ok || strings.Count(status, "  voter ")+strings.Count(status, "  leader ") != 2 || !strings.Contains(status, "with 1 of the 2 down it has no quorum") {

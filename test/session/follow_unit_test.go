@@ -97,9 +97,7 @@ func TestFollow_OutlivesTheMembersOfItsLogin(t *testing.T) {
 	login.must(t, first.createToken(t, "--client follower --role root")+" --context source")
 	second.startUnit(t, login).Await(t, "Following cluster", 1)
 	founder, _, _ := strings.Cut(first.must(t, "member list"), ",")
-	successor := startWithCA(t, "--name=two")
-	join, address := first.invite(t, "")
-	successor.must(t, join+" "+address)
+	successor := startJoined(t, first, "--name=two")
 	testprocess.Eventually(t, "the context has the new member", func() error {
 		if endpoints := login.source(t).Endpoints(); len(endpoints) != 2 {
 			return fmt.Errorf("it has %v", endpoints)

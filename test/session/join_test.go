@@ -26,8 +26,8 @@ func (m member) invite(t testing.TB, flags string) (join, address string) {
 
 func TestJoin_ThreeMembers(t *testing.T) {
 	t.Parallel()
-	one, two := startCleatd(t, append(joinable, "--name=one")...), startCleatd(t, append(joinable, "--name=two")...)
-	three := startCleatd(t, append(joinable, "--name=three")...)
+	one, two := startCleatd(t, append(joinable, "--name=one")...), startWaiting(t, append(joinable, "--name=two")...)
+	three := startWaiting(t, append(joinable, "--name=three")...)
 	join, address := one.invite(t, "--uses 2")
 	for _, m := range []member{two, three} {
 		if out := m.must(t, join+" "+address); !strings.Contains(out, " joined cluster ") || !strings.HasSuffix(out, "It has caught up and is a voter\n") {
@@ -56,9 +56,9 @@ func TestJoin_ThreeMembers(t *testing.T) {
 func TestJoin_NamesTheReasonOfARefusal(t *testing.T) {
 	t.Parallel()
 	host, other := startCleatd(t, append(joinable, "--name=host")...), startCleatd(t, joinable...)
-	joining := startCleatd(t, append(joinable, "--name=joining")...)
+	joining := startWaiting(t, append(joinable, "--name=joining")...)
 	alone := startCleatd(t, "--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0") // gets its address when it joins
-	namesake := startCleatd(t, append(joinable, "--name=host")...)
+	namesake := startWaiting(t, append(joinable, "--name=host")...)
 	if _, stderr, ok := startCleatd(t).ctl(t, "invite"); ok || !strings.Contains(stderr, "--advertise") {
 		t.Errorf("invite at a member without an address for others: %q", stderr)
 	}

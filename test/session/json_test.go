@@ -47,6 +47,7 @@ var endless = map[string]bool{"watch": true, "lock": true, "elect": true, "ui": 
 // is the ID of the other member.
 var jsonCommands = []struct{ line, stdin, name, pattern string }{
 	{line: "version"},
+	{line: "init"},
 	{line: "put k v"},
 	{line: "get k"},
 	{line: "txn", stdin: "value(\"k\") = \"v\"\n\nput k w\n\n\n"},
@@ -276,7 +277,7 @@ func (m member) firstJSON(t *testing.T, line string) {
 // leaves again.
 func (m member) promoteMember(t *testing.T) {
 	t.Helper()
-	three := startCleatd(t, stableMember("late")...)
+	three := startWaiting(t, stableMember("late")...)
 	added := m.json(t, "member add late --learner --peer-urls=https://late:2380", "")
 	id := hexID(t, added["member"].(map[string]any)["ID"])
 	line := strings.Fields(m.must(t, "invite --member "+id))

@@ -71,15 +71,8 @@ func (o operator) await(t *testing.T, line string, texts ...string) (output stri
 func TestOutage_EveryCommandNamesTheMissingMembers(t *testing.T) {
 	t.Parallel()
 	o := operator{program(t, cleatctl), t.TempDir()}
-	flags := slices.Clip(joinable)
-	one := startCleatd(t, append(flags, plaintextBackups, "--backup-to="+filepath.Join(t.TempDir(), "backups"))...)
-	var others []member
-	for _, name := range []string{"two", "three"} {
-		m := startCleatd(t, append(flags, "--name="+name)...)
-		join, address := one.invite(t, "")
-		m.must(t, join+" "+address)
-		others = append(others, m)
-	}
+	one := startCleatd(t, append(joinable, plaintextBackups, "--backup-to="+filepath.Join(t.TempDir(), "backups"))...)
+	others := []member{startJoined(t, one, "--name=two"), startJoined(t, one, "--name=three")}
 	var status struct{ Doors struct{ CA string } }
 	var login struct{ Token string }
 	if err := errors.Join(json.Unmarshal([]byte(one.must(t, "status --json")), &status),

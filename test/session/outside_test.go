@@ -106,13 +106,11 @@ func (m member) awaitOutput(t *testing.T, line, want string) {
 }
 
 func startOutsideCluster(t *testing.T, flags ...string) (all []member) {
-	for _, name := range []string{"one", "two", "three"} {
-		all = append(all, startWithCA(t, append([]string{"--name=" + name}, flags...)...))
-	}
-	join, address := all[0].invite(t, "--uses 2")
-	for _, m := range all[1:] {
-		m.must(t, join+" "+address)
+	all = append(all, startWithCA(t, flags...))
+	for _, name := range []string{"two", "three"} {
+		m := startJoined(t, all[0], append([]string{"--name=" + name}, flags...)...)
 		m.must(t, "put joined yes")
+		all = append(all, m)
 	}
 	return all
 }
@@ -276,9 +274,8 @@ func TestOutside_ReloadAndStatus(t *testing.T) {
 	t.Parallel()
 	p := newOutsidePKI(t)
 	settings := testca.Write(t, p.dir+"/cleatd.toml", nil)
-	one, two := startWithCA(t, "--config="+settings), startWithCA(t, p.settings("--name=two")...)
-	join, address := one.invite(t, "")
-	two.must(t, join+" "+address)
+	one := startWithCA(t, "--config="+settings)
+	two := startJoined(t, one, p.settings("--name=two")...)
 	one.awaitOutput(t, "status", "the members admit different outside certificates")
 
 	testca.Write(t, settings, fmt.Appendf(nil, "trusted-ca-file = %q\ncert-file = %q\n", p.bundle, p.server))

@@ -57,6 +57,11 @@ type migration struct {
 }
 
 func startMigration(t *testing.T, names ...string) *migration {
+	return startBesideEtcd(t, "init --second-site", names...)
+}
+
+// startBesideEtcd starts etcd and cleatd on each machine, and creates cleat's cluster with a command.
+func startBesideEtcd(t *testing.T, create string, names ...string) *migration {
 	g := &migration{outsidePKI: newOutsidePKI(t), root: testprocess.TempDir(t)}
 	for name, target := range map[string]string{"etcd": etcd, "cleatd": cleatd, "cleatctl": cleatctl} {
 		must(t, os.Symlink(program(t, target), filepath.Join(g.root, name)))
@@ -72,6 +77,7 @@ func startMigration(t *testing.T, names ...string) *migration {
 		g.machines = append(g.machines, g.startMachine(t, name, peers[i], etcdPeers[i], etcdPeers))
 	}
 	one := g.machines[0]
+	one.must(t, create)
 	for _, m := range g.machines[1:] {
 		join, address := one.invite(t, "")
 		m.must(t, join+" "+address)
@@ -107,7 +113,7 @@ cert-file = %q
 `, name, m.dir+"/cleat", m.Socket(), freeAddress(t), peer, g.bundle, g.server))
 	// The script edits the settings file, so no flag may override it.
 	m.Process = testprocess.Start(t, exec.Command(program(t, cleatd), "--config", config))
-	m.Await(t, `msg="?ready`, 1)
+	m.Await(t, `msg=waiting `, 1)
 	return m
 }
 
@@ -244,7 +250,7 @@ func TestReplaceEtcd_ChangesTheDropInThatSetsThePort(t *testing.T) {
 
 func TestReplaceEtcd_KillsOnlyTheFencedSource(t *testing.T) {
 	t.Parallel()
-	g, other := startMigration(t, "one"), startMigration(t, "other")
+	g, other := startMigration(t, "one"), startBesideEtcd(t, "init", "other")
 	one := g.machines[0]
 	other.machines[0].must(t, "put trial v")
 	other.replace(t, "--unit etcd --resume", other.machines, false, "nothing to resume")

@@ -99,6 +99,20 @@ func startCleatd(t testing.TB, flags ...string) member {
 	return member{Member: m, client: m.Address(t, "client")}
 }
 
+// startWaiting runs a cleatd that has no cluster, and so no client listener.
+func startWaiting(t testing.TB, flags ...string) member {
+	t.Helper()
+	return member{Member: testcluster.StartWaiting(t, flags...)}
+}
+
+// startJoined runs a joinable cleatd, and joins it to the cluster of a host.
+func startJoined(t testing.TB, host member, flags ...string) member {
+	t.Helper()
+	m := testcluster.StartWaiting(t, testcluster.Joinable(flags...)...)
+	m.Join(t, host.Member)
+	return member{Member: m, client: m.Address(t, "client")}
+}
+
 // joinable are the flags of a member that others can join. Parallel tests append to it, so it
 // must have no spare capacity.
 var joinable = slices.Clip(testcluster.Joinable())

@@ -23,10 +23,9 @@ import (
 
 func TestSnapshotSave_NeedsAQuorumAlsoThroughAnAgent(t *testing.T) {
 	t.Parallel()
-	one, agent, two := startWithCA(t), startCleatd(t, "--name=agent"), startWithCA(t, "--name=two")
+	one, agent := startWithCA(t), startWaiting(t, "--name=agent")
 	agent.must(t, one.createToken(t, "--client ops --role root")+" --agent")
-	join, address := one.invite(t, "")
-	two.must(t, join+" "+address)
+	two := startJoined(t, one, "--name=two")
 	testprocess.Eventually(t, "two is a voter", func() error {
 		if out := one.must(t, "member list -w json"); strings.Contains(out, `"isLearner":true`) {
 			return errors.New(out)

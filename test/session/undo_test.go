@@ -198,7 +198,7 @@ func TestUndoFrom_RefusesAnAgentsNamespace(t *testing.T) {
 	}
 	t.Parallel()
 	dir := testprocess.TempDir(t)
-	m, agent := startWithCA(t), startCleatd(t, "--data-dir="+dir+"/agent", "--socket="+dir+"/s")
+	m, agent := startWithCA(t), startWaiting(t, "--data-dir="+dir+"/agent", "--socket="+dir+"/s")
 	agent.must(t, m.createToken(t, "--client alice")+" --agent")
 	agent.must(t, m.createToken(t, "--client web")+" --agent --for 61234 --namespace web")
 	if err := os.Chmod(dir, 0o755); err != nil {

@@ -159,26 +159,28 @@ func TestBackupVerify_RenewsADeletedChain(t *testing.T) {
 	m.await("backup verify", `Good: cleat-\w+-chain1, revision 2, `)
 }
 
-func TestBackupVerify_TestsTheIdentityAndTheTargetOfANewCluster(t *testing.T) {
+// An administrator can test the identity before any application has written.
+func TestBackupVerify_TestsTheIdentityOfANewCluster(t *testing.T) {
 	t.Parallel()
 	id, right := newIdentityFile(t)
 	_, wrong := newIdentityFile(t)
 	m := startChainMember(t, "--backup-recipients="+id.Recipient().String())
-	m.expect("backup list", true, "no backups yet: this cluster has stored nothing")
-	m.expect("backup verify", true, "Ready: .*--identity FILE")
-	m.expect("backup verify --identity "+wrong, false, "fits none of the present backup-recipients")
-	m.expect("status", true, "no identity was tested")
-	m.expect("backup verify --identity "+right, true, "Ready: this member can write and read "+m.target+", and the identity fits.*no backup yet")
-	if out := m.expect("status", true, "no restorable moment"); strings.Contains(out, "identity") {
+	m.await("backup verify", "Hashes match: .*--identity FILE")
+	m.expect("backup verify --identity "+wrong, false, "encrypted for another key")
+	m.await("status", "no identity was tested")
+	m.expect("backup verify --identity "+right, true, `Decrypted and good: cleat-\w+-chain\d+, revision 1, `)
+	if out := m.expect("status", true, "would be lost now"); strings.Contains(out, "identity") {
 		t.Errorf("the warning stays:\n%s", out)
 	}
-	if err := os.Remove(m.target); err != nil { // so it is empty
-		t.Fatal(err)
-	}
-	if err := os.Symlink(filepath.Join(m.data, "not", "mounted"), m.target); err != nil {
-		t.Fatal(err)
-	}
-	m.expect("backup verify --identity "+right, false, "backups to "+m.target+" would fail")
+}
+
+func TestBackupVerify_FailsIfTheTargetIsNotMounted(t *testing.T) {
+	t.Parallel()
+	dir := testprocess.TempDir(t)
+	target := filepath.Join(dir, "backups")
+	must(t, os.Symlink(filepath.Join(dir, "not", "mounted"), target))
+	m := chainMember{t: t, member: startWaiting(t, plaintextBackups, "--continuous-backup-to="+target, "--continuous-backup-every=1s")}
+	m.expect("init --force-new-cluster", true, "created")
 	m.expect("put foo bar", true, "OK")
 	m.await("status", "what can be restored is unknown")
 	m.expect("backup verify", false, "has no backup, and this member cannot save one")

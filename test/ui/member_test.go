@@ -34,9 +34,20 @@ func newMachine(t *testing.T) *machine {
 
 func startMember(t *testing.T, name string, flags ...string) *machine {
 	t.Helper()
+	return startCleatd(t, (*testcluster.Member).Start, name, flags)
+}
+
+// startWaiting returns a machine that is to join a cluster or to log in as an agent.
+func startWaiting(t *testing.T, name string, flags ...string) *machine {
+	t.Helper()
+	return startCleatd(t, (*testcluster.Member).StartWaiting, name, flags)
+}
+
+func startCleatd(t *testing.T, start func(*testcluster.Member, testing.TB), name string, flags []string) *machine {
+	t.Helper()
 	m := newMachine(t)
 	m.member = testcluster.NewIn(m.dir, append(testcluster.Joinable("--name="+name), flags...)...)
-	m.member.Start(t)
+	start(m.member, t)
 	m.client = m.member.Client(t)
 	m.env = append(m.env, "CLEATCTL_SOCKET="+m.member.Socket())
 	return m

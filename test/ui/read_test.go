@@ -24,7 +24,7 @@ import (
 
 func TestOverview_FollowsTheLossOfLeaderAndQuorum(t *testing.T) {
 	const stable = "--election-timeout=5s" // one stays the leader on a busy machine
-	one, two, three := startMember(t, "one", stable), startMember(t, "two", stable), startMember(t, "three", stable)
+	one, two, three := startMember(t, "one", stable), startWaiting(t, "two", stable), startWaiting(t, "three", stable)
 	join := one.printed("invite --uses 2")
 	two.run(join)
 	three.run(join)
@@ -55,7 +55,7 @@ func TestOverview_FollowsTheLossOfLeaderAndQuorum(t *testing.T) {
 }
 
 func TestPages_NameTheMissingMembers(t *testing.T) {
-	one, two := startMember(t, "one"), startMember(t, "two")
+	one, two := startMember(t, "one"), startWaiting(t, "two")
 	two.run(one.printed("invite"))
 	one.put("k", "")
 	b := one.open("--write --command-timeout 2s")
@@ -250,7 +250,7 @@ func TestTree_CancelsItsRequestsWhenTheUserLeaves(t *testing.T) {
 }
 
 func TestOverview_WorksThroughAnAgent(t *testing.T) {
-	m, agent := startMember(t, "one"), startMember(t, "web")
+	m, agent := startMember(t, "one"), startWaiting(t, "web")
 	agent.run(m.printed("token create --client web") + " --agent")
 	b := agent.open("")
 	b.sees("main", "This machine is an agent", "No problems found")
