@@ -99,6 +99,7 @@ func (s *site) form(size string) {
 	s.setRecipients("first")
 	founder := s.production[0]
 	founder.launch()
+	founder.found()
 	_, revision := founder.items()
 	s.succeed(founder, restored{revision: revision})
 	key, err := os.ReadFile(filepath.Join(founder.dataDir(), "pki", "cluster.key"))

@@ -48,6 +48,7 @@ var breakActions = map[string]func(*service){
 func (s *service) form() {
 	m := s.newMachine()
 	m.launch()
+	m.found()
 	s.serveBy(m)
 }
 
@@ -107,7 +108,7 @@ func (s *service) mark() {
 func (s *service) startSecondSite() {
 	s.second = s.newMachine()
 	s.second.launch()
-	s.second.awaitServing()
+	s.second.found("--second-site")
 	s.eventually("the follower gets a certificate", func() error {
 		_, err := s.members[0].ctl("cert", "issue", "root", "--out", s.path("follower"), "--force")
 		return err

@@ -5,8 +5,8 @@
 // Package fleet runs random sequences of operator and fleet events on real cleatd
 // processes: reboots, restored disk images, lost volumes, clones, duplicate names,
 // removals, recoveries, restores and new addresses, with writes in between. Any
-// command may fail, and a cluster may lose its quorum. Rules 1 to 4 must hold in
-// these sequences, which TestFleet runs.
+// command may fail, and a cluster may lose its quorum. Rules 1 to 4 and 9 must hold
+// in these sequences, which TestFleet runs.
 //
 // TestBackups runs sequences over one backup target: drills, restores, recoveries,
 // stops, outages of the target and changes of recipients, between writes, changes of
@@ -95,6 +95,12 @@
 // member of the first site cancels its watches, and refuses linearizable reads, writes,
 // watches, renewals and changes of access. That includes a member that was down during the
 // take-over, and all members after a restart.
+//
+// # Rule 9: a machine that is new or has lost its disk serves nothing and creates no cluster
+//
+// It serves no read, not even a serializable one, until it has an identity. Its first identity is in
+// a cluster that another machine has had, unless the test has run init, a restore or a recovery
+// there, or it is the first of several addresses in join and no machine at those has a cluster.
 //
 // # Running it
 //

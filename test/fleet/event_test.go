@@ -39,6 +39,7 @@ var actions = map[string]any{
 	"clone":     (*machine).clone,
 	"twin":      (*machine).twin,
 
+	"init":             (*machine).initAgain,
 	"write":            (*machine).write,
 	"reload":           (*machine).reload,
 	"remove":           (*machine).removeAt,
@@ -51,11 +52,11 @@ var actions = map[string]any{
 	"restore":          func(m *machine) error { return m.restore() },
 	"restore-with-ca":  func(m *machine) error { return m.restore("--cluster-key", m.fleet.path("backup.key")) },
 
-	"serving": (*machine).awaitServing,
-	"admit":   (*machine).admitBy,
-	"formed":  (*fleet).awaitFormed,
-	"settle":  (*fleet).settle,
-	"check":   (*fleet).checkClusters,
+	"found":  func(m *machine) { m.found() },
+	"admit":  (*machine).admitBy,
+	"formed": (*fleet).awaitFormed,
+	"settle": (*fleet).settle,
+	"check":  (*fleet).checkClusters,
 }
 
 // parse returns the function that runs an event such as "remove a b".
@@ -156,6 +157,7 @@ func (m *machine) revert() error {
 	m.kill()
 	m.fleet.checkWrites()
 	m.fleet.copyDir(m.path(".image"), m.dataDir())
+	m.noteNewDisk()
 	m.fleet.excuse(survivesRollback(identityOf(m.dataDir()).Cluster))
 	return nil
 }
@@ -173,6 +175,7 @@ func (m *machine) wipe() {
 	m.kill()
 	m.fleet.checkWrites()
 	m.fleet.must(os.RemoveAll(m.dataDir()))
+	m.noteNewDisk()
 	m.fleet.excuse(isHeld)
 }
 
@@ -183,6 +186,7 @@ func (m *machine) clone(to *machine) error {
 	}
 	defer m.freeze()()
 	m.fleet.copyDir(m.dataDir(), to.dataDir())
+	to.noteNewDisk()
 	return nil
 }
 
@@ -292,6 +296,7 @@ func (m *machine) inviteReloading(by *machine) error {
 }
 
 func (m *machine) recoverRunning() error {
+	defer m.noteNewHistory()
 	_, err := m.ctl("recover", "--force-new-cluster")
 	return err
 }
@@ -299,6 +304,7 @@ func (m *machine) recoverRunning() error {
 // recoverStopped stops a machine and runs cleatd recover.
 func (m *machine) recoverStopped() error {
 	m.stop()
+	defer m.noteNewHistory()
 	return m.cleatd("recover", "--force-new-cluster")
 }
 
@@ -320,11 +326,12 @@ func (m *machine) restore(flags ...string) error {
 		return errors.New("there is no backup")
 	}
 	m.wipe()
+	defer m.noteNewHistory()
 	return m.cleatd("restore", append(flags, m.fleet.path("backup.db"))...)
 }
 
 // repair acts as an operator would: it recovers a founder if no machine has a quorum,
-// replaces the founders that have exited or are wiped, and invites those without a leader.
+// replaces the founders that have exited or wait, and invites those without a leader.
 func (f *fleet) repair() {
 	healthy := f.healthyOrRecovered()
 	if healthy == nil {
@@ -334,7 +341,7 @@ func (f *fleet) repair() {
 		switch m := f.machine(label); {
 		case !m.runs():
 			f.note("replacing %s: %v", m, m.replaceAt(healthy))
-		case m.isWiped():
+		case m.waits():
 			f.note("replacing %s: %v", m, errors.Join(m.removeAt(healthy), m.inviteBy(healthy)))
 		case m.isLeaderless():
 			f.note("inviting %s: %v", m, m.inviteBy(healthy))
@@ -371,7 +378,10 @@ func (m *machine) replaceAt(at *machine) error {
 	return errors.Join(err, m.awaitSocket(), m.inviteBy(at))
 }
 
-func (m *machine) isWiped() bool { return exists(filepath.Join(m.dataDir(), "wiped")) }
+func (m *machine) waits() bool {
+	s, _ := m.status() // nil after an error
+	return s.GetWaiting() != nil
+}
 
 func (m *machine) isLeaderless() bool {
 	s, err := m.status()
@@ -412,6 +422,9 @@ func (f *fleet) unsettled() error {
 		s, err := m.status()
 		if err != nil {
 			return fmt.Errorf("%s does not respond: %w", m, err)
+		}
+		if s.GetWaiting() != nil && len(f.join) == 0 { // only an event can change that
+			continue
 		}
 		if s.GetRaft().GetLeader() == 0 || s.GetRaft().GetLearner() {
 			return fmt.Errorf("%s has no leader or is a learner", m)

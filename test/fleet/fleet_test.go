@@ -53,6 +53,7 @@ func run(t *testing.T, seed uint64, events []string) {
 		if err := do(f); err != nil {
 			f.note("%v", err)
 		}
+		f.checkEmptyMachines()
 	}
 	f.checkWrites()
 	t.Logf("%d events; of %d writes, %d were acknowledged and %d are protected", len(events), f.writes, f.acknowledged, len(f.protected))
@@ -78,6 +79,8 @@ type fleet struct {
 	removed      []string // IDs of the members that an event has tried to remove
 	journal      []string // events and their outcomes
 
+	clusters map[string]bool // the IDs that rule 9 allows an empty machine to get
+
 	disks map[string][]directory // those that were read, by a hash of their files
 }
 
@@ -91,6 +94,7 @@ func newFleet(t *testing.T) *fleet {
 	}
 	n := int(networks.Add(1))
 	f := &fleet{t: t, dir: dir, machines: map[string]*machine{}, onRemoval: "stop", disks: map[string][]directory{}}
+	f.clusters = map[string]bool{}
 	f.network = fmt.Sprintf("127.%d.%d", 1+(os.Getpid()+n/256)%254, n%256)
 	token := make([]byte, 32)
 	_, _ = rand.Read(token) // never fails
@@ -104,7 +108,7 @@ func newFleet(t *testing.T) *fleet {
 // machine returns a machine, which is new if the label is.
 func (f *fleet) machine(label string) *machine {
 	if f.machines[label] == nil {
-		f.machines[label] = &machine{fleet: f, label: label, name: label, host: f.newHost()}
+		f.machines[label] = &machine{fleet: f, label: label, name: label, host: f.newHost(), empty: true}
 	}
 	return f.machines[label]
 }

@@ -40,6 +40,9 @@ type machine struct {
 	settings        string // further lines of its settings file
 	electionTimeout string // "": a short one
 
+	empty    bool // it has had no identity since it got its disk
+	mayFound bool // since then, something has asked it to create a cluster
+
 	process *exec.Cmd
 	exited  chan struct{} // closed when the process has exited
 	join    []string      // the setting when the process started
@@ -54,6 +57,7 @@ func (m *machine) dataDir() string { return m.path("") }
 // writeSettings writes the settings file, and returns its path.
 func (m *machine) writeSettings() string {
 	f := m.fleet
+	f.allowBootstrap()
 	text := fmt.Sprintf("name = %q\ndata-dir = %q\nsocket = %q\nreserve-bytes = 1048576\n", m.name, m.dataDir(), m.path(".sock"))
 	if m.host == "" {
 		text += "election-timeout = \"50ms\"\nlisten-client = \"127.0.0.1:0\"\nlisten-peer = \"127.0.0.1:0\"\nlisten-ca = \"127.0.0.1:0\"\n"

@@ -18,13 +18,13 @@ import (
 // formations create a cluster. Most take an image of the founder while it is alone.
 var formations = []string{
 	"configure all, start a, start b, start c, formed",
-	"configure first, start a, serving a, image a, start b, start c, formed",
-	"start a, serving a, image a, start b, start c, serving b, serving c, admit b a, admit c a, formed",
-	"start a, serving a, write a, image a, start b, start c, serving b, serving c, admit b a, admit c a, formed, configure all",
-	"start a, start b, start c, serving a, serving b, serving c, image a, configure all, stop a, stop b, stop c, boot, check",
-	"start a, start b, start c, serving a, serving b, serving c, write x, configure first, stop a, stop b, stop c, boot, check",
+	"configure first, start a, found a, image a, start b, start c, formed",
+	"start a, found a, image a, start b, start c, admit b a, admit c a, formed",
+	"start a, found a, write a, image a, start b, start c, admit b a, admit c a, formed, configure all",
+	"start a, start b, start c, found a, image a, configure all, stop a, stop b, stop c, boot, formed",
+	"start a, start b, start c, found a, found x, write x, configure first, stop a, stop b, stop c, boot, check",
 	"configure all, start x, start y, reload x, start z, reload y, reload z, formed",
-	"start a, start b, start c, serving a, serving b, serving c, image a, invite-reloading b a, invite-reloading c a, settle",
+	"start a, start b, start c, found a, image a, invite-reloading b a, invite-reloading c a, settle",
 }
 
 var incidents = []string{
@@ -43,6 +43,9 @@ var incidents = []string{
 	"power-loss, lose-raft a, start a, settle, write a, boot, settle, boot",
 	"wipe x, start x, settle, write x, remove x y, invite x y",
 	"power-loss, wipe x, start x, settle, write x, boot",
+	"power-loss, wipe x, wipe y, start x, start y, settle, write x, write y, boot",
+	"wipe x, start x, init x, init y, settle, write x, write y",
+	"power-loss, wipe x, start x, init x, settle, write x, boot",
 	// Second machines
 	"clone x n, start n, settle, write n, write x",
 	"clone x n, write y, power-loss, start n, start y, settle, write n, boot",
