@@ -14,6 +14,9 @@
 //
 //	bash testdata/write.sh BIN FORMAT
 //
+// testdata/write-waiting.sh has made the two archives beside these folders with 0.1.0. They are
+// the data directories of machines that now wait for a cluster.
+//
 // Certificates, tokens and audit records end at some date. A cleatd that starts
 // later issues itself a new certificate and forgets what has ended, so the tests
 // expect only what must still be there. With the program of the fault tests, whose

@@ -99,11 +99,12 @@ func unpack(path string, mode os.FileMode, from io.Reader) error {
 
 func (h *host) socket() string { return testcluster.NewIn(h.dir).Socket() }
 
-// start runs cleatd on the data directory until stop is called or the test ends.
-func (h *host) start(t *testing.T) (stop func()) {
+// newMember returns a cleatd for the data directory that has not started. It creates no cluster.
+func (h *host) newMember(t *testing.T) *testcluster.Member {
 	t.Helper()
 	m := testcluster.NewIn(h.dir, testcluster.Joinable(
 		"--raft-log="+h.log, "--bcrypt-cost=4", "--auto-compaction-retention=0", "--log-level=warn")...)
+	m.Waits = true
 	m.Cleatd = cmp.Or(h.program, os.Args[0])
 	m.Env = []string{asProgram + "=cleatd"}
 	if h.program != "" {
@@ -113,6 +114,13 @@ func (h *host) start(t *testing.T) (stop func()) {
 		}
 		m.Env = append(m.Env, "CLEAT_FAULT_CLOCK="+clock)
 	}
+	return m
+}
+
+// start runs cleatd on the data directory until stop is called or the test ends.
+func (h *host) start(t *testing.T) (stop func()) {
+	t.Helper()
+	m := h.newMember(t)
 	m.Launch(t)
 	testprocess.Eventually(t, "cleatd serves", func() error {
 		_, err := h.ctl("get", "ready")

@@ -35,6 +35,7 @@ start() {
 		--auto-compaction-retention 0 "$@" 2>>"$work/log" &
 	pid=$!
 	until [ -S "$work/cleat.sock" ]; do sleep 0.1; done
+	if [[ $("$bin/cleatd" --help) == *--init-if-empty* ]]; then ctl init; fi # older versions create a cluster unasked
 	ctl get ready # waits until the member serves
 }
 
