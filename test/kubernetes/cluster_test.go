@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -62,14 +63,16 @@ func newCluster(t testing.TB) *cluster {
 	return c
 }
 
-// start forms a cluster: the first member founds it, the others join.
+// start forms a cluster: the first member founds it, unless it was restored, and the others join.
 func (c *cluster) start(t testing.TB) {
 	t.Helper()
 	for i, m := range c.members {
 		m.start(t)
 		m.client = connect(t, clientv3.Config{Endpoints: []string{"unix://" + m.socket()}})
-		m.awaitReady(t)
-		if i > 0 { // cleatctl invite prints a command for the other machine
+		m.awaitSocket(t)
+		if i == 0 {
+			m.ctl(t, "init")
+		} else { // cleatctl invite prints a command for the other machine
 			m.ctl(t, strings.Fields(c.members[0].ctl(t, "invite"))[1:]...)
 		}
 	}
@@ -97,6 +100,18 @@ func (m *member) start(t testing.TB) {
 func (m *member) ctl(t testing.TB, args ...string) string {
 	t.Helper()
 	return run(t, program(t, "bin/cleatctl", "build"), append([]string{"--socket", m.socket()}, args...)...)
+}
+
+// awaitSocket waits until cleatd accepts commands, which it does without a cluster too.
+func (m *member) awaitSocket(t testing.TB) {
+	t.Helper()
+	eventually(t, m.name+" listens", func(ctx context.Context) error {
+		conn, err := new(net.Dialer).DialContext(ctx, "unix", m.socket())
+		if err == nil {
+			err = conn.Close()
+		}
+		return errors.Join(err, m.process.running())
+	})
 }
 
 // awaitReady waits until the member answers a linearizable get.

@@ -41,6 +41,7 @@ func TestAPIServer_KeepsRunningWhileCleatReplacesEtcd(t *testing.T) {
 	for _, m := range machines {
 		m.install(t, settings)
 	}
+	one.ctl(t, "init", "--second-site")
 	follower := start(t, filepath.Join(c.dir, "follow.log"), program(t, "bin/cleatctl", "build"), one.followArgs(follow)...)
 	eventually(t, "the first member has the objects", func(ctx context.Context) error {
 		got, err := one.client.Get(ctx, "/registry/namespaces/"+namespace)
@@ -222,14 +223,14 @@ func (m *machine) store() store {
 	return store{m.localize(flags["--etcd-servers"]), credentials{flags["--etcd-cafile"], flags["--etcd-certfile"], flags["--etcd-keyfile"]}}
 }
 
-// install starts the machine's member with copies of etcd's certificates.
+// install starts the machine's cleatd with copies of etcd's certificates.
 func (m *machine) install(t *testing.T, settings string) {
 	t.Helper()
 	run(t, "install", "-m", "640", m.pki("etcd/ca.crt"), m.pki("etcd/server.crt"), m.pki("etcd/server.key"), m.etc)
 	m.configure(t, settings)
 	m.start(t)
 	m.client = connect(t, clientv3.Config{Endpoints: []string{"unix://" + m.socket()}})
-	m.awaitReady(t)
+	m.awaitSocket(t)
 }
 
 // configure writes cleatd.toml, with the machine's own values in place of the defaults.

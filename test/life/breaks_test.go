@@ -68,6 +68,7 @@ func newScene(t *testing.T) *scene {
 // form starts a member whose data directory is empty or restored, and joins the others.
 func (s *scene) form(first *machine) {
 	first.start()
+	first.found() // this leaves a restored member as it is
 	s.joinOthers(first)
 }
 

@@ -97,9 +97,23 @@ func (l *life) logAgentIn() {
 	l.agent.ctl(append([]string{"login", "--agent"}, token...)...)
 }
 
-// startSecondSite lets an empty member follow. It trusts the outside CA only after its first load:
-// before that it has no users and no revocations, and would let any client of that CA write.
+// startSecondSite lets an empty machine follow. It serves no client until its first load, so it
+// trusts the outside CA from its start.
 func (l *life) startSecondSite() {
+	if l.site.program == l.previous() {
+		l.startPreviousSecondSite()
+		return
+	}
+	l.site.configure(l.site.outsideSettings())
+	l.site.start()
+	l.site.found("--second-site")
+	l.startFollow()
+	l.site.awaitStatus("it follows", checkFollows)
+}
+
+// startPreviousSecondSite trusts the outside CA only after the first load. The previous version creates
+// a cluster at its start, which has no users and no revocations, and would let any client of that CA write.
+func (l *life) startPreviousSecondSite() {
 	l.site.configure("")
 	l.site.start()
 	l.site.awaitLeader()

@@ -123,6 +123,13 @@ func (l *life) addresses(port string) (all []string) {
 
 func (m *machine) start() { m.service.start(m.program, "--config", m.settings()) }
 
+// found runs cleatctl init on a machine that has just been started.
+func (m *machine) found(flags ...string) {
+	m.life.t.Helper()
+	m.awaitStatus("it responds", func(report) error { return nil })
+	m.ctl(append([]string{"init"}, flags...)...)
+}
+
 // stop fails the test unless cleatd exits cleanly.
 func (m *machine) stop() {
 	m.service.stop()

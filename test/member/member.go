@@ -35,7 +35,7 @@ func Start(t testing.TB, user string) Access {
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	socket, address := filepath.Join(dir, "s"), freeAddress(t)
-	cleatd := exec.Command(bin+"cleatd", "--data-dir", filepath.Join(dir, "data"), "--socket", socket, "--listen-client", address, "--log-level", "warn")
+	cleatd := exec.Command(bin+"cleatd", "--init-if-empty", "--data-dir", filepath.Join(dir, "data"), "--socket", socket, "--listen-client", address, "--log-level", "warn")
 	cleatd.Stderr = os.Stderr
 	// cleatd exits with the test, even if the test is killed.
 	cleatd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

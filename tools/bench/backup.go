@@ -95,9 +95,6 @@ func (b bench) withBackup(ctx context.Context, c contender, connections int, h *
 		}
 		defer (*s).close()
 	}
-	if _, err := r.with.clients[0].Put(ctx, "ready", ""); err != nil { // an unused member makes no backup
-		return err
-	}
 	if err := r.turnOn(ctx, r.with.member); err != nil {
 		return err
 	}

@@ -118,17 +118,20 @@ func startAll(_ context.Context, all cluster) error {
 	return nil
 }
 
-// bootstrapCleat starts the members and joins all others to the first one. It
-// returns when all are voters.
+// bootstrapCleat starts the members, creates a cluster on the first one and joins
+// all others to it. It returns when all are voters.
 func bootstrapCleat(s settings) func(context.Context, cluster) error {
 	return func(ctx context.Context, all cluster) error {
-		if err := startAll(ctx, all); err != nil || len(all) == 1 {
+		if err := startAll(ctx, all); err != nil {
 			return err
 		}
 		for _, m := range all {
-			if err := m.waitHealthy(ctx, s); err != nil {
+			if err := m.waitListening(ctx); err != nil {
 				return err
 			}
+		}
+		if _, err := all[0].ctl(ctx, s, "init"); err != nil || len(all) == 1 {
+			return err
 		}
 		join, err := all[0].invite(ctx, s, len(all)-1)
 		if err != nil {

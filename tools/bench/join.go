@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -30,8 +31,7 @@ func (s *session) join(ctx context.Context, m *member) (caughtUp time.Duration, 
 
 const joinInterval = 50 * time.Millisecond
 
-// addCleat starts a member and joins it. Until then it has a CA of its own, so no
-// client of the cluster can take its empty store for the cluster's.
+// addCleat starts a member and joins it. Until then it serves no client.
 func addCleat(ctx context.Context, s *session, m *member) (caughtUp time.Time, err error) {
 	if err := m.start(); err != nil {
 		return caughtUp, err
@@ -40,7 +40,7 @@ func addCleat(ctx context.Context, s *session, m *member) (caughtUp time.Time, e
 	if err != nil {
 		return caughtUp, err
 	}
-	if err := m.waitHealthy(ctx, s.settings); err != nil {
+	if err := m.waitListening(ctx); err != nil {
 		return caughtUp, err
 	}
 	if _, err := m.ctl(ctx, s.settings, slices.Insert(join, 1, "--no-wait")...); err != nil {
@@ -63,10 +63,14 @@ func (m *member) invite(ctx context.Context, s settings, n int) ([]string, error
 	return join[1:], nil
 }
 
-func (m *member) waitHealthy(ctx context.Context, s settings) error {
+// waitListening returns when cleatd accepts commands on its socket.
+func (m *member) waitListening(ctx context.Context) error {
 	return m.retry(ctx, func() error {
-		_, err := m.ctl(ctx, s, "endpoint", "health")
-		return err
+		conn, err := new(net.Dialer).DialContext(ctx, "unix", m.socket())
+		if err != nil {
+			return err
+		}
+		return conn.Close()
 	})
 }
 

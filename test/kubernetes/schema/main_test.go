@@ -165,7 +165,7 @@ func startMember(t *testing.T) (socket string) {
 	check(t, err)
 	t.Cleanup(func() { check(t, os.RemoveAll(dir)) })
 	socket = filepath.Join(dir, "s")
-	cleatd := exec.CommandContext(t.Context(), bin+"cleatd", "--data-dir", filepath.Join(dir, "data"), "--socket", socket, "--listen-client", "127.0.0.1:0")
+	cleatd := exec.CommandContext(t.Context(), bin+"cleatd", "--init-if-empty", "--data-dir", filepath.Join(dir, "data"), "--socket", socket, "--listen-client", "127.0.0.1:0")
 	cleatd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	log, err := cleatd.StderrPipe()
 	check(t, err)

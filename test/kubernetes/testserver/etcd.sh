@@ -5,7 +5,7 @@
 # the quota, since cleat has no other than the disk.
 set -eu
 more=
-while [ $# -gt 0 ]; do
+while [ $# -gt 1 ]; do
 	case $1 in
 	--data-dir) data=$2 ;;
 	--socket) socket=$2 ;;

@@ -51,6 +51,7 @@ func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 			args = append(args, "--watch-progress-interval", cfg.WatchProgressNotifyInterval.String())
 		}
 	}
+	args = append(args, "--init-if-empty") // last, because etcd.sh reads the others in pairs
 	start(t, exec.Command(os.Getenv("CLEATD"), args...))
 	client, err := kubernetes.New(clientv3.Config{
 		Endpoints: []string{"unix://" + socket}, DialTimeout: startTimeout, Logger: zap.NewNop(),
