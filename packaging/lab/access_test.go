@@ -13,7 +13,7 @@ import (
 
 func TestAccess_GroupIsAdmittedAndOthersAreToldHow(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		m.sh("useradd -m alice && useradd -m bob && usermod -aG cleat alice")
 		if s := m.execAs("alice", "cleatctl", "put", "foo", "bar"); s.stdout != "OK" {
 			t.Errorf("alice, who is in group cleat: %v", s)
@@ -34,7 +34,7 @@ func TestAccess_GroupIsAdmittedAndOthersAreToldHow(t *testing.T) {
 // own systemd, and uses the member's main functions in it.
 func TestSandbox_IsTightAndTheServiceWorks(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		report := m.run("systemd-analyze", "security", "--no-pager", "cleatd.service")
 		_, verdict, _ := strings.Cut(report, "Overall exposure level for cleatd.service: ")
 		score, err := strconv.ParseFloat(strings.Fields(verdict + " ?")[0], 64)
@@ -59,6 +59,7 @@ func TestRenewTimer_RenewsAUsersCertificate(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
 		m.installDeb(newestPackages)
 		m.writeFile("/etc/cleat/cleatd.toml", "listen-ca = \"127.0.0.1:2381\"\n")
+		m.run("cleatctl", "init")
 		m.sh("useradd -m -s /bin/sh alice && systemctl start user@$(id -u alice)")
 		m.run("cleatctl", "put", "foo", "bar")
 		login := m.run("cleatctl", "token", "create", "--client", "alice", "--cert-ttl", "30s")

@@ -17,6 +17,7 @@ func formAgent(member, agent *machine) {
 	member.installDeb(newestPackages)
 	address := member.networkPort.address
 	member.writeFile("/etc/cleat/cleatd.toml", fmt.Sprintf("advertise = %q\n", address))
+	member.run("cleatctl", "init")
 	secret := strings.Fields(member.run("cleatctl", "token", "create", "--client", "web1"))[3]
 	agent.sh("install -d -m 700 /etc/credstore")
 	agent.writeFile("/etc/credstore/cleatd.join", address+":2381\n")
@@ -73,7 +74,7 @@ func TestAgent_ServesAMachineWithThePackageAndATokenOnly(t *testing.T) {
 	web.installDeb(newestPackages) // as an upgrade does
 	wantAccess("after an upgrade")
 
-	web.sh("rm /etc/credstore/cleatd.*; systemctl restart cleatd; cleatctl logout --agent --new-cluster")
+	web.sh("rm /etc/credstore/cleatd.*; systemctl restart cleatd; cleatctl logout --agent; cleatctl init")
 	eventually(t, "the machine has a member", func() error {
 		if s := web.exec("cleatctl", "get", "foo"); s.code != 0 || s.stdout != "" {
 			return fmt.Errorf("%v", s)

@@ -109,6 +109,7 @@ func formCluster(s *recording, members []*machine) {
 		fmt.Fprintf(&s.text, "%s# dpkg -i %s\n", m.name, filepath.Base(debPackage(s.t, newestPackages)))
 		s.run(m, fmt.Sprintf(`sed -i 's/^#* *advertise = .*/advertise = "%s"/' /etc/cleat/cleatd.toml`, m.networkPort.address))
 	}
+	s.run(members[0], "cleatctl init")
 	line := strings.Fields(s.run(members[0], "cleatctl invite --uses 2"))
 	for _, m := range members[1:] {
 		s.run(m, strings.Join(line, " "))
@@ -247,6 +248,7 @@ func TestSocketActivation_AdvertisesAReachableAddress(t *testing.T) {
 		m.installDeb(newestPackages)
 		m.run("systemctl", "enable", "--now", "cleatd-net.socket")
 	}
+	leader.run("cleatctl", "init")
 	line := leader.run("cleatctl", "invite")
 	if !strings.HasSuffix(line, " 10.0.0.1:2380") {
 		t.Errorf("cleatctl invite printed %q", line)
@@ -277,6 +279,7 @@ func TestMemberRemoval_JoinSaysWhatToDo(t *testing.T) {
 		m.installDeb(newestPackages)
 		m.sh(`echo 'advertise = "` + m.networkPort.address + `"' > /etc/cleat/cleatd.toml; systemctl restart cleatd`)
 	}
+	stays.run("cleatctl", "init")
 	leaves.sh(stays.run("cleatctl", "invite"))
 	awaitHealthy(t, []*machine{stays, leaves})
 	leaves.sh(`cleatctl member remove $(cleatctl member list | grep ', leaves, ' | cut -d, -f1)`)
@@ -308,7 +311,7 @@ func TestJoin_WithATokenFromACredential(t *testing.T) {
 			n := newNetwork(t)
 			leader := newMachineOn(t, r, "host", n.addPort())
 			leader.installDeb(newestPackages)
-			leader.sh(`echo 'advertise = "10.0.0.1"' > /etc/cleat/cleatd.toml`)
+			leader.sh(`echo 'advertise = "10.0.0.1"' > /etc/cleat/cleatd.toml; cleatctl init`)
 			for i, c := range []struct{ name, store string }{
 				{"plain", `install -D -m 600 token /etc/credstore/cleatd.join-token`},
 				{"sealed", `systemd-creds setup

@@ -187,6 +187,13 @@ func (m *machine) installDeb(dir string) {
 	m.run("dpkg", "-i", m.copyIn(debPackage(m.t, dir))[0])
 }
 
+// installMember installs the deb package of a directory, and creates a cluster of one member.
+func (m *machine) installMember(dir string) {
+	m.t.Helper()
+	m.installDeb(dir)
+	m.run("cleatctl", "init")
+}
+
 // installedVersion returns the version that dpkg reports.
 func (m *machine) installedVersion() string {
 	m.t.Helper()

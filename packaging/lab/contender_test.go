@@ -58,6 +58,7 @@ func newContender(t *testing.T, p pattern, limit int, start func(*testing.T, *co
 func startCleat(t *testing.T, c *contender) endpoint {
 	m := &limitedMember{t: t, name: "m1", programs: filepath.Dir(testprocess.Program(t, "bin/cleatd")), dir: c.dir, cgroup: c.cgroup}
 	m.start()
+	m.initCluster()
 	return endpoint{m.process, m.process.Await(t, `msg=ready .*client=(\S+)`, 1)[1], m.issueCertificate("app")}
 }
 

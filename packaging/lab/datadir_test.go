@@ -14,7 +14,7 @@ import (
 // reason. It runs on one release because only the exit code matters.
 func TestCorruptData_StopsRestarts(t *testing.T) {
 	m := newMachine(t, trixie, "alone")
-	m.installDeb(newestPackages)
+	m.installMember(newestPackages)
 	m.run("cleatctl", "put", "foo", "bar")
 	for part, says := range map[string]string{
 		"raft/wal":         "the log /var/lib/cleat/raft/wal is missing",
@@ -45,7 +45,7 @@ func checkMissingPart(t *testing.T, m *machine, part, says string) {
 // again.
 func TestClusterKey_MissingKeyLeavesTheMemberServing(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		m.run("cleatctl", "put", "foo", "bar")
 		m.sh("echo six words that nobody else knows > pass; cleatctl ca key export key.age --passphrase-file pass")
 		m.sh("systemctl stop cleatd.socket cleatd.service; mv /var/lib/cleat/pki/cluster.key /root/; systemctl start cleatd.socket")
@@ -87,7 +87,7 @@ func TestClusterKey_MissingKeyLeavesTheMemberServing(t *testing.T) {
 func TestClusterKey_AsAPlainCredential(t *testing.T) {
 	const plain = "/etc/credstore/cleatd.cluster.key"
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		m.run("cleatctl", "put", "foo", "bar")
 		m.sh("echo six words that nobody else knows > pass; cleatctl ca key export key.age --passphrase-file pass")
 		m.sh("mkdir -p /etc/credstore; mv /var/lib/cleat/pki/cluster.key " + plain + "; systemctl restart cleatd")

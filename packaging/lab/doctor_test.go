@@ -45,7 +45,7 @@ func (m *machine) serviceFindings() []finding {
 // doctor must find each, and its advice must fix it.
 func TestDoctor_FindsFaultsAndItsAdviceHelps(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		m.run("cleatctl", "put", "foo", "bar")
 		if found := m.serviceFindings(); len(found) != 1 || found[0].Check != "cluster key" {
 			t.Fatalf("findings after the installation: %v, want only the advice to export the cluster key", found)
@@ -104,7 +104,7 @@ func TestDoctor_FindsFaultsAndItsAdviceHelps(t *testing.T) {
 func TestDoctor_ExplainsAKeyThatCannotBeDecrypted(t *testing.T) {
 	const loseSecret = "rm /var/lib/systemd/credential.secret"
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		m.run("cleatctl", "put", "foo", "bar")
 		m.sh("echo six words that nobody else knows > pass; cleatctl ca key export key.age --passphrase-file pass")
 		m.sh("cleatctl ca key seal; " + loseSecret)

@@ -11,7 +11,7 @@ import (
 )
 
 // TestFollow_SecondSiteSurvivesAReboot runs the commands of docs/operate/second-site.md. The
-// second site has the older systemd, and boots while the first one is down.
+// second site has the older systemd. It boots before it has a cluster, and while the first one is down.
 func TestFollow_SecondSiteSurvivesAReboot(t *testing.T) {
 	const unit, config = "cleatctl-follow.service", "XDG_CONFIG_HOME=/etc/cleat/follow "
 	n := newNetwork(t)
@@ -29,9 +29,13 @@ func TestFollow_SecondSiteSurvivesAReboot(t *testing.T) {
 			return nil
 		})
 	}
-	one.sh("cleatctl role add root && cleatctl put k first")
+	one.sh("cleatctl init && cleatctl role add root && cleatctl put k first")
 	two.sh(config + strings.TrimSpace(one.sh("cleatctl token create --client follower --role root --cert-ttl 10m")) + " --context source")
-	two.run("systemctl", "enable", "--now", unit)
+	two.run("systemctl", "enable", unit)
+	two.reboot()
+	await("journalctl -b -u "+unit+" | grep 'trying again' | sed -n 2p", "cleatctl init")
+	two.wantNoCluster()
+	two.run("cleatctl", "init", "--second-site")
 	await("cleatctl get k", "first")
 	await("cleatctl status", "with a lag of at most")
 	// A renewal must be able to write its files.

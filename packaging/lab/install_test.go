@@ -13,16 +13,21 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-func TestInstall_FirstCallStartsTheMember(t *testing.T) {
+func TestInstall_OnlyInitCreatesACluster(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
 		m.installDeb(newestPackages)
 		if state := m.property("cleatd.service", "ActiveState"); state != "inactive" {
 			t.Errorf("cleatd is %s before the first request", state)
 		}
+		wantContains(t, m.mustFail("cleatctl", "put", "foo", "bar"), "cleatctl init")
+		m.awaitProperty("cleatd.service", "ActiveState", "active")
+		m.reboot()
+		m.wantNoCluster()
+
+		m.run("cleatctl", "init")
 		if output := m.run("cleatctl", "put", "foo", "bar"); output != "OK" {
 			t.Errorf("the first put printed %q", output)
 		}
-		m.awaitProperty("cleatd.service", "ActiveState", "active")
 		for what, again := range map[string]func(){
 			"a reboot":     m.reboot,
 			"a power loss": func() { m.cutPower(); m.start() },
@@ -38,11 +43,20 @@ func TestInstall_FirstCallStartsTheMember(t *testing.T) {
 	})
 }
 
+// wantNoCluster fails unless cleatd waits for a cluster, with no identity and no client port.
+func (m *machine) wantNoCluster() {
+	m.t.Helper()
+	wantContains(m.t, m.mustFail("cleatctl", "get", "foo"), "cleatctl init")
+	if found := m.sh("find /var/lib/cleat -name member.json -o -name '*.key'; ss -Hltn 'sport = :2379'"); found != "" {
+		m.t.Errorf("%s has no cluster, but:\n%s", m.name, found)
+	}
+}
+
 // TestBoot_FirstCallStartsTheMember enables only the socket, so that the first
 // request after each boot starts the member.
 func TestBoot_FirstCallStartsTheMember(t *testing.T) {
 	m := newMachine(t, trixie, "alone") // both releases enable and start units alike
-	m.installDeb(newestPackages)
+	m.installMember(newestPackages)
 	m.run("cleatctl", "put", "foo", "bar")
 	m.run("systemctl", "disable", "cleatd.service")
 	m.run("systemctl", "enable", "cleatd.socket") // disabling the service disabled the socket as well
@@ -57,11 +71,12 @@ func TestBoot_FirstCallStartsTheMember(t *testing.T) {
 
 func TestRemove_OnlyAConfirmedPurgeDeletesData(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		m.run("cleatctl", "put", "foo", "bar")
+		m.customize()
 
 		m.run("dpkg", "-r", "cleat")
-		for _, unit := range []string{"cleatd.service", "cleatd.socket"} {
+		for _, unit := range []string{"cleatd.service", "cleatd.socket", rebootTimer} {
 			if state := m.property(unit, "ActiveState") + " " + m.property(unit, "LoadState"); state != "inactive not-found" {
 				t.Errorf("%s is %s", unit, state)
 			}
@@ -92,9 +107,7 @@ func TestRemove_OnlyAConfirmedPurgeDeletesData(t *testing.T) {
 		}
 
 		m.installDeb(newestPackages)
-		if output := m.run("cleatctl", "get", "foo"); output != "" {
-			t.Errorf("after a purge: %q", output)
-		}
+		m.wantNoCluster()
 
 		m.run("dpkg", "-r", "cleat")
 		m.sh(`mount -t tmpfs data /var/lib/cleat && cd /var/lib/cleat && mkdir lost+found state other && mount -t tmpfs other other &&
@@ -104,6 +117,31 @@ func TestRemove_OnlyAConfirmedPurgeDeletesData(t *testing.T) {
 			t.Errorf("files left on a mount point:\n%s", left)
 		}
 	})
+}
+
+const rebootTimer = "cleatctl-reboot.timer"
+
+// customize adds a drop-in to the settings, and enables the timer, which the package must not have done.
+func (m *machine) customize() {
+	m.t.Helper()
+	if state := m.timerState(); state != "disabled inactive" {
+		m.t.Errorf("after the installation, %s is %s", rebootTimer, state)
+	}
+	m.sh(`echo 'name = "customized"' > /etc/cleat/conf.d/name.toml; systemctl enable --now ` + rebootTimer)
+}
+
+// wantCustomized fails unless the changes of customize are in effect. cleatd must have restarted.
+func (m *machine) wantCustomized() {
+	m.t.Helper()
+	if state := m.timerState(); state != "enabled active" {
+		m.t.Errorf("%s is %s", rebootTimer, state)
+	}
+	wantContains(m.t, m.run("cleatctl", "status"), "customized")
+}
+
+func (m *machine) timerState() string {
+	m.t.Helper()
+	return m.property(rebootTimer, "UnitFileState") + " " + m.property(rebootTimer, "ActiveState")
 }
 
 // purgeAndAnswer purges the package on a terminal.
@@ -116,7 +154,7 @@ func (m *machine) purgeAndAnswer(response string) {
 // text and that their attributes are journal fields.
 func TestJournal_IsSearchableByUnitAndField(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		m.run("cleatctl", "put", "whose-key", "whose-value")
 		m.run("systemctl", "stop", "cleatd.service")
 		all := m.journal("-u", "cleatd")
@@ -143,9 +181,10 @@ func TestJournal_IsSearchableByUnitAndField(t *testing.T) {
 
 func TestUpgrade_UnderLoadLosesNothing(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(olderPackages)
+		m.installMember(olderPackages)
 		was := m.installedVersion()
 		m.sh("echo '# by hand' >> /etc/cleat/cleatd.toml")
+		m.customize()
 		w := startWorkload(t, 8, func(int) *clientv3.Client { return m.socketClient() })
 
 		m.installDeb(newestPackages)
@@ -155,6 +194,7 @@ func TestUpgrade_UnderLoadLosesNothing(t *testing.T) {
 		w.awaitPuts()
 		wantContains(t, m.run("cleatctl", "status"), "version       "+m.run("sh", "-c", "cleatd --version | cut -d' ' -f3"))
 		wantContains(t, m.run("tail", "-n1", "/etc/cleat/cleatd.toml"), "# by hand")
+		m.wantCustomized()
 
 		// The older version must read what the newer one wrote, because a new format
 		// is used only when all members support it.
@@ -196,17 +236,20 @@ func TestRPM_InstallUpgradeVerifyErase(t *testing.T) {
 
 			tool.install(m)
 			was := m.run("rpm", "-q", "cleat")
+			m.run("cleatctl", "init")
 			if output := m.run("cleatctl", "put", "foo", "bar"); output != "OK" {
 				t.Errorf("the first put printed %q", output)
 			}
 			if output := m.run("rpm", "-V", "cleat"); output != "" {
 				t.Errorf("rpm -V reports changes:\n%s", output)
 			}
+			m.customize()
 			w := startWorkload(t, 4, func(int) *clientv3.Client { return m.socketClient() })
 			tool.upgrade(m)
 			w.awaitPuts()
 			w.checkAcked(m.socketClient())
 			w.wantNoFailures()
+			m.wantCustomized()
 			if is := m.run("rpm", "-q", "cleat"); is == was {
 				t.Errorf("the version is still %s after the upgrade", is)
 			}
@@ -221,6 +264,9 @@ func TestRPM_InstallUpgradeVerifyErase(t *testing.T) {
 			}
 			m.run("test", "-e", "/var/lib/cleat/member.json")
 			tool.install(m)
+			if state := m.timerState(); state != "disabled inactive" {
+				t.Errorf("after a new installation, %s is %s", rebootTimer, state)
+			}
 			if output := m.run("cleatctl", "get", "foo"); output != "foo\nbar" {
 				t.Errorf("after a new installation: %q", output)
 			}

@@ -66,6 +66,7 @@ func TestMemory_MembersSurviveAllLoadsAtOnce(t *testing.T) {
 func seedData(t *testing.T) (dir string, revision int) {
 	t.Helper()
 	m := startLimited(t, "m1", 8<<30, "")
+	m.initCluster()
 	kv := pb.NewKVClient(m.admin)
 	var writers errgroup.Group
 	writers.SetLimit(16)
@@ -119,8 +120,8 @@ type limitedMember struct {
 	admin    *grpc.ClientConn // at the socket
 }
 
-// startLimited starts the packaged cleatd on a copy of a data directory, or without data if
-// seed is empty.
+// startLimited starts the packaged cleatd on a copy of a data directory. If seed is empty, it
+// waits for a cluster.
 func startLimited(t *testing.T, name string, limit int, seed string) *limitedMember {
 	t.Helper()
 	m := &limitedMember{
@@ -155,11 +156,19 @@ func (m *limitedMember) start() {
 		"--name="+m.name, "--data-dir="+m.dataDir(), "--socket="+m.socket(), "--advertise=127.0.0.1",
 		"--listen-client=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0"))
 	t.Cleanup(func() { m.process.Signal(t, syscall.SIGKILL) }) // a clean stop would flush data that nobody needs
-	m.process.Await(t, "msg=ready", 1)
+	m.process.Await(t, "msg=(ready|waiting)", 1)
 	if !slices.Contains(processesIn(m.cgroup.dir), m.process.PID()) {
 		t.Fatalf("%s does not run in %s", m.name, m.cgroup.dir)
 	}
 	m.admin = dialGRPC(t, "unix://"+m.socket(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+}
+
+// initCluster creates a cluster of one member.
+func (m *limitedMember) initCluster() {
+	m.t.Helper()
+	if _, err := m.ctl(withTimeout(m.t), "init"); err != nil {
+		m.t.Fatal(err)
+	}
 }
 
 func (m *limitedMember) dataDir() string { return filepath.Join(m.dir, "data") }

@@ -26,6 +26,7 @@ func TestProgress_IsShownForLongCommands(t *testing.T) {
 		m.installDeb(newestPackages)
 		m.sh(fmt.Sprintf(`echo 'advertise = %q' > /etc/cleat/cleatd.toml`, m.networkPort.address))
 	}
+	leader.run("cleatctl", "init")
 	putRandom(t, leader.socketClient(), 24<<20)
 	leader.sh("cleatctl cert issue root --out root")
 	for _, name := range []string{"ca.crt", "root.crt", "root.key"} {

@@ -151,6 +151,7 @@ func TestRepository_InstallsUpgradesAndRefusesForgeries(t *testing.T) {
 			site.serve(first, "")
 			m.follow("start/install.md", c.tool.install)
 			was := m.run(c.tool.version...)
+			m.run("cleatctl", "init")
 			m.run("cleatctl", "put", "foo", "bar")
 
 			site.serve(next, c.tool.pkg)

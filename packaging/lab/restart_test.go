@@ -26,7 +26,7 @@ import (
 
 func TestRestart_AfterAKill(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		m.run("cleatctl", "put", "foo", "bar")
 		m.run("systemctl", "kill", "--signal=KILL", "cleatd.service")
 		m.awaitProperty("cleatd.service", "NRestarts", "1")
@@ -45,6 +45,7 @@ func TestWatchdog_RestartsAHungMember(t *testing.T) {
 		m.writeFile("/etc/systemd/system/cleatd.service.d/lab.conf",
 			"[Service]\nExecStart=\nExecStart=/usr/local/bin/broken_apply --config /etc/cleat/cleatd.toml\nWatchdogSec=5s\n")
 		m.sh("mv broken_apply /usr/local/bin && systemctl daemon-reload")
+		m.run("cleatctl", "init")
 		m.run("cleatctl", "put", "foo", "bar")
 		m.mustFail("cleatctl", "put", "broken_apply", "committed before the hang")
 		eventually(t, "systemd restarts the service", func() error {
@@ -68,6 +69,8 @@ func TestStart_FirstCallWaitsForASlowOne(t *testing.T) {
 	m.installDeb(newestPackages)
 	m.writeFile("/etc/systemd/system/cleatd.service.d/lab.conf", "[Service]\nExecStartPre=sleep 4\n")
 	m.run("systemctl", "daemon-reload")
+	m.run("cleatctl", "init")
+	m.run("systemctl", "stop", "cleatd.service")
 	if output := m.run("cleatctl", "put", "foo", "bar"); output != "OK" {
 		t.Errorf("the first put printed %q", output)
 	}
@@ -77,7 +80,7 @@ func TestStart_FirstCallWaitsForASlowOne(t *testing.T) {
 // with a bad configuration, and that the reason is in the last line of its log.
 func TestStart_FailsWithItsReason(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		m.run("cleatctl", "put", "foo", "bar")
 		m.sh("echo 'quota = 7' >> /etc/cleat/cleatd.toml")
 		m.mustFail("systemctl", "restart", "cleatd.service")
@@ -107,7 +110,7 @@ func TestStart_FailsWithItsReason(t *testing.T) {
 func TestRestart_RefusesNoClient(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
 		m.installDeb(newestPackages)
-		m.sh("systemctl enable --now cleatd-net.socket; cleatctl put foo bar; cleatctl cert issue app --out app")
+		m.sh("systemctl enable --now cleatd-net.socket; cleatctl init; cleatctl put foo bar; cleatctl cert issue app --out app")
 		bundle := loadClientTLS(t, m, "app")
 		bundle.ServerName = "localhost"
 		kinds := map[string]func(context.Context, *prober) error{
@@ -272,7 +275,7 @@ func probeGRPC(ctx context.Context, dial func(context.Context, string) (net.Conn
 // configuration, and that a bad one leaves the service running as it was.
 func TestReload_RefusesABadConfiguration(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		m.run("cleatctl", "put", "foo", "bar")
 		pid := m.property("cleatd.service", "MainPID")
 

@@ -15,7 +15,7 @@ import (
 // older than the key; the service must not start before it is written.
 func TestRender_ServiceStartsWithItsFile(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		m.run("cleatctl", "put", "/web/port", "80")
 		m.writeFile("/etc/cleat/render.d/web.tmpl", "port {{getv \"/web/port\"}}\n")
 		m.writeFile("/etc/cleat/render.d/web.toml", `source = "web.tmpl"
@@ -58,7 +58,7 @@ WantedBy=multi-user.target
 // TestRegister_FollowsItsService runs the unit of docs/operate/service-discovery.md.
 func TestRegister_FollowsItsService(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
-		m.installDeb(newestPackages)
+		m.installMember(newestPackages)
 		m.writeFile("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")
 		m.writeFile("/etc/systemd/system/web-register.service", `[Unit]
 BindsTo=web.service
