@@ -73,7 +73,7 @@ contents:
   - { src: usr/share/doc/cleat/third-party.txt.gz, dst: /usr/share/licenses/cleat/third-party.txt.gz, type: license, packager: rpm }
 
 # Before 251, systemd does not search /etc/credstore and skips a missing credential, so
-# each machine would ignore its join token and found a cluster. 252 is the oldest tested.
+# each machine would ignore its join token. 252 is the oldest tested.
 overrides:
   deb:
     depends: ["systemd (>= 252)", "debconf (>= 0.5) | debconf-2.0"]
