@@ -58,6 +58,9 @@ func memberLeave(c *cli.Context) error {
 	}
 	return connect.WithSocket(c, memberFormats, func(ctx context.Context, s *connect.Session) error {
 		if c.Bool("scaled-down") {
+			if hasNoCluster(ctx, s.Admin()) {
+				return nil
+			}
 			pod, err := os.Hostname()
 			if err != nil {
 				return err
@@ -69,6 +72,15 @@ func memberLeave(c *cli.Context) error {
 		}
 		return leave(ctx, s)
 	})
+}
+
+// hasNoCluster reports whether the machine is known to be in no cluster. One that waits for its repair
+// may still be listed as a voter.
+func hasNoCluster(ctx context.Context, member admin.AdminClient) bool {
+	ctx, cancel := context.WithTimeout(ctx, quorumCheckTimeout)
+	defer cancel()
+	own, _ := member.Status(ctx, new(admin.StatusRequest)) // the next call reports an error
+	return own.GetWaiting().GetCheck() == "cluster"
 }
 
 // holdUnlessSurplus reports whether a stopping pod's member must leave. The StatefulSet
@@ -101,6 +113,9 @@ func leave(ctx context.Context, s *connect.Session) error {
 	}
 	if own.GetAgent() != nil { // etcd's status would be that of another machine's member
 		return errors.New("this machine has no member, it is an agent; cleatctl logout --agent logs it out")
+	}
+	if w := own.GetWaiting(); w != nil {
+		return fmt.Errorf("no member runs here that could leave: %s", w.GetWhat())
 	}
 	local, err := s.Status(ctx, s.Endpoints()[0])
 	if err != nil {

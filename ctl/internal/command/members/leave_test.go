@@ -27,6 +27,19 @@ func TestMemberLeave_RemovesItsOwnMember(t *testing.T) {
 	}
 }
 
+func TestMemberLeave_DoesNotHoldAMachineWithoutACluster(t *testing.T) {
+	waiting := &admin.Notice{Check: "cluster", What: "this machine has no cluster"}
+	c := &fakeCluster{reports: &admin.StatusResponse{Waiting: waiting}}
+	socket := c.open(t)
+	if code, _, stderr := ctltest.Run(t, "member", "leave", "--scaled-down", "--socket", socket); code != failure.ExitOK {
+		t.Errorf("in a pod: exit code %d, %q", code, stderr)
+	}
+	code, _, stderr := ctltest.Run(t, "member", "leave", "--socket", socket)
+	if code == failure.ExitOK || !strings.Contains(stderr, waiting.What) || c.asked != nil {
+		t.Errorf("exit code %d, %q; removed %v", code, stderr, c.asked)
+	}
+}
+
 func TestMemberLeave_OnlyIfThePodIsSurplus(t *testing.T) {
 	response := ""
 	account := ctltest.EnterPod(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
