@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 309d6dd41005ff9b0ea2c1f31c2a7cbc27ee14d04028054447d038d062359253
+# 468d29dcb29af126ec191180e3420a64a3b0d20954027bda353cb593aa3a924c
 
 ---
 # Source: cleat/templates/service.yaml
@@ -148,7 +148,7 @@ spec:
           lifecycle:
             preStop: # also waits while the quorum needs this member
               exec: { command: [cleatctl, member, leave, --scaled-down, --command-timeout, 3590s] }
-          startupProbe: # a new member waits for the others, and one that was away catches up
+          startupProbe: # a member may take long to open its data; a pod that waits for its cluster passes
             httpGet: { path: /livez, port: metrics }
             periodSeconds: 5
             failureThreshold: 720

@@ -5,7 +5,7 @@
 # volumes with which your members reach their backups.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 309d6dd41005ff9b0ea2c1f31c2a7cbc27ee14d04028054447d038d062359253
+# 468d29dcb29af126ec191180e3420a64a3b0d20954027bda353cb593aa3a924c
 
 ---
 # Source: cleat/templates/restore.yaml

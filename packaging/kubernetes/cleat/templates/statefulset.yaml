@@ -43,7 +43,7 @@ spec:
           lifecycle:
             preStop: # also waits while the quorum needs this member
               exec: { command: [cleatctl, member, leave, --scaled-down, --command-timeout, {{ sub $grace 10 }}s] }
-          startupProbe: # a new member waits for the others, and one that was away catches up
+          startupProbe: # a member may take long to open its data; a pod that waits for its cluster passes
             httpGet: { path: /livez, port: metrics }
             periodSeconds: 5
             failureThreshold: 720
