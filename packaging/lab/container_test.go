@@ -156,7 +156,15 @@ func TestContainer_KeepsDataAndServesTheHost(t *testing.T) {
 
 func TestContainers_FormAClusterOnce(t *testing.T) {
 	e := newEngine(t)
-	wantContains(t, e.sh(commandsOf(t, "Three members")), "8080")
+	const up = "docker compose up -d\n"
+	start, check, _ := strings.Cut(commandsOf(t, "Three members"), up)
+	e.sh(start + up)
+	eventually(t, "the members have formed their cluster", func() error {
+		if got := e.exec(check); !strings.Contains(got.stdout, "8080") {
+			return fmt.Errorf("%v", got)
+		}
+		return nil
+	})
 	awaitVoters := func(want int) (ids string) {
 		eventually(t, "all members vote", func() error {
 			list := e.exec("docker compose exec -T two cleatctl member list")
