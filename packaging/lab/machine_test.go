@@ -23,7 +23,7 @@ type machine struct {
 	t           *testing.T
 	name        string
 	dir         string // directory with its disk, mount point and console log
-	baseRoot    string // lower directory of its overlay
+	baseRoot    string // lower directories of its overlay, separated by colons
 	networkPort *port  // nil: it has only a loopback interface
 	shared      string // directory of the host that it mounts at /mnt/shared, or ""
 
@@ -52,7 +52,19 @@ func newMachineOn(t *testing.T, r *release, name string, at *port) *machine {
 func newDisk(t *testing.T, r *release, name string, at *port) *machine {
 	t.Helper()
 	needMachines(t)
-	m := &machine{t: t, name: name, dir: filepath.Join(workDir(), name), baseRoot: r.unpackedRoot(t), networkPort: at}
+	return newDiskOver(t, r.unpackedRoot(t), name, at)
+}
+
+// clone creates a machine that is off, with the files of m. That must be off, and stay so. The
+// caller removes the clone.
+func (m *machine) clone(name string, at *port) *machine {
+	m.t.Helper()
+	return newDiskOver(m.t, filepath.Join(m.dir, "disk")+":"+m.baseRoot, name, at)
+}
+
+func newDiskOver(t *testing.T, baseRoot, name string, at *port) *machine {
+	t.Helper()
+	m := &machine{t: t, name: name, dir: filepath.Join(workDir(), name), baseRoot: baseRoot, networkPort: at}
 	for _, dir := range []string{"disk", "work", "root"} {
 		if err := os.MkdirAll(filepath.Join(m.dir, dir), 0o755); err != nil {
 			t.Fatal(err)

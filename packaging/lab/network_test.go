@@ -91,6 +91,13 @@ func (m *machine) dialTCP(ctx context.Context, address string) (net.Conn, error)
 	})
 }
 
+// dial connects from the port's address, which needs no machine.
+func (p *port) dial(ctx context.Context, address string) (net.Conn, error) {
+	return inNamespace("/run/netns/"+p.namespace, func() (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", address)
+	})
+}
+
 // listen accepts connections to a TCP port at the port's address.
 func (p *port) listen(number int) net.Listener {
 	p.network.t.Helper()

@@ -5,6 +5,7 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -23,13 +24,17 @@ import (
 
 // workload is clients that put new keys and record which were acknowledged.
 type workload struct {
-	t      *testing.T
-	cancel context.CancelFunc
-	done   sync.WaitGroup
+	t       *testing.T
+	add     func(*clientv3.Client) // starts another writer
+	cancel  context.CancelFunc
+	writers int
+	done    sync.WaitGroup
 
 	mu       sync.Mutex // guards the fields below
 	acked    map[string]string
-	failures []error // of puts with unknown outcome
+	failures []error       // of puts with unknown outcome
+	lastAck  time.Time     // zero before the first
+	pause    time.Duration // the longest time without an acknowledgement, since takePause
 }
 
 // startWorkload starts writers, each with the client for its number.
@@ -37,9 +42,13 @@ func startWorkload(t *testing.T, writers int, client func(n int) *clientv3.Clien
 	t.Helper()
 	ctx, stop := context.WithCancel(context.Background())
 	w := &workload{t: t, cancel: stop, acked: make(map[string]string)}
-	for n := range writers {
-		c := client(n)
+	w.add = func(c *clientv3.Client) {
+		n := w.writers
+		w.writers++
 		w.done.Go(func() { w.write(ctx, c, n) })
+	}
+	for n := range writers {
+		w.add(client(n))
 	}
 	t.Cleanup(w.stop)
 	w.awaitPuts()
@@ -55,6 +64,8 @@ func (w *workload) write(ctx context.Context, c *clientv3.Client, writer int) {
 		w.mu.Lock()
 		if err == nil {
 			w.acked[key] = value
+			now := time.Now()
+			w.pause, w.lastAck = max(w.pause, now.Sub(cmp.Or(w.lastAck, now))), now
 		} else if ctx.Err() == nil {
 			w.failures = append(w.failures, fmt.Errorf("put %s: %w", key, err))
 		}
@@ -78,6 +89,15 @@ func (w *workload) ackedCount() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return len(w.acked)
+}
+
+// takePause returns the longest time since its last call in which no writer's put was acknowledged.
+func (w *workload) takePause() time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	pause := w.pause
+	w.pause = 0
+	return pause.Round(time.Millisecond)
 }
 
 // lastFailures returns the last few errors.
