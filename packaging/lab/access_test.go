@@ -46,9 +46,7 @@ func TestSandbox_IsTightAndTheServiceWorks(t *testing.T) {
 		m.run("cleatctl", "cert", "issue", "alice")
 		m.sh("etcdctl --endpoints https://127.0.0.1:2379 --cacert ca.crt --cert alice.crt --key alice.key get foo | grep bar")
 		m.run("sh", "-c", "cleatctl status | grep '^disk .* free'")
-		if denied := m.journal("-u", "cleatd", "-p", "warning"); denied != "" {
-			t.Errorf("the journal has warnings:\n%s", denied)
-		}
+		m.wantNoWarnings()
 	})
 }
 

@@ -84,9 +84,7 @@ func TestAgent_ServesAMachineWithThePackageAndATokenOnly(t *testing.T) {
 	if mode := web.run("stat", "-c", "%a %U %G", "/run/cleat/cleat.sock"); mode != "660 cleat cleat" {
 		t.Errorf("the member's socket has %s", mode)
 	}
-	if warnings := web.journal("-u", "cleatd", "-p", "warning"); warnings != "" {
-		t.Errorf("the journal has warnings:\n%s", warnings)
-	}
+	web.wantNoWarnings()
 }
 
 const patroniPage = "operate/postgresql.md"

@@ -113,6 +113,16 @@ func (m *machine) journal(args ...string) string {
 	return m.run(append([]string{"journalctl", "--quiet", "--no-pager", "-b", "-o", "cat"}, args...)...)
 }
 
+// wantNoWarnings fails if cleatd has warned in this boot, other than that it waits for cleatctl init.
+func (m *machine) wantNoWarnings() {
+	m.t.Helper()
+	for line := range strings.Lines(m.journal("-u", "cleatd", "-p", "warning")) {
+		if !strings.HasPrefix(line, "waiting ") || !strings.Contains(line, "cleatctl init") {
+			m.t.Errorf("the journal has a warning: %s", line)
+		}
+	}
+}
+
 // writeFile writes a file in the machine.
 func (m *machine) writeFile(path, text string) {
 	m.t.Helper()
