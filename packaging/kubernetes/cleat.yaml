@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 468d29dcb29af126ec191180e3420a64a3b0d20954027bda353cb593aa3a924c
+# 7cd3f0f03b27aa9253c5596bbc053fb02d4409f7f524c4f421b42ed530e81b36
 
 ---
 # Source: cleat/templates/service.yaml
