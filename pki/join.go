@@ -40,6 +40,8 @@ type JoinAttempt struct {
 	dir   string
 	token Token
 	key   crypto.Signer
+
+	keyIsNew bool // only the last request has had it
 }
 
 // Join begins the join of a member whose Dir will be dir. After an interrupted
@@ -124,13 +126,24 @@ func verifyJoinChain(t Token, chain []*x509.Certificate, now time.Time) error {
 // Request returns the request to send over that connection. Name and hosts are the
 // same as in the [Config] of the future member.
 func (j *JoinAttempt) Request(name string, hosts []string) (JoinRequest, error) {
-	if j.key == nil {
+	j.keyIsNew = j.key == nil
+	if j.keyIsNew {
 		if err := j.createKey(); err != nil {
 			return JoinRequest{}, err
 		}
 	}
 	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, j.key)
 	return JoinRequest{Token: j.token, CSR: csr, Name: name, Hosts: hosts, Time: time.Now()}, err
+}
+
+// Refused records that the cluster has refused the last request. It deletes a key that no earlier
+// request has had, so that a machine which was turned away keeps none for the copies of its disk.
+func (j *JoinAttempt) Refused() error {
+	if !j.keyIsNew {
+		return nil
+	}
+	j.key, j.keyIsNew = nil, false
+	return os.RemoveAll(j.staging(""))
 }
 
 // Accept checks the response and saves it. When it returns nil, Dir has all that Open

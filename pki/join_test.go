@@ -218,6 +218,22 @@ func TestJoin_ContinuesAfterAnInterruptionAnywhere(t *testing.T) {
 	}
 }
 
+func TestJoin_KeepsNoKeyThatWasOnlyRefused(t *testing.T) {
+	token := createToken(t, open(t, testConfig(t)), TokenRequest{})
+	for requests, wantKey := range map[int]bool{1: false, 2: true} { // the first of two has an unknown outcome
+		j := join(t, token)
+		for range requests {
+			ask(t, j)
+		}
+		if err := j.Refused(); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := os.Stat(j.staging(identityFile)); (err == nil) != wantKey {
+			t.Errorf("after %d requests: %v", requests, err)
+		}
+	}
+}
+
 func TestJoin_LeavesAllFilesOrNoneAfterACrash(t *testing.T) {
 	a := open(t, testConfig(t))
 	token := createToken(t, a, TokenRequest{Uses: 10})

@@ -14,6 +14,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -152,6 +153,11 @@ func (j *Joiner) admit(
 			return pki.Admission{}, errors.Join(err, conn.Close())
 		}
 		m, err := adminserver.RequestAdmission(ctx, conn, request, j.newestFormat)
+		if isRefusal(err) {
+			if err := attempt.Refused(); err != nil {
+				j.log.Warn("cannot delete the key of a refused join", "cause", err)
+			}
+		}
 		if status.Code(err) != codes.Unavailable || time.Now().After(end) {
 			return m, err
 		}
@@ -165,4 +171,11 @@ func (j *Joiner) admit(
 		}
 		conn = next
 	}
+}
+
+// isRefusal reports whether a join request has certainly had no effect. FailedPrecondition may come
+// after the token was used.
+func isRefusal(err error) bool {
+	refusals := []codes.Code{codes.InvalidArgument, codes.NotFound, codes.PermissionDenied, codes.AlreadyExists}
+	return slices.Contains(refusals, status.Code(err))
 }
