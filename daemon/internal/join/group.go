@@ -23,6 +23,8 @@ type group struct {
 	addresses   []string // the founder's first
 	isName      bool     // they are those of a DNS name
 	derivedHost string   // of this machine, if its settings have none
+
+	listsDerivedHost bool // an address resolves to it
 }
 
 func (g group) founder() string { return g.addresses[0] }
@@ -68,14 +70,18 @@ func (j *Joiner) findGroup(ctx context.Context, join []string) (g group, err err
 		return g, fmt.Errorf("the name in join, %s, has no address", join[0])
 	}
 	if lacksAddress(c) {
-		g.derivedHost, err = j.network.deriveHost(ctx, g.addresses)
+		g.derivedHost, g.listsDerivedHost, err = j.network.deriveHost(ctx, g.addresses)
 	}
 	return g, err
 }
 
 // oneFamily returns the addresses of a name in order. A machine may have one of each family and must
 // not count twice, so those of IPv6 count only if there are no others, or this machine advertises one.
+// Loopback, which /etc/hosts may add to a machine's own name, counts only if there is nothing else.
 func oneFamily(all []netip.AddrPort, advertise string) (addresses []string) {
+	if others := slices.DeleteFunc(slices.Clone(all), func(a netip.AddrPort) bool { return a.Addr().IsLoopback() }); len(others) > 0 {
+		all = others
+	}
 	own, _ := netip.ParseAddr(settings.TrimBrackets(advertise)) // a name is in no family
 	wants4 := !own.Is6() && slices.ContainsFunc(all, func(a netip.AddrPort) bool { return a.Addr().Is4() })
 	for _, a := range slices.Compact(slices.SortedFunc(slices.Values(all), netip.AddrPort.Compare)) {
@@ -90,38 +96,48 @@ func oneFamily(all []netip.AddrPort, advertise string) (addresses []string) {
 func lacksAddress(c *settings.Config) bool { return c.Advertise == "" && c.ListenPeer == "" }
 
 // deriveHost returns the address of this machine that is among the given ones, or else the one from
-// which it reaches them. Loopback counts last, because Debian resolves a machine's own name to it.
-func (n network) deriveHost(ctx context.Context, addresses []string) (string, error) {
+// which it reaches them. That is loopback only if all of them are: Debian resolves a machine's own name
+// to loopback, also while its link is down.
+func (n network) deriveHost(ctx context.Context, addresses []string) (host string, isListed bool, _ error) {
 	var routed, loopback string
+	allLoopback := true
 	for _, address := range addresses {
-		for _, to := range n.resolve(ctx, address) {
-			switch from := n.source(to.Addr().String()); {
-			case to.Addr().IsLoopback():
+		resolved := n.resolve(ctx, address)
+		allLoopback = allLoopback && len(resolved) > 0
+		for _, to := range resolved {
+			from := n.source(to.Addr().String())
+			if to.Addr().IsLoopback() {
 				loopback = cmp.Or(loopback, from)
-			case from == to.Addr().String():
-				return from, nil
-			default:
-				routed = cmp.Or(routed, from)
+				continue
 			}
+			if from == to.Addr().String() {
+				return from, true, nil
+			}
+			routed, allLoopback = cmp.Or(routed, from), false
 		}
 	}
-	if host := cmp.Or(routed, loopback); host != "" {
-		return host, nil
+	if allLoopback {
+		routed = loopback
 	}
-	return "", fmt.Errorf("this machine has no route to %s, from which it would derive its own address",
-		strings.Join(addresses, ","))
+	if routed == "" {
+		return "", false, fmt.Errorf("this machine has no route to %s, from which it would derive its own address",
+			strings.Join(addresses, ","))
+	}
+	return routed, false, nil
 }
 
 // DeriveHost is called at the start of a member. If its settings are those of a machine that derives its
-// address, it records one: unless the member has one already, which this machine still has. So it covers
-// a member that init or a restore has created, and a machine whose address has changed.
+// address, it records one for a member that init or a restore has created.
+//
+// A recorded address that the machine lacks may only be late. So it is replaced only by one that the
+// machine has and that join lists.
 func (j *Joiner) DeriveHost(ctx context.Context) error {
 	c, recorded := j.settings.Config(), j.dir.Advertise()
 	if !lacksAddress(c) {
 		return nil
 	}
 	to, err := credential.ReadJoin(c)
-	if err != nil || to.Cluster == nil || recorded != "" && !j.network.hasLost(recorded) { // a member starts without its token
+	if err != nil || to.Cluster == nil || recorded != "" && !j.network.lacks(recorded) { // a member starts without its token
 		return nil
 	}
 	g, err := j.findGroup(ctx, to.Addresses)
@@ -129,19 +145,31 @@ func (j *Joiner) DeriveHost(ctx context.Context) error {
 		j.log.Warn("cannot derive this member's address; set advertise, or restart cleatd once the cause is gone", "cause", err)
 		return nil
 	}
-	return j.dir.SetAdvertise(g.derivedHost)
+	return j.dir.SetAdvertise(g.hostInsteadOf(recorded))
 }
 
-// hasLost reports whether host is an IP address that this machine does not have.
-func (n network) hasLost(host string) bool {
+// hostInsteadOf returns the host that a member is to record, which lacks the recorded one.
+func (g group) hostInsteadOf(recorded string) string {
+	if g.listsDerivedHost {
+		return g.derivedHost
+	}
+	return cmp.Or(recorded, g.derivedHost)
+}
+
+// lacks reports whether host is an IP address that this machine does not have.
+func (n network) lacks(host string) bool {
 	ip, err := netip.ParseAddr(host)
 	return err == nil && !ip.IsLoopback() && n.source(host) != host
 }
 
-// IsAloneInJoin reports whether the setting join names no machine but this one.
+// IsAloneInJoin reports whether the setting join names no machine but this one. A name that is to have
+// several voters does not, whatever the DNS has so far.
 func (j *Joiner) IsAloneInJoin(ctx context.Context, join []string) bool {
 	g, err := j.findGroup(ctx, join)
-	return err == nil && len(g.addresses) == 1 && j.ownAddress(ctx, g) == g.founder()
+	if err != nil || g.isName && j.settings.Config().Voters > 1 {
+		return false
+	}
+	return len(g.addresses) == 1 && j.ownAddress(ctx, g) == g.founder()
 }
 
 // advertisedIn returns the host at which the group reaches this machine, or "".

@@ -67,6 +67,7 @@ func TestGroup_HasOneFounderAtMost(t *testing.T) {
 		{"both families count a machine once", "db", 3, zone{"db": "10.0.0.9 10.0.0.10 fd00::9 fd00::a"}, ""},
 		{"the first name of a list", "db1 db2", 3, zone{"db1": "10.0.0.10", "db2": "10.0.0.9"}, "10.0.0.10"},
 		{"the own name resolves to loopback", "db1.example.org db2", 0, zone{"db1.example.org": "127.0.1.1", "db2": "10.0.0.9"}, "10.0.0.10"},
+		{"a name has loopback too", "db1 db2", 3, zone{"db1": "127.0.1.1 10.0.0.10", "db2": "10.0.0.9"}, "10.0.0.10"},
 		{"localhost is nobody's", "localhost db2", 0, zone{"localhost": "127.0.0.1", "db2": "10.0.0.9"}, ""},
 		{"a shared name in a list is nobody's", "db db2", 3, zone{"db": all, "db2": "10.0.0.9"}, ""},
 		{"one machine has nobody to ask", "10.0.0.10", 3, nil, ""},
@@ -88,6 +89,35 @@ func TestGroup_HasOneFounderAtMost(t *testing.T) {
 		}
 		if !slices.Equal(founders, strings.Fields(c.founder)) {
 			t.Errorf("%s: the founders are %v, want %q", c.name, founders, c.founder)
+		}
+	}
+}
+
+func TestGroup_KeepsARecordedAddressThatIsOnlyLate(t *testing.T) {
+	const recorded = "10.0.0.3"
+	debian := zone{"a": "10.0.0.1", "b": "10.0.0.2", "c": "127.0.1.1"}
+	for _, c := range []struct {
+		name, own string
+		names     zone
+		want      string // empty: it derives none
+	}{
+		{"the link is down", "", debian, ""},
+		{"the DNS is down too", "", zone{"c": "127.0.1.1"}, ""},
+		{"only another interface is up", "192.168.0.7", debian, recorded},
+		{"join lists its new address", "10.0.0.4", zone{"a": "10.0.0.1", "c": "10.0.0.4"}, "10.0.0.4"},
+	} {
+		g, err := machineAt(c.own, "c", 3, c.names).findGroup(t.Context(), []string{"a:2380", "b:2380", "c:2380"})
+		if (err != nil) != (c.want == "") || err == nil && g.hostInsteadOf(recorded) != c.want {
+			t.Errorf("%s: it finds %+v, %v; want %q", c.name, g, err, c.want)
+		}
+	}
+}
+
+func TestIsAloneInJoin_DistrustsANameThatLacksVoters(t *testing.T) {
+	for voters, want := range map[int]bool{0: true, 1: true, 3: false} {
+		s := machineAt("10.0.0.9", "db1", voters, zone{"db": "10.0.0.9"})
+		if got := s.IsAloneInJoin(t.Context(), []string{"db:2380"}); got != want {
+			t.Errorf("with %d voters: %v", voters, got)
 		}
 	}
 }
