@@ -5,7 +5,9 @@ package backups
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -88,8 +90,10 @@ func targets(c *settings.Config) []string {
 func FindAny(ctx context.Context, c *settings.Config) (string, error) {
 	for _, target := range targets(c) {
 		store, err := OpenObjects(c, target)
-		if err == nil && !s3.IsURL(target) { // a missing directory is empty, unless its disk is not mounted
-			_, err = os.Stat(filepath.Dir(filepath.Clean(target)))
+		if err == nil && !s3.IsURL(target) { // a missing directory is empty, but a missing parent suggests a missing disk
+			if _, err = os.Stat(filepath.Dir(filepath.Clean(target))); errors.Is(err, fs.ErrNotExist) {
+				err = fmt.Errorf("%w; mount its disk, or create that directory", err)
+			}
 		}
 		if err != nil {
 			return "", fmt.Errorf("open %s: %w", target, err)

@@ -193,14 +193,14 @@ func (s *Search) object(ctx context.Context, g group, responses map[string]error
 // whyNotFound returns what the founding waits for, or nil if this machine is to do it now.
 func (s *Search) whyNotFound(g group, own string, responses map[string]error, objection error) error {
 	var problems []string
+	if objection != nil {
+		problems = append(problems, objection.Error())
+	}
 	for _, address := range slices.Sorted(maps.Keys(responses)) {
 		counts := slices.Contains(g.addresses, address) || slices.Contains(s.peers, address)
 		if err := responses[address]; err != nil && counts {
 			problems = append(problems, fmt.Sprintf("%s: %s", address, status.Convert(err).Message()))
 		}
-	}
-	if objection != nil {
-		problems = append(problems, objection.Error())
 	}
 	voters := s.settings.Config().Voters
 	switch {
