@@ -13,7 +13,6 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/agent"
-	"github.com/cleatd/cleat/daemon/internal/waiting"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
 )
@@ -38,7 +37,8 @@ var (
 	descReachable = describe("cleat_member_reachable",
 		"1 for this member and for each one that responded to it after the previous scrape, otherwise 0; by role: voter, learner.",
 		"server_id", "role")
-	descFaults = describe("cleat_faults", waiting.FaultsHelp, "check")
+	descFaults = describe("cleat_faults",
+		"Faults that this member found in itself after the previous scrape, by check; cleatctl status describes them.", "check")
 )
 
 // exportStatus registers the metrics, and returns the gatherer for scrapes.
@@ -130,6 +130,13 @@ func ownFaults(s *admin.StatusResponse) map[string]int {
 		}
 	}
 	return faults
+}
+
+// newWaitingFaults returns cleat_faults of a machine that waits, which is its one fault.
+func newWaitingFaults(check string) prometheus.Collector {
+	return prometheus.CollectorFunc(func(out chan<- prometheus.Metric) {
+		out <- prometheus.MustNewConstMetric(descFaults, prometheus.GaugeValue, 1, check)
+	})
 }
 
 // exportFaults registers the agent's counterpart of cleat_faults. Its status needs no call.

@@ -51,7 +51,7 @@ func (d *Daemon) startWaiting(ctx context.Context, facts lifecycle.Facts, refusa
 		} else {
 			w.server.Announce(idle)
 		}
-		faults := w.server.Faults()
+		faults := newWaitingFaults(w.server.Check())
 		if facts.LoggedOut || to.AgentToken != "" { // agents have an alert of their own
 			faults = newAgentFaults(func() int { return 1 })
 		}
@@ -98,7 +98,7 @@ func (d *Daemon) startRepair(ctx context.Context, cause error) error {
 	w.server = waiting.NewForRepair(w.Tasks, w.version)
 	w.standIn = standin.New(run, w.Tasks, w.server)
 	serve := func() error {
-		w.serve(run, w.server.Faults())
+		w.serve(run, newWaitingFaults(w.server.Check()))
 		w.standIn.Serve(run)
 		return nil
 	}

@@ -31,7 +31,7 @@ func (a adminServer) Status(_ context.Context, r *admin.StatusRequest) (*admin.S
 	}
 	why := s.why.Load()
 	return &admin.StatusResponse{
-		Waiting:       &admin.Notice{Check: s.check(), What: why.What, Advice: why.Advice, Fault: true},
+		Waiting:       &admin.Notice{Check: s.Check(), What: why.What, Advice: why.Advice, Fault: true},
 		JoinsByItself: s.joinsByItself(),
 		Version:       s.version,
 		Name:          p.Config().Name,

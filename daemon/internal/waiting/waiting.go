@@ -27,7 +27,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -83,16 +82,6 @@ func (s *Server) Serve(run context.Context) {
 	})
 }
 
-// Faults returns the metric cleat_faults, with the waiting as its one fault.
-func (s *Server) Faults() prometheus.Collector {
-	faults := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "cleat_faults", Help: FaultsHelp}, []string{"check"})
-	faults.WithLabelValues(s.check()).Set(1)
-	return faults
-}
-
-// FaultsHelp describes the metric cleat_faults, which members have too.
-const FaultsHelp = "Faults that this member found in itself after the previous scrape, by check; cleatctl status describes them."
-
 // logInterval throttles the log of reasons, which may differ only in a port or a remaining time.
 const logInterval = 10 * time.Second
 
@@ -135,8 +124,8 @@ func (s *Server) RefuseUnimplemented(code codes.Code) func(error) error {
 	}
 }
 
-// check is the subject of the fault in the status and the metrics.
-func (s *Server) check() string {
+// Check is the subject of the fault in the status and the metrics.
+func (s *Server) Check() string {
 	if s.reason == lifecycle.Repairing {
 		return "repair"
 	}
