@@ -122,7 +122,8 @@ uses the Unix socket of this machine's cleatd, which creates its own private key
 verifies the cluster with the token.
 
 The member joins as a learner and becomes a voter once it has caught up, unless it
-was invited as a learner. The command waits for that; interrupting it does not stop
+was invited as a learner, or the cluster has as many voters as the setting "voters" says.
+The command waits until it has caught up; interrupting it does not stop
 the join. A member that already has data refuses to join unless --discard is given.
 
 cleatd must be running. If it is stopped, or cannot start because its member was removed
@@ -180,7 +181,7 @@ func printJoined(s *connect.Session, r *admin.JoinResponse) error {
 	if s.Out.Format == output.JSONFormat {
 		return nil
 	}
-	role := "it becomes a voter once it has caught up"
+	role := "it can become a voter once it has caught up"
 	if r.GetLearner() {
 		role = "it stays a learner"
 	}

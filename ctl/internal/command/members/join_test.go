@@ -143,9 +143,9 @@ func TestJoin_RequestsAndWaits(t *testing.T) {
 		want *admin.JoinRequest
 		said string
 	}{
-		{[]string{"--token", "cleat1.x.y", "10.0.0.1"}, &admin.JoinRequest{Address: "10.0.0.1:2380"}, "it becomes a voter once it has caught up"},
-		{[]string{"--token-file", file, "[fd00::1]:77", "--advertise=fd00::2"}, &admin.JoinRequest{Address: "[fd00::1]:77", Advertise: "fd00::2"}, "it becomes a voter once it has caught up"},
-		{[]string{"--token-file", file, "fd00::1", "--advertise=[fd00::2]"}, &admin.JoinRequest{Address: "[fd00::1]:2380", Advertise: "fd00::2"}, "it becomes a voter once it has caught up"},
+		{[]string{"--token", "cleat1.x.y", "10.0.0.1"}, &admin.JoinRequest{Address: "10.0.0.1:2380"}, "it can become a voter once it has caught up"},
+		{[]string{"--token-file", file, "[fd00::1]:77", "--advertise=fd00::2"}, &admin.JoinRequest{Address: "[fd00::1]:77", Advertise: "fd00::2"}, "it can become a voter once it has caught up"},
+		{[]string{"--token-file", file, "fd00::1", "--advertise=[fd00::2]"}, &admin.JoinRequest{Address: "[fd00::1]:2380", Advertise: "fd00::2"}, "it can become a voter once it has caught up"},
 		{[]string{"--token=cleat1.x.y", "https://one:1", "--advertise", "two", "--discard"}, &admin.JoinRequest{Address: "one:1", Advertise: "two", Discard: true}, "it stays a learner"},
 	} {
 		g.looks = 3
