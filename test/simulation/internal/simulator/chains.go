@@ -87,7 +87,7 @@ func (m *machine) chainTarget() string {
 
 // archiveLog may set a shorter window than the settings allow.
 func (m *machine) archiveLog(c *settings.Config) {
-	if s := m.cluster.chains; s != nil && m.role != agent && m != m.cluster.spare && !m.atSite && !m.fleet.newcomer {
+	if s := m.cluster.chains; s != nil && m.role != agent && m != m.cluster.spare && !m.atSite && !m.fleet.unarchived {
 		c.ContinuousBackupTo, c.ContinuousBackupEvery, c.ContinuousBackupKeep = filepath.Join(chainServer, m.chainTarget()), s.every, s.keep
 		c.BackupRecipients = m.cluster.backupRecipients()
 	}

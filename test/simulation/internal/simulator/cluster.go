@@ -55,6 +55,7 @@ type cluster struct {
 
 	home            uint64             // the ID of the cluster that has formed; zero until then
 	admissions      map[memberID]int64 // the revision of a member's cluster before its first start
+	origins         map[uint64]bool    // the clusters of which a member has started
 	outside         *outsideCA         // nil: none
 	site            *site              // nil: none
 	revocations     revocations
@@ -67,7 +68,7 @@ type cluster struct {
 func newCluster(p *plan, log io.Writer) *cluster {
 	backups := drawBackups(p)
 	c := &cluster{
-		backups: backups, chains: drawChains(p, backups), outside: newOutsideCA(p), admissions: map[memberID]int64{},
+		backups: backups, chains: drawChains(p, backups), outside: newOutsideCA(p), admissions: map[memberID]int64{}, origins: map[uint64]bool{},
 		plan: p, journal: newJournal(log), certificates: map[string]*issuance{}, probes: map[*machine]*grpc.ClientConn{}, ended: make(chan struct{}),
 		report: result.Report{Seed: p.seed, Focus: p.focus.name, Plan: p.String(), Reached: map[string]int{}},
 		settings: map[string]string{
@@ -110,7 +111,6 @@ func (c *cluster) run() {
 	for _, e := range c.plan.episodes {
 		c.play(e)
 	}
-	c.startWiped()
 	c.finishUpgrade()
 	c.liftSpaceLimits()
 	c.finishClients()
@@ -180,7 +180,7 @@ func (c *cluster) form(ctx context.Context) error {
 	for range c.plan.agents {
 		c.addMachine(agent)
 	}
-	// A fault must not start the others: without its token, a learner founds a cluster.
+	// A fault must not start the others: a learner would not read the token that it gets later.
 	var release []func()
 	for _, m := range c.machines[len(voters):] {
 		release = append(release, m.hold())

@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
@@ -49,6 +50,9 @@ func (a *aftermath) moveToSecondSite() {
 	site.empty()
 	s.site, site.role, a.agentsFind = site, voter, false // it has a CA of its own
 	start()
+	a.insist(ruleProcedure, "the founding of the second site", func(context.Context) error {
+		return site.found(&admin.InitRequest{SecondSite: true, ForceNewCluster: true}) // it has the first site's backup targets
+	})
 	a.storm(s.follow)
 	for _, event := range shuffled(a.dice, []func(){s.compactUnseen, s.compactBehindWatchers, s.changeUsers, s.revokeUnseen}) {
 		s.awaitSite()

@@ -155,7 +155,7 @@ func (a *aftermath) interruptRestore(m *machine, writes int, restore func() erro
 			return
 		}
 		if _, err := os.Stat(m.path("data/state")); err != nil {
-			continue // it would found an empty cluster, as on any new machine
+			continue // it would wait, like any new machine
 		}
 		if _, err = m.inspect(); err == nil {
 			return

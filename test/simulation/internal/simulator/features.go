@@ -45,9 +45,9 @@ var conflicts = []struct {
 	// The faults of the focus storage require that a member refuses a corrupt file, and then
 	// put the file back. A repair would have moved the directory aside.
 	{func(p *plan) bool { return p.repairsPerDay == 0 }, []feature{withRepair}},
-	// The operator of a repair expects the role that the machine had, and that of a wiped member
-	// with an outside CA expects a voter. An agent must know one member that stays.
-	{func(p *plan) bool { return p.seats > 0 }, []feature{withRepair, withOutsideCA, withAgent}},
+	// The operator of a repair expects the role that the machine had. An agent must know one
+	// member that stays.
+	{func(p *plan) bool { return p.seats > 0 }, []feature{withRepair, withAgent}},
 }
 
 // uses reports whether the run has a feature.

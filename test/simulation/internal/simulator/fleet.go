@@ -37,8 +37,7 @@ const (
 	ruleOutdated  = "a process with outdated data ends before it votes"
 	ruleEvicts    = "a running member is not evicted"
 	ruleUpgrades  = "the data format rises when all members read it"
-	ruleNoFounder = "a machine that replaces a member founds no cluster"
-	ruleFounder   = "a cluster is founded only when all in join have responded"
+	ruleReturns   = "a machine that replaces a member joins the same cluster"
 	ruleKeptWhole = "the data of a former member is kept as a complete directory"
 	ruleNoCopy    = "a new member is not reported as a copy"
 	ruleListed    = "the member list has the present members, roles and addresses"
@@ -101,7 +100,7 @@ type machineFleet struct {
 	upgraded       bool          // to the newest format
 	older          bool          // its version lacks the newest format
 	stray          bool
-	newcomer       bool // it joins one side of a fork, and has no continuous backup
+	unarchived     bool // it has no continuous backup
 	corruption     corruption
 	repairs        int      // that the machine has completed
 	image          files    // of its data directory

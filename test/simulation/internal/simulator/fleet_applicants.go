@@ -5,19 +5,19 @@ package main
 import (
 	"crypto/rand"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
 const (
-	ruleAwaits       = "an unused founder that has seen a cluster serves no second one"
-	ruleServesAlone  = "an unused founder that awaits no cluster serves"
-	ruleRefusalFinal = "an invited machine exits when a member refuses it"
+	ruleInitRefuses  = "init refuses where another cluster may be meant"
+	ruleInitServes   = "a machine serves after init"
+	ruleShowsRefusal = "the status of an invited machine shows that a member has refused it"
 )
-
-const retriesJoin event = "cannot join the cluster; retrying every second"
 
 // applicant is a machine outside a healthy cluster that asks to get in. It never becomes a
 // member, so the cluster stays as it is.
@@ -38,8 +38,8 @@ const (
 	foreignToken obstacle = "another cluster token"
 )
 
-// playApplicants lets an invited machine and an unused founder meet an obstacle. The
-// founder may then change its owner on a failing disk.
+// playApplicants lets an invited machine and one with a cluster token meet an obstacle. The
+// second then founds a cluster of its own, and may change its owner on a failing disk.
 func (c *cluster) playApplicants(d dice) {
 	o, contact := c.plan.fleet.obstacle, c.resolve(follower, d).running()
 	if contact == nil || !contact.isSteady() || contact.state.Format() < state.Format {
@@ -50,16 +50,10 @@ func (c *cluster) playApplicants(d dice) {
 		c.newApplicant(contact, d).checkRefusal(o)
 	}
 	a := c.newApplicant(contact, d)
-	a.install()
-	a.settings["join"], a.settings["cluster-token-file"] = joinOf(slices.Concat([]*machine{a.machine}, shuffled(d, c.members()))), clusterTokenFile
-	if o == foreignToken {
-		a.checkIndependence()
-	} else {
-		a.checkPatience(o)
-	}
+	a.checkPatience(o)
 	c.checkRecovery()
+	a.install()
 	if change := c.plan.fleet.ownerChange; change != nil {
-		a.serveAlone()
 		change(a)
 	}
 	if a.has("data/agent") && d.oneIn(2) {
@@ -71,6 +65,7 @@ func (c *cluster) playApplicants(d dice) {
 func (c *cluster) newApplicant(contact *member, d dice) *applicant {
 	s := c.newStray(contact.machine)
 	s.settings, s.fleet.older = map[string]string{}, c.plan.fleet.obstacle == newerFormat
+	s.fleet.unarchived = true // backups in its target would prevent every founding
 	return &applicant{&job{machine: s, dice: d}, contact}
 }
 
@@ -84,15 +79,27 @@ func (a *applicant) require(holds bool, rule string) {
 	}
 }
 
-func (a *applicant) serves() bool { return a.ready && a.process.Running() }
+// serves reports whether the machine runs a member or an agent.
+func (a *applicant) serves() bool {
+	return a.ready && a.process.Running() && (a.running() != nil || a.has("data/agent"))
+}
 
-// restart returns when the new process serves, has exited, or has asked all in join once.
+// restart returns when the new process is ready, or has exited.
 func (a *applicant) restart() {
 	pick(a.dice, a.kill, a.PowerOff)()
 	a.startOnce()
-	retries, done := false, a.process.Done()
-	go func() { retries = a.cluster.awaitFrom(retriesJoin, done, a.machine) }()
-	a.awaitExitOr(func() bool { return a.ready || retries })
+	a.awaitExitOr(func() bool { return a.ready })
+}
+
+// apply restarts the machine, and returns what it waits for once it has asked all in join.
+func (a *applicant) apply() (n *admin.Notice) {
+	a.restart()
+	a.awaitExitOr(func() bool {
+		time.Sleep(100 * time.Millisecond) // to save CPU time
+		n = a.waitsFor()
+		return a.serves() || n != nil && !strings.Contains(n.What, "is looking for its cluster")
+	})
+	return n
 }
 
 // awaitExitOr returns false if the process runs for long without the condition.
@@ -122,6 +129,9 @@ func (a *applicant) obstruct(o obstacle) (heal func()) {
 		lift = a.Disk.BeforeChange(1, func(string) bool { return a.has("data/joining") }, lock)
 	case takenName:
 		a.settings["name"], lift = m.Name, func() { delete(a.settings, "name") }
+	case foreignToken:
+		a.Disk.WriteFile("cluster-token", rand.Text()+rand.Text())
+		a.settings["cluster-token-file"] = a.path("cluster-token")
 	}
 	return together(a.block(others), func() { lift() })
 }
@@ -141,60 +151,40 @@ func (a *applicant) insist(args ...string) (token string) {
 	return token
 }
 
-// checkRefusal requires that a refusal is final, although other members do not respond,
-// and that a disk error is not.
+// checkRefusal requires that the machine reports a refusal, although other members do not respond,
+// and that it does not take a disk error for one.
 func (a *applicant) checkRefusal(o obstacle) {
 	a.Disk.WriteFile("token", a.insist("invite"))
 	a.settings["join"], a.settings["token-file"] = joinOf(shuffled(a.dice, a.cluster.members())), a.path("token")
-	a.excuse(func(err error) bool { return isFinal(err) && !namesDiskError(err) })
 	defer a.obstruct(o)()
 	heal := a.failSync(1+a.IntN(6), func(string) bool { return a.has("data/joining") })
-	a.restart()
+	n := a.apply()
+	a.require(!isRefusal(n) || !namesDiskError(n.What), ruleFailedStart)
 	heal()
-	a.restart()
-	sleep(a.cluster.recovery(), a.process.Done())
-	a.require(isFinal(a.process.Err()), ruleRefusalFinal)
+	a.apply()
+	a.require(a.awaitAny(a.cluster.recovery(), func() bool { return isRefusal(a.waitsFor()) }), ruleShowsRefusal)
+	a.checkHasNothing()
 	a.PowerOff()
 }
 
-// checkPatience requires that the founder waits for the cluster, also once that is out of
-// reach.
+// checkPatience requires that a machine which is the first in join founds no cluster, also once
+// the others are out of reach, and not even on request.
 func (a *applicant) checkPatience(o obstacle) {
-	a.excuse(func(err error) bool { return isFinal(err) && (says(err, "has the name") || says(err, "token")) })
+	members := a.cluster.members()
+	a.settings["join"], a.settings["cluster-token-file"] = joinOf(slices.Concat([]*machine{a.machine}, shuffled(a.dice, members))), clusterTokenFile
+	check := func() {
+		a.require(a.apply() != nil, ruleWaits)
+		a.require(says(a.sendInit(new(admin.InitRequest)), "--force-new-cluster"), ruleInitRefuses)
+		a.checkHasNothing()
+		a.kill()
+	}
 	heal := a.obstruct(o)
-	a.restart()
-	a.require(!a.serves(), ruleAwaits)
-	a.kill()
+	check()
 	heal()
-	defer a.block(a.cluster.members())()
-	if a.oneIn(3) {
+	if a.oneIn(3) { // only the response of a member is left as a reason
 		delete(a.settings, "cluster-token-file")
+	} else {
+		defer a.block(members)()
 	}
-	a.restart()
-	a.require(!a.serves(), ruleAwaits)
-	a.kill()
-}
-
-// serveAlone requires that the founder serves once join no longer names the cluster.
-func (a *applicant) serveAlone() {
-	clear(a.settings)
-	if !a.serves() {
-		a.fleet.older = false
-		a.restart()
-	}
-	a.require(a.serves(), ruleServesAlone)
-}
-
-// checkIndependence requires that the founder does not wait for a cluster with another
-// token, wherever its first calls break.
-func (a *applicant) checkIndependence() {
-	a.Disk.WriteFile("cluster-token", rand.Text()+rand.Text())
-	a.settings["cluster-token-file"] = a.path("cluster-token")
-	heal := each(a.cluster.members(), func(m *machine) func() {
-		return host.Inject(host.LinkFault{Links: []host.Link{{From: a.Machine, To: m.Machine}}, ResetAt: 1 + a.IntN(6)})
-	})
-	a.restart()
-	heal()
-	a.awaitExitOr(a.serves)
-	a.require(a.serves(), ruleServesAlone)
+	check()
 }

@@ -313,7 +313,7 @@ func (f *forking) addNewcomer() {
 		first, second = second, first
 	}
 	s := f.newStray(first[0])
-	s.fleet.newcomer = true // without a log, it would take the other side's chain for its own (docs/reference/backups.md)
+	s.fleet.unarchived = true // without a log, it would take the other side's chain for its own (docs/reference/backups.md)
 	s.settings["name"], s.settings["join"] = s.Name, joinOf(slices.Concat(first[:1], second[:1], first[1:], second[1:]))
 	s.excuse(f.mayEndCopy)
 	s.startOnce()

@@ -3,7 +3,6 @@
 package main
 
 import (
-	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -13,9 +12,7 @@ import (
 	"sync"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
-
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
@@ -23,11 +20,17 @@ import (
 type forming string
 
 const (
-	atOnce            forming = "" // with equal settings and a cluster token
-	oneByOne          forming = "with equal settings, in any order"
-	fromUnusedFounder forming = "from a founder that has stored nothing"
-	fromUsedFounder   forming = "from a founder that has data"
+	atOnce           forming = "" // with equal settings and a cluster token
+	oneByOne         forming = "with equal settings, in any order"
+	fromEmptyFounder forming = "from a founder that has stored nothing"
+	fromUsedFounder  forming = "from a founder that has data"
 )
+
+// bootstraps reports whether the voters found their cluster without init. A single one does not, because
+// no other machine could tell it of an earlier cluster.
+func (p *plan) bootstraps() bool {
+	return p.voters > 1 && (p.fleet.forming == atOnce || p.fleet.forming == oneByOne)
+}
 
 const clusterTokenFile = host.Root + "/cluster-token"
 
@@ -43,7 +46,7 @@ func (c *cluster) startVoters(voters []*machine) {
 		m.settings["cluster-token-file"] = clusterTokenFile
 	}
 	d, founder, way := newDice(c.plan.seed, 32), voters[0], c.plan.fleet.forming
-	grows := way == fromUnusedFounder || way == fromUsedFounder
+	grows := way == fromEmptyFounder || way == fromUsedFounder
 	if grows {
 		founder.runAlone(d)
 		founder.settings["join"] = joinOf(voters)
@@ -62,6 +65,9 @@ func (c *cluster) startVoters(voters []*machine) {
 				time.Sleep(j.duration(time.Millisecond, time.Second))
 			}
 			m.start()
+			if !grows && !c.plan.bootstraps() {
+				j.foundAlone()
+			}
 			j.awaitVote(founder)
 		})
 	}
@@ -72,18 +78,8 @@ func (c *cluster) startVoters(voters []*machine) {
 	c.awaitJobs()
 }
 
-// checkFounder is called when a member has opened its log. With equal settings, none does
-// before all voters have started.
-func (m *machine) checkFounder() {
-	c := m.cluster
-	if c.plan.fleet.forming != oneByOne {
-		return
-	}
-	for _, other := range c.machines[:c.plan.voters] {
-		if other.process == nil {
-			c.failf(ruleFounder, "%s is in a cluster, and %s has never started", m, other)
-		}
-	}
+func (j *job) foundAlone() {
+	j.until("it has founded a cluster", func() error { return j.found(new(admin.InitRequest)) })
 }
 
 func (j *job) awaitVote(founder *machine) {
@@ -101,7 +97,7 @@ func (m *machine) runAlone(d dice) {
 	m.settings["cluster-token-file"] = clusterTokenFile
 	m.start()
 	j := &job{machine: m, dice: d}
-	j.awaitReady()
+	j.foundAlone()
 	if m.cluster.plan.fleet.forming == fromUsedFounder {
 		heal := j.failSync(pick(d, 1, 1, 2, 3), func(path string) bool { return path == "" || strings.HasPrefix(path, "early") })
 		j.until("it has data", func() error {
@@ -115,12 +111,12 @@ func (m *machine) runAlone(d dice) {
 }
 
 func (j *job) awaitReady() {
-	for j.step = "it is ready"; j.running() == nil || !j.ready; {
+	for j.step = "it is ready"; !j.process.Running() || !j.ready; {
 		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// joinFounder adds a machine, which may run alone first: by the cluster token, by an
+// joinFounder adds a machine, which may wait without settings first: by the cluster token, by an
 // invitation in its settings, or by cleatctl join.
 func (j *job) joinFounder(founder *machine, voters []*machine) {
 	const byClusterToken, bySettings, byCommand = 0, 1, 2
@@ -151,23 +147,20 @@ func (j *job) joinFounder(founder *machine, voters []*machine) {
 	default:
 		j.settings["join"], j.settings["cluster-token-file"] = joinOf(voters), clusterTokenFile
 	}
-	j.kill()
+	if j.oneIn(2) || !j.reload() {
+		j.kill()
+	}
 	j.start()
 	j.awaitVote(founder)
 }
 
-// joinByCommand joins a machine that has run alone. A client may write to it until the last
-// moment, and then its data must be kept.
+// joinByCommand joins a machine that waits, or one that has founded a cluster by mistake, whose data
+// must be kept. That cluster would save backups, and their checks know only one.
 func (j *job) joinByCommand(founder *machine, token string) {
-	former, written, over := j.member, false, make(chan struct{})
-	if !j.oneIn(4) {
-		t := trigger{event: pick(j.dice, admits, admitted), count: 1, stall: j.duration(time.Millisecond, 20*time.Millisecond)}
-		go func() {
-			if j.cluster.await(t, over) != nil {
-				written = former.acknowledgesPut()
-			}
-		}()
+	if c := j.cluster; c.backups.every == 0 && c.chains == nil && !j.oneIn(3) {
+		j.foundAlone()
 	}
+	former := j.member
 	args := []string{"join", "--no-wait", "--token", token}
 	j.until("cleatctl join succeeds", func() error {
 		if j.clusterID() == founder.clusterID() {
@@ -177,23 +170,12 @@ func (j *job) joinByCommand(founder *machine, token string) {
 		if says(err, "give up this member's data") {
 			args = append(args, "--discard")
 		}
-		return errors.Join(err, errors.New("it is still alone"))
+		return errors.Join(err, errors.New("it has not joined"))
 	})
-	close(over)
 	j.awaitVote(founder)
-	if written && !j.holdsData(former.id) {
-		j.cluster.failf(ruleKept, "%s has deleted the data of member %x, which had acknowledged a write", j.machine, former.id)
+	if former != nil && !j.holdsData(former.id) {
+		j.cluster.failf(ruleKept, "%s has deleted the data of member %x", j.machine, former.id)
 	}
-}
-
-// acknowledgesPut writes to the machine, and reports whether this member has responded.
-func (m *member) acknowledgesPut() (acknowledged bool) {
-	_ = m.machine.callSocket(time.Second, func(ctx context.Context, conn *grpc.ClientConn) error { // it may be stopping
-		r, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte(healthKey)})
-		acknowledged = err == nil && r.Header.MemberId == m.id
-		return err
-	})
-	return acknowledged
 }
 
 // interruptJoin lets the machine crash before some of its next writes, or of those during

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/admin"
@@ -20,7 +21,7 @@ import (
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
-// The first start and a login give a data directory a new owner. A failed attempt
+// A founding and a login give a data directory a new owner. A failed attempt
 // is cheap, so the faults of an applicant hit one sync after the other.
 
 const (
@@ -36,8 +37,8 @@ const loggedIn event = "logged in as an agent"
 // diskErrors are those after which systemd must restart cleatd.
 var diskErrors = []syscall.Errno{syscall.EIO, syscall.EUCLEAN, syscall.EBADMSG}
 
-func namesDiskError(err error) bool {
-	return slices.ContainsFunc(diskErrors, func(e syscall.Errno) bool { return says(err, e.Error()) })
+func namesDiskError(text string) bool {
+	return slices.ContainsFunc(diskErrors, func(e syscall.Errno) bool { return strings.Contains(text, e.Error()) })
 }
 
 // isFinal reports whether an error leads to exit code 2.
@@ -65,21 +66,32 @@ func (m *machine) checkIdentity(path string) {
 	m.cluster.failf(ruleDurableIdentity, "%s has not synced %s, or a folder above it", m, path)
 }
 
-// install starts the machine without settings. Its first processes are killed, or meet a
-// disk error.
+// install founds a cluster on a machine without settings. Its first processes are killed, or meet
+// a disk error.
 func (a *applicant) install() {
+	clear(a.settings)
+	a.fleet.older = false
 	for n := range a.IntN(5) {
-		a.Disk.BeforeSync(1+n*n, anyPath, a.kill)
-		a.startOnce()
-		<-a.process.Done()
+		disarm := a.Disk.BeforeSync(1+n*n, anyPath, a.kill)
+		a.startAndInit()
+		disarm()
+		a.kill()
 	}
 	if a.oneIn(2) {
 		a.startOnFailingDisk()
 	}
-	a.startOnce()
-	a.awaitExitOr(a.serves)
-	a.require(a.serves(), ruleServesAlone)
+	a.startAndInit()
+	a.require(a.serves(), ruleInitServes)
 	a.checkIdentity("data/member.json")
+}
+
+// startAndInit returns false if the process neither serves nor exits.
+func (a *applicant) startAndInit() bool {
+	a.startOnce()
+	if a.awaitExitOr(func() bool { return a.ready }) && a.process.Running() {
+		_ = a.requestInit(new(admin.InitRequest)) // the process may exit meanwhile
+	}
+	return a.awaitExitOr(a.serves)
 }
 
 // startOnFailingDisk lets the syncs of some files fail, one sync later in each of a few starts.
@@ -87,8 +99,7 @@ func (a *applicant) startOnFailingDisk() {
 	path := pick(a.dice, "stable.db", "stable.db", "data/raft/", "data/")
 	for spared := range 4 {
 		heal := a.breakDisk(host.DiskFault{Fails: pick(a.dice, diskErrors...), Path: path, SyncsOnly: true, Spares: spared})
-		a.startOnce()
-		a.require(a.awaitExitOr(a.serves), ruleFailedStart)
+		a.require(a.startAndInit(), ruleFailedStart)
 		a.kill()
 		heal()
 	}
@@ -109,10 +120,9 @@ func (a *applicant) prepareLogin(user string) (logIn func()) {
 // maxLoginSyncs is more than a login needs.
 const maxLoginSyncs = 30
 
-// logInAfterFailures repeats a login until it has taken effect, while a client writes.
+// logInAfterFailures repeats a login until it has taken effect.
 func (a *applicant) logInAfterFailures() {
 	former, logIn := a.member, a.prepareLogin("root")
-	written := former.acknowledgesPut()
 	for n := 1; n < maxLoginSyncs && a.serves() && !a.has("data/agent"); n++ {
 		heal := a.failSync(n, anyPath)
 		logIn()
@@ -122,14 +132,23 @@ func (a *applicant) logInAfterFailures() {
 	if a.has("data/agent") && a.serves() && former.acknowledgesPut() {
 		a.cluster.failf(ruleReplacedStops, "%s has the identity of an agent, and member %x goes on", a.machine, former.id)
 	}
-	a.checkNextStarts(former, written)
+	a.checkNextStarts(former)
+}
+
+// acknowledgesPut writes to the machine, and reports whether this member has responded.
+func (m *member) acknowledgesPut() (acknowledged bool) {
+	_ = m.machine.callSocket(time.Second, func(ctx context.Context, conn *grpc.ClientConn) error { // it may be stopping
+		r, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte(healthKey)})
+		acknowledged = err == nil && r.Header.MemberId == m.id
+		return err
+	})
+	return acknowledged
 }
 
 // logInOnFailingDisk breaks some files from the login on, until the process has restarted
 // or exited.
 func (a *applicant) logInOnFailingDisk() {
 	former, heal, stops := a.member, nothing, false
-	written := former.acknowledgesPut()
 	f := host.DiskFault{Fails: pick(a.dice, diskErrors...), Path: a.cluster.plan.fleet.failingFiles, SyncsOnly: a.oneIn(2)}
 	if f.Path == "" {
 		f.Spares = a.IntN(joinWrites / 4)
@@ -149,16 +168,16 @@ func (a *applicant) logInOnFailingDisk() {
 	}
 	a.KillAll()
 	heal()
-	a.checkNextStarts(former, written)
+	a.checkNextStarts(former)
 }
 
 // checkNextStarts requires that the machine starts after a login, keeps its former data,
 // and does not depend on that.
-func (a *applicant) checkNextStarts(former *member, written bool) {
+func (a *applicant) checkNextStarts(former *member) {
 	a.restart()
 	a.require(a.serves(), ruleRecovers)
-	if written && !a.holdsData(former.id) {
-		a.cluster.failf(ruleKept, "%s has deleted the data of member %x, which had acknowledged a write", a.machine, former.id)
+	if !a.holdsData(former.id) {
+		a.cluster.failf(ruleKept, "%s has deleted the data of member %x", a.machine, former.id)
 	}
 	a.checkKept()
 	if a.has("data/kept") && a.oneIn(2) {

@@ -188,6 +188,7 @@ func (m *machine) wipe() {
 		panic(err)
 	}
 	m.Disk.Sync()
+	m.mayCreate = false
 	m.member, m.cluster.fleet.wiped = nil, append(m.cluster.fleet.wiped, m.fleet.condemned)
 }
 
@@ -224,6 +225,9 @@ func (j *job) replace(cluster uint64) {
 	j.wipe()
 	j.latent, j.fleet.asksFirst = false, pick(j.dice, j.machine, nil)
 	delete(j.settings, "on-removal")
+	if j.oneIn(3) && !j.cluster.awaits(joins) { // a fault that waits for the join would miss it
+		j.bootEmpty()
+	}
 	defer j.interruptJoin()()
 	if !j.oneIn(3) && !j.needsInvitation() {
 		j.useClusterToken()
@@ -245,7 +249,7 @@ func (j *job) replace(cluster uint64) {
 }
 
 // needsInvitation is mostly true if a fault waits for the join. A machine with the cluster
-// token retries after any refusal, and an invited one must tell which are final.
+// token retries at once after any refusal, and an invited one must tell which need the operator.
 func (j *job) needsInvitation() bool { return j.cluster.awaits(joins) && !j.oneIn(8) }
 
 // mayAddLearner keeps enough voters for later faults. Old formats allow only one learner.
@@ -283,7 +287,7 @@ func (j *job) awaitHealth(cluster uint64) {
 			return fmt.Errorf("it has not started: %v", j.refused)
 		}
 		if j.clusterID() != cluster {
-			j.cluster.failf(ruleNoFounder, "%s is in cluster %x; want %x", j.machine, j.clusterID(), cluster)
+			j.cluster.failf(ruleReturns, "%s is in cluster %x; want %x", j.machine, j.clusterID(), cluster)
 		}
 		if len(j.member.voters()) == 0 {
 			j.followAddresses()
@@ -323,7 +327,6 @@ func (j *job) rejoin(cluster uint64) {
 // the cluster's history at its first start.
 func (m *machine) noteStart() {
 	m.fleet.starts++
-	m.checkFounder()
 	if old := m.fleet.former; old != 0 && m.intact() {
 		m.fleet.former = 0
 		if !m.holdsData(old) {

@@ -196,7 +196,6 @@ func startNamesake(i *injection) func() {
 	}
 	s, healed, refusals := c.newStray(m), make(chan struct{}), 0
 	s.settings["cluster-token-file"] = clusterTokenFile
-	s.excuse(func(err error) bool { return says(err, "has the name") })
 	c.fleet.namesakes++
 	restart := nothing
 	if !i.oneIn(4) {
@@ -206,11 +205,12 @@ func startNamesake(i *injection) func() {
 		for sleep(j.duration(time.Millisecond, 2*time.Second), healed) && (refusals > 0 || host.Now() < end) {
 			s.startOnce()
 			sleep(min(2*time.Second, max(end-host.Now(), time.Duration(refusals)*time.Second)), s.process.Done())
+			refused := isRefusal(s.waitsFor())
 			s.kill()
 			if s.member != nil {
 				c.failf(ruleEvicts, "%s has joined as %s", s, m)
 			}
-			if errors.Is(s.process.Err(), daemon.ErrConfig) {
+			if refused {
 				refusals++
 				c.reach(stateNamesake)
 			}

@@ -24,7 +24,7 @@ func focusOnFleet(p *plan, d dice) {
 	p.voters, p.learners, p.agents, p.idleness = 3, 0, 0, 30
 	p.timeout = d.duration(250*time.Millisecond, 500*time.Millisecond).Round(time.Millisecond)
 	p.tuning.diskPoll = 5 * time.Second
-	p.fleet.forming = deal(p, 0, oneByOne, oneByOne, fromUnusedFounder, fromUsedFounder)
+	p.fleet.forming = deal(p, 0, oneByOne, oneByOne, fromEmptyFounder, fromUsedFounder)
 	p.fleet.fork = drawFork(p.round, d)
 	if p.fleet.fork == nil || p.fleet.fork.truncates { // raft-wal still serves the truncated entries of a segment
 		p.logStore, p.sizes.segment = pick(d, "wal", "boltdb"), forkSegment

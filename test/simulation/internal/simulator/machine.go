@@ -40,7 +40,7 @@ type machine struct {
 
 	process  *host.Process      // the last one
 	stop     context.CancelFunc // its SIGTERM
-	ready    bool               // it has said so
+	ready    bool               // it has said so, which a waiting machine does too
 	member   *member            // the last one that has opened its log; nil for an agent
 	holds    int                // reasons for which cleatd stays down
 	refused  error              // why it has ended with exit code 2, after which nothing restarts it
@@ -53,6 +53,7 @@ type machine struct {
 	handicap handicap
 	space    machineSpace
 
+	mayCreate   bool          // the operator has asked for a cluster since the data directory was replaced
 	interrupted time.Duration // when its member last started or began to install a checkpoint
 }
 

@@ -42,6 +42,7 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 		Emit:     func(e consensus.Event) { p.cluster.emit(p.machine, event(e)) },
 	}
 	host.Outside(func() { start.Cluster = p.clusterID() })
+	host.Outside(p.checkOrigin)
 	host.Outside(m.continueServed)
 	host.Outside(m.noteAdmission)
 	observer, observed := p.cluster.consensus.Observe(start, &c, m)

@@ -22,6 +22,7 @@ import (
 
 // offline runs a command of cleatd, such as recover, with the machine's settings.
 func (m *machine) offline(verb string, args ...string) (output string, err error) {
+	m.noteCommand(verb)
 	var stdout strings.Builder
 	err = m.runToEnd("cleatd "+verb+" "+strings.Join(args, " "), func(p *host.Process) error {
 		line, flags := []string{"cleatd", verb, "--config", os.DevNull}, m.flags(p)

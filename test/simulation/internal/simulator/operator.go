@@ -22,6 +22,7 @@ func (m *machine) cleatctl(ctx context.Context, args ...string) (output string, 
 	if !m.process.Running() {
 		return "", fmt.Errorf("cleatd does not run on %s", m)
 	}
+	m.noteCommand(args[0])
 	var stdout, stderr strings.Builder
 	p := m.Start(map[string]string{"HOME": m.Disk.Dir}, func(*host.Process) error {
 		line := append([]string{"cleatctl", "--socket", m.path("socket")}, args...)

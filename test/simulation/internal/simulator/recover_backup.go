@@ -105,7 +105,7 @@ func (m *machine) highestRevisionOfOthers(cluster uint64) (highest int64) {
 // chainObjects returns the paths of the objects of the clusters that match a pattern, also while their
 // server is away.
 func (m *machine) chainObjects(clusters string) []string {
-	if m.cluster.chains == nil || m.atSite || m.fleet.newcomer {
+	if m.cluster.chains == nil || m.atSite || m.fleet.unarchived {
 		return nil
 	}
 	pattern := filepath.Join(chainServer+"*", m.chainTarget(), clusters+"-chain*", "*")

@@ -77,6 +77,7 @@ func (c *cluster) spareWith(data files) *machine {
 
 // writeData replaces the data directory.
 func (m *machine) writeData(data files) {
+	m.mayCreate = false
 	dir := m.path("data")
 	err := os.RemoveAll(dir)
 	for path, content := range data {

@@ -19,4 +19,4 @@ const (
 	stateCrashAtWrite = "the power fails between two writes"
 )
 
-var rareStates = []string{stateBareMajority, statePausedLeader, stateCrashAtWrite, stateWiped}
+var rareStates = []string{stateBareMajority, statePausedLeader, stateCrashAtWrite, stateWaits}

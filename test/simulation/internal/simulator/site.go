@@ -14,6 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
@@ -51,6 +52,7 @@ func (c *cluster) openSite() {
 	s := &site{dice: newDice(c.plan.seed, 82), founder: c.newSiteMachine("site1"), over: make(chan struct{})}
 	c.site, s.machine = s, s.founder
 	s.start()
+	c.requireSoon(ruleForms, func() error { return s.found(&admin.InitRequest{SecondSite: true}) })
 	dir := c.newDir()
 	s.insist("cert", "issue", "root", "--force", "--out", dir)
 	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "root.crt"), filepath.Join(dir, "root.key"))
@@ -119,14 +121,11 @@ func (s *site) follow() {
 }
 
 // checkFirstLoad reads at the site until it has data. A slow disk leaves time between the
-// entries of the load. Before the first of them, the site is an empty cluster like any other.
+// entries of the load.
 func (s *site) checkFirstLoad() {
 	defer s.founder.Disk.Inject(host.DiskFault{Slow: 5 * time.Millisecond})()
 	s.client.Connect()
 	for late := after(2 * time.Second); sleep(5*time.Millisecond, late); {
-		if r := s.running(); r == nil || r.state.Source() == 0 {
-			continue
-		}
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Millisecond)
 		r, err := pb.NewKVClient(s.client).Range(ctx, &pb.RangeRequest{Key: []byte(healthKey), Serializable: true})
 		cancel()
@@ -134,7 +133,7 @@ func (s *site) checkFirstLoad() {
 			continue
 		}
 		if r.Header.Revision == 1 {
-			s.cluster.failf(ruleVouched, "the second site responds with revision 1 during its first load")
+			s.cluster.failf(ruleVouched, "the second site responds with revision 1 before its first load is complete")
 		}
 		return
 	}

@@ -365,8 +365,8 @@ func (c *cluster) repeatFailedDelete() {
 	}
 }
 
-// rejoinOnFullDisk removes the victim, and another program fills its disk. It must refuse
-// to join again if a second copy of its data cannot fit. Then the operator frees space.
+// rejoinOnFullDisk removes the victim, and another program fills its disk. It must wait
+// instead of joining again if a second copy of its data cannot fit. Then the operator frees space.
 func (c *cluster) rejoinOnFullDisk() {
 	p := &c.pressure
 	m := p.machines[0]
@@ -384,15 +384,16 @@ func (c *cluster) rejoinOnFullDisk() {
 		free, data := m.Disk.Free()+m.ballast(), m.Disk.Used("data/state")
 		m.start()
 		time.Sleep(500 * time.Millisecond)
-		refused := says(m.refused, "enlarge the disk")
+		refused := strings.Contains(m.waitsFor().GetWhat(), "enlarge the disk")
 		if free < data && !refused {
 			c.failf(ruleRejoinFits, "%s does not refuse it with %d bytes of data and %d free", m, data, free)
 		}
 		m.releaseSpace()
-		m.start()
 		if refused {
 			c.reach(stateNoRejoin)
+			m.kill() // as its status advises
 		}
+		m.start()
 		j.awaitHealth(cluster)
 		delete(m.settings, "on-removal")
 	})

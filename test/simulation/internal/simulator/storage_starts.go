@@ -186,7 +186,7 @@ func (i *injection) failFirstStarts() {
 	}
 }
 
-// startAlone runs a member that no checker knows, until it is ready.
+// startAlone runs a member that no checker knows until it is ready, and founds its cluster if necessary.
 func (m *machine) startAlone() error {
 	m.watchNames()
 	p := m.Start(nil, func(p *host.Process) error {
@@ -194,6 +194,7 @@ func (m *machine) startAlone() error {
 		if err == nil {
 			_, err = daemon.Open(context.Background(), daemon.Options{
 				Config: config, Level: new(slog.LevelVar), Logger: slog.New(slog.DiscardHandler), Probe: loneProbe{probe{m}}, Steps: m.cluster.plan.tuning.steps(),
+				InitIfEmpty: true,
 			})
 		}
 		return err

@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"strings"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -15,11 +14,7 @@ import (
 // Every connection of a client checks the header of each response of the KV service. A member
 // that lacks its data catches up within milliseconds, so clients also visit each member at the
 // moment at which it is ready.
-const (
-	ruleVouched = "no client gets a response from an empty or foreign store"
-
-	stateWiped = "a machine that has lost its data waits for the operator"
-)
+const ruleVouched = "no client gets a response from an empty or foreign store"
 
 // memberID names a member among those of all clusters.
 type memberID struct{ cluster, member uint64 }
@@ -95,7 +90,7 @@ func (m *machine) checkVouched(request string, h *pb.ResponseHeader) {
 	}
 }
 
-// visit sends requests that need no quorum to a member that has just become ready: at its
+// visit sends requests that need no quorum to a machine that has just become ready: at its
 // socket or its port, and with a revoked certificate.
 func (m *machine) visit() {
 	c := m.cluster
@@ -114,33 +109,4 @@ func (m *machine) visit() {
 	}
 	defer conn.Close()
 	m.checkServed(conn, true)
-}
-
-// startWiped empties the disk of a follower, and starts it without the setting join. With an
-// outside certificate, its clients would accept the cluster that it founds. It learns of its
-// own only from a leader that dials it in time, so this cannot happen beside other faults.
-func (c *cluster) startWiped() {
-	d := newDice(c.plan.seed, 83)
-	if c.outside == nil || c.plan.space.tight() || !d.oneIn(3) {
-		return
-	}
-	time.Sleep(5*time.Second + 10*c.plan.timeout) // connections that hang time out
-	m := c.resolve(follower, d)
-	if m.role == agent || c.leadership().machine == nil || !m.expendable() {
-		return
-	}
-	m.logf("DRILL start with an empty disk and without join")
-	m.condemn()
-	release := down(m, m.kill)
-	m.wipe()
-	delete(m.settings, "join")
-	delete(m.settings, "token-file")
-	release()
-	if m.awaitAny(10*time.Second, func() bool { return m.ready && m.has("data/wiped") }) {
-		c.reach(stateWiped)
-	}
-	time.Sleep(c.plan.timeout)
-	m.beginJob(d, func(j *job) { j.replace(c.home) })
-	c.awaitJobs()
-	c.checkRecovery()
 }
