@@ -151,6 +151,35 @@ func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time)
 	if s.GetRaft().GetLastIndex() > 0 {
 		p.Linef("log           ends at %s", logEnd(s.GetRaft()))
 	}
+	printStorage(p, s)
+	if !s.GetPartial() {
+		p.Linef("listeners     %s", listeners(s.GetDoors()))
+	}
+	if isNetworkUnrestricted(s) {
+		p.Linef("auth          off, so every client certificate may read and write all keys over the network; " +
+			"to restrict them, add users and roles, then run cleatctl auth enable")
+	}
+	p.Linef("alarms        %s", alarmNames(s))
+	for _, certificate := range s.GetCertificates() {
+		p.Linef("certificate   %s, %s", certificate.GetKind(), validity(certificate.GetNotAfter().AsTime(), now))
+	}
+	if key := s.GetClusterKey(); key != nil {
+		p.Linef("cluster key   %s", clusterKeyState(s, key))
+	}
+	c := s.GetBackups().GetContinuous()
+	if c != nil {
+		p.Linef("backups       %s", continuousState(c, s.GetRaft().GetLeader() != 0))
+	}
+	if c == nil || s.GetBackups().GetEvery() != nil {
+		p.Linef("backups       %s", backupState(s, now))
+	}
+	if s.GetPartial() {
+		p.Linef("not checked   cluster key, CA rotation, kept data: use the Unix socket")
+	}
+}
+
+// printStorage prints the lines about the data and the disk.
+func printStorage(p *output.Printer, s *admin.StatusResponse) {
 	d := s.GetDatabase()
 	compacted := "never compacted"
 	if d.GetCompacted() >= 0 {
@@ -181,30 +210,6 @@ func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time)
 			until = "until this member has caught up and all voters are healthy"
 		}
 		p.Linef("kept          %s, %s of a former member, %s", k.GetPath(), humanize.Bytes(uint64(k.GetBytes())), until)
-	}
-	if !s.GetPartial() {
-		p.Linef("listeners     %s", listeners(s.GetDoors()))
-	}
-	if isNetworkUnrestricted(s) {
-		p.Linef("auth          off, so every client certificate may read and write all keys over the network; " +
-			"to restrict them, add users and roles, then run cleatctl auth enable")
-	}
-	p.Linef("alarms        %s", alarmNames(s))
-	for _, certificate := range s.GetCertificates() {
-		p.Linef("certificate   %s, %s", certificate.GetKind(), validity(certificate.GetNotAfter().AsTime(), now))
-	}
-	if key := s.GetClusterKey(); key != nil {
-		p.Linef("cluster key   %s", clusterKeyState(s, key))
-	}
-	c := s.GetBackups().GetContinuous()
-	if c != nil {
-		p.Linef("backups       %s", continuousState(c, s.GetRaft().GetLeader() != 0))
-	}
-	if c == nil || s.GetBackups().GetEvery() != nil {
-		p.Linef("backups       %s", backupState(s, now))
-	}
-	if s.GetPartial() {
-		p.Linef("not checked   cluster key, CA rotation, kept data: use the Unix socket")
 	}
 }
 
