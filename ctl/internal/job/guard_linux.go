@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"runtime"
 	"syscall"
 	"time"
 
@@ -78,6 +79,19 @@ func interruptible(fd int) *os.File {
 // dieWithParent is the last resort if no process is left to stop the job.
 func dieWithParent(command *exec.Cmd) {
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+}
+
+// acceptPendingSignals handles the signals that the kernel still holds for this process, because the
+// thread that it has woken for them has not run yet. A thread that unblocks a signal takes it at once.
+func acceptPendingSignals() {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	var blocked, before unix.Sigset_t
+	for _, each := range Signals() {
+		blocked.Val[0] |= 1 << (each.(syscall.Signal) - 1)
+	}
+	_ = unix.PthreadSigmask(unix.SIG_BLOCK, &blocked, &before) // both fail only for invalid arguments
+	_ = unix.PthreadSigmask(unix.SIG_SETMASK, &before, nil)
 }
 
 // sharedClock is a monotonic clock that all processes of the machine read alike.

@@ -18,6 +18,8 @@ func (j Job) startGuard() (io.ReadWriteCloser, func(done bool), error) { return 
 
 func dieWithParent(*exec.Cmd) {}
 
+func acceptPendingSignals() {}
+
 var started = time.Now()
 
 func sharedClock() time.Duration { return time.Since(started) }

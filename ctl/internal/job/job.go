@@ -165,6 +165,7 @@ func (j Job) supervise(guard *gob.Encoder, reports <-chan report, signals chan o
 			case signals != nil:
 				// A signal to the whole group can make the command exit before the channel has
 				// received it. Stop waits for the signals that are in flight.
+				acceptPendingSignals()
 				signal.Stop(signals)
 				aborted := len(signals) > 0 || wasAborted(r.Result, interrupted)
 				send(order{Stop: aborted, Release: !aborted})
