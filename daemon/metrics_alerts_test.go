@@ -192,7 +192,7 @@ func alertOnCorruption(t *testing.T, p *monitoring) {
 	c.start(2).awaitWaiting("no healthy majority")
 	p.expect("it has a corrupt file", "CleatMemberCorrupt", "CleatQuorumAtRisk")
 	p.targets = c.members[2:]
-	p.expect("", "CleatMemberCorrupt") // its status is an error
+	p.expect("waiting for its repair", "CleatMemberCorrupt")
 }
 
 func alertOnUnfinishedRepair(t *testing.T, p *monitoring) {
