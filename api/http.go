@@ -3,34 +3,27 @@
 package api
 
 import (
-	"encoding/json"
 	"expvar"
 	"fmt"
 	"net/http"
 	"net/http/pprof"
-	"strings"
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
-	"go.etcd.io/etcd/api/v3/version"
 	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/listener"
+	"github.com/cleatd/cleat/api/jsonapi"
 )
 
-// Clients decide by the reported version which features they may use, so these
-// are the versions of the etcd whose API this is. ClusterVersion is also
-// exported as a metric.
-const (
-	ClusterVersion = "3.7.0"
-	storageVersion = "3.7.0"
-)
+// The versions of the etcd whose API this is. ClusterVersion is also exported as a metric.
+const ClusterVersion, storageVersion = jsonapi.ClusterVersion, jsonapi.StorageVersion
 
 func (s *Server) newHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/v3/", s.gateway)
-	mux.Handle("/v3beta/", v3beta(s.gateway))
+	mux.Handle("/v3beta/", s.gateway)
 	mux.HandleFunc("/health", s.probes.serveHealth)
 	mux.HandleFunc("/version", s.serveVersion)
 	if s.config.Gatherer != nil {
@@ -59,28 +52,11 @@ func (s *Server) newMetricsServer() *listener.Metrics {
 	return listener.NewMetrics(g, mux, s.config.Logger)
 }
 
-// v3beta serves the gateway under its path of etcd 3.3, as etcd still does.
-func v3beta(v3 http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		now := r.Clone(r.Context())
-		now.URL.Path = "/v3/" + strings.TrimPrefix(r.URL.Path, "/v3beta/")
-		now.URL.RawPath = ""
-		v3.ServeHTTP(w, now)
-	})
-}
-
 func (s *Server) serveVersion(w http.ResponseWriter, r *http.Request) {
 	if !requireGet(w, r) {
 		return
 	}
-	text, _ := json.Marshal(struct { // strings always marshal
-		Server  string `json:"etcdserver"`
-		Cluster string `json:"etcdcluster"`
-		Storage string `json:"storage"`
-		Cleat   string `json:"cleat,omitempty"`
-	}{version.Version, ClusterVersion, storageVersion, s.config.Version})
-	w.Header().Set("Content-Type", "application/json")
-	_, _ = w.Write(text) // the client may have disconnected
+	jsonapi.WriteVersion(w, s.config.Version)
 }
 
 // requireGet refuses all other methods except OPTIONS, which counts as GET: HAProxy

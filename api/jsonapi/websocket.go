@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gateway
+package jsonapi
 
 import (
 	"bytes"
@@ -11,8 +11,6 @@ import (
 	"sync"
 
 	"github.com/gorilla/websocket"
-
-	"github.com/cleatd/cleat/api/internal/admission"
 )
 
 // A gateway request may come over a websocket: a browser needs one to watch,
@@ -34,18 +32,18 @@ var upgrader = websocket.Upgrader{Subprotocols: []string{"Bearer"}}
 
 // serveWebsocket serves one request over a websocket. The only header it passes
 // on is the token.
-func (g *Gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *admission.Peer, c *identityConn) {
-	if !g.beginWebsocket() {
-		http.Error(w, admission.ErrStopping.Error(), http.StatusServiceUnavailable)
+func (s *Server) serveWebsocket(w http.ResponseWriter, r *http.Request, begin func(*http.Request) Exchange) {
+	if !s.beginWebsocket() {
+		http.Error(w, "api: the server is stopping", http.StatusServiceUnavailable)
 		return
 	}
-	defer g.websockets.Done()
+	defer s.websockets.Done()
 	conn, err := upgrader.Upgrade(w, r, nil)
 	if err != nil {
 		return // the client got an error response
 	}
-	defer context.AfterFunc(g.lifetime, func() { _ = conn.Close() })() // the request is canceled anyway
-	conn.SetReadLimit(g.maxBytes())
+	defer context.AfterFunc(s.lifetime, func() { _ = conn.Close() })() // the request is canceled anyway
+	conn.SetReadLimit(s.maxBytes())
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	body, messages := io.Pipe()
@@ -63,7 +61,7 @@ func (g *Gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *a
 	}
 	request.Method, request.Header, request.Body, request.ContentLength = http.MethodPost, header, body, -1
 	response := &messageWriter{conn: conn, header: http.Header{}}
-	g.forward(response, request, from, c)
+	s.forward(response, request, begin)
 	_ = response.send() // the client may have disconnected
 	_ = conn.Close()    // without a close message, as in etcd
 	_ = body.Close()    // unblocks readMessages
@@ -82,13 +80,13 @@ func offeredToken(offered string) string {
 
 // beginWebsocket returns false once Close was called. Otherwise Close waits for
 // websockets.Done.
-func (g *Gateway) beginWebsocket() bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.closed {
+func (s *Server) beginWebsocket() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
 		return false
 	}
-	g.websockets.Add(1)
+	s.websockets.Add(1)
 	return true
 }
 
