@@ -77,14 +77,14 @@ func (p *probes) healthProblem(ctx context.Context, excluded []string, serializa
 var errHangs = errors.New("cleat: this member hangs: restart it")
 
 // probeRead reads a key as a client would, except that a serializable read does not
-// wait for the replay, and ignores that the data is withheld: liveness probes use it,
+// wait for the replay, and ignores that clients are refused: liveness probes use it,
 // through /livez and /health?serializable=true, and a restart would not help.
 func (p *probes) probeRead(ctx context.Context, serializable bool) error {
 	if p.hangs != nil && p.hangs() {
 		return errHangs
 	}
 	if !serializable {
-		if err := p.withheld(false); err != nil {
+		if err := cmp.Or(p.standing.awaitRefusal(ctx), p.withheld(false)); err != nil {
 			return err
 		}
 		if err := p.syncData(ctx, time.Now()); err != nil {
@@ -119,7 +119,7 @@ func (p *probes) addProbes(mux *http.ServeMux) {
 		return nil
 	}}
 	replayed := healthCheck{serializable.name, func(ctx context.Context) error {
-		if err := cmp.Or(p.withheld(false), p.awaitReplay(ctx)); err != nil {
+		if err := cmp.Or(p.standing.awaitRefusal(ctx), p.withheld(false), p.awaitReplay(ctx)); err != nil {
 			return err
 		}
 		return serializable.run(ctx)

@@ -27,6 +27,7 @@ type replica struct {
 	encode    wire.Encoder
 	deadlines *deadlines
 	verifier  *verifier
+	standing  *standing
 	tracer    trace.Tracer // may be nil
 	log       *slog.Logger
 
@@ -37,6 +38,7 @@ type replica struct {
 func newReplica(lifetime context.Context, c Config, a *admission.Controller, cores int) *replica {
 	r := &replica{
 		node: c.Node, machine: c.Machine, admission: a, window: fair.NewWindow(cores), tracer: c.Tracer, log: c.Logger,
+		standing:  newStanding(c.Standing),
 		verifier:  &verifier{machine: c.Machine, load: c.LoadRevocations},
 		encode:    wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term }),
 		deadlines: &deadlines{lifetime: lifetime, timeout: c.RequestTimeout},

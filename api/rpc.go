@@ -201,10 +201,13 @@ func (d *description) serveStream(ctx context.Context, name string, stream *rpcS
 		return err
 	}
 	defer end()
-	needs := streamNeeds{leader: requiresLeader(ctx), openCluster: needsOpenCluster(ctx, name)}
+	needs := streamNeeds{leader: requiresLeader(ctx), openCluster: needsOpenCluster(ctx, name), network: stream.Remote != ""}
 	return d.streams.run(ctx, needs, func(ctx context.Context) error {
 		if needs.openCluster && d.machine.Fence().Closed { // watchFence cancels only those that were added before
 			return errClosed
+		}
+		if err := d.standing.check(ctx, stream.Peer, toNobody); err != nil { // likewise
+			return err
 		}
 		stream.ctx = ctx
 		err := handle(stream)
@@ -292,7 +295,7 @@ func (r *rpcStream) countFailure(act, name string, err error) error {
 }
 
 // begin starts every call: it checks the peer and the metadata, identifies the caller, and
-// refuses it if the data is withheld.
+// refuses it if the member takes no clients or the data is withheld.
 func (d *dispatcher) begin(ctx context.Context, c *caller, exposed exposure, count *clientVersions) error {
 	from, err := admission.PeerOf(ctx)
 	if err != nil {
@@ -312,6 +315,9 @@ func (d *dispatcher) begin(ctx context.Context, c *caller, exposed exposure, cou
 	}
 	d.authorizer.identify(ctx, c, from)
 	d.window.Observe(c.User())
+	if err := d.standing.check(ctx, from, exposed); err != nil {
+		return err
+	}
 	return c.checkWithheld(exposed)
 }
 

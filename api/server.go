@@ -68,6 +68,8 @@ type Config struct {
 	ClusterID, MemberID uint64
 	Version             string // cleat's own version; the etcd version that clients see is fixed
 
+	Standing Standing // initial value; see SetStanding
+
 	MinLeaseTTL    int64 // seconds
 	RequestTimeout time.Duration
 	Limits         // initial values; see SetLimits
@@ -190,7 +192,7 @@ type Server struct {
 	lifetime    context.Context // canceled when Stop stops waiting for requests
 	endLifetime context.CancelFunc
 
-	limitsMu        sync.Mutex // serializes SetLimits
+	limitsMu        sync.Mutex // serializes SetLimits and SetStanding
 	maxMessageBytes int        // of the current gRPC servers; under limitsMu
 }
 
@@ -238,6 +240,7 @@ func New(c Config) (*Server, error) {
 	s.listeners = listener.NewGroup(s.lifetime, listener.Config{
 		NetworkGRPC: s.networkGRPC, SocketGRPC: s.socketGRPC, HTTP: s.http, Metrics: s.metricsHTTP, Admission: s.admission,
 		AuthorizeSocketUser: c.AuthorizeSocketUser, CertificateRevoked: c.CertificateRevoked, AdmitOutside: c.AdmitOutside,
+		Refusal: s.replica.standing.refusal, AwaitRefusal: s.replica.standing.awaitRefusal,
 		OnRefusedConnection: c.OnRefusedConnection, Logger: c.Logger, Registerer: c.Registerer,
 	})
 	return s, nil

@@ -30,6 +30,7 @@ type openStream struct {
 type streamNeeds struct {
 	leader      bool // the client requires one; see watchLeader
 	openCluster bool // see watchFence
+	network     bool // see SetStanding
 }
 
 // add returns the context of a new stream, and the function to call when it has

@@ -95,6 +95,7 @@ func (m *member) notices() []*admin.Notice {
 		m.addressNotices.list(),
 		m.salvageNotices(),
 		m.loadingNotices(),
+		m.standingNotices(),
 		m.guard.FollowNotices(),
 		m.backups.Notices(),
 		m.clientNotices(),

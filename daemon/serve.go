@@ -54,6 +54,7 @@ func (m *member) serve(run context.Context) error {
 			return m.server.ServeSocket(l.Borrow())
 		})
 	}
+	m.followStanding(run)
 	m.serveListener = func(name string, l *listen.Listener) { m.serveOn(run, name, l) }
 	m.serveNamed(listen.Client, listen.Metrics)
 	if err := m.openCA(); err != nil {
@@ -89,6 +90,7 @@ func (m *member) apiConfig(tokens *auth.JWT, gatherer prometheus.Gatherer) api.C
 		EstimateRemaining:   m.keeper.estimateRemaining,
 		Passwords:           m.passwords,
 		JWT:                 tokens,
+		Standing:            m.initialStanding(),
 		Limits:              m.limits(),
 		EventBytes:          m.steps.EventBytes,
 		NetworkOptions:      keepaliveOptions(m.Config()),
@@ -128,6 +130,9 @@ func (m *member) logReady() {
 	}
 	attrs = append(attrs, "socket", m.Listeners.SocketPath(), "client", m.Listeners.Named(listen.Client)[0].Addr())
 	m.Log.Info("ready", attrs...)
+	if m.IsTrial() { // test rigs wait for this line of etcd
+		m.Log.Info("ready to serve client requests")
+	}
 }
 
 func parseAuthToken(c *settings.Config) (*auth.JWT, error) {

@@ -27,6 +27,11 @@ type Config struct {
 	Metrics                 *Metrics
 	Admission               *admission.Controller
 
+	// Refusal returns why gRPC connections over TLS are turned away now, or nil.
+	// AwaitRefusal first waits until that is decided.
+	Refusal      func() error
+	AwaitRefusal func(context.Context) error
+
 	// These four are as in api.Config. All but the first may be nil.
 	AuthorizeSocketUser func(uid uint32, gids []uint32) (state.Identity, error)
 	CertificateRevoked  func(*x509.Certificate) bool

@@ -12,6 +12,9 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/net/http2"
+	"google.golang.org/grpc/status"
+
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/internal/certificate"
@@ -111,11 +114,29 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 		return
 	}
 	if negotiated.NegotiatedProtocol == "h2" && !under.offersHTTP1 {
-		g.config.NetworkGRPC.HandOff(accepted)
+		g.acceptGRPC(accepted, raw)
 		return
 	}
 	g.config.Admission.AddConn(accepted)
 	g.config.HTTP.handOff(accepted)
+}
+
+// acceptGRPC gives a connection to the gRPC server, unless the member takes no clients.
+//
+// A client regards a connection as ready when it gets the server's SETTINGS. So the refusal
+// is a GOAWAY in their place. Its debug data has the reason, which cleatctl prints.
+func (g *Group) acceptGRPC(c *admission.Conn, raw net.Conn) {
+	if err := g.config.AwaitRefusal(g.all); err != nil {
+		_ = c.SetWriteDeadline(time.Now().Add(time.Second)) // if this fails, so does the write
+		why := []byte(status.Convert(err).Message())
+		_ = http2.NewFramer(c.Conn, nil).WriteGoAway(0, http2.ErrCodeRefusedStream, why) // the close says enough
+		_ = c.Close()
+		return
+	}
+	g.config.NetworkGRPC.HandOff(c)
+	if g.config.Refusal() != nil { // it began meanwhile, and may have drained the server before the hand-off
+		_ = raw.Close()
+	}
 }
 
 // awaitFirstBytes waits until the client sends something: Drain waits longer for

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
+	"golang.org/x/net/http2"
 
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/ctl/internal/failure"
@@ -82,8 +83,12 @@ func (d Dialer) probeEndpoint(c *cli.Context, endpoint string, otherwise error) 
 	// With TLS 1.3 the member's verdict on our certificate comes after the
 	// handshake; grpc servers speak first.
 	_ = secure.SetReadDeadline(time.Now().Add(c.Duration("dial-timeout")))
-	if _, err := secure.Read(make([]byte, 1)); err != nil {
+	first, err := http2.NewFramer(nil, secure).ReadFrame()
+	if err != nil {
 		return d.explainTLS(err)
+	}
+	if refusal, refuses := first.(*http2.GoAwayFrame); refuses && len(refusal.DebugData()) > 0 {
+		return errors.New(string(refusal.DebugData()))
 	}
 	return otherwise
 }

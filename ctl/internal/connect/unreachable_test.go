@@ -16,9 +16,11 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
@@ -71,8 +73,8 @@ func certify(t *testing.T, template, parent *x509.Certificate, by *ecdsa.Private
 	return key, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }
 
-// demanding serves gRPC and requires a client certificate of its own CA.
-func demanding(t *testing.T, files tlsBundle) string {
+// serverConfig requires a client certificate of the server's own CA.
+func serverConfig(t *testing.T, files tlsBundle) *tls.Config {
 	t.Helper()
 	pair, err := tls.LoadX509KeyPair(files.cert, files.key)
 	if err != nil {
@@ -84,13 +86,20 @@ func demanding(t *testing.T, files tlsBundle) string {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(rootPEM)
+	return &tls.Config{
+		Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: roots,
+		MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"},
+	}
+}
+
+// demanding serves gRPC with serverConfig.
+func demanding(t *testing.T, files tlsBundle) string {
+	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(&tls.Config{
-		Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: roots, MinVersion: tls.VersionTLS13,
-	})))
+	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(serverConfig(t, files))))
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(listener) }()
 	t.Cleanup(func() { server.Stop(); <-done })
@@ -128,6 +137,29 @@ func TestTLS_HandshakeErrorsSayWhatToDo(t *testing.T) {
 				t.Fatalf("exit code %d: %s", code, stderr)
 			}
 		})
+	}
+}
+
+func TestTLS_AMemberThatTakesNoClientsSaysWhy(t *testing.T) {
+	const why = "cleat: this member is far behind its leader"
+	files := bundleOf(t, net.IPv4(127, 0, 0, 1))
+	listener, err := tls.Listen("tcp", "127.0.0.1:0", serverConfig(t, files))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	defer listener.Close()
+	serving.Go(func() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			_ = http2.NewFramer(conn, nil).WriteGoAway(0, http2.ErrCodeRefusedStream, []byte(why))
+			_ = conn.Close()
+		}
+	})
+	code, _, stderr := ctltest.Run(t, "--endpoints="+listener.Addr().String(), "--cacert="+files.ca, "--cert="+files.cert, "--key="+files.key,
+		"get", "k", "--dial-timeout=2s")
+	if code != failure.ExitFailed || !strings.Contains(stderr, why) {
+		t.Fatalf("exit code %d: %s", code, stderr)
 	}
 }
 

@@ -1,0 +1,159 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/net/http2"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+)
+
+// startOnNetwork returns a server with a TLS listener, its address, and a client's configuration.
+func startOnNetwork(t *testing.T, initial Standing) (*testServer, string, *tls.Config) {
+	ours := newAuthority(t)
+	s := startServer(t, func(c *Config) { c.Standing = initial })
+	return s, startTLS(t, s, ours.serverConfig(t)), ours.clientConfig(ours.issue(t, "alice", time.Now().Add(time.Hour)))
+}
+
+// firstFrame returns what a new gRPC connection gets first.
+func firstFrame(t *testing.T, address string, config *tls.Config) http2.Frame {
+	t.Helper()
+	config = config.Clone()
+	config.NextProtos = []string{"h2"}
+	conn, err := tls.Dial("tcp", address, config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(testprocess.Timeout))
+	frame, err := http2.NewFramer(nil, conn).ReadFrame()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return frame
+}
+
+func TestStanding_RefusesGRPCConnectionsAtTheHandshake(t *testing.T) {
+	for standing, why := range map[Standing]string{Behind: "far behind", Superseded: "recovered as a new cluster"} {
+		s, address, config := startOnNetwork(t, standing)
+		frame := firstFrame(t, address, config)
+		if refusal, ok := frame.(*http2.GoAwayFrame); !ok || !strings.Contains(string(refusal.DebugData()), why) {
+			t.Errorf("%s: the first frame is %v", why, frame)
+		}
+		s.SetStanding(Serving)
+		if frame := firstFrame(t, address, config); frame.Header().Type != http2.FrameSettings {
+			t.Errorf("no longer %s: the first frame is %v", why, frame)
+		}
+	}
+}
+
+func TestStanding_ClosesOpenConnectionsAndTheirStreams(t *testing.T) {
+	s, address, config := startOnNetwork(t, Serving)
+	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)
+	defer cancel()
+	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(credentials.NewTLS(config)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if _, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte("k")}); err != nil {
+		t.Fatal(err)
+	}
+	watch := watchOver(t, address, config)
+
+	s.SetStanding(Behind)
+	if _, err := watch.Recv(); status.Code(err) != codes.Unavailable {
+		t.Errorf("the watch ends with %v", err)
+	}
+	if !conn.WaitForStateChange(ctx, connectivity.Ready) {
+		t.Error("an idle connection stays ready")
+	}
+}
+
+// The rule that the others serve: etcd's client, which repeats no write, avoids the member.
+func TestStanding_AClientWithAnotherEndpointFailsNoWrite(t *testing.T) {
+	ours := newAuthority(t)
+	behind := startServer(t, func(c *Config) { c.Standing = Behind })
+	good := startTLS(t, startServer(t, nil), ours.serverConfig(t))
+	c := clientOver(t, good, ours.clientConfig(ours.issue(t, "alice", time.Now().Add(time.Hour))))
+	c.SetEndpoints("https://"+startTLS(t, behind, ours.serverConfig(t)), "https://"+good)
+	for i := range 200 {
+		if _, err := c.Put(t.Context(), "k", "v"); err != nil {
+			t.Fatalf("put %d: %v", i, err)
+		}
+	}
+}
+
+func TestStanding_RefusesJSONAndServesProbesAndTheSocket(t *testing.T) {
+	s, address, config := startOnNetwork(t, Serving)
+	transport := &http.Transport{TLSClientConfig: config}
+	defer transport.CloseIdleConnections()
+	web := &http.Client{Transport: transport, Timeout: testprocess.Timeout}
+	expect := func(path string, wantCode int, want string) {
+		t.Helper()
+		method, request := http.MethodGet, ""
+		if strings.HasPrefix(path, "/v3/") {
+			method, request = http.MethodPost, `{"key":"aw=="}`
+		}
+		r, _ := http.NewRequest(method, "https://"+address+path, strings.NewReader(request))
+		response, err := web.Do(r)
+		if code, body := statusAndBody(t, response, err); code != wantCode || !strings.Contains(body, want) {
+			t.Errorf("%s: %d: %.200s", path, code, body)
+		}
+	}
+	expect("/v3/kv/put", http.StatusOK, "revision")
+
+	s.SetStanding(Behind)
+	expect("/v3/kv/put", http.StatusServiceUnavailable, `"code":14`)
+	expect("/v3/kv/range", http.StatusServiceUnavailable, "far behind")
+	expect("/health", http.StatusServiceUnavailable, "far behind")
+	expect("/readyz", http.StatusServiceUnavailable, "far behind")
+	expect("/livez", http.StatusOK, "ok")
+	expect("/health?serializable=true", http.StatusOK, `"health":"true"`)
+	expect("/metrics", http.StatusOK, "grpc_server_started_total")
+	useKV(t, s.client(t))
+	if code, body := s.post(t, "/v3/kv/range", `{"key":"eA=="}`); code != http.StatusOK {
+		t.Errorf("JSON on the socket: %d: %s", code, body)
+	}
+
+	s.SetStanding(Serving)
+	expect("/v3/kv/put", http.StatusOK, "revision")
+	expect("/health", http.StatusOK, `"health":"true"`)
+}
+
+func TestStanding_AClientWaitsWhileItIsUndecided(t *testing.T) {
+	for _, next := range []Standing{Serving, Behind, Undecided} {
+		t.Run(fmt.Sprint(next), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, result := newStanding(Undecided), make(chan error, 1)
+				go func() { result <- s.awaitRefusal(t.Context()) }()
+				synctest.Wait()
+				if len(result) > 0 {
+					t.Fatalf("it did not wait: %v", <-result)
+				}
+				if next != Undecided {
+					s.set(next)
+				}
+				if err := <-result; !errors.Is(err, standingErrors[next]) {
+					t.Errorf("got %v", err)
+				}
+			})
+		})
+	}
+}
