@@ -72,6 +72,7 @@ func TestTrial_ServesPlaintextOnLoopbackAndSurvivesAKill(t *testing.T) {
 	p := startTrial(t, dir, environ, "http://0.0.0.0:0,"+socket)
 	url := p.trialURL()
 	p.await(`127.0.0.1 replaces the wildcard address`)
+	p.await(`ready to serve client requests`) // for which test rigs wait
 	c := dialTrial(t, url, "", "")
 	if _, err := c.Put(limited(t), "foo", "bar"); err != nil {
 		t.Fatal(err)
