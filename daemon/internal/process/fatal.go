@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"time"
 
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -31,8 +32,12 @@ func (p *Process) TakeFatal() error {
 	}
 }
 
-// CancelOnFatal runs wait with a context that a fatal error cancels. If wait fails, it
-// returns that error instead. Nothing else watches for one before Daemon.Run.
+// abandonTimeout is how long a step may ignore its cancellation after a fatal error. One that
+// waits for the machine's lock never returns, because a failed store blocks the lock's holder.
+const abandonTimeout = 2 * time.Second
+
+// CancelOnFatal runs wait with a context that a fatal error cancels. If wait then fails or hangs,
+// it returns that error instead. Nothing else watches for one before Daemon.Run.
 func (p *Process) CancelOnFatal(ctx context.Context, wait func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -46,11 +51,15 @@ func (p *Process) CancelOnFatal(ctx context.Context, wait func(context.Context) 
 		return cmp.Or(p.TakeFatal(), err) // raft may not know the cause
 	case fatal := <-p.Fatal:
 		cancel()
-		if err := <-done; err != nil {
-			return fatal
+		select {
+		case err := <-done:
+			if err == nil {
+				p.Fail(fatal) // for Daemon.Run
+				return nil
+			}
+		case <-time.After(abandonTimeout):
 		}
-		p.Fail(fatal) // for Daemon.Run
-		return nil
+		return fatal
 	}
 }
 

@@ -28,8 +28,14 @@ import (
 
 const ruleFailedStart = "a start on a failing disk succeeds, or exits with code 1"
 
-// failedStartTime covers the timeouts with which a failed start closes its log and its store.
-const failedStartTime = 9 * time.Second
+// failedStartTime covers the timeouts with which a failed start abandons a step, and closes its
+// log and its store. A member with a continuous backup allows itself 13 seconds more to stop.
+func (p *plan) failedStartTime() time.Duration {
+	if p.uses(withChains) {
+		return 22 * time.Second
+	}
+	return 9 * time.Second
+}
 
 // lastStart is what the checks know of a machine's last start.
 type lastStart struct {
@@ -152,9 +158,10 @@ func (m *machine) failStart(f host.DiskFault) {
 	defer delete(m.excuses, e)
 	defer m.Disk.Inject(f)()
 	m.start()
-	for until := host.Now() + failedStartTime; !m.awaitReady() && m.process.Running(); {
+	limit := m.cluster.plan.failedStartTime()
+	for until := host.Now() + limit; !m.awaitReady() && m.process.Running(); {
 		if host.Now() > until {
-			m.cluster.failf(ruleFailedStart, "%s is not ready and has not exited after %s", m, failedStartTime)
+			m.cluster.failf(ruleFailedStart, "%s is not ready and has not exited after %s", m, limit)
 		}
 	}
 	m.kill()
@@ -199,8 +206,8 @@ func (m *machine) startAlone() error {
 		}
 		return err
 	})
-	if sleep(failedStartTime, p.Done()) {
-		m.cluster.failf(ruleFailedStart, "%s is not ready and has not exited after %s", m, failedStartTime)
+	if limit := m.cluster.plan.failedStartTime(); sleep(limit, p.Done()) {
+		m.cluster.failf(ruleFailedStart, "%s is not ready and has not exited after %s", m, limit)
 	}
 	m.logf("the start ends: %v", p.Err())
 	return p.Err()
