@@ -148,7 +148,7 @@ func (b *browser) lacks(selector, text string) {
 
 func (b *browser) click(text string) {
 	b.t.Helper()
-	b.until(`[...document.querySelectorAll("main :is(a, button, [role=treeitem] span)")].some(e => e.textContent === %s && !e.click())`, text)
+	b.until(`[...document.querySelectorAll("main :is(a, button, label, [role=treeitem] span)")].some(e => e.textContent === %s && !e.click())`, text)
 }
 
 // choose clicks a button of the open dialog, and returns when the page has handled that.
@@ -176,6 +176,16 @@ func (b *browser) extend(text string) {
 		}
 		b.call("Input.insertText", object{"text": line})
 	}
+}
+
+// paste inserts text at the editor's cursor as the clipboard does.
+func (b *browser) paste(text string) {
+	b.t.Helper()
+	b.until(`(clipboardData => {
+		clipboardData.setData("text/plain", %s);
+		document.querySelector(".editor").shadowRoot.activeElement.dispatchEvent(new ClipboardEvent("paste", {clipboardData}));
+		return true;
+	})(new DataTransfer())`, text)
 }
 
 // enter replaces the text of a field.

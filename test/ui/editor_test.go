@@ -19,10 +19,12 @@ func TestEditor_ChangesOnlyWhatWasTyped(t *testing.T) {
 		{"a\r\nb\n", "c\n", "a\r\nb\nc\n"},
 		{"\\x0d\n\u00a0\t\u2028 \n\n", "", "\\x0d\n\u00a0\t\u2028 \n\n"},
 		{"a\u00a0 ", "b", "a\u00a0 b"},
-		{"a", "b\n", "ab"},
+		{"a", "b\n", "ab\n"},
+		{"a:\n  b: 1 ", "\nc: 2\n", "a:\n  b: 1 \nc: 2\n"},
+		{`{"a": [`, "\n1]}", "{\"a\": [\n1]}"},
 		{"👨\u200d👩 e\u0301\\\r\n", "😀", "👨\u200d👩 e\u0301\\\r\n😀"},
 		{strings.Repeat("café ", 20000), "!", strings.Repeat("café ", 20000) + "!"},
-		{"a\r\nb", "\n", "a\r\nb"},
+		{"a\r\nb", "\n", "a\r\nb\r\n"},
 		{"\xff\xfea\x00", "\n", "\xff\xfea\x00\n"},
 	} {
 		key := fmt.Sprint(i)
@@ -30,6 +32,37 @@ func TestEditor_ChangesOnlyWhatWasTyped(t *testing.T) {
 		b.visit("keys?key=" + key)
 		b.click("Edit")
 		b.extend(c.typed)
+		b.click("Save")
+		b.sees("[role=status]", "Saved")
+		m.holds(key, key+"="+c.want)
+	}
+}
+
+func TestEditor_CreatesWhatWasTyped(t *testing.T) {
+	const pem = "-----BEGIN X-----\n  AAAA\n-----END X-----\n"
+	m := startMember(t, "one")
+	b := m.open("--write")
+	for key, c := range map[string]struct {
+		typed, pasted string
+		escapes       bool
+		want          string
+	}{
+		"lines":   {typed: "line1\nline2\n", want: "line1\nline2\n"},
+		"a.yaml":  {typed: "a:\n  b: 1\nc:\n  - 2\n", want: "a:\n  b: 1\nc:\n  - 2\n"},
+		"pem":     {pasted: pem, want: pem},
+		"marked":  {pasted: "\ufeffa", want: "\ufeffa"},
+		"literal": {typed: `a\x00b`, want: `a\x00b`},
+		"byte":    {typed: `a\x00b\x0d` + "\n", escapes: true, want: "a\x00b\r\n"},
+	} {
+		b.visit("keys?key=" + key)
+		b.click("Create")
+		b.extend(c.typed)
+		if c.pasted != "" {
+			b.paste(c.pasted)
+		}
+		if c.escapes {
+			b.click(`\xNN stands for a byte`)
+		}
 		b.click("Save")
 		b.sees("[role=status]", "Saved")
 		m.holds(key, key+"="+c.want)

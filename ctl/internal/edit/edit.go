@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package edit has the rules for a value that comes back from an editor. cleatctl edit and
-// the web page share them.
+// the web page share those about syntax.
 //
 // The invariant: a value that was not edited keeps its bytes, and causes no warning.
 package edit

@@ -16,7 +16,6 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/internal/edit"
 	"github.com/cleatd/cleat/ctl/internal/guarded"
-	"github.com/cleatd/cleat/ctl/internal/linediff"
 	"github.com/cleatd/cleat/internal/hexid"
 )
 
@@ -59,23 +58,30 @@ type writeRequest struct {
 	Cluster  clusterID
 	Key      escaped
 	Seen     int64
-	Text     string // to put
-	Original string // the text before the edit
-	Force    bool   // despite a warning
-	Escaped  bool   // see editable
-	Lease    string // hexadecimal; of the version that was edited
-	Revision int64  // to restore
+	Value    editedText // to put
+	Original editedText // before the edit
+	Force    bool       // despite a warning
+	Lease    string     // hexadecimal; of the version that was edited
+	Revision int64      // to restore
 }
 
-// put returns the new revision, or a warning if it has not written.
+// editedText is a value as the editor has it.
+type editedText struct {
+	Text    string
+	Escaped bool // \xNN stands for a byte
+}
+
+func (t editedText) bytes() []byte {
+	if t.Escaped {
+		return []byte(unescape(t.Text))
+	}
+	return []byte(t.Text)
+}
+
+// put returns the new revision, or a warning if it has not written. Unlike cleatctl edit it
+// trims nothing, because the page's editor adds nothing.
 func (s store) put(ctx context.Context, r writeRequest) (any, error) {
-	if r.Escaped {
-		r.Text, r.Original = unescape(r.Text), unescape(r.Original)
-	}
-	original, value := []byte(r.Original), []byte(r.Text)
-	if linediff.IsText(original) && linediff.IsText(value) {
-		value = edit.Trim(original, value)
-	}
+	original, value := r.Original.bytes(), r.Value.bytes()
 	if warning := edit.Warning(string(r.Key), original, value); warning != "" && !r.Force {
 		return object{"warning": warning}, nil
 	}
@@ -84,7 +90,7 @@ func (s store) put(ctx context.Context, r writeRequest) (any, error) {
 		return nil, fmt.Errorf("read the lease: %w", err)
 	}
 	revision, err := s.replace(ctx, r, value, int64(lease))
-	return object{"revision": revision, "trimmed": len(value) < len(r.Text)}, err
+	return object{"revision": revision}, err
 }
 
 // restore refuses a key that has or had a lease, for the reasons of package undo.

@@ -37,6 +37,12 @@ function replaceSelection({ inputType, data }, view) {
   return true;
 }
 
+// CodeMirror's own bindings of Enter indent the new line, and strip spaces around the cursor.
+const keys = [
+  { key: "Enter", run: cm.insertNewline, shift: cm.insertNewline },
+  ...cm.defaultKeymap.filter(({ key }) => !key?.endsWith("Enter")), ...cm.historyKeymap, ...cm.searchKeymap,
+];
+
 // A view listens to the window until it is destroyed. The page has one editor at a time.
 let latest;
 
@@ -52,7 +58,7 @@ export function textEditor(label, text, { syntax, readOnly = false, onchange }) 
   const view = latest = new cm.EditorView({
     doc: text, root, parent: root,
     extensions: [
-      appearance, cm.history(), cm.keymap.of([...cm.defaultKeymap, ...cm.historyKeymap, ...cm.searchKeymap]),
+      appearance, cm.history(), cm.keymap.of(keys),
       cm.EditorState.readOnly.of(readOnly), cm.EditorView.contentAttributes.of({ "aria-label": label }), language.of([]),
       cm.EditorState.transactionExtender.of(({ startState, newDoc }) => {
         const wanted = languages[syntaxOf(newDoc)];

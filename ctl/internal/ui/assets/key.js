@@ -138,10 +138,13 @@ async function editor(key, { cluster, revision, editable, escaped, lease, syntax
   syntax ||= /\.json$/.test(key) ? "json" : /\.ya?ml$/.test(key) ? "yaml" : "";
   const area = textEditor("Value", text, { syntax, onchange: () => fill(problem) });
   const hasEscapes = escaped && /\\x[0-9a-f]{2}/.test(text);
+  // A text may contain \xNN literally, as a script does, so only the user can say that it is a byte.
+  const escapes = Object.assign(h("input", { type: "checkbox", onchange: () => fill(problem) }), { checked: escaped, disabled: escaped });
   const save = (seen, force) => show(problem, "Saving…", async () => {
     try {
-      const result = await write("put", { cluster, key, text: wrap(area.value), original: editable, escaped, lease, seen, force });
-      if (!result.warning) return close(`Saved, at revision ${result.revision}${result.trimmed ? ", without the final newline, which the value did not have" : ""}.`);
+      const value = { text: wrap(area.value), escaped: escapes.checked };
+      const result = await write("put", { cluster, key, value, original: { text: editable, escaped }, lease, seen, force });
+      if (!result.warning) return close(`Saved, at revision ${result.revision}.`);
       area.showLine(result.warning);
       return [notice(`Not saved: ${result.warning}`, "warning"), h(".row", button("Save anyway", () => save(seen, true)))];
     } catch (error) {
@@ -156,7 +159,8 @@ async function editor(key, { cluster, revision, editable, escaped, lease, syntax
   }).then(() => problem.scrollIntoView({ block: "nearest" }));
   const cancel = async () => (await mayDiscard(about)) && close();
   return card("", h(".row", h("h2.key.grow", key), badge(revision ? `editing revision ${revision}` : "new key", "warning")),
-    escaped && muted(kept && `The value keeps its ${kept}. `, "\\xNN stands for a byte."),
-    area, h(".row", button("Save", () => save(revision), "primary"), !hasEscapes && area.format, button("Cancel", cancel)),
+    kept && muted(`The value keeps its ${kept}.`),
+    area, h("label.switch", escapes, "\\xNN stands for a byte"),
+    h(".row", button("Save", () => save(revision), "primary"), !hasEscapes && area.format, button("Cancel", cancel)),
     area.problem, problem);
 }
