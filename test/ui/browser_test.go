@@ -154,8 +154,36 @@ func (b *browser) click(text string) {
 // choose clicks a button of the open dialog, and returns when the page has handled that.
 func (b *browser) choose(text string) {
 	b.t.Helper()
-	b.until(`[...document.querySelectorAll("dialog:modal button")].some(e => e.textContent === %s && !e.click())`, text)
-	b.until(`!document.querySelector("dialog")`)
+	b.until(`[...document.querySelectorAll("dialog:modal button")].some(e => e.textContent === %s && (window.chosen = e, !e.click()))`, text)
+	b.until(`!chosen.isConnected`)
+}
+
+// point is a place in the window.
+type point struct{ x, y float64 }
+
+// locate scrolls a button into view, and returns its center.
+func (b *browser) locate(text string) point {
+	b.t.Helper()
+	b.until(`[...document.querySelectorAll("button")].some(e => e.textContent === %s &&
+		(e.scrollIntoView({block: "nearest"}), window.located = e.getBoundingClientRect()))`, text)
+	return point{b.evaluate(`located.x + located.width / 2`).(float64), b.evaluate(`located.y + located.height / 2`).(float64)}
+}
+
+func (b *browser) evaluate(expression string) any {
+	b.t.Helper()
+	return b.call("Runtime.evaluate", object{"expression": expression})["result"].(object)["value"]
+}
+
+// tap presses and releases whatever is at a point.
+func (b *browser) tap(p point) {
+	b.t.Helper()
+	b.mouse("mousePressed", p)
+	b.mouse("mouseReleased", p)
+}
+
+func (b *browser) mouse(event string, p point) {
+	b.t.Helper()
+	b.call("Input.dispatchMouseEvent", object{"type": event, "x": p.x, "y": p.y, "button": "left", "clickCount": 1})
 }
 
 // visit returns when the page has handled the new address.

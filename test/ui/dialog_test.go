@@ -5,6 +5,7 @@
 package ui
 
 import (
+	"cmp"
 	"fmt"
 	"testing"
 )
@@ -66,29 +67,50 @@ func TestDialog_IsRefusedWhenTheAddressChanges(t *testing.T) {
 	b.until(`location.hash === "#leases"`)
 }
 
-// The dialog opens between the two clicks, and its button may then be under the pointer.
-func TestDialog_IgnoresTheSecondHalfOfADoubleClick(t *testing.T) {
+func TestDialog_IsNotAnsweredByASecondTap(t *testing.T) {
 	m := startMember(t, "one")
-	m.put("k", "first")
 	b := m.open("--write")
-	b.visit("keys?key=k")
-	b.click("Delete")
-	b.sees("dialog:modal")
-	box := b.call("Runtime.evaluate", object{
-		"returnByValue": true, "expression": `document.querySelector("dialog .danger").getBoundingClientRect().toJSON()`,
-	})["result"].(object)["value"].(object)
-	click := func(count int) {
-		for _, kind := range []string{"mousePressed", "mouseReleased"} {
-			b.call("Input.dispatchMouseEvent", object{
-				"type": kind, "x": box["x"].(float64) + 5, "y": box["y"].(float64) + 5, "button": "left", "clickCount": count,
-			})
+	b.resize(390, 700)
+	for key, c := range map[string]struct{ typed, theirs, opener, verb, want string }{
+		"conflict": {`{"a":2}`, `{"a":3}`, "Save", "Overwrite that change", `conflict={"a":2}`},
+		"invalid":  {`{"a"`, "", "Save", "Save anyway", `invalid={"a"`},
+		"delete":   {"", "", "Delete", "Delete key", ""},
+	} {
+		m.put(key, `{"a":1}`)
+		b.visit("keys?key=" + key)
+		if c.typed != "" {
+			b.click("Edit")
+			b.enter(".editor", c.typed)
 		}
+		if c.theirs != "" {
+			m.put(key, c.theirs)
+		}
+		tapTwice := func(p point) {
+			t.Helper()
+			b.tap(p)
+			b.sees("dialog:modal", c.verb)
+			b.tap(p)
+			if b.evaluate(`!document.querySelector("dialog:modal")`) == true {
+				t.Fatalf("%s: the second tap has answered the dialog", key)
+			}
+			m.holds(key, key+"="+cmp.Or(c.theirs, `{"a":1}`))
+		}
+		tapTwice(b.locate(c.opener))
+
+		// In the worst case, the first tap is just where the dialog will have its button.
+		b.press("Escape")
+		b.until(`!document.querySelector("dialog, [aria-busy]")`)
+		b.tap(point{1, 1})
+		b.click(c.opener)
+		worst := b.locate(c.verb)
+		b.press("Escape")
+		b.until(`!document.querySelector("dialog, [aria-busy]")`)
+		b.until(`[...document.querySelectorAll("main button")].some(e => e.textContent === %s &&
+			Object.assign(e.style, {position: "fixed", inset: 0, zIndex: 1000}))`, c.opener)
+		tapTwice(worst)
+
+		b.tap(b.locate(c.verb))
+		b.sees(".notice.ok", "at revision")
+		m.holds(key, c.want)
 	}
-	click(2)
-	if b.call("Runtime.evaluate", object{"expression": `!document.querySelector("dialog:modal")`})["result"].(object)["value"] == true {
-		t.Fatal("the double click has confirmed the dialog")
-	}
-	m.holds("k", "k=first")
-	click(1)
-	b.sees("[role=status]", "Done")
 }

@@ -120,7 +120,7 @@ func TestEditor_WarnsBeforeItBreaksTheSyntax(t *testing.T) {
 	b.sees("[role=status]", "no longer valid JSON: line 2")
 	b.until(`document.querySelector(".editor").shadowRoot.querySelector(".cm-activeLineGutter").textContent === "2"`)
 	m.holds("/j", `/j={"a":1}`)
-	b.click("Save anyway")
+	b.choose("Save anyway")
 	b.sees("[role=status]", "Saved")
 	m.holds("/j", "/j={\n\"a\" 2\n}")
 

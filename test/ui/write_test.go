@@ -28,16 +28,24 @@ func TestKey_EditConflictAndRestore(t *testing.T) {
 
 	m.put("k", "theirs")
 	b.click("Save")
+	b.sees("dialog", "Overwrite k in cluster ", "Not saved", "- first", "+ theirs")
+	b.choose("Keep editing")
 	b.sees("main", "Not saved", "- first", "+ theirs")
 	m.holds("k", "k=theirs")
-	b.click("Overwrite that change")
+	b.click("Save")
+	b.sees("dialog", "+ theirs")
+	m.put("k", "unseen")
+	b.choose("Overwrite that change")
+	b.sees("dialog", "+ unseen")
+	m.holds("k", "k=unseen")
+	b.choose("Overwrite that change")
 	b.sees("[role=status]", "Saved")
 	m.holds("k", "k=mine")
 
-	b.sees("tbody tr:nth-child(3)")
+	b.sees("tbody tr:nth-child(4)")
 	b.click("Changes")
-	b.sees("pre", "- theirs", "+ mine")
-	b.sees("p", "version 3")
+	b.sees("pre", "- unseen", "+ mine")
+	b.sees("p", "version 4")
 	b.click("Delete")
 	b.choose("Delete key")
 	b.sees("[role=status]", "Done")
@@ -160,8 +168,8 @@ func TestKey_OverwriteDoesNotOutliveTheLease(t *testing.T) {
 	_, err = m.client.Revoke(t.Context(), lease.ID)
 	must(t, err)
 	b.click("Save")
-	b.click("Overwrite that change")
-	b.lacks("main", "Saving…")
+	b.sees("[role=alert]", "was on a lease and is gone")
+	b.lacks("button", "Overwrite")
 	m.holds("lock/", "")
 }
 
@@ -219,16 +227,11 @@ func TestKey_ClickSurvivesAnUpdate(t *testing.T) {
 	b := m.open("--write")
 	b.visit("keys?key=k")
 	b.sees("button", "Edit")
-	box := b.call("Runtime.evaluate", object{
-		"returnByValue": true, "expression": `document.querySelector("h2.key ~ button").getBoundingClientRect().toJSON()`,
-	})["result"].(object)["value"].(object)
-	mouse := func(kind string) {
-		b.call("Input.dispatchMouseEvent", object{"type": kind, "x": box["x"].(float64) + 5, "y": box["y"].(float64) + 5, "button": "left", "clickCount": 1})
-	}
-	mouse("mousePressed")
+	edit := b.locate("Edit")
+	b.mouse("mousePressed", edit)
 	m.put("k", "second")
 	b.until(`document.querySelector("pre").textContent === "second" || document.querySelector(".stale pre")`)
-	mouse("mouseReleased")
+	b.mouse("mouseReleased", edit)
 	b.sees(".editor")
 }
 

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -61,7 +60,6 @@ type writeRequest struct {
 	Value    editedText // to put
 	Original editedText // before the edit
 	Force    bool       // despite a warning
-	Lease    string     // hexadecimal; of the version that was edited
 	Revision int64      // to restore
 }
 
@@ -85,11 +83,12 @@ func (s store) put(ctx context.Context, r writeRequest) (any, error) {
 	if warning := edit.Warning(string(r.Key), original, value); warning != "" && !r.Force {
 		return object{"warning": warning}, nil
 	}
-	lease, err := strconv.ParseUint(cmp.Or(r.Lease, "0"), 16, 64)
+	current, err := s.get(ctx, r.Key, 0)
 	if err != nil {
-		return nil, fmt.Errorf("read the lease: %w", err)
+		return nil, fmt.Errorf("nothing was written: %w", err)
 	}
-	revision, err := s.replace(ctx, r, value, int64(lease))
+	kept := clientv3.LeaseID(current.GetLease())
+	revision, err := s.write(ctx, r.Cluster, guarded.Write{Key: string(r.Key), Seen: r.Seen, Value: value, Lease: kept})
 	return object{"revision": revision}, err
 }
 
@@ -115,20 +114,6 @@ func (s store) restore(ctx context.Context, r writeRequest) (any, error) {
 
 func (s store) delete(ctx context.Context, r writeRequest) (any, error) {
 	return s.write(ctx, r.Cluster, guarded.Write{Key: string(r.Key), Seen: r.Seen, Delete: true})
-}
-
-// replace keeps the lease of an existing key, and gives a new one the given lease. Without
-// its lease, the recreated key of a lock would hold the lock forever.
-func (s store) replace(ctx context.Context, r writeRequest, value []byte, lease int64) (any, error) {
-	current, err := s.get(ctx, r.Key, 0)
-	if err != nil {
-		return nil, fmt.Errorf("nothing was written: %w", err)
-	}
-	if current != nil {
-		lease = current.GetLease()
-	}
-	put := guarded.Write{Key: string(r.Key), Seen: r.Seen, Value: value, Lease: clientv3.LeaseID(lease)}
-	return s.write(ctx, r.Cluster, put)
 }
 
 // write makes one or more writes in a transaction, and returns the new revision.

@@ -14,19 +14,32 @@ function clusterFacts({ context, cluster, members, address }) {
   return h("dl", Object.entries(facts).map(([name, text]) => text && [h("dt", name), h("dd", text)]));
 }
 
-// ask resolves to whether the user has chosen the verb. The focus begins on the other button,
-// so that a repeated Enter changes nothing.
+const fingerRadius = 24; // pixels
+let pressedAt; // the distance of the last tap or click from the top of the window
+addEventListener("pointerdown", ({ clientY }) => (pressedAt = clientY), { capture: true });
+
+// avoidPointer moves a dialog whose buttons lie where the user has last pressed. They are in the
+// lower half of the window, so there is room above.
+function avoidPointer(dialog, buttons) {
+  const { top, bottom } = buttons.getBoundingClientRect();
+  if (!(top - fingerRadius < pressedAt && pressedAt < bottom + fingerRadius)) return;
+  const room = pressedAt - fingerRadius;
+  Object.assign(dialog.style, { bottom: `calc(100% - ${room}px)`, maxHeight: `${room}px` });
+}
+
+// ask resolves to whether the user has chosen the verb. Repeating the input that has opened the
+// dialog never does that: the focus begins on the other button, and neither is under the pointer.
 export function ask(about, { question, details, verb, refusal = "Cancel" }) {
   const opener = document.activeElement;
   const refuse = Object.assign(button(refusal, () => dialog.close()), { autofocus: true });
-  // The dialog can open under the pointer between the two clicks of a double click.
-  const accept = button(verb, (click) => click.detail < 2 && dialog.close("yes"), "danger");
+  const buttons = h(".row", refuse, button(verb, () => dialog.close("yes"), "danger"));
   const dialog = h("dialog.card", { role: "alertdialog", "aria-labelledby": "question", "aria-describedby": "consequences" },
     h("h2", { id: "question" }, question),
     h(".stack", { id: "consequences" }, details, clusterFacts(about)),
-    h(".row", refuse, accept));
+    buttons);
   document.body.append(dialog);
   dialog.showModal();
+  avoidPointer(dialog, buttons);
   return new Promise((resolve) => dialog.addEventListener("close", () => {
     dialog.remove();
     if (!opener.isConnected) refocus(document.body, opener); // an update has replaced it meanwhile

@@ -140,27 +140,42 @@ async function editor(key, { cluster, revision, editable, escaped, lease, syntax
   const hasEscapes = escaped && /\\x[0-9a-f]{2}/.test(text);
   // A text may contain \xNN literally, as a script does, so only the user can say that it is a byte.
   const escapes = Object.assign(h("input", { type: "checkbox", onchange: () => fill(problem) }), { checked: escaped, disabled: escaped });
-  const save = (seen, force) => show(problem, "Saving…", async () => {
+
+  // put returns the reason if it has not written. It overrides a warning or a conflict only
+  // through a dialog: a button in the page could scroll under a second tap on Save.
+  async function put(seen, force) {
+    const value = { text: wrap(area.value), escaped: escapes.checked };
+    let result;
     try {
-      const value = { text: wrap(area.value), escaped: escapes.checked };
-      const result = await write("put", { cluster, key, value, original: { text: editable, escaped }, lease, seen, force });
-      if (!result.warning) return close(`Saved, at revision ${result.revision}.`);
-      area.showLine(result.warning);
-      return [notice(`Not saved: ${result.warning}`, "warning"), h(".row", button("Save anyway", () => save(seen, true)))];
+      result = await write("put", { cluster, key, value, original: { text: editable, escaped }, seen, force });
     } catch (error) {
       if (!error.conflict) throw error;
-      const theirs = await callInTime("key", { key });
-      const lines = await callInTime("versions", { key, from: revision, to: theirs.revision }).catch(() => callInTime("versions", { key, to: theirs.revision }));
-      return [
-        notice(`Not saved: the key was ${theirs.revision ? "changed" : "deleted"} while you edited it.`, "fault"),
-        difference(lines), h(".row", button("Overwrite that change", () => save(theirs.revision, force))),
-      ];
+      return resolveConflict(force);
     }
-  }).then(() => problem.scrollIntoView({ block: "nearest" }));
+    if (!result.warning) return close(`Saved, at revision ${result.revision}.`);
+    area.showLine(result.warning);
+    const reason = () => notice(`Not saved: ${result.warning}`, "warning");
+    return (await agrees("Save", reason, "Save anyway")) ? put(seen, true) : reason();
+  }
+
+  async function resolveConflict(force) {
+    const theirs = await callInTime("key", { key });
+    // Without its lease, the recreated key of a lock would hold the lock forever.
+    if (lease && !theirs.revision) throw new Error("Not saved: the key was on a lease and is gone. To create it without a lease, cancel and choose Create.");
+    const lines = await callInTime("versions", { key, from: revision, to: theirs.revision }).catch(() => callInTime("versions", { key, to: theirs.revision }));
+    const reason = () => [notice(`Not saved: the key was ${theirs.revision ? "changed" : "deleted"} while you edited it.`, "fault"), difference(lines)];
+    return (await agrees("Overwrite", reason, "Overwrite that change")) ? put(theirs.revision, force) : reason();
+  }
+
+  // The user may have left the editor while the conflict was read.
+  const agrees = (action, reason, verb) => area.isConnected && ask(about, {
+    question: [`${action} `, h("span.key", key), ` in ${clusterName(about)}?`], details: reason(), verb, refusal: "Keep editing",
+  });
+  const save = () => show(problem, "Saving…", () => put(revision)).then(() => problem.scrollIntoView({ block: "nearest" }));
   const cancel = async () => (await mayDiscard(about)) && close();
   return card("", h(".row", h("h2.key.grow", key), badge(revision ? `editing revision ${revision}` : "new key", "warning")),
     kept && muted(`The value keeps its ${kept}.`),
     area, h("label.switch", escapes, "\\xNN stands for a byte"),
-    h(".row", button("Save", () => save(revision), "primary"), !hasEscapes && area.format, button("Cancel", cancel)),
+    h(".row", button("Save", save, "primary"), !hasEscapes && area.format, button("Cancel", cancel)),
     area.problem, problem);
 }
