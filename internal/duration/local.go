@@ -25,10 +25,11 @@ func ApplyTZ() {
 	}
 }
 
-// ParseTime reads the time in a flag. If TZ is invalid, it refuses one that depends on the zone.
+// ParseTime reads a time that a person has typed. If now is local and TZ is invalid, it refuses
+// one that depends on the zone.
 func ParseTime(text string, now time.Time) (time.Time, error) {
 	when, err := ParseMoment(text, now)
-	if _, invalid := zoneFromTZ(); err == nil && invalid != nil {
+	if _, invalid := zoneFromTZ(); err == nil && invalid != nil && now.Location() == time.Local {
 		if elsewhere, _ := ParseMoment(text, now.In(time.FixedZone("", 3600))); !elsewhere.Equal(when) {
 			return time.Time{}, fmt.Errorf("%w: fix it, or use a time with an offset", invalid)
 		}

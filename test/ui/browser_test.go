@@ -67,6 +67,13 @@ func openBrowser(t *testing.T, address string) *browser {
 	return b
 }
 
+func (b *browser) reload() {
+	b.t.Helper()
+	b.until(`window.old = true`)
+	b.call("Page.reload", object{})
+	b.until(`!window.old && document.querySelector("nav [aria-current]")`)
+}
+
 func (b *browser) resize(width, height int) {
 	b.call("Emulation.setDeviceMetricsOverride", object{"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false})
 }

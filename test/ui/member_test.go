@@ -7,13 +7,17 @@
 package ui
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"strings"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/testsupport/testcluster"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
@@ -86,6 +90,28 @@ func (m *machine) put(key, value string, options ...clientv3.OpOption) int64 {
 	response, err := m.client.Put(m.t.Context(), key, value, options...)
 	must(m.t, err)
 	return response.Header.Revision
+}
+
+// awaitTime returns the time of a revision once the leader has recorded it.
+func (m *machine) awaitTime(revision int64) (made time.Time) {
+	m.t.Helper()
+	history := admin.NewHistoryClient(m.client.ActiveConnection())
+	testprocess.Eventually(m.t, "the revision has a time", func() error {
+		byNumber, err := history.Locate(m.t.Context(), &admin.LocateRequest{Revision: revision})
+		if err != nil {
+			return err
+		}
+		made = byNumber.GetAt().GetTime().AsTime()
+		byTime, err := history.Locate(m.t.Context(), &admin.LocateRequest{Time: byNumber.GetAt().GetTime()})
+		if err == nil && byTime.GetAt().GetRevision() != revision {
+			return fmt.Errorf("%v means %v", made, byTime.GetAt())
+		}
+		if err == nil && !byTime.GetAt().GetTime().AsTime().Equal(made) {
+			return errors.New("the time still follows the clock")
+		}
+		return err
+	})
+	return made
 }
 
 // holds checks the keys below a prefix, given as "KEY=VALUE KEY=VALUE".

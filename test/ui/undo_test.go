@@ -6,9 +6,12 @@ package ui
 
 import (
 	"fmt"
+	"net/url"
 	"os"
 	"strings"
 	"testing"
+	"time"
+	_ "time/tzdata"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -39,6 +42,44 @@ func TestUndo_DoesWhatIsShownAndCanBeTakenBack(t *testing.T) {
 	b.choose("Put back 3 keys")
 	b.sees("[role=status]", "Put back 3 keys")
 	m.holds("/", "/app/b\xff=2 /app/c=2 /other=3")
+}
+
+// Through ssh, cleatctl's zone is not the browser's.
+func TestUndo_ReadsTimesInTheZoneOfHistory(t *testing.T) {
+	m := startMember(t, "one")
+	m.env = append(m.env, "TZ=Asia/Tokyo")
+	m.awaitTime(m.put("k", "first"))
+	good := m.put("k", "good")
+	made := m.awaitTime(good)
+	m.run(fmt.Sprint("compaction ", good))
+	b := m.open("--write")
+	for _, name := range []string{"Asia/Calcutta", "America/St_Johns"} {
+		zone, err := time.LoadLocation(name)
+		must(t, err)
+		b.call("Emulation.setTimezoneOverride", object{"timezoneId": name})
+		b.reload()
+		m.put("k", "bad")
+		shown := made.In(zone).Format("2006-01-02 15:04:05.000 -07:00")
+		chosen := fmt.Sprintf("revision %d of %s", good, shown)
+		toTheSecond := strings.TrimSuffix(chosen, shown[19:])
+		b.visit("keys?key=k")
+		b.sees("td", shown)
+
+		b.visit("compare?prefix=&at=2001-01-01")
+		b.sees("[role=alert]", "2001-01-01 00:00:00 is before the history", "since "+toTheSecond)
+		for _, typed := range []string{shown, shown[:23], shown[11:23]} {
+			b.visit("compare?prefix=&at=" + url.QueryEscape(typed))
+			b.sees("main", "From all keys at "+chosen, "- good")
+		}
+		b.click("Undo these changes")
+		b.sees("dialog h2", chosen)
+		b.choose("Put back 1 key")
+		b.sees("[role=status]", "Put back 1 key")
+		m.holds("", "k=good")
+
+		b.visit("compare?prefix=&at=1")
+		b.sees("[role=alert]", "the history begins at "+toTheSecond)
+	}
 }
 
 func TestUndo_RefusesChangesThatWereNotShown(t *testing.T) {

@@ -30,9 +30,10 @@ import (
 
 // Point is a revision that a person names by its number, by a time or by a backup.
 type Point struct {
-	Revision int64     // zero: only the time is given
-	Time     time.Time // zero: only the revision is given
-	cluster  uint64    // of a backup, which has both
+	Revision int64          // zero: only the time is given
+	Time     time.Time      // zero: only the revision is given
+	cluster  uint64         // of a backup, which has both
+	zone     *time.Location // the person's, for messages
 }
 
 // backupSlack is how much later than the time in its name a backup's revision may be dated.
@@ -46,17 +47,18 @@ func PointFromFlag(c *cli.Context, name string) (*Point, error) {
 	if c.String(name) == "" {
 		return nil, cmdline.EmptyFlagError(name)
 	}
-	return ParsePoint("--"+name, c.String(name))
+	return ParsePoint("--"+name, c.String(name), time.Local)
 }
 
-// ParsePoint reads the text of a named flag or field. A number is a revision.
-func ParsePoint(name, text string) (*Point, error) {
-	now := time.Now()
+// ParsePoint reads the text of a named flag or field. A number is a revision. The zone is that
+// of a time without an offset, and of the times in all errors about the point.
+func ParsePoint(name, text string, zone *time.Location) (*Point, error) {
+	now := time.Now().In(zone)
 	if revision, err := strconv.ParseInt(text, 10, 64); err == nil {
 		if revision < 1 {
 			return nil, cmdline.Errorf("%s %d is not a revision: the first one is 1", name, revision)
 		}
-		return &Point{Revision: revision}, nil
+		return &Point{Revision: revision, zone: zone}, nil
 	}
 	when, err := duration.ParseTime(text, now)
 	if err != nil {
@@ -64,12 +66,12 @@ func ParsePoint(name, text string) (*Point, error) {
 	}
 	// The time in a name is truncated to the second, and so may be before its revision.
 	if backup, ok := backupname.Parse(text); ok && backup.Cluster != 0 && backup.Revision > 0 {
-		return &Point{backup.Revision, when, backup.Cluster}, nil
+		return &Point{backup.Revision, when, backup.Cluster, zone}, nil
 	}
 	if when.After(now) {
-		return nil, cmdline.Errorf("%s %s is in the future", name, FormatTime(when))
+		return nil, cmdline.Errorf("%s %s is in the future", name, duration.FormatMoment(when))
 	}
-	return &Point{Time: when}, nil
+	return &Point{Time: when, zone: zone}, nil
 }
 
 // Moment is a revision with its time, which is zero if the member does not know it.
@@ -86,11 +88,13 @@ func MomentOf(m *admin.Moment) Moment {
 	return Moment{m.GetRevision(), m.GetTime().AsTime()}
 }
 
-func (m Moment) String() string {
+func (m Moment) String() string { return m.in(time.Local) }
+
+func (m Moment) in(zone *time.Location) string {
 	if m.Time.IsZero() {
 		return fmt.Sprintf("revision %d", m.Revision)
 	}
-	return fmt.Sprintf("revision %d of %s", m.Revision, FormatTime(m.Time))
+	return fmt.Sprintf("revision %d of %s", m.Revision, duration.FormatMoment(m.Time.In(zone)))
 }
 
 // FormatTime formats a time in the local zone, as ParseTime reads it.
@@ -149,13 +153,14 @@ func Locate(ctx context.Context, s *connect.Session, p *Point) (Moment, error) {
 	case p.Revision > newest.Revision:
 		return Moment{}, fmt.Errorf("revision %d does not exist yet: the current one is %d", p.Revision, newest.Revision)
 	case p.Revision != 0:
-		return Moment{}, CompactedError{fmt.Errorf("revision %d is no longer kept: the history begins at %v", p.Revision, oldest)}
+		return Moment{}, CompactedError{fmt.Errorf("revision %d is no longer kept: the history begins at %s",
+			p.Revision, oldest.in(p.zone))}
 	case response.GetTimed() == nil:
 		err = fmt.Errorf("the cluster has no times of its revisions yet: use a revision from %d to %d",
 			oldest.Revision, newest.Revision)
 	default:
-		err = CompactedError{fmt.Errorf("%s is before the history, which has times since %v",
-			FormatTime(p.Time), MomentOf(response.GetTimed()))}
+		err = CompactedError{fmt.Errorf("%s is before the history, which has times since %s",
+			duration.FormatMoment(p.Time), MomentOf(response.GetTimed()).in(p.zone))}
 	}
 	if oldest.Revision <= 1 {
 		return Moment{}, beforeAllError{err, cmp.Or(response.GetTimed().GetRevision(), newest.Revision)}
@@ -172,9 +177,9 @@ func locateBackup(ctx context.Context, s *connect.Session, p *Point) (Moment, er
 	if id := response.Header.GetClusterId(); id != p.cluster {
 		return Moment{}, fmt.Errorf("the backup is of cluster %x, and this is cluster %x: if this one was restored or copied from it, use revision %d instead of the name", p.cluster, id, p.Revision)
 	}
-	at, err := Locate(ctx, s, &Point{Revision: p.Revision})
+	at, err := Locate(ctx, s, &Point{Revision: p.Revision, zone: p.zone})
 	if err == nil && at.Time.After(p.Time.Add(backupSlack)) {
-		return Moment{}, fmt.Errorf("%v is newer than the backup, so the cluster has lost changes or a clock was wrong: use the revision or a time instead of the name", at)
+		return Moment{}, fmt.Errorf("%s is newer than the backup, so the cluster has lost changes or a clock was wrong: use the revision or a time instead of the name", at.in(p.zone))
 	}
 	return at, err
 }

@@ -154,6 +154,7 @@ type compareRequest struct {
 	Prefix, OtherPrefix escaped
 	Other               bool   // OtherPrefix is in the other cluster
 	At                  string // of OtherPrefix; empty: now
+	Zone                string // the browser's
 }
 
 func (s store) compare(ctx context.Context, r compareRequest) (_ any, err error) {
@@ -165,16 +166,18 @@ func (s store) compare(ctx context.Context, r compareRequest) (_ any, err error)
 		return nil, errors.New("there is no other cluster: start cleatctl ui with --compare CONTEXT")
 	}
 	from := plan.Source{Client: other, Prefix: string(r.OtherPrefix), Timeout: s.timeout}
-	if r.At != "" {
-		from.Revision, err = other.Locate(ctx, r.At)
-		if err != nil {
-			return nil, err
-		}
-	}
 	to := plan.Source{Client: s.cluster, Prefix: string(r.Prefix), Timeout: s.timeout}
 	var result struct {
 		changeList
+		At   Moment       `json:"at,omitzero"`
 		Undo *undoRequest `json:"undo"` // set if a prefix is compared with its own past
+	}
+	if r.At != "" {
+		result.At, err = other.locate(ctx, r.At, r.Zone)
+		if err != nil {
+			return nil, err
+		}
+		from.Revision = result.At.Revision
 	}
 	if !r.Other && r.OtherPrefix == r.Prefix && from.Revision > 0 {
 		now, err := s.header(ctx, r.Prefix)

@@ -46,8 +46,8 @@ const maxRows = 200
 type Cluster struct {
 	*clientv3.Client
 	Name string // of the context; may be empty
-	// Locate returns the revision of a time or a number that the user has typed.
-	Locate func(ctx context.Context, text string) (int64, error)
+	// Locate returns the revision of a time or a number that a user in the zone has typed.
+	Locate func(ctx context.Context, text string, zone *time.Location) (Moment, error)
 }
 
 // reconnect retries a lost connection now. After a long outage gRPC would wait two minutes.

@@ -45,7 +45,7 @@ func compareAdded(t *testing.T) (kv *observed, page map[string]method, request [
 	}
 	kv = &observed{KV: client.KV, get: func(context.Context) {}, txn: func(context.Context) {}}
 	client.KV = kv
-	first := func(context.Context, string) (int64, error) { return 1, nil }
+	first := func(context.Context, string, *time.Location) (Moment, error) { return Moment{Revision: 1}, nil }
 	page = methods(Config{Cluster: Cluster{Client: client, Locate: first}, Write: true, Timeout: time.Hour})
 	comparison, err := page["compare"](t.Context(), strings.NewReader(`{"prefix":"/","otherPrefix":"/","at":"1"}`))
 	if err != nil {

@@ -124,14 +124,15 @@ func explainToPage(ctx context.Context, c *cli.Context, err error) string {
 }
 
 func uiCluster(s *connect.Session, name string) ui.Cluster {
-	return ui.Cluster{Client: s.Client, Name: name, Locate: func(ctx context.Context, text string) (int64, error) {
-		point, err := timeline.ParsePoint("time", strings.TrimSpace(text))
+	locate := func(ctx context.Context, text string, zone *time.Location) (ui.Moment, error) {
+		point, err := timeline.ParsePoint("time", text, zone)
 		if err != nil {
-			return 0, err
+			return ui.Moment{}, err
 		}
 		at, err := timeline.Locate(ctx, s, point)
-		return at.Revision, err
-	}}
+		return ui.Moment(at), err
+	}
+	return ui.Cluster{Client: s.Client, Name: name, Locate: locate}
 }
 
 func serveUI(s *connect.Session, page *ui.Server) error {

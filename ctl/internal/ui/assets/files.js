@@ -4,7 +4,7 @@
 
 import { call, callInTime, once, show, write } from "./api.js";
 import { badge, button, card, choice, difference, field, fill, h, keyLink, muted, notice, query } from "./dom.js";
-import { plural } from "./format.js";
+import { moment, plural, zone } from "./format.js";
 import { undoOffer } from "./undo.js";
 
 const tones = { added: "ok", changed: "warning", deleted: "fault" };
@@ -61,13 +61,12 @@ async function editor(prefix, { cluster, text, base, leased }, about, signal, re
 export function compare({ prefix, otherPrefix, at, cluster }, signal, about) {
   const other = cluster === "other";
   const results = async () => {
-    const request = { prefix, otherPrefix: otherPrefix || prefix, at, other };
-    const from = [request.otherPrefix || "all keys", other && `in ${about.other}`, at && `at ${at}`].filter(Boolean).join(" ");
+    const request = { prefix, otherPrefix: otherPrefix || prefix, at, zone, other };
     const comparison = await call("compare", request, signal);
+    const from = [request.otherPrefix || "all keys", other && `in ${about.other}`, at && `at ${moment(comparison.at)}`].filter(Boolean).join(" ");
     const element = h(".stack");
-    fill(element, changeList(comparison,
-      muted(`From ${from} (−) to ${prefix || "all keys"} here and now (+).`),
-      undoOffer(comparison, signal, about, (report) => fill(element, report))));
+    fill(element, muted(`From ${from} (−) to ${prefix || "all keys"} here and now (+).`),
+      changeList(comparison, undoOffer(comparison, signal, about, (report) => fill(element, report))));
     return element;
   };
   return h(".stack",
@@ -78,5 +77,5 @@ export function compare({ prefix, otherPrefix, at, cluster }, signal, about) {
       field("At", "at", at, { placeholder: "10m, 14:30, a revision" }))),
     otherPrefix || at || other
       ? once("Comparing…", results)
-      : muted("Name another prefix, or an earlier time or revision.", !about.other && " To compare two clusters, start cleatctl ui with --compare CONTEXT."));
+      : muted(`Name another prefix, or an earlier time or revision. Times are in your browser's zone, ${zone}.`, !about.other && " To compare two clusters, start cleatctl ui with --compare CONTEXT."));
 }

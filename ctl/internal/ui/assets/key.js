@@ -6,7 +6,7 @@
 import { callInTime, live, show, write } from "./api.js";
 import { ask, clusterName, hasUnsavedText, mayDiscard } from "./dialog.js";
 import { badge, button, card, difference, fill, h, marked, muted, notice, table, user } from "./dom.js";
-import { bytes, time } from "./format.js";
+import { bytes, exactTime } from "./format.js";
 
 export function keyDetails(key, signal, about) {
   const outcome = h(".stack"), opening = h(".stack");
@@ -90,7 +90,7 @@ function history(key, signal, restore) {
     return [
       table(versions, {
         Revision: (v) => v.revision,
-        Time: (v) => time(v.time),
+        Time: (v) => exactTime(v.time),
         User: user,
         "#Size": (v) => (v.deleted ? badge(v.expired ? "expired" : "deleted", "fault") : bytes(v.bytes)),
         "#": (v, i) => [

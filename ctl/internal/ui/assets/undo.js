@@ -5,13 +5,13 @@
 import { call, show, write } from "./api.js";
 import { ask, clusterName } from "./dialog.js";
 import { address, badge, button, h, muted, notice } from "./dom.js";
-import { plural } from "./format.js";
+import { moment, plural } from "./format.js";
 
 const tones = { restore: "ok", revert: "warning", delete: "fault" };
 
 // undoOffer returns the button that undoes a comparison, or says what to use instead. After the
 // undo it calls done with the elements that report it.
-export function undoOffer({ undo, changes, count }, signal, about, done) {
+export function undoOffer({ undo, at, changes, count }, signal, about, done) {
   if (!undo || !count) return;
   if (count > changes.length) return muted(`To undo this many changes, use cleatctl undo with this prefix and --to ${undo.to}.`);
   if (!about.write) return muted("To undo these changes, start cleatctl ui with --write.");
@@ -22,7 +22,7 @@ export function undoOffer({ undo, changes, count }, signal, about, done) {
       if (!review.steps) {
         return notice(review.leased ? `Nothing to undo. ${leftAlone(review.leased)}` : "Nothing to undo.", "warning");
       }
-      if (!(await ask(about, question(undo, review, about)))) return;
+      if (!(await ask(about, question(at, review, about)))) return;
       const result = await write("undo", undo, call);
       done(report(undo, result));
     } catch (error) {
@@ -30,7 +30,7 @@ export function undoOffer({ undo, changes, count }, signal, about, done) {
     }
   });
   return [
-    h(".row", button("Undo these changes", run, "primary"), muted(`Puts the keys back as they were at revision ${undo.to}.`)),
+    h(".row", button("Undo these changes", run, "primary"), muted(`Puts the keys back as they were at ${moment(at)}.`)),
     problem,
   ];
 }
@@ -39,10 +39,10 @@ function leftAlone(leased) {
   return `The undo leaves alone ${plural(leased, "key that has", "keys that have")} or had a lease.`;
 }
 
-function question({ to }, { steps, leased, atomic, kubernetes }, about) {
+function question(at, { steps, leased, atomic, kubernetes }, about) {
   const keys = plural(steps.length, "key");
   return {
-    question: `Put ${keys} back to revision ${to} in ${clusterName(about)}?`,
+    question: `Put ${keys} back to ${moment(at)} in ${clusterName(about)}?`,
     details: [
       kubernetes && notice("If these are Kubernetes' keys, stop every kube-controller-manager before the undo and start them " +
         "afterwards, or the garbage collector deletes restored objects again.", "warning"),
