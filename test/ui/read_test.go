@@ -54,6 +54,37 @@ func TestOverview_FollowsTheLossOfLeaderAndQuorum(t *testing.T) {
 	b.sees("header", "three", "no status")
 }
 
+func TestOverview_ShowsNothingStaleAsCurrent(t *testing.T) {
+	m, laptop := startMember(t, "one"), newMachine(t)
+	m.put("k", "")
+	laptop.run(m.printed("token create --client alice") + " --context production")
+	b := m.open("")
+	b.until(`document.querySelector("main").innerText.includes("Members reachable")`)
+	b.click("Run doctor")
+	b.sees(".card", "This machine", "Checked at", "fsync")
+	remote := laptop.start("ui --no-browser --context production").Await(t, `(http://\S+)\n`, 1)[1]
+
+	m.member.Signal(t, syscall.SIGKILL)
+	b.sees("[role=alert]", "get the status: the member is not running")
+	b.sees("main", "Not current")
+	b.until(`!/No problems found|Problems|Members reachable|--cacert|transport/.test(document.querySelector("main").innerText)`)
+	b.sees(".card:not(.failed *) .finding", "not running")
+
+	m.member.Start(t)
+	b.until(`document.querySelector("main").innerText.includes("Members reachable")`)
+	b.sees(".card", "This machine", "Checked at", "fsync")
+	b.lacks("main", "not running")
+	b.lacks("main", "Not current")
+
+	b.visit("keys")
+	b.sees("[role=treeitem]:not(.stale)", "k")
+	m.member.Signal(t, syscall.SIGKILL)
+	b.sees("[role=treeitem].stale", "k")
+
+	b.call("Page.navigate", object{"url": remote})
+	b.sees("[role=alert]", "get the status: no member responds at ")
+}
+
 func TestPages_NameTheMissingMembers(t *testing.T) {
 	one, two := startMember(t, "one"), startWaiting(t, "two")
 	two.run(one.printed("invite"))

@@ -3,6 +3,7 @@
 package members
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -16,6 +17,7 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
+	"google.golang.org/grpc/connectivity"
 
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
@@ -65,7 +67,6 @@ func runUI(c *cli.Context) error {
 		config := ui.Config{
 			Cluster: uiCluster(s, d.Context), Address: strings.Join(d.Endpoints, ", "), User: userName(s, d),
 			Write: c.Bool("write"), Timeout: c.Duration("command-timeout"),
-			Explain: func(ctx context.Context, err error) string { return explainToPage(ctx, c, err) },
 		}
 		if host, err := os.Hostname(); err == nil && d.Socket != "" {
 			config.Address = host + ":" + d.Socket
@@ -80,6 +81,9 @@ func runUI(c *cli.Context) error {
 			}
 			defer other.Close()
 			config.Other = uiCluster(other, name)
+		}
+		config.Explain = func(ctx context.Context, err error) string {
+			return explainToPage(ctx, c, err, explainDisconnection(ctx, config, d.Socket))
 		}
 		return serveUI(s, ui.New(config))
 	})
@@ -106,11 +110,35 @@ func userName(s *connect.Session, d connect.Dialer) string {
 	return "anonymous"
 }
 
-// explainToPage replaces a timeout by the reason of the outage, if there is one.
-func explainToPage(ctx context.Context, c *cli.Context, err error) string {
+// explainDisconnection says which connection of the page is lost, or returns "".
+func explainDisconnection(ctx context.Context, config ui.Config, socket string) string {
+	isLost := func(c ui.Cluster) bool {
+		if c.Client == nil {
+			return false
+		}
+		state := c.ActiveConnection().GetState()
+		return state == connectivity.Connecting || state == connectivity.TransientFailure
+	}
+	if isLost(config.Cluster) {
+		if socket != "" {
+			if err := connect.TryConnect(ctx, socket); err != nil {
+				return connect.ExplainSocket(socket, err).Error()
+			}
+		}
+		return fmt.Sprintf("no member responds at %s: cleatctl status with the same connection shows why", config.Address)
+	}
+	if isLost(config.Other) {
+		return fmt.Sprintf("no member of context %s responds: cleatctl status --context %[1]s shows why", config.Other.Name)
+	}
+	return ""
+}
+
+// explainToPage replaces a timeout or a transport error by its reason, if that is known.
+func explainToPage(ctx context.Context, c *cli.Context, err error, disconnection string) string {
 	outage := ""
 	if failure.IsUnserved(err) {
 		outage, _ = connect.FindOutage(ctx, c)
+		outage = cmp.Or(outage, disconnection)
 	}
 	if outage == "" {
 		return failure.Unserved{}.Message(err)

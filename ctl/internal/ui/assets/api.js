@@ -3,6 +3,7 @@
 // Requests to cleatctl, and the ways in which pages wait for them.
 
 import { fill, h, muted, notice } from "./dom.js";
+import { time } from "./format.js";
 
 // takeToken moves the token from the address to the storage of this origin, which unlike a
 // cookie is not shared with other ports.
@@ -101,29 +102,36 @@ export async function poll(signal, work, shortest = 1000) {
 }
 
 // live returns an element that follows the response to a request. It waits while the user
-// clicks or selects in it. After an error it shows the last response dimmed.
-export function live(method, request, signal, render) {
-  const failure = notice("", "fault");
+// clicks or selects in it. What may be outdated is dimmed. After an error it is also dated, and
+// its elements of the class "verdict" are hidden.
+export function live(method, request, signal, render, onerror) {
+  const failure = notice("", "fault"), caption = muted();
   const content = h(".stack", muted("Loading…"));
-  let shown;
+  let shown, confirmed; // the response, and when it was last received
+  document.addEventListener("visibilitychange", () => content.classList.add("stale"), { signal }); // a hidden tab does not poll
   poll(signal, async () => {
     try {
       const response = await callInTime(method, request, signal);
       const text = JSON.stringify(response);
       const inUse = content.matches(":active") || !getSelection().isCollapsed && content.contains(getSelection().anchorNode);
-      if (text !== shown && !inUse) {
+      if ((text !== shown || content.matches(".failed")) && !inUse) {
         const scrolled = content.querySelector("pre")?.scrollTop;
         fill(content, render(response));
         content.querySelector("pre")?.scrollTo(0, scrolled);
         shown = text;
       }
+      if (text === shown) confirmed = Date.now();
       fill(failure);
+      fill(caption);
+      content.classList.remove("failed");
       content.classList.toggle("stale", text !== shown);
     } catch (error) {
       if (failure.textContent !== error.message) fill(failure, error.message);
       if (!shown) fill(content);
-      content.classList.add("stale");
+      else fill(caption, `Not current. This is the state of ${time(confirmed)}:`);
+      content.classList.add("stale", "failed");
+      onerror?.();
     }
   });
-  return h(".stack", failure, content);
+  return h(".stack", failure, caption, content);
 }

@@ -4,7 +4,7 @@
 
 import { call, callInTime, once, show, write } from "./api.js";
 import { badge, button, card, choice, difference, field, fill, h, keyLink, muted, notice, query } from "./dom.js";
-import { moment, plural, zone } from "./format.js";
+import { asOf, moment, plural, zone } from "./format.js";
 import { undoOffer } from "./undo.js";
 
 const tones = { added: "ok", changed: "warning", deleted: "fault" };
@@ -65,7 +65,7 @@ export function compare({ prefix, otherPrefix, at, cluster }, signal, about) {
     const comparison = await call("compare", request, signal);
     const from = [request.otherPrefix || "all keys", other && `in ${about.other}`, at && `at ${moment(comparison.at)}`].filter(Boolean).join(" ");
     const element = h(".stack");
-    fill(element, muted(`From ${from} (−) to ${prefix || "all keys"} here and now (+).`),
+    fill(element, muted(`From ${from} (−) to ${prefix || "all keys"} here, ${asOf()} (+).`),
       changeList(comparison, undoOffer(comparison, signal, about, (report) => fill(element, report))));
     return element;
   };

@@ -5,6 +5,7 @@
 export const count = (n = 0) => n.toLocaleString("en", { maximumFractionDigits: n < 10 ? 1 : 0 });
 export const plural = (n, noun, nouns = `${noun}s`) => `${count(n)} ${n === 1 ? noun : nouns}`;
 export const time = (text) => (text ? new Date(text).toLocaleString("sv") : "unknown"); // Swedish has ISO's order
+export const asOf = () => `as of ${time(Date.now())}`; // for a result that is not refreshed
 export const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
 // exactTime is the time of a revision, to be copied. Without its milliseconds it would mean an

@@ -13,11 +13,36 @@ const latency = chart("Latency, 99th percentile", ["reads", "writes"], seconds);
 const size = chart("Database size", ["on disk", "in use"], bytes);
 
 export function overview(_, signal, about) {
+  const { element, follow } = doctor(signal);
+  function render(o) {
+    follow(JSON.stringify([o.advice?.map((f) => [f.check, f.grade]), o.members.map((m) => [m.id, m.role, m.unreached])]));
+    return o.agent ? agent(o) : cluster(o);
+  }
+  return h(".stack", live("overview", {}, signal, render, () => follow("no status")), about.doctor && element);
+}
+
+// doctor returns the card of this machine, and a function that takes a summary of the cluster's
+// health. Doctor probes the disk and the ports, so it is not polled: once the user has run it,
+// it runs again whenever that summary changes.
+function doctor(signal) {
   const checks = h(".stack");
-  const examine = () => show(checks, "Checking…", async () => findings(await call("doctor", {}, signal)));
-  return h(".stack",
-    live("overview", {}, signal, (o) => (o.agent ? agent(o) : cluster(o))),
-    about.doctor && card("", h(".row", h("h2.grow", "This machine"), button("Run doctor", examine)), checks));
+  let health;
+  const examine = () => show(checks, "Checking…", async () => {
+    let before, all;
+    do {
+      before = health;
+      all = await call("doctor", {}, signal);
+    } while (before !== health);
+    return [muted(`Checked at ${time(Date.now())}. Run doctor again after you have fixed something.`), findings(all)];
+  });
+  return {
+    element: card("", h(".row", h("h2.grow", "This machine"), button("Run doctor", examine)), checks),
+    follow(now) {
+      const changed = now !== health;
+      health = now;
+      if (changed && checks.hasChildNodes()) examine();
+    },
+  };
 }
 
 const agent = (o) => [
@@ -37,7 +62,7 @@ function cluster(o) {
   const leader = o.members.find((m) => m.role === "leader" && !m.unreached);
   return [
     problems(o),
-    h(".columns",
+    h(".columns.verdict",
       figure("Members reachable", `${reached} of ${o.members.length}`, reached < o.members.length ? "fault" : "ok"),
       figure("Leader", leader?.name ?? "no leader", leader ? "plain" : "fault"),
       figure("Revision", count(most("revision"))),
@@ -69,8 +94,8 @@ const findings = (all) => gravestFirst(all).map((f) => h(".finding", badge(f.gra
 
 // problems shows the advice, which includes an outage.
 function problems({ advice }) {
-  if (!advice) return notice("No problems found.", "ok");
-  return h(`section.card.problems.${gravestFirst(advice)[0].grade}`, h("h2", "Problems"), findings(advice));
+  if (!advice) return h(".verdict", notice("No problems found.", "ok"));
+  return h(`section.card.verdict.problems.${gravestFirst(advice)[0].grade}`, h("h2", "Problems"), findings(advice));
 }
 
 function members(all) {

@@ -4,12 +4,12 @@
 
 import { call, once } from "./api.js";
 import { card, choice, field, h, keyLink, muted, query, table } from "./dom.js";
-import { plural } from "./format.js";
+import { asOf, plural } from "./format.js";
 
 export function search({ pattern = "", prefix = "", where = "both" }, signal) {
   const results = async () => {
     const found = await call("search", { pattern, prefix, keys: where !== "values", values: where !== "keys" }, signal);
-    return card(`${plural(found.matches?.length, "match", "matches")} in ${plural(found.scanned, "key")}`,
+    return card(`${plural(found.matches?.length, "match", "matches")} in ${plural(found.scanned, "key")}, ${asOf()}`,
       found.more && muted("There are more. Narrow the search, or use cleatctl grep."),
       table(found.matches, { Key: (m) => keyLink(m.key), Value: (m) => h("span.key.excerpt", m.excerpt) }, "Begin the pattern with (?i) to ignore case."));
   };

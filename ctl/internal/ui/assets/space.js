@@ -4,7 +4,7 @@
 
 import { call, once } from "./api.js";
 import { address, card, h, muted, table } from "./dom.js";
-import { bytes, count, plural } from "./format.js";
+import { asOf, bytes, count, plural } from "./format.js";
 import { folders } from "./tree.js";
 import { size, treemap } from "./treemap.js";
 
@@ -31,7 +31,7 @@ function render(prefix, { total, entries, omitted }) {
     [i > 0 && " › ", h("a", { href: address("space", { prefix: folder }) }, i ? folder.slice(all[i - 1].length) : "All keys")]);
   const tiles = entries?.map((e) => ({ ...e, name: e.key.slice(prefix.length) || e.key, href: target(e) }));
   return [
-    card("", h(".row", h("h2.grow", path), muted(`${plural(total.keys, "key")} · ${bytes(total.live)} live · ${bytes(total.history)} history`)),
+    card("", h(".row", h("h2.grow", path), muted(`${plural(total.keys, "key")} · ${bytes(total.live)} live · ${bytes(total.history)} history · ${asOf()}`)),
       tiles && [
         treemap(tiles, total, omitted),
         muted("Sizes are before compression. The gray part of a tile is history, which a compaction removes. ",

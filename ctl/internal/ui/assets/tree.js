@@ -73,7 +73,7 @@ export class Tree {
     for (const child of children ?? []) {
       const expanded = child.folder ? this.#open.has(child.key) : undefined;
       const act = () => (expanded && this.#selected === idOf(child) ? this.#collapse(child.key) : go(address("keys", { [child.folder ? "prefix" : "key"]: child.key })));
-      yield { ...child, id: idOf(child), text: child.key.slice(prefix.length) || "(this key)", level, expanded, act };
+      yield { ...child, id: idOf(child), text: child.key.slice(prefix.length) || "(this key)", level, expanded, act, stale: Boolean(error) };
       if (expanded) yield* this.#rowsOf(child.key, level + 1);
     }
     if (next) yield remark("More keys…", () => this.#turn(prefix, [...starts, next]));
@@ -97,7 +97,7 @@ export class Tree {
     this.#drawn = state;
     const focused = this.element.contains(document.activeElement);
     fill(this.element, this.#rows.map((row, i) => h("div", {
-      role: "treeitem", tabindex: -1, title: row.key ?? row.text,
+      class: row.stale ? "stale" : undefined, role: "treeitem", tabindex: -1, title: row.key ?? row.text,
       "aria-level": row.level, "aria-expanded": row.expanded, "aria-selected": row.id === this.#selected,
       style: { "padding-left": `${row.level * 14 - 6}px` },
       onclick: (event) => this.#click(event, i),
