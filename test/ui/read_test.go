@@ -125,6 +125,21 @@ func TestKeys_GoToFindsAFolderAndShowsOuterSpaces(t *testing.T) {
 	m.holds("/app/", "/app/host=")
 }
 
+func TestSearch_TakesTextLiterallyUnlessAskedOtherwise(t *testing.T) {
+	m := startMember(t, "one")
+	m.run("put price $5", "put bracketed (a)", "put plain a")
+	b := m.open("")
+	for typed, found := range map[string]string{"$5": "price", "(a)": "bracketed"} {
+		b.visit("search")
+		b.enter("[name=pattern]", typed)
+		b.press("Enter")
+		b.sees(".card", "1 match in", found)
+	}
+	b.visit("search?pattern=(a)&where=values&as=regexp")
+	b.sees(".card", "2 matches in", "plain")
+	b.sees("option:checked", "regular expression")
+}
+
 func TestTree_PagesFollowsChangesAndObeysTheKeyboard(t *testing.T) {
 	m := startMember(t, "one")
 	for i := range 250 {
@@ -170,7 +185,7 @@ func TestPages_ShowHTMLAsTextWithinTheWindow(t *testing.T) {
 	for page, selector := range map[string]string{
 		"keys": "td", "keys?key=" + url.QueryEscape(key): "pre", "search?pattern=onerror": "td span", "space?prefix=": ".treemap b",
 		"edit?prefix=": ".editor", "compare?prefix=&at=1": ".added", "clients": "td", "locks": "td div", "leases": "td",
-		"search?pattern=(" + url.QueryEscape(markup): "[role=alert]",
+		"search?as=regexp&pattern=(" + url.QueryEscape(markup): "[role=alert]",
 	} {
 		b.visit(page)
 		b.sees(selector, markup)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"regexp"
 	"time"
 
 	"google.golang.org/grpc"
@@ -52,10 +53,14 @@ func (s store) usage(ctx context.Context, r struct{ Prefix escaped }) (any, erro
 type searchRequest struct {
 	Prefix       escaped
 	Pattern      string
+	Regexp       bool // otherwise Pattern is literal text
 	Keys, Values bool
 }
 
 func (s store) search(ctx context.Context, r searchRequest) (any, error) {
+	if !r.Regexp {
+		r.Pattern = regexp.QuoteMeta(r.Pattern)
+	}
 	var matches []object
 	request := &admin.SearchRequest{Prefix: []byte(r.Prefix), Pattern: r.Pattern, Keys: r.Keys, Values: r.Values, Limit: maxRows}
 	last, err := receive(ctx, s.browse().Search, request, func(part *admin.SearchResponse) {
