@@ -38,6 +38,7 @@ export const card = (title, ...children) => h("section.card", title && h("h2", t
 export const badge = (text, tone = "plain") => h(`span.badge.${tone}`, text);
 export const notice = (text, tone = "plain") => h(`p.notice.${tone}`, { role: tone === "fault" ? "alert" : "status" }, text);
 export const muted = (...text) => h("p.muted", text);
+export const readOnlyHint = () => muted("To change keys, start cleatctl ui with --write.");
 export const user = (who) => [who.user, who.issuer && h("span.muted", ` (issued by ${who.issuer})`)];
 export const button = (text, onclick, kind = "plain") => h(`button.${kind}`, { type: "button", onclick }, text);
 export const field = (label, name, value, attributes) =>

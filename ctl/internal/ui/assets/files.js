@@ -3,7 +3,7 @@
 // The pages that edit a prefix as YAML, and compare it with another.
 
 import { call, callInTime, once, show, write } from "./api.js";
-import { badge, button, card, choice, difference, field, fill, h, keyLink, muted, notice, query } from "./dom.js";
+import { badge, button, card, choice, difference, field, fill, h, keyLink, muted, notice, query, readOnlyHint } from "./dom.js";
 import { asOf, moment, plural, zone } from "./format.js";
 import { undoOffer } from "./undo.js";
 
@@ -53,7 +53,7 @@ async function editor(prefix, { cluster, text, base, leased }, about, signal, re
   });
   return [
     card("", area, leased > 0 && muted(`${plural(leased, "key on a lease is", "keys on leases are")} not shown, and will not be deleted.`),
-      about.write ? h(".row", button("Review changes", preview, "primary"), area.format) : muted("To edit, start cleatctl ui with --write."), area.problem),
+      about.write ? h(".row", button("Review changes", preview, "primary"), area.format) : readOnlyHint(), area.problem),
     review,
   ];
 }

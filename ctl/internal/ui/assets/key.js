@@ -5,7 +5,7 @@
 
 import { callInTime, live, show, write } from "./api.js";
 import { ask, clusterName, hasUnsavedText, mayDiscard } from "./dialog.js";
-import { badge, button, card, difference, fill, h, marked, muted, notice, table, user } from "./dom.js";
+import { badge, button, card, difference, fill, h, marked, muted, notice, readOnlyHint, table, user } from "./dom.js";
 import { bytes, exactTime } from "./format.js";
 
 export function keyDetails(key, signal, about) {
@@ -73,7 +73,7 @@ export function keyDetails(key, signal, about) {
   }
 
   showValue();
-  return [outcome, view, opening, history(key, signal, about.write && restore)];
+  return [outcome, view, opening, !about.write && readOnlyHint(), history(key, signal, about.write && restore)];
 }
 
 // history lists the versions. It offers to restore them if it is given that function.

@@ -3,7 +3,7 @@
 // The page with the tree, and the selected key or folder beside it.
 
 import { callInTime, live, poll } from "./api.js";
-import { address, card, field, fill, folderLink, go, h, keyLink, muted, query, table } from "./dom.js";
+import { address, card, field, fill, folderLink, go, h, keyLink, muted, query, readOnlyHint, table } from "./dom.js";
 import { bytes } from "./format.js";
 import { keyDetails } from "./key.js";
 import { Tree } from "./tree.js";
@@ -36,7 +36,7 @@ function folderDetails(prefix, signal, about) {
   return card("",
     h(".row", h("h2.key.grow", prefix || "All keys"),
       Object.entries(tools).map(([name, text]) => h("a.badge.leader", { href: address(name, { prefix }) }, text))),
-    about.write && query("keys", "Open", field("New key", "key", prefix, { required: "" })),
+    about.write ? query("keys", "Open", field("New key", "key", prefix, { required: "" })) : readOnlyHint(),
     live("list", { prefix }, signal, ({ children, next }) => [
       table(children, {
         Name: (c) => (c.folder ? folderLink(c.key) : keyLink(c.key)),
