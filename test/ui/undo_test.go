@@ -123,9 +123,8 @@ func TestUndo_LeavesLeasesAloneAndWarnsOfKubernetes(t *testing.T) {
 	b.sees("main", "Nothing to undo", "1 key that has or had a lease")
 
 	b.visit("keys?key=/registry/unlocked")
-	b.click("Restore this version")
-	b.choose("Restore")
-	b.sees("[role=alert]", "has or had a lease")
+	b.sees("main", "cannot be restored")
+	b.lacks("button", "Restore")
 	m.holds("/", "/registry/held=1 /registry/plain=1")
 }
 

@@ -75,10 +75,24 @@ func TestKey_EditKeepsBytesAndLease(t *testing.T) {
 	_, err = m.client.Revoke(t.Context(), lease.ID)
 	must(t, err)
 	b.sees("td .badge")
+	b.sees("main", "cannot be restored")
+	b.lacks("button", "Restore")
+}
+
+func TestKey_IsNotRestoredWhileItHasALease(t *testing.T) {
+	m := startMember(t, "one")
+	lease, err := m.client.Grant(t.Context(), 600)
+	must(t, err)
+	m.run("put k first", "put k second")
+	b := m.open("--write")
+	b.visit("keys?key=k")
 	b.click("Restore this version")
+	m.put("k", "held", clientv3.WithLease(lease.ID))
 	b.choose("Restore")
 	b.sees("[role=alert]", "has or had a lease")
-	m.holds("k", "")
+	b.sees("main", "cannot be restored")
+	b.lacks("button", "Restore")
+	m.holds("k", "k=held")
 }
 
 func TestEdit_AppliesWhatWasReviewed(t *testing.T) {
@@ -237,18 +251,16 @@ func TestKey_ClickSurvivesAnUpdate(t *testing.T) {
 
 func TestKey_FailedRestoreIsShownInTheWindow(t *testing.T) {
 	m := startMember(t, "one")
-	lease, err := m.client.Grant(t.Context(), 600)
-	must(t, err)
 	for i := range 30 {
-		m.put("k", fmt.Sprint(i), clientv3.WithLease(lease.ID))
+		m.put("k", fmt.Sprint(i))
 	}
-	_, err = m.client.Revoke(t.Context(), lease.ID)
-	must(t, err)
 	b := m.open("--write")
 	b.visit("keys?key=k")
-	b.sees("main", "does not exist", "Restore this version")
+	b.sees("main", "version 30", "Restore this version")
 	b.until(`!document.querySelector("tbody tr:last-child button").focus()`)
 	b.press("Enter")
+	b.sees("dialog")
+	m.put("k", "theirs")
 	b.choose("Restore")
 	b.sees("[role=alert]", "nothing was written")
 	b.until(`document.querySelector("[role=alert]:not(:empty)").getBoundingClientRect().top >= document.querySelector("header").offsetHeight - 1`)

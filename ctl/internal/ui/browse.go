@@ -87,7 +87,7 @@ func (s store) history(ctx context.Context, r struct{ Key escaped }) (any, error
 		for _, c := range part.GetChanges() {
 			version := object{
 				"revision": c.GetAt().GetRevision(), "time": timeOrNull(c.GetAt().GetTime()), "user": escaped(c.GetUser()),
-				"bytes": c.GetSize(), "deleted": c.GetDeleted(), "expired": c.GetExpired(),
+				"bytes": c.GetSize(), "deleted": c.GetDeleted(), "expired": c.GetExpired(), "leased": c.GetLease() != 0,
 			}
 			if c.GetIssuer() != "" {
 				version["issuer"] = escaped(c.GetIssuer())
@@ -101,7 +101,9 @@ func (s store) history(ctx context.Context, r struct{ Key escaped }) (any, error
 	// The version that was current at the last compaction is no change, but can be restored.
 	first, err := s.get(ctx, r.Key, oldest)
 	if first != nil && (versions == nil || versions[len(versions)-1]["revision"] != first.GetModRevision()) {
-		versions = append(versions, object{"revision": first.GetModRevision(), "bytes": len(first.GetValue())})
+		versions = append(versions, object{
+			"revision": first.GetModRevision(), "bytes": len(first.GetValue()), "leased": first.GetLease() != 0,
+		})
 	}
 	return object{
 		"versions": versions[:min(len(versions), maxVersions)], "more": len(versions) > maxVersions, "oldest": oldest,

@@ -81,6 +81,8 @@ function history(key, signal, restore) {
   const changes = h(".stack");
   function render({ cluster, versions, more, oldest }) {
     const seen = versions?.[0].deleted ? 0 : versions?.[0].revision;
+    const earlier = restore ? (versions ?? []).slice(1).filter((v) => !v.deleted) : [];
+    const restorable = earlier.filter((v) => !v.leased && !(seen && versions[0].leased));
     const compare = (v, older) => show(changes, "Comparing…", async () => card(
       older ? `Revision ${older.revision} → ${v.revision}` : `Revision ${v.revision}`,
       difference(await callInTime("versions", { key, from: older?.revision, to: v.revision }, signal)),
@@ -94,10 +96,12 @@ function history(key, signal, restore) {
         User: user,
         "#Size": (v) => (v.deleted ? badge(v.expired ? "expired" : "deleted", "fault") : bytes(v.bytes)),
         "#": (v, i) => [
-          restore && !v.deleted && i > 0 && action(v, "Restore this version", () => restore(cluster, v.revision, seen)),
+          restorable.includes(v) && action(v, "Restore this version", () => restore(cluster, v.revision, seen)),
           " ", action(v, versions[i + 1] ? "Changes" : "Value", () => compare(v, versions[i + 1])),
         ],
       }, "No versions are kept."),
+      restorable.length < earlier.length &&
+        muted("A version cannot be restored if it or the key has a lease, because it belongs to a client. To set its value anyway, edit or create the key."),
       more ? muted("cleatctl history lists the older versions.") : oldest > 1 && muted(`The history before revision ${oldest} was compacted.`),
     ];
   }
