@@ -44,7 +44,7 @@ func TestDialog_DeletesOnlyTheVersionThatWasShown(t *testing.T) {
 	m.put("k", "theirs")
 	b.sees("pre", "theirs")
 	b.choose("Delete key")
-	b.sees("[role=alert]", "nothing was written")
+	b.sees("[role=alert]", `nothing was written: somebody else has changed "k" in the meantime`)
 	m.holds("k", "k=theirs")
 }
 

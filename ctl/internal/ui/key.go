@@ -128,7 +128,7 @@ func (s store) write(ctx context.Context, shown clusterID, writes ...guarded.Wri
 	case result.Unknown > 0:
 		return 0, fmt.Errorf("the change may or may not have been made, so check before you repeat it: %w", err)
 	}
-	return 0, fmt.Errorf("nothing was written: %w", err)
+	return 0, fmt.Errorf("nothing was written: %w", rewordConflict(err))
 }
 
 // get returns nil if the key does not exist. Revision zero is the current one.

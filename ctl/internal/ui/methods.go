@@ -10,8 +10,6 @@ import (
 	"io"
 	"net/http"
 	"time"
-
-	"github.com/cleatd/cleat/ctl/internal/guarded"
 )
 
 const maxRequestBytes = 64 << 20
@@ -112,7 +110,7 @@ func statusOf(err error) int {
 	switch {
 	case errors.Is(err, errReadOnly):
 		return http.StatusForbidden
-	case errors.As(err, new(*guarded.ConflictError)):
+	case errors.As(err, new(conflictError)):
 		return http.StatusConflict
 	}
 	return http.StatusUnprocessableEntity

@@ -53,7 +53,7 @@ func (s store) undo(ctx context.Context, r undoRequest) (any, error) {
 	// A closed tab must not stop the undo between two transactions. Each has its own timeout.
 	done, err := u.Apply(context.WithoutCancel(ctx), d, undo.DefaultMaxOps, false)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", r.describeProgress(done, len(d.Changes)), err)
+		return nil, fmt.Errorf("%s: %w", r.describeProgress(done, len(d.Changes)), rewordConflict(err))
 	}
 	return object{"keys": done.Keys, "transactions": len(done.Revisions)}, nil
 }
@@ -90,7 +90,7 @@ func (s store) prepareUndo(ctx context.Context, r undoRequest) (*undo.Undo, *und
 		return nil, nil, err
 	}
 	if len(changed) > 0 {
-		return nil, nil, &undo.ConflictError{Keys: changed}
+		return nil, nil, conflictError(changed)
 	}
 	return u, d, nil
 }
