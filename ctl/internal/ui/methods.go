@@ -41,6 +41,7 @@ func methods(c Config) map[string]method {
 		"watchers": typed(users.watchers).within(c.Timeout),
 		"locks":    typed(users.locks).within(c.Timeout),
 		"leases":   typed(users.leases).within(c.Timeout),
+		"lease":    typed(users.lease).within(c.Timeout),
 		"list":     typed(s.list).within(c.Timeout),
 		"usage":    typed(s.usage),
 		"search":   typed(s.search),

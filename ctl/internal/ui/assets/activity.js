@@ -3,8 +3,8 @@
 // The pages about who uses the cluster.
 
 import { live } from "./api.js";
-import { badge, card, field, folderLink, h, keyLink, muted, notice, query, table, user } from "./dom.js";
-import { bytes, count, seconds, time } from "./format.js";
+import { badge, card, field, folderLink, h, keyLink, leaseLink, muted, notice, query, table, user } from "./dom.js";
+import { bytes, count, plural, seconds, time } from "./format.js";
 
 const maxRows = 20;
 const client = (c) => (c.user || c.address ? [user(c), " ", h("span.muted", c.machine ? `${c.address} on ${c.machine}` : c.address)] : "unknown");
@@ -50,6 +50,9 @@ export function clients(_, signal) {
 
 export function locks({ prefix = "" }, signal) {
   const first = (l) => l.blocker ?? l.holder;
+  const age = (c) => `${c.older ? "> " : ""}${known(c.age_seconds)}`;
+  const value = (c) => c.value && h(".key", c.value);
+  const waiter = (w) => h("li", client(w), value(w), muted("lease ", leaseLink(w.lease), ` · waiting ${age(w)}`));
   return card("Locks and elections",
     query("locks", "Filter", field("Prefix", "prefix", prefix, { placeholder: "all names" })),
     live("locks", { prefix }, signal, (list) => [
@@ -57,26 +60,38 @@ export function locks({ prefix = "" }, signal) {
       table(list.locks, {
         Name: (l) => printed(`${l.name}/`, folderLink),
         Kind: (l) => badge(l.kind),
-        Holder: (l) => [l.blocker && h("div", "None: blocked by ", printed(l.blocker.key, keyLink)), h("div", client(first(l))), first(l).value && h(".key", first(l).value)],
-        Waiters: (l) => [l.waiters.map((w) => h("div", client(w))), l.waiter_count > l.waiters.length && muted(`${count(l.waiter_count)} in all`)],
-        Lease: (l) => h("span.key", first(l).lease),
-        "#Age": (l) => [first(l).older && "> ", known(first(l).age_seconds)],
+        Holder: (l) => [l.blocker && h("div", "None: blocked by ", printed(l.blocker.key, keyLink)), h("div", client(first(l))), value(first(l))],
+        Lease: (l) => first(l).lease && leaseLink(first(l).lease),
+        "#Held for": (l) => age(first(l)),
         "#Expires in": (l) => known(first(l).remaining_seconds),
+        Waiters: (l) => [
+          l.waiters.length > 0 && h("ol.waiters", l.waiters.map(waiter)),
+          l.waiter_count > l.waiters.length && muted(`${count(l.waiter_count)} in all`),
+        ],
       }, "No lock is held."),
       rest(list.locks, list.count, "cleatctl locks"),
     ]));
 }
 
-export function leases(_, signal) {
+export function leases({ id }, signal) {
+  if (id) return lease(id, signal);
   return card("Leases", live("leases", {}, signal, (list) => [
     missing(list),
     table(list.leases, {
-      ID: (l) => h("span.key", l.id),
+      ID: (l) => leaseLink(l.id),
       Owner: (l) => client(l.owner),
-      Keys: (l) => [l.keys.map((key) => h("div", printed(key, keyLink))), l.key_count > l.keys.length && muted(`${count(l.key_count)} in all`)],
+      Keys: (l) => [l.keys.map((key) => h("div", printed(key, keyLink))), l.key_count > l.keys.length && leaseLink(l.id, `all ${plural(l.key_count, "key")}`)],
       "#TTL": (l) => seconds(l.ttl_seconds),
       "#Expires in": (l) => known(l.remaining_seconds),
     }, "No leases."),
     rest(list.leases, list.count, "cleatctl lease list --long"),
   ]));
+}
+
+function lease(id, signal) {
+  return card(["Lease ", h("span.key", id)], live("lease", { id }, signal, (l) => (l.remaining < 0 ? muted("This lease has expired or was revoked.") : [
+    muted(`${plural(l.count, "key")} · TTL ${seconds(l.ttl)} · expires in ${seconds(l.remaining)}`),
+    table(l.keys, { Key: keyLink }, "No keys."),
+    rest(l.keys ?? [], l.count, `cleatctl lease timetolive ${id} --keys`),
+  ])));
 }

@@ -34,6 +34,7 @@ export function refocus(parent, replaced) {
 export const address = (page, parameters) => `#${page}?${new URLSearchParams(parameters)}`;
 export const keyLink = (key) => h("a.key", { href: address("keys", { key }) }, key);
 export const folderLink = (prefix) => h("a.key", { href: address("keys", { prefix }) }, prefix || "all keys");
+export const leaseLink = (id, text) => h(text ? "a" : "a.key", { href: address("leases", { id }) }, text ?? id);
 export const card = (title, ...children) => h("section.card", title && h("h2", title), children);
 export const badge = (text, tone = "plain") => h(`span.badge.${tone}`, text);
 export const notice = (text, tone = "plain") => h(`p.notice.${tone}`, { role: tone === "fault" ? "alert" : "status" }, text);

@@ -5,7 +5,7 @@
 
 import { callInTime, live, show, write } from "./api.js";
 import { ask, clusterName, hasUnsavedText, mayDiscard } from "./dialog.js";
-import { badge, button, card, difference, fill, h, marked, muted, notice, readOnlyHint, table, user } from "./dom.js";
+import { badge, button, card, difference, fill, h, leaseLink, marked, muted, notice, readOnlyHint, table, user } from "./dom.js";
 import { bytes, exactTime } from "./format.js";
 
 export function keyDetails(key, signal, about) {
@@ -66,7 +66,7 @@ export function keyDetails(key, signal, about) {
     const heading = h(".row", h("h2.key.grow", key), current.kind && badge(current.kind, "leader"), actions);
     if (!current.revision) return card("", heading, muted("This key does not exist."));
     return card("", heading,
-      muted(`${bytes(current.bytes)} · revision ${current.revision} · version ${current.version}`, current.lease && ` · lease ${current.lease}`,
+      muted(`${bytes(current.bytes)} · revision ${current.revision} · version ${current.version}`, current.lease && [" · lease ", leaseLink(current.lease)],
         current.editable.endsWith("\n") && " · ends with a newline"),
       notice(current.note, "warning"),
       formats(current.formats, format, (name) => (format = name)));
