@@ -1302,7 +1302,7 @@ type Contender struct {
 	Lease          *LeaseDetail           `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
 	Value          []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"` // a candidate's proposal; empty for a lock
 	CreateRevision int64                  `protobuf:"varint,3,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
-	Age            *durationpb.Duration   `protobuf:"bytes,4,opt,name=age,proto3" json:"age,omitempty"`      // of its key; absent if unknown
+	Age            *durationpb.Duration   `protobuf:"bytes,4,opt,name=age,proto3" json:"age,omitempty"`      // since it got the lock, or else since its key was created; absent if unknown
 	Older          bool                   `protobuf:"varint,5,opt,name=older,proto3" json:"older,omitempty"` // than age, which is that of the oldest history
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache

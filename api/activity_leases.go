@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -238,7 +239,14 @@ func (s *activityServer) findLocks(r *admin.LocksRequest, reserve func(int) erro
 		waiters := min(len(queue)-1, listedWaiters, room)
 		room -= waiters
 		listed := slices.Clone(queue[:1+waiters])
-		if err := s.addOrigins(listed); err != nil {
+		acquired := listed[0].CreateRevision
+		if blocker == nil {
+			acquired, err = findAcquisition(view.View, name, acquired, reserve)
+			if err != nil {
+				return nil, err
+			}
+		}
+		if err := s.addOrigins(listed, acquired); err != nil {
 			return nil, err
 		}
 		response.Locks = append(response.Locks, &admin.LockQueue{Name: activity.Truncate([]byte(name)), Contenders: listed, Waiters: int64(len(queue) - 1), Blocker: key})
@@ -291,28 +299,65 @@ func (s *activityServer) findBlocker(view *kv.View, name string, before int64, r
 	return key, &admin.Contender{Lease: &admin.LeaseDetail{Id: id, Ttl: l.TTL}, CreateRevision: before}, reserve(detailBytes)
 }
 
-// addOrigins adds when each key was created, and by whom in case its lease has no known owner.
-func (s *activityServer) addOrigins(queue []*admin.Contender) error {
+// findAcquisition returns the revision since which the key that was created at a revision holds
+// a lock: that which deleted the last older key under NAME/. If that is compacted or there was
+// no such key, it returns created.
+func findAcquisition(view *kv.View, name string, created int64, reserve func(int) error) (int64, error) {
+	acquired, from := created, max(created, view.Compacted())
+	older, err := view.Range(kv.Range{Key: []byte(name + "/"), End: prefixEnd(name + "/")}, kv.ReadOptions{
+		Revision: from, KeysOnly: true, MaxCreate: created - 1, Reserve: reserve,
+		SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_DESCEND, // the newest usually leaves last
+	})
+	if err != nil {
+		return 0, err
+	}
+	for _, record := range older.Records {
+		isGone := func(revision int64) bool {
+			found, failed := view.Range(kv.Range{Key: record.Key()}, kv.ReadOptions{Revision: revision, KeysOnly: true})
+			err = cmp.Or(err, failed, reserve(0))
+			return err != nil || len(found.Records) == 0 || found.Records[0].CreateRevision() >= created
+		}
+		if !isGone(from) {
+			from += int64(sort.Search(int(view.Revision()-from), func(i int) bool { return isGone(from + int64(i)) }))
+			acquired = from
+		}
+	}
+	return acquired, err
+}
+
+// addOrigins adds the age of each contender, and who created its key in case its lease has no
+// known owner. The age of the first counts from the revision acquired, so it excludes its wait.
+func (s *activityServer) addOrigins(queue []*admin.Contender, acquired int64) error {
 	now := time.Now()
 	origins := s.machine.Origins(now)
 	first, firstTime, err := s.machine.FirstTimed()
 	if err != nil || first == 0 {
 		return err
 	}
-	for _, c := range queue {
-		if c.CreateRevision < first {
+	for i, c := range queue {
+		if c.CreateRevision >= first {
+			origin, err := origins.Of(c.CreateRevision)
+			if err != nil {
+				return err
+			}
+			if origin.User != "" {
+				c.Lease.Owner = activity.Client{User: origin.User, Issuer: origin.Issuer}.Proto()
+			}
+		}
+		since := c.CreateRevision
+		if i == 0 {
+			since = acquired
+		}
+		if since < first {
 			c.Age, c.Older = durationpb.New(max(0, now.Sub(firstTime))), true
 			continue
 		}
-		origin, err := origins.Of(c.CreateRevision)
+		origin, err := origins.Of(since)
 		if err != nil {
 			return err
 		}
 		if !origin.Time.IsZero() {
 			c.Age = durationpb.New(max(0, now.Sub(origin.Time)))
-		}
-		if origin.User != "" {
-			c.Lease.Owner = activity.Client{User: origin.User, Issuer: origin.Issuer}.Proto()
 		}
 	}
 	return nil

@@ -185,6 +185,55 @@ func TestActivity_ABlockedContenderIsNotTheHolder(t *testing.T) {
 	}
 }
 
+func TestActivity_TheAgeOfAHolderExcludesItsWait(t *testing.T) {
+	// Each step happens an hour after the one before, the last an hour ago. +N queues lease N,
+	// -N deletes its key, "c" compacts, and "." changes another key.
+	for steps, want := range map[string]string{
+		". +1 .":                 "2",
+		". +1 +2 +3 -1 .":        "2 3",
+		". +1 +2 +3 -2 . -1":     "1",
+		". +1 +2 +3 -1 . -2 .":   "2",
+		". +1 +2 -1 +1 .":        "3 2",
+		". +1 +2 -1 +1 -1 +3 -3": "5",
+		". +1 +2 . c -1 .":       "2",
+		". +1 +2 -1 . c":         ">1",
+	} {
+		s, root := startServer(t, nil), state.Identity{Root: true}
+		s.apply(t, state.MemberSetCommand(root, state.Member{ID: 42, Name: "one", Format: state.Format}))
+		s.apply(t, state.FormatCommand(state.Format))
+		for id := range int64(3) {
+			s.apply(t, state.LeaseGrantCommand(root, &pb.LeaseGrantRequest{ID: id + 1, TTL: 600}))
+		}
+		at := time.Now().Add(-time.Hour * time.Duration(len(strings.Fields(steps))))
+		for step := range strings.FieldsSeq(steps) {
+			key := []byte("job/" + step[1:])
+			switch step[0] {
+			case '+':
+				s.apply(t, state.PutCommand(root, &pb.PutRequest{Key: key, Lease: int64(step[1] - '0')}))
+			case '-':
+				s.apply(t, state.DeleteRangeCommand(root, &pb.DeleteRangeRequest{Key: key}))
+			default:
+				s.put(t, "other", "")
+			}
+			s.apply(t, state.TimeCommand(0, at))
+			at = at.Add(time.Hour)
+			if step == "c" {
+				_, err := s.client(t).Compact(t.Context(), s.services.activity.machine.Store().Revision())
+				wantStatus(t, "compact", err, nil)
+			}
+		}
+		locks, err := admin.NewActivityClient(s.dial(t)).Locks(t.Context(), &admin.LocksRequest{Limit: 1})
+		wantStatus(t, "locks", err, nil)
+		var hours []string
+		for _, c := range locks.Locks[0].Contenders {
+			hours = append(hours, fmt.Sprint(map[bool]string{true: ">"}[c.Older], int(c.Age.AsDuration().Hours())))
+		}
+		if got := strings.Join(hours, " "); got != want {
+			t.Errorf("%s: the ages are %s hours, want %s", steps, got, want)
+		}
+	}
+}
+
 // The lock always has a holder, but changes hands while the leased keys are scanned.
 func TestActivity_ListsTheHolderOfALockThatChangesHands(t *testing.T) {
 	for name, requeue := range map[string]bool{"the first holder leaves": false, "the first holder queues again": true} {

@@ -46,7 +46,7 @@ type Contender struct {
 	activity.Client
 	Lease     string `json:"lease"`
 	Remaining int64  `json:"remaining_seconds"` // of the lease; -1: unknown
-	Age       int64  `json:"age_seconds"`       // since it asked for the lock; -1: unknown
+	Age       int64  `json:"age_seconds"`       // how long it has held or waited; -1: unknown
 	Older     bool   `json:"older"`             // than Age: a compaction has removed the time
 	Revision  int64  `json:"create_revision"`
 	Value     string `json:"value"`

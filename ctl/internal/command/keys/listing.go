@@ -26,8 +26,8 @@ func locksCommand() *cli.Command {
 		Description: `Lists those of cleatctl and etcdctl, of the Lock and Election APIs, and of the Go
 client's package concurrency. It is for administrators.
 
-Waiters follow their holder, in order. AGE is the time since the client asked for the
-lock, and EXPIRES what remains of its lease. "cleatctl lease revoke LEASE" frees a lock.
+Waiters follow their holder, in order. AGE is how long the client has held the lock or
+waited, and EXPIRES what remains of its lease. "cleatctl lease revoke LEASE" frees a lock.
 
 Examples:
   cleatctl locks
