@@ -204,6 +204,7 @@ func TestEdit_ReviewShowsTheConflictingValue(t *testing.T) {
 	m := startMember(t, "one")
 	m.put("/a", "first")
 	b := m.open("--write")
+	b.resize(390, 700)
 	b.visit("edit?prefix=/")
 	b.enter(".editor", "keys:\n  a: mine\n")
 	b.click("Review changes")
@@ -211,8 +212,12 @@ func TestEdit_ReviewShowsTheConflictingValue(t *testing.T) {
 	m.run("put /a theirs", "put /b theirs")
 	b.click("Apply")
 	b.sees("[role=alert]", "nothing was written")
-	b.click("Review changes")
-	b.sees("pre", "- theirs", "+ mine")
+	review := b.locate("Review changes")
+	for range 2 { // a second tap must not reach the button that the first has brought up
+		b.tap(review)
+		b.sees("pre", "- theirs", "+ mine")
+	}
+	m.holds("/", "/a=theirs /b=theirs")
 	b.click("Overwrite their changes")
 	b.sees("[role=status]", "Wrote 1 key")
 	m.holds("/", "/a=mine /b=theirs")
