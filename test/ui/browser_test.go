@@ -161,7 +161,8 @@ func (b *browser) click(text string) {
 // choose clicks a button of the open dialog, and returns when the page has handled that.
 func (b *browser) choose(text string) {
 	b.t.Helper()
-	b.until(`[...document.querySelectorAll("dialog:modal button")].some(e => e.textContent === %s && (window.chosen = e, !e.click()))`, text)
+	b.until(`[...document.querySelectorAll("dialog:modal button")].some(e =>
+		e.textContent === %s && (window.chosen = e, !e.click()))`, text)
 	b.until(`!chosen.isConnected`)
 }
 
@@ -173,7 +174,8 @@ func (b *browser) locate(text string) point {
 	b.t.Helper()
 	b.until(`[...document.querySelectorAll("button")].some(e => e.textContent === %s &&
 		(e.scrollIntoView({block: "nearest"}), window.located = e.getBoundingClientRect()))`, text)
-	return point{b.evaluate(`located.x + located.width / 2`).(float64), b.evaluate(`located.y + located.height / 2`).(float64)}
+	x, y := b.evaluate(`located.x + located.width / 2`), b.evaluate(`located.y + located.height / 2`)
+	return point{x.(float64), y.(float64)}
 }
 
 func (b *browser) evaluate(expression string) any {
@@ -218,7 +220,8 @@ func (b *browser) paste(text string) {
 	b.t.Helper()
 	b.until(`(clipboardData => {
 		clipboardData.setData("text/plain", %s);
-		document.querySelector(".editor").shadowRoot.activeElement.dispatchEvent(new ClipboardEvent("paste", {clipboardData}));
+		document.querySelector(".editor").shadowRoot.activeElement
+			.dispatchEvent(new ClipboardEvent("paste", {clipboardData}));
 		return true;
 	})(new DataTransfer())`, text)
 }

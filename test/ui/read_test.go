@@ -67,7 +67,8 @@ func TestOverview_ShowsNothingStaleAsCurrent(t *testing.T) {
 	m.member.Signal(t, syscall.SIGKILL)
 	b.sees("[role=alert]", "get the status: the member is not running")
 	b.sees("main", "Not current")
-	b.until(`!/No problems found|Problems|Members reachable|--cacert|transport/.test(document.querySelector("main").innerText)`)
+	b.until(`!/No problems found|Problems|Members reachable|--cacert|transport/
+		.test(document.querySelector("main").innerText)`)
 	b.sees(".card:not(.failed *) .finding", "not running")
 
 	m.member.Start(t)

@@ -9,7 +9,9 @@ import (
 )
 
 func TestLocate_DoesNotGuessAnUnknownZone(t *testing.T) {
-	c := Cluster{Locate: func(context.Context, string, *time.Location) (Moment, error) { return Moment{Revision: 7}, nil }}
+	c := Cluster{Locate: func(context.Context, string, *time.Location) (Moment, error) {
+		return Moment{Revision: 7}, nil
+	}}
 	for _, zone := range []string{"", "Etc/Unknown"} {
 		if _, err := c.locate(t.Context(), "14:00", zone); err == nil {
 			t.Errorf("a time in the zone %q was accepted", zone)

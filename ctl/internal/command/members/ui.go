@@ -125,10 +125,12 @@ func explainDisconnection(ctx context.Context, config ui.Config, socket string) 
 				return connect.ExplainSocket(socket, err).Error()
 			}
 		}
-		return fmt.Sprintf("no member responds at %s: cleatctl status with the same connection shows why", config.Address)
+		return fmt.Sprintf("no member responds at %s: cleatctl status with the same connection shows why",
+			config.Address)
 	}
 	if isLost(config.Other) {
-		return fmt.Sprintf("no member of context %s responds: cleatctl status --context %[1]s shows why", config.Other.Name)
+		return fmt.Sprintf("no member of context %s responds: cleatctl status --context %[1]s shows why",
+			config.Other.Name)
 	}
 	return ""
 }
