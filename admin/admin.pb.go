@@ -4936,7 +4936,10 @@ type Raft struct {
 	// cluster had at its admission.
 	CatchingUp bool `protobuf:"varint,11,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
 	// incomplete is true if its log lacks that data too, so that it cannot be recovered.
-	Incomplete    bool `protobuf:"varint,12,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	Incomplete bool `protobuf:"varint,12,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	// far_behind is true while the member takes no clients from the network, because it
+	// needs too long to apply what its leader has committed.
+	FarBehind     bool `protobuf:"varint,13,opt,name=far_behind,json=farBehind,proto3" json:"far_behind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5051,6 +5054,13 @@ func (x *Raft) GetCatchingUp() bool {
 func (x *Raft) GetIncomplete() bool {
 	if x != nil {
 		return x.Incomplete
+	}
+	return false
+}
+
+func (x *Raft) GetFarBehind() bool {
+	if x != nil {
+		return x.FarBehind
 	}
 	return false
 }
@@ -7995,7 +8005,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"not_before\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tnotBefore\x12\x16\n" +
 	"\x06serial\x18\x04 \x01(\tR\x06serial\x12\x1a\n" +
-	"\bimported\x18\x05 \x01(\bR\bimported\"\xfe\x02\n" +
+	"\bimported\x18\x05 \x01(\bR\bimported\"\x9d\x03\n" +
 	"\x04Raft\x12\x16\n" +
 	"\x06leader\x18\x01 \x01(\x06R\x06leader\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x18\n" +
@@ -8014,7 +8024,9 @@ const file_admin_proto_rawDesc = "" +
 	"catchingUp\x12\x1e\n" +
 	"\n" +
 	"incomplete\x18\f \x01(\bR\n" +
-	"incomplete\":\n" +
+	"incomplete\x12\x1d\n" +
+	"\n" +
+	"far_behind\x18\r \x01(\bR\tfarBehind\":\n" +
 	"\tLagReport\x12-\n" +
 	"\amembers\x18\x01 \x03(\v2\x13.cleat.admin.v1.LagR\amembers\"}\n" +
 	"\x03Lag\x12\x16\n" +

@@ -7,6 +7,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -14,7 +15,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
@@ -31,8 +31,8 @@ func startOnNetwork(t *testing.T, initial Standing) (*testServer, string, *tls.C
 	return s, startTLS(t, s, ours.serverConfig(t)), ours.clientConfig(ours.issue(t, "alice", time.Now().Add(time.Hour)))
 }
 
-// firstFrame returns what a new gRPC connection gets first.
-func firstFrame(t *testing.T, address string, config *tls.Config) http2.Frame {
+// awaitServer returns nil if the server speaks on a new gRPC connection.
+func awaitServer(t *testing.T, address string, config *tls.Config) error {
 	t.Helper()
 	config = config.Clone()
 	config.NextProtos = []string{"h2"}
@@ -42,23 +42,19 @@ func firstFrame(t *testing.T, address string, config *tls.Config) http2.Frame {
 	}
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(testprocess.Timeout))
-	frame, err := http2.NewFramer(nil, conn).ReadFrame()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return frame
+	_, err = conn.Read(make([]byte, 1))
+	return err
 }
 
 func TestStanding_RefusesGRPCConnectionsAtTheHandshake(t *testing.T) {
-	for standing, why := range map[Standing]string{Behind: "far behind", Superseded: "recovered as a new cluster"} {
+	for _, standing := range []Standing{Behind, Superseded} {
 		s, address, config := startOnNetwork(t, standing)
-		frame := firstFrame(t, address, config)
-		if refusal, ok := frame.(*http2.GoAwayFrame); !ok || !strings.Contains(string(refusal.DebugData()), why) {
-			t.Errorf("%s: the first frame is %v", why, frame)
+		if err := awaitServer(t, address, config); !errors.Is(err, io.EOF) {
+			t.Errorf("standing %d: %v", standing, err)
 		}
 		s.SetStanding(Serving)
-		if frame := firstFrame(t, address, config); frame.Header().Type != http2.FrameSettings {
-			t.Errorf("no longer %s: the first frame is %v", why, frame)
+		if err := awaitServer(t, address, config); err != nil {
+			t.Errorf("after standing %d: %v", standing, err)
 		}
 	}
 }
@@ -122,6 +118,7 @@ func TestStanding_RefusesJSONAndServesProbesAndTheSocket(t *testing.T) {
 	s.SetStanding(Behind)
 	expect("/v3/kv/put", http.StatusServiceUnavailable, `"code":14`)
 	expect("/v3/kv/range", http.StatusServiceUnavailable, "far behind")
+	expect("/v3/cluster/member/list", http.StatusServiceUnavailable, "far behind") // cleatctl prints this
 	expect("/health", http.StatusServiceUnavailable, "far behind")
 	expect("/readyz", http.StatusServiceUnavailable, "far behind")
 	expect("/livez", http.StatusOK, "ok")

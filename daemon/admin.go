@@ -50,6 +50,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 			s.Voters = int64(m.Config().Voters)
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Status()
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.ReloadFailure()
+			s.Raft.FarBehind = m.isFarBehind()
 			s.Trust, s.Notices = m.port.Digest(), m.notices()
 			s.UnrestrictedNetwork = m.isNetworkUnrestricted(s.Raft)
 			if !s.Raft.CatchingUp { // an empty state has format 1
@@ -95,7 +96,6 @@ func (m *member) notices() []*admin.Notice {
 		m.addressNotices.list(),
 		m.salvageNotices(),
 		m.loadingNotices(),
-		m.standingNotices(),
 		m.guard.FollowNotices(),
 		m.backups.Notices(),
 		m.clientNotices(),

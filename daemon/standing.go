@@ -5,7 +5,6 @@ package daemon
 import (
 	"context"
 
-	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api"
 )
 
@@ -46,13 +45,8 @@ func (m *member) followStanding(run context.Context) {
 	})
 }
 
-func (m *member) standingNotices() []*admin.Notice {
-	if server := m.activity.server.Load(); server == nil || server.Standing() != api.Behind {
-		return nil
-	}
-	return []*admin.Notice{{
-		Check:  "lag",
-		What:   "it is far behind the leader, and takes no clients from the network until it has caught up",
-		Advice: "wait; if that lasts, run cleatctl doctor on its machine",
-	}}
+// isFarBehind may be called before the member serves clients.
+func (m *member) isFarBehind() bool {
+	server := m.activity.server.Load()
+	return server != nil && server.Standing() == api.Behind
 }

@@ -7,8 +7,6 @@ package daemon
 import (
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -42,8 +40,8 @@ func TestStanding_AMemberThatIsFarBehindTakesNoClientsUntilItHasCaughtUp(t *test
 		return nil
 	})
 	stalled.awaitStatus(func(s *admin.StatusResponse) error {
-		if !slices.ContainsFunc(s.Notices, func(n *admin.Notice) bool { return strings.Contains(n.What, "takes no clients") }) {
-			return fmt.Errorf("its notices are %v", s.Notices)
+		if !s.Raft.FarBehind {
+			return errors.New("it is not far behind")
 		}
 		return nil
 	})

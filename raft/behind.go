@@ -24,7 +24,8 @@ import (
 //   - A member that has started, had no leader, or was behind must get there in a third of that
 //     time. So it does not alternate between the two results.
 //
-// If the leader gives no index, nothing is known, and the last result stands.
+// If the leader gives no index, nothing is known, and the last result stands. A member that
+// has had no result for a third of the timeout since its start counts as behind.
 
 // checksPerTimeout is how often a member that keeps up checks that, in the timeout of a request.
 const checksPerTimeout = 7
@@ -33,10 +34,15 @@ const checksPerTimeout = 7
 // requests with the given timeout fail. A leader is not, and neither is a member that has had no
 // leader for a third of the timeout. It returns when ctx is done or the member stops.
 func (n *Node) WatchBehind(ctx context.Context, timeout time.Duration, report func(behind bool)) {
-	near := timeout / 3
+	near, began, hasResult := timeout/3, time.Now(), false
 	for limit := near; ctx.Err() == nil && n.checkRunning() == nil; {
 		pause := n.config.ElectionTimeout / 10
-		switch result := n.reads.measureDistance(ctx, near, limit); {
+		result := n.reads.measureDistance(ctx, near, limit)
+		if result == unknownDistance && !hasResult && time.Since(began) > near {
+			result = isBehind
+		}
+		hasResult = hasResult || result != unknownDistance
+		switch {
 		case ctx.Err() != nil:
 		case result == keepsUp:
 			report(false)

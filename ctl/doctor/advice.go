@@ -235,13 +235,16 @@ func (f *Findings) lag(s *admin.StatusResponse, name string, own *admin.StatusRe
 	} else if lacks := lag.GetLogBytes(); lacks > 0 {
 		state = ": it lacks " + humanize.Bytes(uint64(lacks)) + " of the log"
 	}
+	if own.GetRaft().GetFarBehind() {
+		state += "; it takes no clients meanwhile"
+	}
 	switch entries := cluster.Lag(s, own); {
 	case own.GetSpace().GetStalled(): // its disk is reported
 	case lag.GetLosing():
 		f.add(Fault, "lag", "its link or its disk is too slow for the writes, or the leader cannot connect to it: "+
 			"see the leader's log, and run cleatctl doctor on its machine",
 			"%s does not gain on the leader%s", name, state)
-	case lag != nil:
+	case lag != nil || own.GetRaft().GetFarBehind():
 		f.add(Warning, "lag", "wait for it before you stop another member", "%s is catching up%s", name, state)
 	case entries > maxLag:
 		f.add(Warning, "lag",

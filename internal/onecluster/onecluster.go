@@ -23,6 +23,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -30,10 +31,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
 
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/rpcerror"
+	"github.com/cleatd/cleat/internal/servercheck"
 )
 
 // The file in the bundle is a cache. It has the ID of the client's cluster, or unknown, and
@@ -169,22 +170,27 @@ func (g *Guard) askAll(ctx context.Context) (writable map[string][]string, leade
 }
 
 // ask returns "" if no member responds. A member checks for a leader before it checks
-// permissions, so a refusal shows that it has one.
+// permissions, so a refusal shows that it has one. One that takes no clients closes the
+// connection after the handshake, and counts as having none.
 func (g *Guard) ask(ctx context.Context, endpoint string) (cluster string, hasLeader bool) {
-	options := append(slices.Clone(g.options), grpc.WithTransportCredentials(credentials.NewTLS(g.bundle.TLS())))
+	var shown atomic.Pointer[x509.Certificate]
+	security := servercheck.Credentials(credentials.NewTLS(g.bundle.TLS()), func(leaf *x509.Certificate) error {
+		shown.Store(leaf)
+		return nil
+	})
+	options := append(slices.Clone(g.options), grpc.WithTransportCredentials(security))
 	conn, err := grpc.NewClient("passthrough:///"+strings.TrimPrefix(endpoint, "https://"), options...)
 	if err != nil {
 		return "", false
 	}
 	defer conn.Close()
-	var member peer.Peer
 	ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
-	_, err = pb.NewClusterClient(conn).MemberList(ctx, new(pb.MemberListRequest), grpc.Peer(&member))
-	info, connected := member.AuthInfo.(credentials.TLSInfo)
-	if !connected || ctx.Err() != nil {
+	_, err = pb.NewClusterClient(conn).MemberList(ctx, new(pb.MemberListRequest))
+	leaf := shown.Load()
+	if leaf == nil || ctx.Err() != nil {
 		return "", false
 	}
-	return clusterOf(info.State.PeerCertificates[0]), !rpcerror.Unserved(err)
+	return clusterOf(leaf), !rpcerror.Unserved(err)
 }
 
 // clusterOf reads spiffe://CLUSTER/member/ID. It returns "" for a proxy.

@@ -12,9 +12,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/net/http2"
-	"google.golang.org/grpc/status"
-
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/internal/certificate"
@@ -122,15 +119,10 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 }
 
 // acceptGRPC gives a connection to the gRPC server, unless the member takes no clients.
-//
-// A client regards a connection as ready when it gets the server's SETTINGS. So the refusal
-// is a GOAWAY in their place. Its debug data has the reason, which cleatctl prints.
+// A client regards a connection as ready only when the server has spoken, so a refusal is silent.
 func (g *Group) acceptGRPC(c *admission.Conn, raw net.Conn) {
-	if err := g.config.AwaitRefusal(g.all); err != nil {
-		_ = c.SetWriteDeadline(time.Now().Add(time.Second)) // if this fails, so does the write
-		why := []byte(status.Convert(err).Message())
-		_ = http2.NewFramer(c.Conn, nil).WriteGoAway(0, http2.ErrCodeRefusedStream, why) // the close says enough
-		_ = c.Close()
+	if g.config.AwaitRefusal(g.all) != nil {
+		_ = c.Close() // nothing was sent
 		return
 	}
 	g.config.NetworkGRPC.HandOff(c)

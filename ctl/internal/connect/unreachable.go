@@ -3,11 +3,14 @@
 package connect
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/url"
@@ -16,7 +19,6 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
-	"golang.org/x/net/http2"
 
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/ctl/internal/failure"
@@ -83,14 +85,38 @@ func (d Dialer) probeEndpoint(c *cli.Context, endpoint string, otherwise error) 
 	// With TLS 1.3 the member's verdict on our certificate comes after the
 	// handshake; grpc servers speak first.
 	_ = secure.SetReadDeadline(time.Now().Add(c.Duration("dial-timeout")))
-	first, err := http2.NewFramer(nil, secure).ReadFrame()
-	if err != nil {
+	switch _, err := secure.Read(make([]byte, 1)); {
+	case errors.Is(err, io.EOF):
+		return cmp.Or(d.askRefusal(ctx, endpoint), err)
+	case err != nil:
 		return d.explainTLS(err)
 	}
-	if refusal, refuses := first.(*http2.GoAwayFrame); refuses && len(refusal.DebugData()) > 0 {
-		return errors.New(string(refusal.DebugData()))
-	}
 	return otherwise
+}
+
+// askRefusal returns why a member takes no clients, or nil. It closes gRPC connections
+// without a word then, but tells a client of JSON.
+func (d Dialer) askRefusal(ctx context.Context, endpoint string) error {
+	d.Endpoints = []string{endpoint}
+	web, address, err := d.HTTPClient()
+	if err != nil {
+		return nil
+	}
+	defer web.CloseIdleConnections()
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, address+"/v3/cluster/member/list", nil)
+	if err != nil {
+		return nil
+	}
+	response, err := web.Do(request)
+	if err != nil {
+		return nil
+	}
+	defer response.Body.Close()
+	var refusal struct{ Message string }
+	if response.StatusCode != http.StatusServiceUnavailable || json.NewDecoder(response.Body).Decode(&refusal) != nil {
+		return nil
+	}
+	return errors.New(refusal.Message)
 }
 
 func dialAddress(endpoint string) (network, address string) {

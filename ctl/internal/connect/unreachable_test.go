@@ -13,14 +13,14 @@ import (
 	"io/fs"
 	"math/big"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
-	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
@@ -143,20 +143,15 @@ func TestTLS_HandshakeErrorsSayWhatToDo(t *testing.T) {
 func TestTLS_AMemberThatTakesNoClientsSaysWhy(t *testing.T) {
 	const why = "cleat: this member is far behind its leader"
 	files := bundleOf(t, net.IPv4(127, 0, 0, 1))
-	listener, err := tls.Listen("tcp", "127.0.0.1:0", serverConfig(t, files))
-	if err != nil {
-		t.Fatal(err)
-	}
-	var serving sync.WaitGroup
-	defer serving.Wait()
-	defer listener.Close()
-	serving.Go(func() {
-		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
-			_ = http2.NewFramer(conn, nil).WriteGoAway(0, http2.ErrCodeRefusedStream, []byte(why))
-			_ = conn.Close()
-		}
-	})
-	code, _, stderr := ctltest.Run(t, "--endpoints="+listener.Addr().String(), "--cacert="+files.ca, "--cert="+files.cert, "--key="+files.key,
+	member := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, `{"code":14, "message":"`+why+`"}`, http.StatusServiceUnavailable)
+	}))
+	member.TLS = serverConfig(t, files)
+	member.TLS.NextProtos = []string{"h2", "http/1.1"}
+	member.Config.TLSNextProto = map[string]func(*http.Server, *tls.Conn, http.Handler){"h2": func(*http.Server, *tls.Conn, http.Handler) {}}
+	member.StartTLS()
+	defer member.Close()
+	code, _, stderr := ctltest.Run(t, "--endpoints="+member.URL, "--cacert="+files.ca, "--cert="+files.cert, "--key="+files.key,
 		"get", "k", "--dial-timeout=2s")
 	if code != failure.ExitFailed || !strings.Contains(stderr, why) {
 		t.Fatalf("exit code %d: %s", code, stderr)

@@ -375,6 +375,8 @@ func indirectHealth(ctx context.Context, m *connect.IndirectMember, c *cli.Conte
 		return verdict.failed(errors.New("it has not replayed its log since a crash"))
 	case own.GetSpace().GetStalled():
 		return verdict.failed(errors.New("it does not replicate, because its disk is full"))
+	case own.GetRaft().GetFarBehind():
+		return verdict.failed(errors.New("it is far behind its leader, and takes no clients"))
 	case !own.GetSpace().GetOk():
 		return verdict.failed(fmt.Errorf("%s%s ", activeAlarms, pb.AlarmType_NOSPACE))
 	}
@@ -402,6 +404,8 @@ func indirectStatus(m *connect.IndirectMember, local *pb.StatusResponse) (*pb.St
 		s.Errors = append(s.Errors, "cleat: this member has joined and has not caught up yet")
 	} else if r.GetReplaying() {
 		s.Errors = append(s.Errors, "cleat: this member has not replayed its log since a crash")
+	} else if r.GetFarBehind() {
+		s.Errors = append(s.Errors, "cleat: this member is far behind its leader, and takes no clients")
 	}
 	for _, a := range own.GetAlarms() {
 		s.Errors = append(s.Errors, (&pb.AlarmMember{MemberID: a.GetMember(), Alarm: pb.AlarmType(pb.AlarmType_value[a.GetType()])}).String())
