@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/agent/proxy"
+	"github.com/cleatd/cleat/api/jsonapi"
 	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/internal/handoff"
 )
@@ -29,6 +30,7 @@ type Options struct {
 	Registry *prometheus.Registry          // for the agent's metrics
 	Loopback func() string                 // the user of the cluster as which callers over TCP act; "": none
 	Memory   int64                         // bytes that the process may use; 0: 1 GiB
+	Version  string                        // of this program
 	Logger   *slog.Logger
 
 	CacheBytes int // limits each cache of events or ranges; 0: a share of Memory
@@ -42,6 +44,7 @@ type Agent struct {
 	admin   *adminService
 	refuser *grpc.Server
 	http    *http.Server
+	json    *jsonapi.Server
 	probes  *http.Server // of metrics listeners
 
 	loopback       func() string
@@ -81,11 +84,15 @@ func Open(o Options) (*Agent, error) {
 	}
 	a.budget.SetCacheBytes(o.CacheBytes)
 	a.lifetime, a.stop = context.WithCancel(context.Background())
+	a.json, err = jsonapi.New(func() int64 { return proxy.MaxJSONBytes })
+	if err != nil {
+		return nil, err
+	}
 	a.admin, err = newAdminService(o.Register)
 	if err != nil {
 		return nil, err
 	}
-	a.refuser, a.http, a.probes = newRefuser(), a.newHTTPServer(o.Registry), a.newProbeServer(o.Registry)
+	a.refuser, a.http, a.probes = newRefuser(), a.newHTTPServer(o.Registry, o.Version), a.newProbeServer(o.Registry)
 	opening := accept.NewHandshakes()
 	context.AfterFunc(a.lifetime, opening.Abort)
 	a.tasks.Go(func() { _ = a.refuser.Serve(opening.Listener(a.refused)) }) // it returns when the agent is closed
@@ -105,6 +112,7 @@ func (a *Agent) Close(ctx context.Context) {
 	a.stop()
 	var draining sync.WaitGroup
 	draining.Go(func() { _ = a.http.Shutdown(ctx); _ = a.http.Close() }) // what is left when ctx is done is abandoned
+	draining.Go(func() { a.json.Close(ctx) })
 	draining.Go(a.refuser.Stop)
 	draining.Go(func() { _ = a.probes.Close() }) // a scraper comes again
 	a.mu.Lock()

@@ -144,10 +144,8 @@ func dialMember(ctx context.Context, endpoint string, config *tls.Config, t turn
 	conn := tls.Client(raw, config)
 	err = conn.HandshakeContext(ctx)
 	first := make([]byte, 1)
-	if err == nil && config.NextProtos[0] == "h2" {
+	if err == nil {
 		err = readFirst(ctx, conn, first)
-	} else {
-		first = nil
 	}
 	if err != nil {
 		t.next()
@@ -180,8 +178,8 @@ func clusterAt(ctx context.Context, address string) (string, error) {
 	return memberOf(conn.(*tls.Conn)).Cluster, nil
 }
 
-func protocol(b *client.Bundle, name string) *tls.Config {
+func grpcTLS(b *client.Bundle) *tls.Config {
 	config := b.TLS()
-	config.NextProtos = append([]string{name}, config.NextProtos...)
+	config.NextProtos = append([]string{"h2"}, config.NextProtos...)
 	return config
 }

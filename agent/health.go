@@ -7,64 +7,132 @@ import (
 	"errors"
 	"net"
 	"slices"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
+// The agent checks its member by asking for the member list, which needs a quorum. It does so
+// at intervals, and at once when a client's request stalls. If the response is late, it asks
+// the other members too:
+//
+//	the member responds after all                            stay
+//	another has a quorum, and then the member has one too    stay: that was an election
+//	another has a quorum, and the member has none            leave
+//	none has a quorum                                        stay, and report it
+//
+// Leaving fails the writes in flight, so it needs this evidence. Without any quorum the agent
+// stays, because its member still serves the requests that need none.
+
 const (
-	// checkInterval is how often an agent asks for the member list. The request
-	// needs a quorum, so it also shows whether the member is part of one.
-	checkInterval = 10 * time.Second
-	checkTimeout  = 5 * time.Second
-	// stallTimeout is checkTimeout when leases wait for their renewal.
-	stallTimeout = time.Second
+	// checkInterval is the longest time between two checks, and checkPause the shortest.
+	checkInterval, checkPause = 10 * time.Second, 250 * time.Millisecond
+	// askInterval is how often a member that reports no quorum is asked again.
+	askInterval = 100 * time.Millisecond
+	// probeTimeout limits a health check over HTTP.
+	probeTimeout = 3 * time.Second
 	// For avoidTime, a member without a quorum is dialed only if no other has responded
 	// within avoidDelay. It may have recovered, and be the only one in reach.
 	avoidTime, avoidDelay = time.Minute, 2 * time.Second
 )
 
-// followCluster keeps the members' addresses current, and leaves a member that has lost
-// the others.
+// patience has the timeouts of a check.
+type patience struct {
+	prompt time.Duration // until the other members are asked
+	grace  time.Duration // for the member to confirm a quorum that another one has
+	check  time.Duration // for all of it; an election takes less
+}
+
+// With stallTimeout of the proxy, the agent leaves a member after 2 seconds. Patroni gives a
+// request 3.3 seconds by default.
+var defaultPatience = patience{prompt: 500 * time.Millisecond, grace: time.Second, check: 5 * time.Second}
+
+// followCluster keeps the members' addresses current, and leaves a member that hangs or has
+// lost the others.
 func (i *identity) followCluster(ctx context.Context) {
 	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
-	for timeout := checkTimeout; ; {
-		i.checkMember(ctx, timeout)
+	for {
+		i.checkMember(ctx)
+		if backoff.Sleep(ctx, checkPause) != nil {
+			return
+		}
+		if i.lacksQuorum.Load() {
+			continue
+		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			timeout = checkTimeout
 		case <-i.stalled:
-			timeout = stallTimeout
 		}
 	}
 }
 
-func (i *identity) checkMember(ctx context.Context, timeout time.Duration) {
-	list, err := memberList(ctx, router{i.upstream, i.agent.admin}, timeout)
-	_, connected := i.upstream.current()
+func (i *identity) checkMember(ctx context.Context) {
+	asking, stop := context.WithTimeout(ctx, i.patience.check)
+	defer stop()
+	var survey sync.WaitGroup
+	var better string // an endpoint with a quorum
+	var here *link
+	survey.Go(func() {
+		if backoff.Sleep(asking, i.patience.prompt) != nil {
+			return
+		}
+		var hopeless bool
+		here, better, hopeless = i.upstream.survey(asking, i.patience.grace)
+		if hopeless {
+			stop()
+		}
+	})
+	list, err := awaitQuorum(asking, router{member: i.upstream})
+	stop()
+	survey.Wait()
 	switch {
 	case err == nil:
 		i.noteMembers(list)
-	case hasQuorum(err):
-	case i.upstream.leave(ctx):
-		i.agent.log.Warn("left a member without a quorum", "user", i.user, "cause", err)
-	case connected:
-		i.checksWithoutQuorum.Add(1)
+	case hasQuorum(err) || ctx.Err() != nil:
+	case better != "":
+		left, _ := i.upstream.current()
+		i.agent.log.Warn("leaving a member that hangs or has no quorum", "user", i.user, "member", left.Name)
+		i.upstream.leave(here, better)
+	default:
+		_, connected := i.upstream.current()
+		i.lacksQuorum.Store(connected)
 		return
 	}
-	i.checksWithoutQuorum.Store(0)
+	i.lacksQuorum.Store(false)
 }
 
-// lacksQuorum reports whether the last checks have found no member with a quorum. One check is
-// not enough, because it may fall into an election.
-func (i *identity) lacksQuorum() bool { return i.checksWithoutQuorum.Load() >= 2 }
+// probe returns why requests of one of these users fail now, or "".
+func (a *Agent) probe(ctx context.Context, users []string, linearizable bool) (problem string) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	for _, user := range users {
+		i := a.identity(user)
+		if i == nil {
+			return "NO MEMBER REACHED"
+		}
+		member, err := i.upstream.awaitMember(ctx)
+		if err != nil {
+			return "NO MEMBER REACHED"
+		}
+		_, err = pb.NewClusterClient(member).MemberList(ctx, &pb.MemberListRequest{Linearizable: linearizable})
+		if !hasQuorum(err) {
+			i.stall()
+			return "NO QUORUM"
+		}
+	}
+	return ""
+}
 
 // stall has followCluster check the member now.
 func (i *identity) stall() {
@@ -74,16 +142,21 @@ func (i *identity) stall() {
 	}
 }
 
-func memberList(ctx context.Context, member grpc.ClientConnInterface, timeout time.Duration) ([]*pb.Member, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	list, err := pb.NewClusterClient(member).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
-	return list.GetMembers(), err
+// awaitQuorum asks for the member list until the member has a quorum, or ctx is done.
+func awaitQuorum(ctx context.Context, member grpc.ClientConnInterface) ([]*pb.Member, error) {
+	for {
+		list, err := pb.NewClusterClient(member).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+		if hasQuorum(err) || backoff.Sleep(ctx, askInterval) != nil {
+			return list.GetMembers(), err
+		}
+	}
 }
 
-// hasQuorum infers from memberList's error whether the member has a quorum. A refusal
-// implies that it does.
-func hasQuorum(err error) bool { return !rpcerror.Unserved(err) }
+// hasQuorum infers from the error of a linearizable request whether the member has a quorum.
+// A refusal implies that it does.
+func hasQuorum(err error) bool {
+	return !rpcerror.Unserved(err) && status.Code(err) != codes.Canceled
+}
 
 func (i *identity) noteMembers(list []*pb.Member) {
 	var urls []string
@@ -96,43 +169,61 @@ func (i *identity) noteMembers(list []*pb.Member) {
 	i.agent.noteCluster(i.upstream)
 }
 
-// leave switches to another member if one has a quorum. Otherwise it stays, because this
-// member still serves requests that need no quorum.
-func (u *upstream) leave(ctx context.Context) bool {
-	here := u.currentLink()
+// survey returns the current link, and an endpoint at which another member has a quorum, or "".
+// The link is hopeless if its member then confirms no quorum within grace. That is asked over
+// a new connection, because the link may only be busy with large responses.
+func (u *upstream) survey(ctx context.Context, grace time.Duration) (here *link, better string, hopeless bool) {
+	here, err := u.awaitMember(ctx)
+	if err != nil {
+		return nil, "", false // the link is dialing all members already
+	}
 	u.mu.Lock()
 	endpoint, member := here.endpoint, here.member.ID
 	u.mu.Unlock()
-	if endpoint == "" {
-		return false // it was never connected
+	better = u.firstWithQuorum(ctx, member)
+	if better == "" {
+		return here, "", false
 	}
-	others := slices.DeleteFunc(slices.Clone(u.bundle.Endpoints()), func(e string) bool { return e == endpoint })
-	for _, other := range append(others, endpoint) { // which may be a load balancer
-		if !u.quorumAt(ctx, other, member) {
-			continue
-		}
-		u.mu.Lock()
-		u.avoided[endpoint] = time.Now().Add(avoidTime)
-		delete(u.avoided, other)
-		u.mu.Unlock()
-		if u.replace() == nil {
-			u.drop(here) // its requests would wait, and watches see nothing new
-			return true
-		}
+	confirming, cancel := context.WithTimeout(ctx, grace)
+	defer cancel()
+	hopeless = !u.quorumAt(confirming, endpoint, func(id string) bool { return id == member })
+	<-confirming.Done() // meanwhile the link may respond
+	if now, _ := u.current(); now.ID != member || ctx.Err() != nil {
+		return here, "", false // the link has moved, or the member had less than grace
 	}
-	return false
+	return here, better, hopeless
 }
 
-// quorumAt asks the member at an endpoint over a connection of its own. It returns false
-// if that is the member with the ID except.
-func (u *upstream) quorumAt(ctx context.Context, endpoint, except string) bool {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+// firstWithQuorum asks at all endpoints at once, so that none that hangs delays the others. That
+// of the excepted member is among them, because it may be a load balancer.
+func (u *upstream) firstWithQuorum(ctx context.Context, except string) (endpoint string) {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	conn, err := grpc.NewClient("passthrough:///cleat", grpc.WithTransportCredentials(insecure.NewCredentials()), // as in newUpstream
+	var asking sync.WaitGroup
+	var first sync.Once
+	for _, e := range u.bundle.Endpoints() {
+		asking.Go(func() {
+			if u.quorumAt(ctx, e, func(id string) bool { return id != except }) {
+				first.Do(func() { endpoint = e })
+				cancel()
+			}
+		})
+	}
+	asking.Wait()
+	return endpoint
+}
+
+// quorumAt waits for the quorum of the member at an endpoint, over a connection of its own.
+// It returns false for a member whose ID is not wanted.
+func (u *upstream) quorumAt(ctx context.Context, endpoint string, wanted func(id string) bool) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	conn, err := grpc.NewClient("passthrough:///cleat", grpc.WithTransportCredentials(insecure.NewCredentials()), // as in newLink
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-			won, err := dialNearest(ctx, []candidate{{endpoint: endpoint}}, protocol(u.bundle, "h2"), nil)
-			if err == nil && memberOf(won.tls).ID == except {
-				return nil, errors.Join(errors.New("the same member responds"), won.Close())
+			won, err := dialNearest(ctx, []candidate{{endpoint: endpoint}}, grpcTLS(u.bundle), nil)
+			if err == nil && !wanted(memberOf(won.tls).ID) {
+				cancel()
+				return nil, errors.Join(errors.New("the wrong member responds"), won.Close())
 			}
 			return won.Conn, err
 		}))
@@ -140,8 +231,19 @@ func (u *upstream) quorumAt(ctx context.Context, endpoint, except string) bool {
 		return false
 	}
 	defer conn.Close()
-	_, err = memberList(ctx, conn, checkTimeout)
-	return ctx.Err() == nil && hasQuorum(err)
+	_, err = awaitQuorum(ctx, conn)
+	return hasQuorum(err)
+}
+
+// leave closes a link, and avoids its endpoint from now on.
+func (u *upstream) leave(here *link, better string) {
+	u.mu.Lock()
+	u.avoided[here.endpoint] = time.Now().Add(avoidTime)
+	delete(u.avoided, better)
+	u.mu.Unlock()
+	if u.replace() == nil {
+		u.drop(here) // its requests would wait, and watches see nothing new
+	}
 }
 
 // candidates returns all endpoints. Those to avoid are delayed, unless no other is left.

@@ -3,19 +3,151 @@
 package agent
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/cleatd/cleat/internal/handoff"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
+
+// The patience of a check that is expected to leave, to find a quorum, or to find none.
+var (
+	toLeave    = patience{grace: time.Millisecond, check: testprocess.Timeout}
+	toStay     = patience{grace: testprocess.Timeout, check: testprocess.Timeout}
+	toFindNone = patience{grace: time.Millisecond, check: 200 * time.Millisecond}
+)
+
+func newIdentity(t *testing.T, u *upstream) *identity {
+	i := &identity{user: "alice", bundle: u.bundle, upstream: u, stalled: make(chan struct{}, 1)}
+	i.agent = &Agent{dir: t.TempDir(), log: slog.New(slog.DiscardHandler), identities: map[string]*identity{i.user: i}}
+	return i
+}
+
+// leaves runs one check, and reports whether it has closed the link.
+func (i *identity) leaves(ctx context.Context, p patience) bool {
+	before := i.upstream.currentLink()
+	i.patience = p
+	i.checkMember(ctx)
+	return i.upstream.currentLink() != before
+}
+
+// connectToOneOfTwo also gives the identity an endpoint that hangs, and one that is down.
+func connectToOneOfTwo(t *testing.T) (i *identity, here, other *fakeMember) {
+	t.Helper()
+	c := newFakeCluster(t)
+	members := []*fakeMember{c.startMember("0000000000000001"), c.startMember("0000000000000002")}
+	u := c.connect(hangingEndpoint(t), "https://"+testprocess.ClosedAddress(t), members[0].endpoint, members[1].endpoint)
+	testprocess.Eventually(t, "a request succeeds", func() error { return get(t, u) })
+	now, _ := u.current()
+	at := slices.IndexFunc(members, func(m *fakeMember) bool { return m.endpoint == "https://"+now.Address })
+	return newIdentity(t, u), members[at], members[1-at]
+}
+
+func (i *identity) awaitConnectionTo(t *testing.T, m *fakeMember) {
+	t.Helper()
+	testprocess.Eventually(t, "requests go to "+m.endpoint, func() error {
+		err := get(t, i.upstream)
+		if now, _ := i.upstream.current(); "https://"+now.Address != m.endpoint {
+			return fmt.Errorf("connected to %+v", now)
+		}
+		return err
+	})
+}
+
+func TestCheck_LeavesAMemberOnlyForABetterOne(t *testing.T) {
+	for name, fault := range map[string]func(*fakeMember) *atomic.Bool{
+		"no quorum": func(m *fakeMember) *atomic.Bool { return &m.alone },
+		"it hangs":  func(m *fakeMember) *atomic.Bool { return &m.hangs },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			i, here, other := connectToOneOfTwo(t)
+			fault(here).Store(true)
+			fault(other).Store(true)
+			if i.leaves(t.Context(), toFindNone) {
+				t.Error("left a member although no other has a quorum")
+			}
+			fault(other).Store(false)
+			if !i.leaves(t.Context(), toLeave) {
+				t.Fatal("stayed, although another member has a quorum")
+			}
+			i.awaitConnectionTo(t, other)
+		})
+	}
+}
+
+// After an election, one member has the new leader first. Leaving would fail writes in flight.
+func TestCheck_StaysThroughAnElection(t *testing.T) {
+	i, here, other := connectToOneOfTwo(t)
+	here.alone.Store(true)
+	asked := other.lists.Load()
+	left := make(chan bool, 1)
+	go func() { left <- i.leaves(t.Context(), toStay) }()
+	testprocess.Eventually(t, "the other member has confirmed its quorum", func() error {
+		if other.lists.Load() == asked {
+			return errors.New("it was not asked")
+		}
+		return nil
+	})
+	here.alone.Store(false)
+	if <-left {
+		t.Error("left a member that has a quorum again")
+	}
+}
+
+func TestCheck_ReturnsToAnAvoidedMemberIfNoOtherResponds(t *testing.T) {
+	c := newFakeCluster(t)
+	one := c.startMember("0000000000000001")
+	u := c.connect(one.endpoint, "https://"+testprocess.ClosedAddress(t))
+	i := newIdentity(t, u)
+	i.awaitConnectionTo(t, one)
+	u.leave(u.currentLink(), "")
+	u.mu.Lock()
+	u.avoided[one.endpoint] = time.Now().Add(time.Hour)
+	u.mu.Unlock()
+	i.awaitConnectionTo(t, one)
+}
+
+func TestCheck_StaysWhenItIsCanceled(t *testing.T) {
+	i, here, _ := connectToOneOfTwo(t)
+	here.alone.Store(true)
+	ctx, stop := context.WithCancel(t.Context())
+	stop()
+	if i.leaves(ctx, toLeave) || i.lacksQuorum.Load() {
+		t.Error("a canceled check has had an effect")
+	}
+}
+
+func TestFollowCluster_LeavesAMemberThatStalls(t *testing.T) {
+	i, here, other := connectToOneOfTwo(t)
+	here.hangs.Store(true)
+	i.patience = toLeave
+	ctx, stop := context.WithCancel(t.Context())
+	var following sync.WaitGroup
+	following.Go(func() { i.followCluster(ctx) })
+	defer following.Wait()
+	defer stop()
+	i.awaitConnectionTo(t, other)
+	here.hangs.Store(false)
+	other.hangs.Store(true)
+	i.stall()
+	i.awaitConnectionTo(t, here)
+}
 
 // A load balancer keeps its connections to a member that fails the health check.
 func TestUpstream_LeavesAMemberWithoutQuorumBehindALoadBalancer(t *testing.T) {
@@ -36,12 +168,13 @@ func TestUpstream_LeavesAMemberWithoutQuorumBehindALoadBalancer(t *testing.T) {
 	if err := get(t, u); err != nil {
 		t.Fatal(err)
 	}
-	if u.leave(t.Context()) {
+	i := newIdentity(t, u)
+	one.alone.Store(true)
+	if i.leaves(t.Context(), toFindNone) {
 		t.Error("left a member for the same one")
 	}
-	one.alone.Store(true)
 	healthy.Store(1)
-	if !u.leave(t.Context()) {
+	if !i.leaves(t.Context(), toLeave) {
 		t.Fatal("stayed at a member without a quorum")
 	}
 	testprocess.Eventually(t, "a request succeeds", func() error { return get(t, u) })
@@ -72,17 +205,24 @@ func TestUpstream_RefusesClustersThatEachWrite(t *testing.T) {
 	}
 }
 
-func TestIdentity_ReportsAClusterWithoutQuorum(t *testing.T) {
+func TestHealth_NeedsAQuorum(t *testing.T) {
 	c := newFakeCluster(t)
 	member := c.startMember("0000000000000001")
-	u := c.connect(member.endpoint)
-	a := &Agent{dir: t.TempDir(), log: slog.New(slog.DiscardHandler)}
-	i := &identity{agent: a, bundle: u.bundle, upstream: u}
-	for n, check := range []struct{ alone, reported bool }{{true, false}, {true, true}, {false, false}, {true, false}} {
-		member.alone.Store(check.alone)
-		i.checkMember(t.Context(), testprocess.Timeout)
-		if s := i.status(); !s.Connected || (s.Problem != "") != check.reported {
-			t.Errorf("after check %d: connected %v, problem %q", n+1, s.Connected, s.Problem)
+	i := newIdentity(t, c.connect(member.endpoint))
+	i.awaitConnectionTo(t, member)
+	probes := i.agent.newProbeServer(prometheus.NewRegistry()).Handler
+	for _, alone := range []bool{true, false, true} {
+		member.alone.Store(alone)
+		for path, healthy := range map[string]bool{"/health": !alone, "/readyz": !alone, "/livez": true, "/health?serializable=true": true} {
+			response := httptest.NewRecorder()
+			probes.ServeHTTP(response, httptest.NewRequest(http.MethodGet, path, nil))
+			if (response.Code == http.StatusOK) != healthy {
+				t.Errorf("alone %v: %s responds %d %s", alone, path, response.Code, response.Body)
+			}
+		}
+		i.leaves(t.Context(), map[bool]patience{true: toFindNone, false: toStay}[alone])
+		if s := i.status(); !s.Connected || (s.Problem != "") != alone {
+			t.Errorf("alone %v: connected %v, problem %q", alone, s.Connected, s.Problem)
 		}
 	}
 }

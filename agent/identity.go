@@ -5,7 +5,6 @@ package agent
 import (
 	"context"
 	"errors"
-	"net/http/httputil"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -25,12 +24,12 @@ type identity struct {
 	user     string
 	bundle   *client.Bundle
 	upstream *upstream
-	gateway  *httputil.ReverseProxy
 	renewal  atomic.Pointer[string] // why the last renewal has failed; nil: it has not
 	stalled  chan struct{}          // full while a check of the member is due
 	cached   prometheus.Counter     // reads that needed no member
 
-	checksWithoutQuorum atomic.Int64 // in a row, while connected
+	patience    patience
+	lacksQuorum atomic.Bool // the last check has found no member with a quorum
 
 	stop    context.CancelFunc
 	writers sync.WaitGroup // of the bundle's files; stop ends them
@@ -59,10 +58,9 @@ func (a *Agent) addIdentity(b *client.Bundle) (*identity, error) {
 		return nil, err
 	}
 	i := &identity{
-		agent: a, user: userOf(b), bundle: b, upstream: up, stalled: make(chan struct{}, 1),
+		agent: a, user: userOf(b), bundle: b, upstream: up, stalled: make(chan struct{}, 1), patience: defaultPatience,
 		cached: a.metrics.cached.WithLabelValues(userOf(b)), proxies: map[string]*service{},
 	}
-	i.gateway = i.newGateway()
 	ctx, stop := context.WithCancel(a.lifetime)
 	i.stop = stop
 	i.writers.Go(func() { _ = b.Keep(ctx, i.reportRenewal) }) // it returns nil
@@ -157,7 +155,7 @@ func (i *identity) status() UserStatus {
 	}
 	s.Member, s.Connected = i.upstream.current()
 	problem, typed := i.upstream.problem()
-	if problem == "" && i.lacksQuorum() {
+	if problem == "" && i.lacksQuorum.Load() {
 		problem, typed = "no member that the agent reaches has a quorum", reason.NotServing
 	}
 	s.Problem = problem

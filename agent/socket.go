@@ -31,7 +31,7 @@ const (
 	maxIdleConns = 256
 
 	// The memory of a connection. One with HTTP/1.1 also has a request in flight, and its
-	// own connection to a member.
+	// own gRPC connection to the proxy.
 	grpcConnBytes, httpConnBytes = 64 << 10, 256 << 10
 	maxHeaderBytes               = 64 << 10
 )
@@ -53,6 +53,7 @@ type conn struct {
 	net.Conn
 	replay net.Conn // begins with the bytes that were read already; set before a server gets the connection
 	caller *caller
+	json   *proxy.JSONConn // of an HTTP connection that is not refused; set like replay
 	open   context.Context // done after Close
 	once   sync.Once
 	closed func() // called once, by Close
@@ -207,6 +208,15 @@ func (a *Agent) handOff(c *conn, http2 bool) bool {
 		return false
 	}
 	context.AfterFunc(c.open, release)
+	if !http2 {
+		c.json, err = s.ConnectJSON(c, s.conns.Give)
+		if err != nil {
+			a.log.Warn("connection closed: cannot serve JSON", "cause", err)
+			_ = c.Close() // it was not served
+			return false
+		}
+		context.AfterFunc(c.open, c.json.Close)
+	}
 	to.Give(c)
 	return true
 }

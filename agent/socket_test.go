@@ -3,12 +3,10 @@
 package agent
 
 import (
-	"context"
 	"errors"
 	"log/slog"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"testing"
@@ -20,19 +18,6 @@ import (
 
 	"github.com/cleatd/cleat/agent/proxy"
 )
-
-func TestHTTP_RefusesATenantOnEveryRoute(t *testing.T) {
-	a := &Agent{log: slog.New(slog.DiscardHandler)}
-	routes := a.newHTTPServer(prometheus.NewRegistry()).Handler
-	ctx := context.WithValue(t.Context(), callerKey{}, &caller{rule: Rule{User: "web", Namespace: "web/"}})
-	for _, path := range []string{"/metrics", "/health", "/v3/kv/range", "/v3/watch", "/later"} {
-		w := httptest.NewRecorder()
-		routes.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, "http://localhost"+path, nil))
-		if w.Code != http.StatusForbidden {
-			t.Errorf("%s: status %d", path, w.Code)
-		}
-	}
-}
 
 func TestAgent_RefusesConnectionsBeyondItsMemory(t *testing.T) {
 	dir := t.TempDir()

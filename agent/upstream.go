@@ -11,7 +11,6 @@ import (
 	"net"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -49,8 +48,6 @@ type upstream struct {
 	bundle *client.Bundle
 	guard  *onecluster.Guard
 	dials  prometheus.Counter
-
-	generation atomic.Uint64 // how often link was replaced
 
 	mu      sync.Mutex            // guards the fields below
 	link    *link                 // for new requests
@@ -103,7 +100,7 @@ func (u *upstream) newLink() (*link, error) {
 func (u *upstream) dial(ctx context.Context, l *link) (net.Conn, error) {
 	expires := u.bundle.Certificate().NotAfter // a renewal at this moment replaces the link
 	split := false
-	won, err := dialNearest(ctx, u.candidates(), u.guarded(ctx, "h2"), func(err error) {
+	won, err := dialNearest(ctx, u.candidates(), u.guarded(ctx), func(err error) {
 		u.mu.Lock()
 		defer u.mu.Unlock()
 		if !split { // an endpoint that is down must not hide it
@@ -122,8 +119,8 @@ func (u *upstream) dial(ctx context.Context, l *link) (net.Conn, error) {
 
 // guarded returns the TLS settings of connections that carry requests. They refuse a member
 // while the endpoints belong to several clusters.
-func (u *upstream) guarded(ctx context.Context, name string) *tls.Config {
-	config := protocol(u.bundle, name)
+func (u *upstream) guarded(ctx context.Context) *tls.Config {
+	config := grpcTLS(u.bundle)
 	verify := config.VerifyConnection
 	config.VerifyConnection = func(c tls.ConnectionState) error {
 		if err := verify(c); err != nil {
@@ -265,7 +262,6 @@ func (u *upstream) replace() error {
 	next.member = last.member // until it is connected
 	defer next.Connect()      // which changes that
 	u.link = next
-	u.generation.Add(1)
 	u.old[last] = time.AfterFunc(min(maxDrain, time.Until(last.expires)/2), func() { u.drop(last) })
 	return nil
 }

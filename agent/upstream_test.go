@@ -13,26 +13,24 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"errors"
-	"fmt"
-	"log/slog"
 	"math/big"
 	"net"
 	"net/url"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/client"
@@ -102,6 +100,8 @@ type fakeMember struct {
 	endpoint  string
 	server    *grpc.Server
 	alone     atomic.Bool  // it has no quorum
+	hangs     atomic.Bool  // it responds to no member list
+	lists     atomic.Int64 // member lists that it has returned
 	ranges    atomic.Int64 // requests that it has received
 	responses chan error   // of Range; nil: no error at once
 }
@@ -131,10 +131,16 @@ func (c *fakeCluster) startMemberOn(l net.Listener, id string) *fakeMember {
 	return m
 }
 
-func (m *fakeMember) MemberList(context.Context, *pb.MemberListRequest) (*pb.MemberListResponse, error) {
-	if m.alone.Load() {
+func (m *fakeMember) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.MemberListResponse, error) {
+	if m.hangs.Load() {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	needsLeader := r.Linearizable || len(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)) > 0
+	if m.alone.Load() && needsLeader {
 		return nil, status.Error(codes.Unavailable, "etcdserver: no leader")
 	}
+	m.lists.Add(1)
 	return new(pb.MemberListResponse), nil
 }
 
@@ -258,54 +264,6 @@ func TestUpstream_RepeatsNoRequestOfUnknownOutcome(t *testing.T) {
 	}
 }
 
-func TestUpstream_LeavesAMemberWithoutQuorumOnlyForABetterOne(t *testing.T) {
-	c := newFakeCluster(t)
-	members := []*fakeMember{c.startMember("0000000000000001"), c.startMember("0000000000000002")}
-	u := c.connect(members[0].endpoint, members[1].endpoint)
-	if err := get(t, u); err != nil {
-		t.Fatal(err)
-	}
-	for _, m := range members {
-		m.alone.Store(true)
-	}
-	if _, err := memberList(t.Context(), router{member: u}, checkTimeout); hasQuorum(err) {
-		t.Errorf("a quorum without a leader: %v", err)
-	}
-	if u.leave(t.Context()) {
-		t.Error("left a member although no other has a quorum")
-	}
-	before, _ := u.current()
-	at := slices.IndexFunc(members, func(m *fakeMember) bool { return m.endpoint == "https://"+before.Address })
-	members[1-at].alone.Store(false)
-	if !u.leave(t.Context()) {
-		t.Fatal("stayed at a member without a quorum")
-	}
-	testprocess.Eventually(t, "requests go to the other member", func() error { return get(t, u) })
-	if now, _ := u.current(); now.ID == before.ID {
-		t.Errorf("connected to %+v again", now)
-	}
-}
-
-func TestUpstream_ReturnsToAnAvoidedMemberIfNoOtherResponds(t *testing.T) {
-	c := newFakeCluster(t)
-	members := []*fakeMember{c.startMember("0000000000000001"), c.startMember("0000000000000002")}
-	u := c.connect(members[0].endpoint, members[1].endpoint)
-	if err := get(t, u); err != nil {
-		t.Fatal(err)
-	}
-	first, _ := u.current()
-	at := slices.IndexFunc(members, func(m *fakeMember) bool { return m.endpoint == "https://"+first.Address })
-	if !u.leave(t.Context()) {
-		t.Fatal("stayed, although another member has a quorum")
-	}
-	members[1-at].server.Stop()
-	left := time.Now()
-	testprocess.Eventually(t, "requests go to the first member again", func() error { return get(t, u) })
-	if took := time.Since(left); took > avoidTime*3/4 {
-		t.Errorf("reached no member for %v", took)
-	}
-}
-
 // A revocation closes the connections of valid certificates only, so none may outlive its
 // own.
 func TestUpstream_ReplacesConnectionsBeforeTheirCertificateExpires(t *testing.T) {
@@ -339,7 +297,7 @@ func TestUpstream_ReplacesConnectionsBeforeTheirCertificateExpires(t *testing.T)
 	if err := u.replace(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := memberList(t.Context(), router{member: u}, testprocess.Timeout); err != nil { // which waits for the connection
+	if _, err := awaitQuorum(t.Context(), router{member: u}); err != nil { // which waits for the connection
 		t.Fatal(err)
 	}
 	u.mu.Lock()
@@ -388,48 +346,5 @@ func TestUpstream_SaysWhenALoginIsNeeded(t *testing.T) {
 		if got := reason.Attached(err); got != reason.AgentNeedsLogin {
 			t.Errorf("%v has the reason %q", err, got)
 		}
-	}
-}
-
-// Leases that are not renewed do not wait for the next regular check.
-func TestIdentity_LeavesAMemberThatStalls(t *testing.T) {
-	c := newFakeCluster(t)
-	members := []*fakeMember{c.startMember("0000000000000001"), c.startMember("0000000000000002")}
-	u := c.connect(members[0].endpoint, members[1].endpoint)
-	a := &Agent{dir: t.TempDir(), log: slog.New(slog.DiscardHandler)}
-	i := &identity{agent: a, user: "alice", bundle: u.bundle, upstream: u, stalled: make(chan struct{}, 1)}
-	ctx, stop := context.WithCancel(t.Context())
-	var following sync.WaitGroup
-	following.Go(func() { i.followCluster(ctx) })
-	defer following.Wait()
-	defer stop()
-	testprocess.Eventually(t, "the first check has succeeded", func() error {
-		if a.current().Cluster == "" {
-			return errors.New("it has not")
-		}
-		return nil
-	})
-	before, _ := u.current()
-	at := slices.IndexFunc(members, func(m *fakeMember) bool { return m.endpoint == "https://"+before.Address })
-	members[at].alone.Store(true)
-	i.stall()
-	testprocess.Eventually(t, "the other member is used", func() error {
-		if now, connected := u.current(); now.ID == before.ID || !connected {
-			return fmt.Errorf("connected to %+v, %v", now, connected)
-		}
-		return nil
-	})
-}
-
-func TestUpstream_ACanceledCheckFindsNoQuorum(t *testing.T) {
-	c := newFakeCluster(t)
-	u := c.connect(c.startMember("0000000000000001").endpoint, hangingEndpoint(t))
-	if err := get(t, u); err != nil {
-		t.Fatal(err)
-	}
-	ctx, stop := context.WithCancel(t.Context())
-	stop()
-	if u.leave(ctx) {
-		t.Error("left the member for one that has never responded")
 	}
 }

@@ -8,6 +8,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/pkg/v3/types"
+
+	"github.com/cleatd/cleat/internal/memberlist"
 )
 
 // Members lists and changes the cluster's members. Errors that are gRPC
@@ -48,7 +50,11 @@ func (s *clusterServer) memberList(ctx context.Context, c call, r *pb.MemberList
 	if _, err := c.requireUser(ctx); err != nil {
 		return nil, err
 	}
-	return &pb.MemberListResponse{Header: s.encode.Header(0), Members: s.members.List()}, nil
+	members := s.members.List()
+	if c.Socket != nil {
+		members = memberlist.Local(ctx, members, c.Socket)
+	}
+	return &pb.MemberListResponse{Header: s.encode.Header(0), Members: members}, nil
 }
 
 func (s *clusterServer) memberAdd(ctx context.Context, c call, r *pb.MemberAddRequest) (any, error) {

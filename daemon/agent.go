@@ -47,6 +47,7 @@ func (a *agentRole) openAgent() (err error) {
 	a.agent, err = agent.Open(agent.Options{
 		Dir:        a.Dir.AgentPath(),
 		Registry:   a.Registry,
+		Version:    a.version,
 		Logger:     a.Log,
 		Loopback:   a.loopbackUser,
 		Memory:     a.MemoryLimit(a.Config().MemoryBytes),
@@ -78,7 +79,7 @@ func (a *agentRole) serveAgent(run context.Context) error {
 	a.openSocketToAll()
 	for _, l := range a.Listeners.Sockets() {
 		a.Supervise(run, "listener "+listen.Socket, func(context.Context) error {
-			return a.agent.ServeSocket(l.BorrowForProxy())
+			return a.agent.ServeSocket(l.Borrow())
 		})
 	}
 	a.serveListener = func(name string, l *listen.Listener) {
@@ -87,7 +88,7 @@ func (a *agentRole) serveAgent(run context.Context) error {
 			return
 		}
 		a.Supervise(run, "listener "+name, func(context.Context) error {
-			return a.agent.ServeLoopback(l.BorrowForProxy())
+			return a.agent.ServeLoopback(l.Borrow())
 		})
 	}
 	a.serveNamed(listen.Agent, listen.Metrics)

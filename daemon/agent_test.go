@@ -3,12 +3,10 @@
 package daemon
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -256,27 +254,6 @@ func (m *testMember) awaitKept(n int) (kept []*admin.KeptData) {
 		return nil
 	})
 	return kept
-}
-
-// Each HTTP request in flight needs a connection to a member.
-func TestAgent_KeepsAFileDescriptorForEachUpstreamConnection(t *testing.T) {
-	one, o := startMember(t, advertisedOptions(t, "one")), advertisedOptions(t, "two")
-	startMember(t, o).becomeAgent(one, "alice")
-	const limit = 1024
-	var old syscall.Rlimit
-	must(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &old))
-	must(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: limit, Max: old.Max}))
-	defer func() { must(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &old)) }()
-	for range limit / 3 {
-		c, err := net.Dial("unix", o.Config.Socket)
-		must(t, err)
-		defer c.Close()
-		_, _ = io.WriteString(c, "HEAD /version HTTP/1.1\r\nHost: cleat\r\n\r\n") // if it fails, so does the read
-		if _, err := http.ReadResponse(bufio.NewReader(c), &http.Request{Method: http.MethodHead}); err != nil {
-			return
-		}
-	}
-	t.Errorf("the agent accepts %d connections with %d file descriptors", limit/3, limit)
 }
 
 func (m *testMember) wantLoggedOut() {

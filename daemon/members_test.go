@@ -26,12 +26,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/memberlist"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
@@ -41,7 +43,7 @@ import (
 // list returns the member list of one member, by name.
 func (m *testMember) list() map[string]*clientMember {
 	m.t.Helper()
-	response, err := m.client.MemberList(testContext(m.t))
+	response, err := m.client.MemberList(metadata.AppendToOutgoingContext(testContext(m.t), memberlist.AdvertisedKey, "true"))
 	if err != nil {
 		m.t.Fatal(err)
 	}

@@ -5,6 +5,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"net"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -37,6 +38,7 @@ type call struct {
 	arriving   *inflow.Call    // holds the requests that the handler has not received
 	pool       budget.Pool     // of a stream's responses
 	rank       budget.Rank     // of its small messages
+	local      net.Addr        // to which the client has connected
 
 	refused context.Context         // done if a request does not fit; the handler then returns the cause
 	pinned  map[*watchResponse]*pin // under the lock of pins; nil after End
@@ -153,10 +155,27 @@ func (c *call) sendStreamed(ctx context.Context, m *message) error {
 	return sendMessage(c.SendMsg, m, func() { c.memory.Give(c.pool, weight) })
 }
 
-// sendEvents sends a message that shares the bytes of admitted events.
+// sendEvents sends a message that shares the bytes of admitted events. As JSON, each watcher
+// needs copies of its own, so it waits until they fit. Its exchange counts them from then on.
 func (c *call) sendEvents(m *message, events *watchResponse) error {
+	var copies int64
+	if size := m.data.Len(); c.becomesJSON() && size > smallResponseBytes {
+		var rank budget.Rank
+		copies, rank = c.budget.weight(budget.Responses, jsonResponseCopies*size)
+		if err := c.memory.Await(c.Context(), budget.Responses, rank, copies); err != nil {
+			return errStreamMemory
+		}
+	}
 	c.pin(events)
-	return sendMessage(c.SendMsg, m, func() { c.unpin(events) })
+	return sendMessage(c.SendMsg, m, func() {
+		c.unpin(events)
+		c.memory.Give(budget.Responses, copies)
+	})
+}
+
+func (c *call) becomesJSON() bool {
+	_, json := c.local.(jsonAddr)
+	return json
 }
 
 // sendMessage calls freed when gRPC has written or discarded a message, which it learns from

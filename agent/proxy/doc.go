@@ -11,8 +11,8 @@
 //
 // Watches are shared: programs that watch the same range cause one watch of the
 // member (watch_hub.go). Keep-alives of leases are gathered (lease.go). Serializable
-// reads that programs repeat are served from copies (read_cache.go). What clients
-// make the proxy hold counts against a [Budget].
+// reads that programs repeat are served from copies (read_cache.go). JSON requests
+// become gRPC calls (json.go). What clients make the proxy hold counts against a [Budget].
 //
 // The invariant: the proxy returns nothing that a member would not, or has not done in
 // the last seconds if any state is good enough. It retries reads and lease renewals,

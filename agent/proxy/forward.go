@@ -24,6 +24,8 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/internal/budget"
+	"github.com/cleatd/cleat/internal/memberlist"
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // knownMethods are those of etcd's services and of cleat's own.
@@ -138,10 +140,15 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	defer m.free()
 	repeatable := sync.OnceValue(func() bool { return isRead(method, m) })
 	limits := p.budget.pools.Limits()
-	for reserved := int64(0); ; {
+	for reserved, failedOver := int64(0), false; ; {
 		attempt, d := newDownload(ctx, down.memory, limits, t.mayOversize(), reserved, repeatable)
 		err := p.invoke(attempt, t, m, d, down)
 		size := d.close()
+		if !failedOver && ctx.Err() == nil && lostMember(err) && repeatable() {
+			down.memory.Give(d.poolFor(d.reserved), d.reserved)
+			reserved, failedOver = 0, true
+			continue
+		}
 		if !errors.Is(err, errResponseDropped) {
 			return err
 		}
@@ -163,6 +170,19 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	}
 }
 
+// lostMember reports whether a call has failed because its connection was closed, or its member
+// stops. Other errors with the code Unavailable have a cause that the next attempt would meet too.
+func lostMember(err error) bool {
+	switch status.Code(err) {
+	case codes.Canceled:
+		return true
+	case codes.Unavailable:
+		_, ofEtcd := errors.AsType[rpctypes.EtcdError](rpctypes.Error(err))
+		return errors.Is(err, rpctypes.ErrGRPCStopped) || !ofEtcd && reason.Attached(err) == ""
+	}
+	return false
+}
+
 // invoke sends a unary request to the member, and its response to the client.
 func (p *Proxy) invoke(ctx context.Context, t *translator, m *message, d *download, down *call) error {
 	var header, trailer metadata.MD
@@ -181,6 +201,12 @@ func (p *Proxy) invoke(ctx context.Context, t *translator, m *message, d *downlo
 	if err != nil {
 		return err
 	}
+	if t.method == pb.Cluster_MemberList_FullMethodName {
+		response, err = localMembers(down, response)
+		if err != nil {
+			return err
+		}
+	}
 	defer response.free()
 	if !d.keep(response) {
 		return errResponseDropped
@@ -190,9 +216,20 @@ func (p *Proxy) invoke(ctx context.Context, t *translator, m *message, d *downlo
 	return down.SendMsg(response)
 }
 
-// readMethods are the unary methods that change nothing and may have large responses.
+// localMembers keeps a client that refreshes its endpoints at the agent. It consumes m.
+func localMembers(down *call, m *message) (*message, error) {
+	list := new(pb.MemberListResponse)
+	if err := m.unmarshal(list); err != nil {
+		return nil, err
+	}
+	list.Members = memberlist.Local(down.Context(), list.Members, down.local)
+	encoded, err := proto.Marshal(list)
+	return messageOf(encoded), err
+}
+
+// readMethods are the unary methods that change nothing.
 var readMethods = methodSet("/etcdserverpb.", "KV/Range", "Lease/LeaseTimeToLive", "Lease/LeaseLeases",
-	"Auth/UserList", "Auth/UserGet", "Auth/RoleList", "Auth/RoleGet").
+	"Auth/UserList", "Auth/UserGet", "Auth/RoleList", "Auth/RoleGet", "Cluster/MemberList", "Maintenance/Status").
 	with("/cleat.admin.v1.Activity/", "Report", "Leases", "Locks")
 
 // isRead reports whether a request is safe to retry.

@@ -64,7 +64,6 @@ type renewals struct {
 	running map[int64]*renewal // in flight, by lease
 	waiting map[int64]*renewal // not sent yet, by lease
 	idle    []*renewalStream
-	watched bool // watch runs
 }
 
 // renewal is one renewal of a lease, for all programs that ask for it before it is
@@ -72,7 +71,6 @@ type renewals struct {
 // before that request.
 type renewal struct {
 	lease    int64
-	begin    time.Time     // of sending; set with the lock held
 	done     chan struct{} // closed when the fields below are set
 	response []byte        // a LeaseKeepAliveResponse
 	err      error
@@ -175,10 +173,6 @@ func (r *renewals) begin(lease int64, gather bool) (*renewal, error) {
 	if !r.proxy.memory.Take(budget.Requests, budget.Urgent, renewalBytes) {
 		return nil, errMessageMemory
 	}
-	if !r.watched {
-		r.watched = true
-		r.proxy.group.Go(r.watch)
-	}
 	n := &renewal{lease: lease, done: make(chan struct{})}
 	r.waiting[lease] = n
 	r.proxy.group.Go(func() { r.run(n, gather) })
@@ -197,7 +191,6 @@ func (r *renewals) awaitPrevious(n *renewal) {
 	}
 	delete(r.waiting, n.lease)
 	r.running[n.lease] = n
-	n.begin = time.Now()
 }
 
 func (r *renewals) run(n *renewal, gather bool) {
@@ -284,29 +277,4 @@ func (r *renewals) dropIdle() {
 		s.cancel()
 	}
 	r.idle = nil
-}
-
-// stallTimeout is how long a renewal may take until the member is reported. It
-// hangs, or it has lost the quorum.
-const stallTimeout = 2 * time.Second
-
-// watch reports at intervals that the member renews no leases, for as long as that is so.
-func (r *renewals) watch() {
-	for range backoff.Ticks(r.proxy.lifetime, stallTimeout) {
-		if r.stalled() {
-			r.proxy.log.Warn("the member renews no leases")
-			r.proxy.onStall()
-		}
-	}
-}
-
-func (r *renewals) stalled() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, n := range r.running {
-		if time.Since(n.begin) > stallTimeout {
-			return true
-		}
-	}
-	return false
 }

@@ -98,6 +98,7 @@ func (p *Proxy) admitCall(ctx context.Context, info *tap.Info) (context.Context,
 	if err != nil {
 		return ctx, err
 	}
+	c.local = conn.Conn.LocalAddr()
 	conn.meter.Add(c)
 	return context.WithValue(ctx, callKey{}, c), nil
 }

@@ -32,8 +32,10 @@ func (p *Proxy) newTranslator(method string, down *call) *translator {
 }
 
 // mayOversize reports whether a response may take the idle memory. A translated one is also
-// joined, decoded and encoded again, and four copies of an oversize one never fit.
-func (t *translator) mayOversize() bool { return t.proxy.namespace == "" || !translated[t.method] }
+// joined, decoded and encoded again, as is JSON, and four copies of an oversize one never fit.
+func (t *translator) mayOversize() bool {
+	return !t.down.becomesJSON() && (t.proxy.namespace == "" || !translated[t.method])
+}
 
 // leaseMethods have one response for each request, in order, and a request names one lease.
 var leaseMethods = methodSet("/etcdserverpb.Lease/", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive")

@@ -24,9 +24,9 @@ type Options struct {
 	Namespace string
 	// User is the name under which conn authenticates. Programs can ask for it.
 	User string
-	// OnStall is called every two seconds while the member renews no leases,
-	// because it hangs or has lost the quorum. conn should then lead to another
-	// member, before the leases expire. May be nil.
+	// OnStall is called when a request gets no response in time, or the code Unavailable.
+	// The member may hang or have lost the quorum, and conn should then lead to another
+	// one. It must not block, and may be called after Close. May be nil.
 	OnStall func()
 	// OnCachedRead is called for each read that is served without the member. May
 	// be nil.
@@ -46,7 +46,6 @@ type Proxy struct {
 	conn      grpc.ClientConnInterface
 	userName  string
 	namespace namespace
-	onStall   func()
 	onCached  func()
 	log       *slog.Logger
 	server    *grpc.Server
@@ -72,7 +71,7 @@ type Proxy struct {
 // New returns the etcd API for one user of the cluster. conn leads to a member
 // and authenticates as this user; the caller closes it after [Proxy.Close].
 func New(conn grpc.ClientConnInterface, o Options) *Proxy {
-	p := &Proxy{conn: conn, namespace: namespace(o.Namespace), onStall: o.OnStall, onCached: o.OnCachedRead, log: o.Logger, responded: o.Answered, hubs: map[bool]*hub{}}
+	p := &Proxy{conn: conn, namespace: namespace(o.Namespace), onCached: o.OnCachedRead, log: o.Logger, responded: o.Answered, hubs: map[bool]*hub{}}
 	p.userName = o.User
 	p.renewals, p.reads, p.leases = newRenewals(p), newReadCache(p), newTenantLeases(p)
 	if o.Budget == nil {
@@ -84,8 +83,8 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 	if p.log == nil {
 		p.log = slog.New(slog.DiscardHandler)
 	}
-	if p.onStall == nil {
-		p.onStall = func() {}
+	if o.OnStall != nil {
+		p.conn = observedConn{conn, o.OnStall}
 	}
 	if p.onCached == nil {
 		p.onCached = func() {}

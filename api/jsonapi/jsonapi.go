@@ -27,6 +27,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/api/recipe"
 )
@@ -52,7 +53,8 @@ type Exchange interface {
 
 	// Decoded is called after each message of the body.
 	Decoded()
-	// Refused returns the status with which Read has failed for lack of memory, or nil.
+	// Refused returns nil, or a status that replaces the response, such as that with which Read
+	// has failed for lack of memory.
 	Refused() error
 	// End is called when the response is complete.
 	End()
@@ -69,7 +71,7 @@ func New(maxBytes func() int64) (*Server, error) {
 			MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
 			UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
 		}, maxBytes},
-	}), runtime.WithErrorHandler(writeError), runtime.WithStreamErrorHandler(streamErrorStatus),
+	}), runtime.WithErrorHandler(writeError), runtime.WithStreamErrorHandler(streamErrorStatus), runtime.WithForwardResponseOption(refuseStream),
 		runtime.WithLegacyHeaderMatching()) // as in etcd, the headers Grpc-Metadata-* carry a token or require a leader
 	ctx := context.Background() // only passed on by the registrations
 	err := errors.Join(
@@ -90,6 +92,14 @@ func New(maxBytes func() int64) (*Server, error) {
 func writeError(ctx context.Context, mux *runtime.ServeMux, m runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error) {
 	err = cmp.Or(exchangeOf(r.Context()).Refused(), err)
 	runtime.DefaultHTTPErrorHandler(ctx, mux, m, w, r, withoutDetails(err))
+}
+
+// refuseStream is called without a message before the response of a stream begins.
+func refuseStream(ctx context.Context, _ http.ResponseWriter, m proto.Message) error {
+	if m != nil {
+		return nil
+	}
+	return exchangeOf(ctx).Refused()
 }
 
 // streamErrorStatus returns the status that follows the last message of a failed stream.

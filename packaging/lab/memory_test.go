@@ -26,7 +26,9 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
 
+	"github.com/cleatd/cleat/internal/memberlist"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -200,7 +202,8 @@ func (m *limitedMember) invite() []string {
 func (m *limitedMember) clientAddress() (address string) {
 	m.t.Helper()
 	eventually(m.t, m.name+" has published its address", func() error {
-		list, err := pb.NewClusterClient(m.admin).MemberList(m.t.Context(), &pb.MemberListRequest{})
+		ctx := metadata.AppendToOutgoingContext(m.t.Context(), memberlist.AdvertisedKey, "true")
+		list, err := pb.NewClusterClient(m.admin).MemberList(ctx, &pb.MemberListRequest{})
 		for _, listed := range list.GetMembers() {
 			if listed.Name == m.name && len(listed.ClientURLs) > 0 {
 				address = strings.TrimPrefix(listed.ClientURLs[0], "https://")

@@ -21,8 +21,8 @@ import (
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
-// cleatProxy is a member that clients reach through an agent's proxy, which speaks
-// gRPC only.
+// cleatProxy is a member that clients reach through an agent's proxy, without
+// the agent's HTTP server.
 var cleatProxy = variant{"proxy", func(t testing.TB, flags ...string) endpoint { return startCleatProxy(t, "", flags) }}
 
 // cleatTenant is cleatProxy for a tenant: to its programs, the keys below a prefix

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
@@ -77,7 +78,16 @@ func (c *cluster) startProxy(first int, cachedReads *atomic.Int64) string {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	p := proxy.New(conn, proxy.Options{OnStall: d.leave, OnCachedRead: func() { cachedReads.Add(1) }})
+	var checking sync.Mutex
+	check := func() {
+		if checking.TryLock() {
+			go func() { // it returns within its timeout
+				defer checking.Unlock()
+				d.leaveWithoutQuorum(conn)
+			}()
+		}
+	}
+	p := proxy.New(conn, proxy.Options{OnStall: check, OnCachedRead: func() { cachedReads.Add(1) }})
 	served := make(chan error, 1)
 	go func() { served <- p.Serve(l) }()
 	c.t.Cleanup(func() {
@@ -114,8 +124,14 @@ func (d *dialer) dial(ctx context.Context) (net.Conn, error) {
 	return link, nil
 }
 
-// leave closes the connection, so that the next one leads to another member.
-func (d *dialer) leave() {
+// leaveWithoutQuorum closes the connection if its member confirms no quorum, so that the next
+// one leads to another member.
+func (d *dialer) leaveWithoutQuorum(conn *grpc.ClientConn) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	if _, err := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{Linearizable: true}); err == nil {
+		return
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.link != nil {

@@ -165,12 +165,12 @@ func TestPatroni_SwitchesPostgreSQLsLeader(t *testing.T) {
 	p.switchLeader(t)
 }
 
-// Behind an agent the settings have no certificate.
+// Behind an agent the settings have no certificate, and the member list leads to the agent.
 func TestPatroni_UsesAnAgent(t *testing.T) {
 	dir := testprocess.TempDir(t)
 	p := newPostgres(t, dir)
 	startAgent(t, "app@127.0.0.1:2390")
-	p.etcd3 = `hosts: "127.0.0.1:2390", use_proxies: true`
+	p.etcd3 = `hosts: "127.0.0.1:2390"`
 	p.switchLeader(t)
 }
 

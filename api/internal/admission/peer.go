@@ -27,6 +27,9 @@ type Peer struct {
 	UID      int64  // of the process at the Unix socket; otherwise -1
 	Host     string // an IP address, or "uid N"; empty for a peer in this process
 
+	// Socket is the address of the Unix socket, for a peer that has connected there.
+	Socket net.Addr
+
 	// Trial is set at a trial's plaintext listeners.
 	Trial bool
 
@@ -194,6 +197,7 @@ func (p Peer) forwarded(ctx context.Context) (*Peer, error) {
 	}
 	origin := found.(*Peer)
 	p.Remote, p.UID, p.Host, p.Certificate = origin.Remote, origin.UID, origin.Host, origin.Certificate
+	p.Socket = origin.Socket
 	return &p, nil
 }
 

@@ -45,7 +45,9 @@ func (g *Group) acceptSocket(c net.Conn) {
 		g.acceptPlaintext(c, g.config.Admission.RefusedPeer(refusal))
 		return
 	}
-	g.acceptPlaintext(c, g.config.Admission.SocketPeer(identity, int64(p.UID)))
+	from := g.config.Admission.SocketPeer(identity, int64(p.UID))
+	from.Socket = c.LocalAddr()
+	g.acceptPlaintext(c, from)
 }
 
 func (g *Group) acceptPlaintext(c net.Conn, from *admission.Peer) {

@@ -17,18 +17,21 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/ctl/internal/clusterpin"
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/certificate"
+	"github.com/cleatd/cleat/internal/memberlist"
 	"github.com/cleatd/cleat/internal/onecluster"
 	"github.com/cleatd/cleat/internal/servercheck"
 	"github.com/cleatd/cleat/internal/usertext"
@@ -240,6 +243,7 @@ func (d Dialer) config(c *cli.Context) (clientv3.Config, error) {
 	// MaxCallRecvMsgSize does not cover the admin services, whose lists can be long.
 	receive := grpc.MaxCallRecvMsgSize(cmp.Or(config.MaxCallRecvMsgSize, math.MaxInt32))
 	config.DialOptions = append(config.DialOptions, grpc.WithDefaultCallOptions(receive), grpc.WithChainStreamInterceptor(withoutRetry))
+	config.DialOptions = append(config.DialOptions, grpc.WithChainUnaryInterceptor(withAdvertisedURLs))
 	asUser := d
 	asUser.Identity = &user // explaining a denial must not prompt again
 	config.DialOptions = append(config.DialOptions, attemptOf(c).recordDenials(asUser)...)
@@ -265,6 +269,14 @@ func (d Dialer) config(c *cli.Context) (clientv3.Config, error) {
 		config.DialOptions = append(config.DialOptions, grpc.WithTransportCredentials(certificates))
 	}
 	return config, nil
+}
+
+// withAdvertisedURLs asks for the members' own addresses, also at an agent or a socket.
+func withAdvertisedURLs(ctx context.Context, method string, request, response any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, o ...grpc.CallOption) error {
+	if method == pb.Cluster_MemberList_FullMethodName {
+		ctx = metadata.AppendToOutgoingContext(ctx, memberlist.AdvertisedKey, "true")
+	}
+	return invoke(ctx, method, request, response, conn, o...)
 }
 
 // identify returns who the dialer authenticates as. It may prompt for a password.

@@ -42,23 +42,23 @@ func (ls *Set) Refused() uint64 { return ls.refused.Load() }
 // usage counts the file descriptors of open connections.
 type usage struct{ pool, socket, peer, metrics atomic.Int64 }
 
-// take charges n file descriptors to a listener. It returns the counter that has them, or
+// take charges a file descriptor to a listener. It returns the counter that has it, or
 // nil if none are left.
-func (u *usage) take(name string, n int64) *atomic.Int64 {
+func (u *usage) take(name string) *atomic.Int64 {
 	limit, reserve := descriptors()
-	if addUpTo(&u.pool, n, limit-reserve) {
+	if addUpTo(&u.pool, limit-reserve) {
 		return &u.pool
 	}
 	share := map[string]*atomic.Int64{Socket: &u.socket, Peer: &u.peer, Metrics: &u.metrics}[name]
-	if share != nil && addUpTo(share, n, reserve/12) {
+	if share != nil && addUpTo(share, reserve/12) {
 		return share
 	}
 	return nil
 }
 
-func addUpTo(used *atomic.Int64, n int64, limit int) bool {
-	if used.Add(n) > int64(limit) {
-		used.Add(-n)
+func addUpTo(used *atomic.Int64, limit int) bool {
+	if used.Add(1) > int64(limit) {
+		used.Add(-1)
 		return false
 	}
 	return true
@@ -66,9 +66,9 @@ func addUpTo(used *atomic.Int64, n int64, limit int) bool {
 
 // limited makes a listener with a name, such as Client, respect the reserve.
 func (ls *Set) limited(name string, l net.Listener) *Listener {
-	return &Listener{Listener: l, admit: func(c net.Conn, n int64) net.Conn {
-		if used := ls.usage.take(name, n); used != nil {
-			return counted(c, sync.OnceFunc(func() { used.Add(-n) }))
+	return &Listener{Listener: l, admit: func(c net.Conn) net.Conn {
+		if used := ls.usage.take(name); used != nil {
+			return counted(c, sync.OnceFunc(func() { used.Add(-1) }))
 		}
 		ls.refused.Add(1)
 		ls.warnings.Do(func() {

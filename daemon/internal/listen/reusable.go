@@ -15,7 +15,7 @@ import (
 // queue.
 type Listener struct {
 	net.Listener
-	admit   func(c net.Conn, descriptors int64) net.Conn // nil refuses c
+	admit   func(c net.Conn) net.Conn // nil refuses c
 	retired atomic.Bool
 }
 
@@ -31,14 +31,9 @@ func (l *Listener) Retire() {
 
 // Borrow returns a listener for one server. Closing it does not close the
 // underlying one. Only one may be in use at a time.
-func (l *Listener) Borrow() net.Listener { return l.borrow(1) }
-
-// BorrowForProxy is Borrow for a server that may dial a connection for each that it accepts.
-func (l *Listener) BorrowForProxy() net.Listener { return l.borrow(2) }
-
-func (l *Listener) borrow(descriptors int64) net.Listener {
+func (l *Listener) Borrow() net.Listener {
 	l.setAcceptDeadline(time.Time{})
-	return &borrowedListener{Listener: l, descriptors: descriptors}
+	return &borrowedListener{Listener: l}
 }
 
 // setAcceptDeadline makes Accept return at a point in time; zero means never.
@@ -51,9 +46,8 @@ func (l *Listener) setAcceptDeadline(until time.Time) {
 
 type borrowedListener struct {
 	*Listener
-	descriptors int64 // per connection
-	closed      atomic.Bool
-	once        sync.Once
+	closed atomic.Bool
+	once   sync.Once
 }
 
 // Accept may return a connection that arrives while Close runs. The server must
@@ -64,7 +58,7 @@ func (l *borrowedListener) Accept() (net.Conn, error) {
 	}
 	c, err := l.Listener.Accept()
 	for err == nil {
-		if admitted := l.admit(c, l.descriptors); admitted != nil {
+		if admitted := l.admit(c); admitted != nil {
 			return admitted, nil
 		}
 		_ = c.Close() // nothing was sent
