@@ -3,13 +3,18 @@
 package agent
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/url"
+	"strings"
 	"time"
+
+	"golang.org/x/net/http2"
 
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/internal/accept"
@@ -143,9 +148,9 @@ func dialMember(ctx context.Context, endpoint string, config *tls.Config, t turn
 	}
 	conn := tls.Client(raw, config)
 	err = conn.HandshakeContext(ctx)
-	first := make([]byte, 1)
+	var first []byte
 	if err == nil {
-		err = readFirst(ctx, conn, first)
+		first, err = readSettings(ctx, conn)
 	}
 	if err != nil {
 		t.next()
@@ -155,15 +160,20 @@ func dialMember(ctx context.Context, endpoint string, config *tls.Config, t turn
 	return dialed{&accept.ReplayConn{Conn: conn, Head: first}, conn, endpoint}, nil
 }
 
-// readFirst reads the first byte of a gRPC server, which speaks first. With TLS 1.3 a
-// client learns only then whether its certificate was accepted.
-func readFirst(ctx context.Context, conn net.Conn, first []byte) error {
+// readSettings returns the first frame of a gRPC server, which speaks first. With TLS 1.3 a
+// client learns only then whether its certificate was accepted. A member that takes no
+// clients sends GOAWAY instead, and must not win against the others.
+func readSettings(ctx context.Context, conn net.Conn) ([]byte, error) {
 	unhook := context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) }) // it fails only on a closed connection
-	_, err := conn.Read(first)
+	var read bytes.Buffer
+	frame, err := http2.NewFramer(nil, io.TeeReader(conn, &read)).ReadFrame()
 	if !unhook() && err == nil {
-		return ctx.Err() // its deadline may be set at any moment
+		return nil, ctx.Err() // its deadline may be set at any moment
 	}
-	return err
+	if refusal, ok := frame.(*http2.GoAwayFrame); ok {
+		return nil, errors.New(strings.TrimPrefix(string(refusal.DebugData()), "cleat: "))
+	}
+	return read.Bytes(), err
 }
 
 // clusterAt returns the ID of the cluster that the CA listener at an address claims, or "".
