@@ -140,13 +140,13 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	defer m.free()
 	repeatable := sync.OnceValue(func() bool { return isRead(method, m) })
 	limits := p.budget.pools.Limits()
-	for reserved, failedOver := int64(0), false; ; {
+	for reserved, retried := int64(0), false; ; {
 		attempt, d := newDownload(ctx, down.memory, limits, t.mayOversize(), reserved, repeatable)
 		err := p.invoke(attempt, t, m, d, down)
 		size := d.close()
-		if !failedOver && ctx.Err() == nil && lostMember(err) && repeatable() {
+		if !retried && ctx.Err() == nil && wasInterrupted(err) && repeatable() {
 			down.memory.Give(d.poolFor(d.reserved), d.reserved)
-			reserved, failedOver = 0, true
+			reserved, retried = 0, true
 			continue
 		}
 		if !errors.Is(err, errResponseDropped) {
@@ -170,15 +170,16 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	}
 }
 
-// lostMember reports whether a call has failed because its connection was closed, or its member
-// stops. Other errors with the code Unavailable have a cause that the next attempt would meet too.
-func lostMember(err error) bool {
+// wasInterrupted reports whether a call has failed because its connection was closed, its member
+// stops, or the leader has changed. The next attempt would meet any other cause again.
+func wasInterrupted(err error) bool {
 	switch status.Code(err) {
 	case codes.Canceled:
 		return true
 	case codes.Unavailable:
 		_, ofEtcd := errors.AsType[rpctypes.EtcdError](rpctypes.Error(err))
-		return errors.Is(err, rpctypes.ErrGRPCStopped) || !ofEtcd && reason.Attached(err) == ""
+		return errors.Is(err, rpctypes.ErrGRPCStopped) || errors.Is(err, rpctypes.ErrGRPCLeaderChanged) ||
+			!ofEtcd && reason.Attached(err) == ""
 	}
 	return false
 }

@@ -49,6 +49,9 @@ const (
 	// renewalTimeout is how long a renewal is retried before the program learns
 	// that it fails. It is the time after which a member gives up, too.
 	renewalTimeout = 7 * time.Second
+	// firstAttemptTimeout doubles with each attempt that exceeds it. A member may have passed a
+	// renewal on to a leader that hangs, and it sends the next one to the new leader.
+	firstAttemptTimeout = 1500 * time.Millisecond
 	// renewalBytes is the memory of a renewal, which may outlive its call.
 	renewalBytes = 4 << 10
 )
@@ -201,8 +204,13 @@ func (r *renewals) run(n *renewal, gather bool) {
 	ctx, cancel := context.WithTimeout(r.proxy.lifetime, renewalTimeout)
 	defer cancel()
 	retry := newRetry()
-	for {
-		n.response, n.err = r.renew(ctx, n.lease)
+	for limit := firstAttemptTimeout; ; {
+		attempt, end := context.WithTimeout(ctx, limit)
+		n.response, n.err = r.renew(attempt, n.lease)
+		if attempt.Err() != nil {
+			limit *= 2
+		}
+		end()
 		if n.err == nil || retry.failed(n.err) != nil || ctx.Err() != nil {
 			break
 		}

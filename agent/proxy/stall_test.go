@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/internal/reason"
 )
 
 // hangingMember responds to nothing.
@@ -56,6 +58,22 @@ func TestStall_RetriesAReadAtTheNextMember(t *testing.T) {
 	got, err := pb.NewKVClient(startBehindHangingMember(t, m)).Range(t.Context(), &pb.RangeRequest{Key: []byte("k")})
 	if err != nil || got.Count != 1 {
 		t.Errorf("got %v, %v", got, err)
+	}
+}
+
+func TestForward_RetriesOnlyReadsThatWereInterrupted(t *testing.T) {
+	for err, want := range map[error]bool{
+		status.Error(codes.Unavailable, "error reading from server: EOF"): true,
+		rpctypes.ErrGRPCStopped:       true,
+		rpctypes.ErrGRPCLeaderChanged: true,
+		rpctypes.ErrGRPCTimeout:       false,
+		rpctypes.ErrGRPCNoLeader:      false,
+		rpctypes.ErrGRPCCompacted:     false,
+		reason.Error(codes.Unavailable, reason.NotServing, "cleat: the agent reaches no member"): false,
+	} {
+		if got := wasInterrupted(err); got != want {
+			t.Errorf("%v: got %v", err, got)
+		}
 	}
 }
 
