@@ -170,18 +170,12 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	}
 }
 
-// wasInterrupted reports whether a call has failed because its connection was closed, its member
-// stops, or the leader has changed. The next attempt would meet any other cause again.
+// wasInterrupted reports whether a call has failed because it lost its connection, its member
+// or the leader. After a timeout or a refusal with a reason, another attempt would fail too.
 func wasInterrupted(err error) bool {
-	switch status.Code(err) {
-	case codes.Canceled:
-		return true
-	case codes.Unavailable:
-		_, ofEtcd := errors.AsType[rpctypes.EtcdError](rpctypes.Error(err))
-		return errors.Is(err, rpctypes.ErrGRPCStopped) || errors.Is(err, rpctypes.ErrGRPCLeaderChanged) ||
-			!ofEtcd && reason.Attached(err) == ""
-	}
-	return false
+	code := status.Code(err)
+	return code == codes.Canceled ||
+		code == codes.Unavailable && !errors.Is(err, rpctypes.ErrGRPCTimeout) && reason.Attached(err) == ""
 }
 
 // invoke sends a unary request to the member, and its response to the client.

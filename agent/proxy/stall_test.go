@@ -67,7 +67,7 @@ func TestForward_RetriesOnlyReadsThatWereInterrupted(t *testing.T) {
 		rpctypes.ErrGRPCStopped:       true,
 		rpctypes.ErrGRPCLeaderChanged: true,
 		rpctypes.ErrGRPCTimeout:       false,
-		rpctypes.ErrGRPCNoLeader:      false,
+		rpctypes.ErrGRPCNoLeader:      true,
 		rpctypes.ErrGRPCCompacted:     false,
 		reason.Error(codes.Unavailable, reason.NotServing, "cleat: the agent reaches no member"): false,
 	} {
