@@ -3,7 +3,6 @@
 package agent
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -11,10 +10,7 @@ import (
 	"io"
 	"net"
 	"net/url"
-	"strings"
 	"time"
-
-	"golang.org/x/net/http2"
 
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/internal/accept"
@@ -148,9 +144,9 @@ func dialMember(ctx context.Context, endpoint string, config *tls.Config, t turn
 	}
 	conn := tls.Client(raw, config)
 	err = conn.HandshakeContext(ctx)
-	var first []byte
+	first := make([]byte, 1)
 	if err == nil {
-		first, err = readSettings(ctx, conn)
+		err = readFirst(ctx, conn, first)
 	}
 	if err != nil {
 		t.next()
@@ -160,20 +156,20 @@ func dialMember(ctx context.Context, endpoint string, config *tls.Config, t turn
 	return dialed{&accept.ReplayConn{Conn: conn, Head: first}, conn, endpoint}, nil
 }
 
-// readSettings returns the first frame of a gRPC server, which speaks first. With TLS 1.3 a
-// client learns only then whether its certificate was accepted. A member that takes no
-// clients sends GOAWAY instead, and must not win against the others.
-func readSettings(ctx context.Context, conn net.Conn) ([]byte, error) {
+var errTakesNoClients = errors.New("the member takes no clients, as when it is far behind or superseded")
+
+// readFirst reads the first byte of a gRPC server, which speaks first. With TLS 1.3 a
+// client learns only then whether its certificate was accepted.
+func readFirst(ctx context.Context, conn net.Conn, first []byte) error {
 	unhook := context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) }) // it fails only on a closed connection
-	var read bytes.Buffer
-	frame, err := http2.NewFramer(nil, io.TeeReader(conn, &read)).ReadFrame()
+	_, err := conn.Read(first)
 	if !unhook() && err == nil {
-		return nil, ctx.Err() // its deadline may be set at any moment
+		return ctx.Err() // its deadline may be set at any moment
 	}
-	if refusal, ok := frame.(*http2.GoAwayFrame); ok {
-		return nil, errors.New(strings.TrimPrefix(string(refusal.DebugData()), "cleat: "))
+	if errors.Is(err, io.EOF) {
+		return errTakesNoClients
 	}
-	return read.Bytes(), err
+	return err
 }
 
 // clusterAt returns the ID of the cluster that the CA listener at an address claims, or "".

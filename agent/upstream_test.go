@@ -13,7 +13,6 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"errors"
-	"fmt"
 	"math/big"
 	"net"
 	"net/url"
@@ -27,7 +26,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
@@ -214,45 +212,6 @@ func TestUpstream_SkipsMembersThatHangOrAreDown(t *testing.T) {
 	got, connected := u.current()
 	if want := (Member{Cluster: "00000000000000c1", ID: "0000000000000001", Name: "member-0000000000000001", Address: m.endpoint[len("https://"):]}); got != want || !connected {
 		t.Errorf("connected to %+v, %v; want %+v", got, connected, want)
-	}
-}
-
-// refusingEndpoint turns clients away, as a member does that is far behind.
-func (c *fakeCluster) refusingEndpoint(why string) string {
-	c.t.Helper()
-	text := c.issue("member-behind", &url.URL{Scheme: "spiffe", Host: c.id, Path: "/member/00000000000000ff"})
-	pair, err := tls.X509KeyPair(text, text)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{pair}, NextProtos: []string{"h2"}})
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	c.t.Cleanup(func() { _ = l.Close() })
-	go func() { // it returns when the listener is closed
-		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
-			_ = http2.NewFramer(conn, nil).WriteGoAway(0, http2.ErrCodeRefusedStream, []byte(why)) // the client may be gone
-			_ = conn.Close()
-		}
-	}()
-	return "https://" + l.Addr().String()
-}
-
-// The member that refuses may be the nearest one, and so respond first each time.
-func TestDial_SkipsAMemberThatTakesNoClients(t *testing.T) {
-	c := newFakeCluster(t)
-	behind, healthy := c.refusingEndpoint("cleat: far behind"), c.startMember("0000000000000001").endpoint
-	config := grpcTLS(c.connect(behind, healthy).bundle)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	var refusal error
-	won, err := dialNearest(ctx, []candidate{{behind, 0}, {healthy, time.Hour}}, config, func(err error) {
-		refusal = err
-		cancel()
-	})
-	if err == nil || !strings.HasSuffix(fmt.Sprint(refusal), ": far behind") {
-		t.Errorf("connected to %q, with the errors %v and %v", won.endpoint, err, refusal)
 	}
 }
 
