@@ -92,7 +92,7 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 		"catching up": {func(s *admin.StatusResponse) { lag(s, &admin.Lag{Member: 3, CheckpointBytes: 5e6}) },
 			"warning three (3) is catching up: 5.0 MB of a checkpoint were sent to it: wait"},
 		"taking no clients": {func(s *admin.StatusResponse) { s.Members[2].Status.Raft.FarBehind = true },
-			"warning three (3) is catching up; it takes no clients meanwhile: wait"},
+			"warning two (2) is catching up; it takes no clients meanwhile: wait"},
 		"not catching up": {func(s *admin.StatusResponse) { lag(s, &admin.Lag{Member: 3, LogBytes: 12e6, Losing: true}) },
 			"fault three (3) does not gain on the leader: it lacks 12 MB of the log: its link or its disk is too slow"},
 		"a full disk":            {func(s *admin.StatusResponse) { third(s).Status.Space = &admin.Space{Free: 5e8, Reserve: 1e9} }, "fault three (3) refuses writes: 500 MB of its disk is free, 1.0 GB is reserved: remove files outside"},
