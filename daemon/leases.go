@@ -131,7 +131,7 @@ func (k *leaseKeeper) estimateRemaining(id int64) (time.Duration, bool) {
 }
 
 func (k *leaseKeeper) forwardToLeader(ctx context.Context, request []byte) ([]byte, error) {
-	return k.Node.Request(ctx, 0, append([]byte{cluster.RequestLease}, request...))
+	return k.Node.QueryLeader(ctx, append([]byte{cluster.RequestLease}, request...))
 }
 
 // forwardedKeeper is the lease keeper as other members see it.

@@ -258,6 +258,18 @@ func (n *Node) Request(ctx context.Context, member uint64, request []byte) ([]by
 	if member != 0 {
 		return n.call(ctx, member, callRequest, append([]byte{0}, request...))
 	}
+	return n.requestLeader(ctx, request, n.call)
+}
+
+// QueryLeader is Request to the leader, for a request that may be carried out twice. It does not wait
+// for a leader that hangs or is cut off, but asks the next one.
+func (n *Node) QueryLeader(ctx context.Context, request []byte) ([]byte, error) {
+	return n.requestLeader(ctx, request, n.queryLeader)
+}
+
+func (n *Node) requestLeader(
+	ctx context.Context, request []byte, call func(context.Context, uint64, byte, []byte) ([]byte, error),
+) ([]byte, error) {
 	for {
 		l, err := n.awaitLeader(ctx)
 		if err != nil {
@@ -267,13 +279,45 @@ func (n *Node) Request(ctx context.Context, member uint64, request []byte) ([]by
 		if l != nil {
 			response, err = n.serveRequest(ctx, n.config.Member, request)
 		} else {
-			response, err = n.call(ctx, n.leader(), callRequest, append([]byte{1}, request...))
+			response, err = call(ctx, n.leader(), callRequest, append([]byte{1}, request...))
 		}
 		if errors.Is(err, ErrUnreachable) {
 			err = fmt.Errorf("%w: %w", ErrNoLeader, err)
 		}
 		if err == nil || !n.awaitRetry(ctx, err) {
 			return response, err
+		}
+	}
+}
+
+// queryLeader is a call that may be repeated. It ends when another member leads, and
+// fails with ErrNoLeader instead of ErrUnknown unless ctx is done.
+func (c *core) queryLeader(ctx context.Context, leader uint64, kind byte, body []byte) ([]byte, error) {
+	calling, cancel := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel()
+	watching.Go(func() {
+		defer cancel()
+		c.awaitOtherLeader(calling, leader)
+	})
+	response, err := c.call(calling, leader, kind, body)
+	if errors.Is(err, ErrUnknown) && ctx.Err() == nil {
+		return nil, fmt.Errorf("%w: %v", ErrNoLeader, err)
+	}
+	return response, err
+}
+
+func (c *core) awaitOtherLeader(ctx context.Context, than uint64) {
+	for {
+		_, changed := c.leadership.current()
+		if leader := c.leader(); leader != 0 && leader != than {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/cleatd/cleat/raft/internal/codec"
@@ -41,6 +42,35 @@ func TestRequest_ReachesAMemberOrTheLeader(t *testing.T) {
 	if _, err := c.members[1].Request(timeout(t), 9, nil); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("an unknown member asked: %v", err)
 	}
+}
+
+// A renewal or a read must not fail because it was on its way when the leader failed.
+func TestQueries_GoToTheNextLeaderIfTheirsStopsResponding(t *testing.T) {
+	c := newCluster(t)
+	c.with = func(o *Config) {
+		o.HandleRequest = func(context.Context, uint64, []byte) ([]byte, error) { return []byte("hi"), nil }
+	}
+	c.startVoters()
+	leader := c.leader().config.Member
+	follower := c.others(leader)[0]
+	if err := follower.AwaitReadIndex(timeout(t)); err != nil {
+		t.Fatal(err)
+	}
+	for _, other := range c.others(leader) { // it still gets calls, but its responses are lost
+		c.setCut(leader, other.config.Member, true)
+	}
+	var queries sync.WaitGroup
+	queries.Go(func() {
+		if response, err := follower.QueryLeader(timeout(t), nil); err != nil || string(response) != "hi" {
+			t.Errorf("the query: %q, %v", response, err)
+		}
+	})
+	queries.Go(func() {
+		if err := follower.AwaitReadIndex(timeout(t)); err != nil {
+			t.Errorf("the read: %v", err)
+		}
+	})
+	queries.Wait()
 }
 
 func TestHandleCall_TellsACallerThatItIsNoMember(t *testing.T) {

@@ -4,6 +4,7 @@ package raft
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -273,6 +274,9 @@ func (r *reader) remoteReadIndex() (readPoint, error) {
 	// All readers that share this call have arrived, so the term is read after
 	// their calls.
 	response, err := r.call(ctx, leader, kind, codec.EncodeNumber(r.raft.CurrentTerm()))
+	if errors.Is(err, ErrUnknown) { // the call has changed nothing, so the readers may repeat it
+		return readPoint{}, fmt.Errorf("%w: %v", ErrNoLeader, err)
+	}
 	if err != nil {
 		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}
