@@ -9,18 +9,22 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/cleatd/cleat/internal/testsupport/testnetwork"
+	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/test/history"
 )
 
 // cluster is the members of one cluster, with their network.
 type cluster struct {
 	t       *testing.T
-	network *network
+	network *testnetwork.Network
 	members []*member
 	id      uint64           // of the cluster
 	history *history.History // of the clients; nil until there are any
@@ -28,6 +32,7 @@ type cluster struct {
 
 func startCluster(t *testing.T, members int, program string) *cluster {
 	t.Helper()
+	removeLeftovers(t)
 	// t.TempDir can be too long for the path of a socket.
 	dir, err := os.MkdirTemp("", fmt.Sprint(namePrefix, os.Getpid(), "-"))
 	if err != nil {
@@ -40,9 +45,9 @@ func startCluster(t *testing.T, members int, program string) *cluster {
 		}
 		_ = os.RemoveAll(dir)
 	})
-	c := &cluster{t: t, network: newNetwork(t, members)}
+	c := &cluster{t: t, network: testnetwork.New(t, members)}
 	for place := range members {
-		c.members = append(c.members, newMember(t, dir, place, c.network.namespaces[place], program))
+		c.members = append(c.members, newMember(t, dir, place, c.network.Namespace(place), program))
 	}
 	c.members[0].launch()
 	c.eventually("the first member creates the cluster", func(context.Context) error {
@@ -165,4 +170,26 @@ func (c *cluster) checkHealth(ctx context.Context) (leader *member, least, most 
 // others returns all members except one.
 func (c *cluster) others(m *member) []*member {
 	return slices.DeleteFunc(slices.Clone(c.members), func(o *member) bool { return o == m })
+}
+
+// namePrefix begins the names of directories. The process ID follows.
+const namePrefix = "cleat-faults-"
+
+// removeLeftovers removes the mounts of killed tests. Data directories that a
+// failed test has kept are not mounted and stay.
+func removeLeftovers(t *testing.T) {
+	t.Helper()
+	mounts, err := os.ReadFile("/proc/mounts")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(string(mounts)) {
+		fields := strings.Fields(line)
+		dir := filepath.Dir(fields[1])
+		if !testprocess.IsLeftover(namePrefix, filepath.Base(dir)) {
+			continue
+		}
+		_ = syscall.Unmount(fields[1], syscall.MNT_DETACH) // another test may have unmounted it
+		_ = os.RemoveAll(dir)                              // succeeds after the last of its mounts
+	}
 }

@@ -25,7 +25,7 @@ func TestBrokenReads_AreFound(t *testing.T) {
 	writer := history.NewClient(c.history, newClient(t, leader.clientSocket()))
 	reader := history.NewClient(c.history, newClient(t, follower.clientSocket()))
 	mustDo(t, writer, putValue(history.Registers, writer.Value()))
-	undo := c.network.cut(c.network.allOf(follower.index)...)
+	undo := c.network.Cut(c.network.AllOf(follower.index)...)
 	for range 5 {
 		mustDo(t, writer, putValue(history.Registers, writer.Value()))
 		mustDo(t, reader, history.Single(history.Step{Verb: history.Get, Key: history.Registers}))

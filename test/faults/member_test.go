@@ -22,6 +22,8 @@ import (
 	"google.golang.org/grpc/backoff"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/internal/testsupport/testnetwork"
 )
 
 // member is one position in the cluster: a network namespace, a disk, a clock,
@@ -137,10 +139,10 @@ func (m *member) launch() {
 		m.t.Fatal(err)
 	}
 	defer log.Close()
-	p := &process{exited: make(chan struct{})}
+	p, address := &process{exited: make(chan struct{})}, testnetwork.Address(m.index)
 	p.cmd = exec.Command("ip", "netns", "exec", m.namespace, m.program,
 		fmt.Sprint("--name=m", m.index+1), "--data-dir="+filepath.Join(m.disk(), "data"), "--socket="+m.socket(),
-		"--advertise="+address(m.index), "--listen-peer="+address(m.index)+":2380", "--listen-client=127.0.0.1:2379",
+		"--advertise="+address, "--listen-peer="+address+":2380", "--listen-client=127.0.0.1:2379",
 		fmt.Sprint("--reserve-bytes=", reserveBytes), "--watch-progress-interval=1s",
 		"--raft-log="+[]string{"wal", "wal", "boltdb"}[m.index%3])
 	p.cmd.Env = append(os.Environ(), "CLEAT_FAULT_CLOCK="+m.base+".clock")

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/cleatd/cleat/internal/testsupport/testnetwork"
 )
 
 // nemesis is a kind of fault.
@@ -97,28 +99,28 @@ func pause(c *cluster, f fault) func() {
 }
 
 func cutOff(c *cluster, f fault) func() {
-	return c.network.cut(c.network.allOf(f.target(c).index)...)
+	return c.network.Cut(c.network.AllOf(f.target(c).index)...)
 }
 
 // deafen drops everything that a member receives.
-func deafen(c *cluster, f fault) func() { return c.network.cut(c.network.into(f.target(c).index)...) }
+func deafen(c *cluster, f fault) func() { return c.network.Cut(c.network.Into(f.target(c).index)...) }
 
 // mute drops everything that a member sends.
-func mute(c *cluster, f fault) func() { return c.network.cut(c.network.outOf(f.target(c).index)...) }
+func mute(c *cluster, f fault) func() { return c.network.Cut(c.network.OutOf(f.target(c).index)...) }
 
 func oneWay(c *cluster, f fault) func() {
 	m := f.target(c)
-	return c.network.cut(direction{m.index, f.other(c, m).index})
+	return c.network.Cut(testnetwork.Direction{From: m.index, To: f.other(c, m).index})
 }
 
 // bridge cuts the link between two members, which the others still reach.
 func bridge(c *cluster, f fault) func() {
 	m := f.target(c)
-	return c.network.cut(between(m.index, f.other(c, m).index)...)
+	return c.network.Cut(testnetwork.Between(m.index, f.other(c, m).index)...)
 }
 
 func lossAtOne(c *cluster, f fault) func() {
-	return c.network.dropPackets(f.percent, f.target(c).index)
+	return c.network.DropPackets(f.percent, f.target(c).index)
 }
 
 func lossEverywhere(c *cluster, f fault) func() {
@@ -126,7 +128,7 @@ func lossEverywhere(c *cluster, f fault) func() {
 	for _, m := range c.members {
 		all = append(all, m.index)
 	}
-	return c.network.dropPackets(f.percent, all...)
+	return c.network.DropPackets(f.percent, all...)
 }
 
 func clockForward(c *cluster, f fault) func() { return jump(f.target(c), f.shift) }
@@ -178,11 +180,11 @@ func (c *cluster) injectRandom(m *member, kind int) (undo func()) {
 		m.process.signal(c.t, syscall.SIGSTOP)
 		return func() { m.process.signal(c.t, syscall.SIGCONT) }
 	case 2:
-		return c.network.cut(c.network.allOf(m.index)...)
+		return c.network.Cut(c.network.AllOf(m.index)...)
 	case 3:
-		return c.network.cut(c.network.into(m.index)...)
+		return c.network.Cut(c.network.Into(m.index)...)
 	case 4:
-		return c.network.cut(c.network.outOf(m.index)...)
+		return c.network.Cut(c.network.OutOf(m.index)...)
 	case 5:
 		ctx, cancel := context.WithTimeout(c.t.Context(), maxStormPause)
 		defer cancel()

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -74,6 +75,18 @@ func tempDirIn(t testing.TB, parent string) string {
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	return dir
+}
+
+// IsLeftover reports whether a name of the form PREFIX PID-REST belongs to a process that does not
+// exist any more.
+func IsLeftover(prefix, name string) bool {
+	rest, found := strings.CutPrefix(name, prefix)
+	if !found {
+		return false
+	}
+	pid, _, _ := strings.Cut(rest, "-")
+	_, err := os.Stat("/proc/" + pid)
+	return os.IsNotExist(err)
 }
 
 // ClosedAddress returns a local address that refuses connections until the test ends.
