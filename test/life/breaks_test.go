@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testkube"
 	"github.com/cleatd/cleat/test/witness"
 )
 
@@ -212,7 +213,7 @@ func (s *scene) change(name string) {
 	doomed := map[string]string{"old": "old-1", "lost": "old-2", "late": "old-2", "new": "old-3"}[name]
 	s.await("a ConfigMap is deleted", func() error {
 		err := s.kubernetes.call("DELETE", configMaps+"/"+doomed, "", nil)
-		return require(err == nil || errors.Is(err, errNotFound), "it may still exist: %v", err)
+		return require(err == nil || errors.Is(err, testkube.ErrNotFound), "it may still exist: %v", err)
 	})
 	delete(s.objects, doomed)
 }
@@ -222,7 +223,7 @@ func (s *scene) setConfigMap(name, value string) {
 	s.await("a ConfigMap is written", func() error {
 		var written object
 		err := s.kubernetes.call("POST", configMaps, body, &written)
-		if errors.Is(err, errConflict) {
+		if errors.Is(err, testkube.ErrConflict) {
 			err = s.kubernetes.call("PUT", configMaps+"/"+name, body, &written)
 		}
 		s.objects[name] = describe(written)

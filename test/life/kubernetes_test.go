@@ -5,23 +5,16 @@
 package life
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
-	"crypto/tls"
-	"crypto/x509"
-	"encoding/json"
-	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/internal/testsupport/testkube"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -33,40 +26,24 @@ const (
 	compactionInterval = time.Minute
 )
 
-var errNotFound, errConflict = errors.New("not found"), errors.New("conflict")
-
 // kubernetes is a control plane without nodes. Its apiserver has a certificate of the outside CA.
 type kubernetes struct {
 	life                   *life
-	host, token            string
+	api                    *testkube.APIServer
 	apiserver, controllers *service
-	client                 *http.Client
 }
 
 func (l *life) newKubernetes() *kubernetes {
-	k := &kubernetes{life: l, host: l.newHost(), token: rand.Text()}
+	k := &kubernetes{life: l, api: testkube.NewAPIServer(l.t, l.dir, l.newHost(), apiPort, l.corp, requestTimeout)}
 	k.apiserver, k.controllers = l.newService("kube-apiserver", 0), l.newService("kube-controller-manager", 0)
 	k.controllers.mayExit.Store(true) // when it cannot renew its lease
-	address := func(c *testca.Cert) { c.IPAddresses = []net.IP{net.ParseIP(k.host)} }
-	server := l.corp.Server(l.t, "kubernetes", address, oneYear)
-	l.writeFile("kubernetes.pem", string(server.WithKey(l.t)))
 	l.writeFile("apiserver.pem", string(l.corp.Client(l.t, "apiserver", oneYear).WithKey(l.t)))
-	key, err := x509.MarshalPKCS8PrivateKey(server.Key)
-	l.must(err)
-	l.writeFile("accounts.key", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})))
-	l.writeFile("tokens.csv", k.token+",administrator,1,system:masters\n")
 	l.writeFile("kubeconfig", fmt.Sprintf(`{"apiVersion": "v1", "kind": "Config", "current-context": "life",
 		"clusters": [{"name": "life", "cluster": {"server": %q, "certificate-authority": "corp.crt"}}],
 		"users": [{"name": "life", "user": {"token": %q}}],
-		"contexts": [{"name": "life", "context": {"cluster": "life", "user": "life"}}]}`, k.url(), k.token))
-	roots := x509.NewCertPool()
-	roots.AddCert(l.corp.Certificate)
-	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}
-	k.client = &http.Client{Timeout: requestTimeout, Transport: transport}
+		"contexts": [{"name": "life", "context": {"cluster": "life", "user": "life"}}]}`, k.api.URL, k.api.Token))
 	return k
 }
-
-func (k *kubernetes) url() string { return "https://" + net.JoinHostPort(k.host, apiPort) }
 
 func (k *kubernetes) start() {
 	k.restartAPIServer()
@@ -83,20 +60,13 @@ func (k *kubernetes) restartAPIServer() {
 
 func (k *kubernetes) startAPIServer(endpoints []string) {
 	l := k.life
-	k.apiserver.start(testprocess.Program(l.t, ".build/kubernetes/kube-apiserver"),
-		"--etcd-servers", "https://"+strings.Join(endpoints, ",https://"),
+	k.apiserver.start(testprocess.Program(l.t, ".build/kubernetes/kube-apiserver"), slices.Concat(k.api.Flags, []string{
+		"--etcd-servers", "https://" + strings.Join(endpoints, ",https://"),
 		"--etcd-cafile", l.path("corp.crt"),
 		"--etcd-certfile", l.path("apiserver.pem"), "--etcd-keyfile", l.path("apiserver.pem"),
 		"--etcd-compaction-interval", compactionInterval.String(),
-		"--bind-address", k.host, "--secure-port", apiPort, "--advertise-address", k.host,
-		"--tls-cert-file", l.path("kubernetes.pem"), "--tls-private-key-file", l.path("kubernetes.pem"),
-		"--token-auth-file", l.path("tokens.csv"),
-		"--service-account-issuer", k.url(), "--service-account-key-file", l.path("kubernetes.pem"),
-		"--service-account-signing-key-file", l.path("accounts.key"),
-		"--service-cluster-ip-range", "10.0.0.0/24", "--endpoint-reconciler-type", "none")
-	l.await("kube-apiserver is ready", func() error {
-		return errors.Join(k.call("GET", "/readyz", "", nil), k.call("GET", namespaces+"/default", "", nil))
-	})
+	})...)
+	l.await("kube-apiserver is ready", func() error { return k.api.Ready(l.t.Context()) })
 }
 
 func (k *kubernetes) startControllers() {
@@ -118,39 +88,14 @@ type object struct {
 }
 
 // call sends a request once, and decodes the response into result unless that is nil.
-func (k *kubernetes) call(method, path, body string, result *object) error {
-	request, err := http.NewRequestWithContext(k.life.t.Context(), method, k.url()+path, strings.NewReader(body))
-	if err != nil {
-		return err
-	}
-	request.Header.Set("Authorization", "Bearer "+k.token)
-	request.Header.Set("Content-Type", "application/json")
-	if method == "PATCH" {
-		request.Header.Set("Content-Type", "application/merge-patch+json")
-	}
-	response, err := k.client.Do(request)
-	if err != nil {
-		return err
-	}
-	defer response.Body.Close()
-	text, err := io.ReadAll(response.Body)
-	switch {
-	case response.StatusCode == http.StatusNotFound:
-		return fmt.Errorf("%s: %w", path, errNotFound)
-	case response.StatusCode == http.StatusConflict:
-		return fmt.Errorf("%s: %w", path, errConflict)
-	case response.StatusCode >= 300:
-		return fmt.Errorf("%s %s: %s: %s", method, path, response.Status, bytes.TrimSpace(text))
-	case err != nil || result == nil:
-		return err
-	}
-	return json.Unmarshal(text, result)
+func (k *kubernetes) call(method, path, body string, result any) error {
+	return k.api.Call(k.life.t.Context(), method, path, body, result)
 }
 
 // create repeats its request until the object exists.
 func (k *kubernetes) create(collection, body string) {
 	k.life.await("an object is created in "+collection, func() error {
-		if err := k.call("POST", collection, body, nil); !errors.Is(err, errConflict) {
+		if err := k.call("POST", collection, body, nil); !errors.Is(err, testkube.ErrConflict) {
 			return err
 		}
 		return nil
@@ -266,6 +211,6 @@ func (k *kubernetes) shopObjects() (map[string]string, error) {
 func (k *kubernetes) deleteShop() {
 	k.life.await("the namespace is deleted", func() error {
 		err := k.call("DELETE", namespaces+"/shop", "", nil)
-		return require(errors.Is(err, errNotFound), "it still exists: %v", err)
+		return require(errors.Is(err, testkube.ErrNotFound), "it still exists: %v", err)
 	})
 }

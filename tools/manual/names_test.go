@@ -187,7 +187,7 @@ func hasFlagBelow(c *cli.Command, name string) bool {
 // allTexts returns what users read: the strings of the product, the pages, the web page,
 // and what the packages install.
 func allTexts(t *testing.T) (all []text) {
-	skipped := []string{"test", "bin", "dist", "run", "docs/bench", "packaging/apparmor", "packaging/dev/faulty.sh", "packaging/lab", "packaging/tools", "CHANGELOG.md"}
+	skipped := []string{"test", "bin", "dist", "run", "docs/bench", "internal/testsupport", "packaging/apparmor", "packaging/dev/faulty.sh", "packaging/lab", "packaging/tools", "CHANGELOG.md"}
 	repository := os.DirFS("../..")
 	err := fs.WalkDir(repository, ".", func(name string, d fs.DirEntry, err error) error {
 		skip := err == nil && name != "." && (slices.Contains(skipped, name) || d.Name()[0] == '.' || d.Name() == "testdata")
