@@ -174,9 +174,14 @@ vitess: build ## run Vitess' topology suite on cleat
 compare-memory: build peers ## raise loads on etcd and cleat in the same memory cgroups, and print the table (as root); ROWS=256M/clients selects
 	cd packaging/lab && go test -tags $(TAGS),integration -v -timeout 60m -run '^TestMemory_ComparedWithEtcd$$/$(ROWS)' -compare $(if $(UNCAPPED),-uncapped)
 
+.PHONY: compare-failures
+compare-failures: STORES ?= cleat,etcd
+compare-failures: setup build peers kube-apiserver ## fail each member of cleat and etcd under Patroni and kube-apiserver, and print the table (as root); STORES=cleat and FAULTS=frozen select
+	cd test/programs && go test -tags $(TAGS),integration -v -timeout 60m -run '^TestSingleFailures_' -stores $(STORES) $(if $(FAULTS),-faults $(FAULTS))
+
 .PHONY: long
 long: ARCHES = $(shell go env GOHOSTARCH)
-long: setup build peers kube-apiserver helm image minio fleet life dapr vitess compare-memory ## long comparisons with etcd, also of memory, fleet events, a cluster's life, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
+long: setup build peers kube-apiserver helm image minio fleet life dapr vitess compare-memory compare-failures ## long comparisons with etcd, also of memory and failures, fleet events, a cluster's life, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
 	@$(GO_TEST) ./test/session -long-leases -all-forms -renewals 100
 	@$(GO_TEST) ./backup/s3 -run Bucket -minio
 	@$(GO_TEST) ./test/session -run Bucket -minio

@@ -69,11 +69,12 @@ rest_packages() {
 }
 
 # The race detector cannot check the built programs that these test. What make test has
-# run is left out: the core of compat, released and mutants. Only make life runs life.
+# run is left out: the core of compat, released and mutants. Only make life runs life,
+# and only make compare-failures runs the single failures.
 rest_programs() {
 	local code=0
 	run -parallel $((2 * $(nproc))) -skip "$core" ./test/compat || code=1
-	run ./test/session ./test/crash ./test/ui $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|ui|simulation|model|released|mutants|life)$') || code=1
+	run -skip '^TestSingleFailures_' ./test/session ./test/crash ./test/ui $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|ui|simulation|model|released|mutants|life)$') || code=1
 	go test -C packaging/tools -vet=off ./... || code=1
 	# The test of memory overloads the machine by itself, so only make lab runs it.
 	# Following all pages of the manual takes too long here, too.

@@ -5,6 +5,11 @@
 // Package programs runs programs that need etcd against cleat, with the settings that
 // docs/start/applications.md gives for them. They come from Debian packages, which make setup
 // installs. Their tests need root, for a network of their own.
+//
+// The files failures_*.go have a long test, in which Patroni and kube-apiserver run while one of three
+// members of cleat or etcd fails:
+//
+//	make compare-failures STORES=cleat FAULTS=frozen,cut
 package programs
 
 import (

@@ -31,14 +31,14 @@ type postgres struct {
 }
 
 // configuration is that of docs/start/applications.md, for two servers on one machine and with
-// short intervals. The settings for etcd3 follow it.
+// a short interval. The settings for etcd3 follow it.
 const configuration = `
 scope: app
 name: %[1]s
 restapi: {listen: "127.0.0.1:%[2]d", connect_address: "127.0.0.1:%[2]d"}
 etcd3: {%[4]s}
 bootstrap:
-  dcs: {ttl: 20, loop_wait: 1, retry_timeout: 5}
+  dcs: {ttl: 30, loop_wait: 1, retry_timeout: 10}
   initdb: [{encoding: UTF8}, {locale: C}]
 postgresql:
   listen: 127.0.0.1:%[3]d
@@ -133,13 +133,13 @@ func (p *postgres) own(t *testing.T, paths ...string) {
 	}
 }
 
-func (p *postgres) start(t *testing.T, name string, api, port int) {
+func (p *postgres) start(t *testing.T, name string, api, port int) *testprocess.Process {
 	t.Helper()
 	text := fmt.Sprintf(configuration, name, api, port, p.etcd3, p.dir, p.bin)
 	if err := os.WriteFile(p.config(name), []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	testprocess.Start(t, p.command("patroni", p.config(name)))
+	return testprocess.Start(t, p.command("patroni", p.config(name)))
 }
 
 func (p *postgres) await(t *testing.T, want map[string]string) {

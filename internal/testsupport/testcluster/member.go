@@ -31,6 +31,8 @@ type Member struct {
 	Waits    bool     // an empty data directory founds no cluster, as without --init-if-empty
 	Cleatd   string   // the path of another cleatd than bin/cleatd, such as an older version
 	Cleatctl string   // the path of another cleatctl than bin/cleatctl
+
+	Namespace string // the network namespace of cleatd, if it is not the test's
 }
 
 // Start returns the only member of a new cluster, which is ready. With a token in its flags, it joins one.
@@ -101,6 +103,9 @@ func (m *Member) Launch(t testing.TB) {
 	t.Helper()
 	paths := []string{"--data-dir=" + m.DataDir(), "--socket=" + m.Socket()}
 	command := exec.Command(program(t, m.Cleatd, "bin/cleatd"), slices.Concat(paths, m.Flags)...)
+	if m.Namespace != "" { // ip replaces itself with cleatd, so signals reach that
+		command = exec.Command("ip", append([]string{"netns", "exec", m.Namespace}, command.Args...)...)
+	}
 	command.Env = os.Environ()
 	if !m.Waits { // older versions refuse the flag, and only warn of the variable
 		command.Env = append(command.Env, "CLEATD_INIT_IF_EMPTY=true")

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package testnetwork gives each member of a cluster a network namespace, and breaks the network
-// between them. It needs root, ip and nft.
+// between them. It needs root, ip, tc and nft.
 package testnetwork
 
 import (
@@ -21,6 +21,7 @@ import (
 // addresses are from the range for benchmarks (RFC 2544) and are not routed.
 type Network struct {
 	t          *testing.T
+	hub        string   // the namespace of the bridge
 	namespaces []string // of the members
 
 	mu   sync.Mutex
@@ -43,16 +44,16 @@ func New(t *testing.T, members int) *Network {
 	removeLeftovers(t)
 	n := &Network{t: t, cuts: map[Direction]int{}, loss: make([]int, members)}
 	prefix := fmt.Sprintf("%s%d-%d-", namePrefix, os.Getpid(), networkCount.Add(1))
-	hub := prefix + "hub"
-	n.addNamespace(hub)
-	ip(t, "-n", hub, "link", "add", "bridge", "type", "bridge")
-	ip(t, "-n", hub, "link", "set", "bridge", "up")
+	n.hub = prefix + "hub"
+	n.addNamespace(n.hub)
+	ip(t, "-n", n.hub, "link", "add", "bridge", "type", "bridge")
+	ip(t, "-n", n.hub, "link", "set", "bridge", "up")
 	for place := range members {
-		name, port := fmt.Sprint(prefix, place), fmt.Sprint("port", place)
+		name, port := fmt.Sprint(prefix, place), bridgePort(place)
 		n.addNamespace(name)
 		n.namespaces = append(n.namespaces, name)
-		ip(t, "-n", hub, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", name)
-		ip(t, "-n", hub, "link", "set", port, "master", "bridge", "up")
+		ip(t, "-n", n.hub, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", name)
+		ip(t, "-n", n.hub, "link", "set", port, "master", "bridge", "up")
 		ip(t, "-n", name, "link", "set", "lo", "up")
 		ip(t, "-n", name, "addr", "add", Address(place)+"/24", "dev", "eth0")
 		ip(t, "-n", name, "link", "set", "eth0", "up")
@@ -64,6 +65,21 @@ func (n *Network) addNamespace(name string) {
 	n.t.Helper()
 	ip(n.t, "netns", "add", name)
 	n.t.Cleanup(func() { ip(n.t, "netns", "del", name) })
+}
+
+func bridgePort(member int) string { return fmt.Sprint("port", member) }
+
+// Attach connects the test's own namespace to the bridge, so that its programs reach the members.
+// It is for tests under package isolate, and must not be called in the machine's namespace.
+func (n *Network) Attach() {
+	n.t.Helper()
+	const link = "members"
+	self := len(n.namespaces)
+	ip(n.t, "link", "add", link, "type", "veth", "peer", "name", bridgePort(self), "netns", n.hub)
+	n.t.Cleanup(func() { ip(n.t, "link", "del", link) })
+	ip(n.t, "-n", n.hub, "link", "set", bridgePort(self), "master", "bridge", "up")
+	ip(n.t, "addr", "add", Address(self)+"/24", "dev", link)
+	ip(n.t, "link", "set", link, "up")
 }
 
 // Namespace returns the name of a member's namespace, for ip netns exec.
@@ -110,6 +126,17 @@ func (n *Network) DropPackets(percent int, members ...int) (undo func()) {
 	}
 	set(percent)
 	return func() { set(0) }
+}
+
+// Throttle limits what a member receives to a rate such as "8mbit" until undo. Packets queue for at
+// most 50 ms.
+func (n *Network) Throttle(member int, rate string) (undo func()) {
+	qdisc := func(verb string, args ...string) {
+		command := []string{"netns", "exec", n.hub, "tc", "qdisc", verb, "dev", bridgePort(member), "root"}
+		ip(n.t, append(command, args...)...)
+	}
+	qdisc("add", "tbf", "rate", rate, "burst", "64k", "latency", "50ms")
+	return func() { qdisc("del") }
 }
 
 // applyLocked replaces the firewall rules of a member's namespace.
