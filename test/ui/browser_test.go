@@ -247,7 +247,7 @@ func (b *browser) press(keys string) {
 	for key := range strings.FieldsSeq(keys) {
 		b.call("Input.dispatchKeyEvent", object{
 			"type": "keyDown", "key": key, "text": map[string]string{"Enter": "\r"}[key],
-			"windowsVirtualKeyCode": map[string]int{"Tab": 9, "Enter": 13, "Escape": 27}[key],
+			"windowsVirtualKeyCode": map[string]int{"Backspace": 8, "Tab": 9, "Enter": 13, "Escape": 27}[key],
 		})
 	}
 }

@@ -69,6 +69,19 @@ func TestEditor_CreatesWhatWasTyped(t *testing.T) {
 	}
 }
 
+func TestEditor_BackspaceDeletesOneSpace(t *testing.T) {
+	m := startMember(t, "one")
+	b := m.open("--write")
+	b.visit("keys?key=a.yaml")
+	b.click("Create")
+	b.extend("a:\n    ")
+	b.press("Backspace")
+	b.extend("b: 1")
+	b.click("Save")
+	b.sees("[role=status]", "Saved")
+	m.holds("a.yaml", "a.yaml=a:\n   b: 1")
+}
+
 func TestEditor_FormatsOnlyTheLayout(t *testing.T) {
 	m := startMember(t, "one")
 	b := m.open("--write")

@@ -38,8 +38,10 @@ function replaceSelection({ inputType, data }, view) {
 }
 
 // CodeMirror's own bindings of Enter indent the new line, and strip spaces around the cursor.
+// Its Backspace removes a whole level of indentation.
 const keys = [
   { key: "Enter", run: cm.insertNewline, shift: cm.insertNewline },
+  { key: "Backspace", run: cm.deleteCharBackwardStrict, shift: cm.deleteCharBackwardStrict },
   ...cm.defaultKeymap.filter(({ key }) => !key?.endsWith("Enter")), ...cm.historyKeymap, ...cm.searchKeymap,
 ];
 

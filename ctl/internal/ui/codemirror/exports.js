@@ -2,7 +2,7 @@
 
 // What assets/editor.js uses of its libraries. Run build.sh after a change.
 
-export { defaultKeymap, history, historyKeymap, insertNewline } from "@codemirror/commands";
+export { defaultKeymap, deleteCharBackwardStrict, history, historyKeymap, insertNewline } from "@codemirror/commands";
 export { json } from "@codemirror/lang-json";
 export { yaml } from "@codemirror/lang-yaml";
 export { HighlightStyle, bracketMatching, syntaxHighlighting } from "@codemirror/language";
