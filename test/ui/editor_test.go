@@ -25,6 +25,9 @@ func TestEditor_ChangesOnlyWhatWasTyped(t *testing.T) {
 		{"👨\u200d👩 e\u0301\\\r\n", "😀", "👨\u200d👩 e\u0301\\\r\n😀"},
 		{strings.Repeat("café ", 20000), "!", strings.Repeat("café ", 20000) + "!"},
 		{"a\r\nb", "\n", "a\r\nb\r\n"},
+		{"a\r\n", `printf '\x41'`, "a\r\nprintf '\\x41'"},
+		{"\ufeffa", `\x41`, "\ufeffa\\x41"},
+		{"\ufeff\x00\r\n", `\x41` + "\n", "\ufeff\x00\r\nA\r\n"},
 		{"\xff\xfea\x00", "\n", "\xff\xfea\x00\n"},
 	} {
 		key := fmt.Sprint(i)

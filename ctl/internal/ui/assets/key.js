@@ -123,14 +123,15 @@ function formats(all, name, remember) {
   return [h(".row", buttons), text];
 }
 
-// unwrap takes a byte order mark and uniform CRLF out of an escaped text. wrap puts them back.
+// unwrap takes a byte order mark and uniform CRLF out of an escaped text. wrap puts them back
+// as characters, so that its result is right with and without escapes.
 function unwrap(escaped) {
   const [mark] = escaped.match(/^(\\xef\\xbb\\xbf)?/);
-  const newline = escaped.includes("\n") && !/(?<!\\x0d)\n/.test(escaped) ? "\\x0d\n" : "\n";
+  const crlf = escaped.includes("\n") && !/(?<!\\x0d)\n/.test(escaped);
   return {
-    text: escaped.slice(mark.length).replaceAll(newline, "\n"),
-    kept: [mark && "byte order mark", newline !== "\n" && "CRLF line ends"].filter(Boolean).join(" and "),
-    wrap: (text) => mark + text.replaceAll("\n", newline),
+    text: escaped.slice(mark.length).replaceAll(crlf ? "\\x0d\n" : "\n", "\n"),
+    kept: [mark && "byte order mark", crlf && "CRLF line ends"].filter(Boolean).join(" and "),
+    wrap: (text) => (mark && "\ufeff") + text.replaceAll("\n", crlf ? "\r\n" : "\n"),
   };
 }
 
@@ -143,7 +144,7 @@ async function editor(key, { cluster, revision, editable, escaped, lease, syntax
   const area = textEditor("Value", text, { syntax, onchange: () => fill(problem) });
   const hasEscapes = escaped && /\\x[0-9a-f]{2}/.test(text);
   // A text may contain \xNN literally, as a script does, so only the user can say that it is a byte.
-  const escapes = Object.assign(h("input", { type: "checkbox", onchange: () => fill(problem) }), { checked: escaped, disabled: escaped });
+  const escapes = Object.assign(h("input", { type: "checkbox", onchange: () => fill(problem) }), { checked: hasEscapes, disabled: hasEscapes });
 
   // put returns the reason if it has not written. It overrides a warning or a conflict only
   // through a dialog: a button in the page could scroll under a second tap on Save.
