@@ -93,6 +93,10 @@ func TestKey_IsNotRestoredWhileItHasALease(t *testing.T) {
 	b.sees("main", "cannot be restored")
 	b.lacks("button", "Restore")
 	m.holds("k", "k=held")
+
+	b.sees("pre", "held")
+	b.click("Delete")
+	b.sees("dialog", "cannot be restored")
 }
 
 func TestEdit_AppliesWhatWasReviewed(t *testing.T) {

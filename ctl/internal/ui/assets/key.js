@@ -30,9 +30,10 @@ export function keyDetails(key, signal, about) {
     scrollTo(0, 0);
   }
 
-  const remove = ({ cluster, revision }) => change({
+  const remove = ({ cluster, revision, lease }) => change({
     question: ["Delete ", h("span.key", key), ` from ${clusterName(about)}?`],
-    details: h("p", "The key is deleted on all members. You can restore it from its history until that is compacted."),
+    details: h("p", "The key is deleted on all members. ",
+      lease ? "It has a lease, so this version cannot be restored." : "You can restore it from its history until that is compacted."),
     verb: "Delete key",
   }, "delete", { cluster, seen: revision });
 
