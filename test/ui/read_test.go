@@ -86,6 +86,22 @@ func TestOverview_ShowsNothingStaleAsCurrent(t *testing.T) {
 	b.sees("[role=alert]", "get the status: no member responds at ")
 }
 
+// A stopped process stands for an ssh tunnel that hangs.
+func TestTree_IsDimmedWhileTheCommandHangs(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("folder/key", "")
+	ui := m.start("ui --no-browser --command-timeout 10s")
+	b := openBrowser(t, ui.Await(t, `(http://\S+)\n`, 1)[1])
+	b.visit("keys?key=folder/key")
+	b.sees("[aria-selected=true]:not(.stale)", "key")
+	ui.Signal(t, syscall.SIGSTOP)
+	defer ui.Signal(t, syscall.SIGCONT)
+	b.sees("[role=treeitem].stale", "folder/")
+	if b.evaluate(`!document.querySelector("[aria-selected=true].stale")`) == true {
+		t.Error("the key in a dimmed folder looks current")
+	}
+}
+
 func TestPages_NameTheMissingMembers(t *testing.T) {
 	one, two := startMember(t, "one"), startWaiting(t, "two")
 	two.run(one.printed("invite"))

@@ -3,7 +3,7 @@
 // The tree of keys. It holds one page of each open folder, so its cost does not follow the
 // number of keys.
 
-import { call } from "./api.js";
+import { callInTime } from "./api.js";
 import { address, fill, go, h } from "./dom.js";
 import { bytes } from "./format.js";
 
@@ -58,7 +58,7 @@ export class Tree {
     this.#open.set(prefix, folder);
     starts = folder.starts = starts ?? folder.starts;
     const signal = this.#signal;
-    const page = await call("list", { prefix, start: starts.at(-1) }, signal).catch((error) => ({ error: error.message }));
+    const page = await callInTime("list", { prefix, start: starts.at(-1) }, signal).catch((error) => ({ error: error.message }));
     if (folder.starts === starts && !signal.aborted) Object.assign(folder, { error: "" }, page);
     this.#draw();
     return folder;
@@ -66,6 +66,7 @@ export class Tree {
 
   *#rowsOf(prefix, level) {
     const { starts, children, next, error } = this.#open.get(prefix);
+    const stale = Boolean(error || this.#open.get("").error); // the folders time out one after the other
     const remark = (text, act) => ({ id: `${text} ${prefix}`, remark: true, text, level, act });
     if (error && (!prefix || error !== this.#open.get("").error)) yield remark(error);
     if (starts.length > 1) yield remark("Earlier keys…", () => this.#turn(prefix, starts.slice(0, -1)));
@@ -73,7 +74,7 @@ export class Tree {
     for (const child of children ?? []) {
       const expanded = child.folder ? this.#open.has(child.key) : undefined;
       const act = () => (expanded && this.#selected === idOf(child) ? this.#collapse(child.key) : go(address("keys", { [child.folder ? "prefix" : "key"]: child.key })));
-      yield { ...child, id: idOf(child), text: child.key.slice(prefix.length) || "(this key)", level, expanded, act, stale: Boolean(error) };
+      yield { ...child, id: idOf(child), text: child.key.slice(prefix.length) || "(this key)", level, expanded, act, stale };
       if (expanded) yield* this.#rowsOf(child.key, level + 1);
     }
     if (next) yield remark("More keys…", () => this.#turn(prefix, [...starts, next]));
