@@ -77,6 +77,9 @@ func TestOverview_ShowsNothingStaleAsCurrent(t *testing.T) {
 	b.lacks("main", "not running")
 	b.lacks("main", "Not current")
 
+	b.visit("edit?prefix=")
+	b.sees(".card:has(.editor)", "The keys as of ")
+
 	b.visit("keys")
 	b.sees("[role=treeitem]:not(.stale)", "k")
 	m.member.Signal(t, syscall.SIGKILL)

@@ -52,7 +52,7 @@ async function editor(prefix, { cluster, text, base, leased }, about, signal, re
         muted(`${plural(plan.deleted, "key")} will be deleted. All changes are made in one transaction.`)), problem);
   });
   return [
-    card("", area, leased > 0 && muted(`${plural(leased, "key on a lease is", "keys on leases are")} not shown, and will not be deleted.`),
+    card("", muted(`The keys ${asOf()}.`), area, leased > 0 && muted(`${plural(leased, "key on a lease is", "keys on leases are")} not shown, and will not be deleted.`),
       about.write ? h(".row", button("Review changes", preview, "primary"), area.format) : readOnlyHint(), area.problem),
     review,
   ];
