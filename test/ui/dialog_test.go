@@ -71,6 +71,7 @@ func TestDialog_IsNotAnsweredByASecondTap(t *testing.T) {
 	m := startMember(t, "one")
 	b := m.open("--write")
 	b.resize(390, 700)
+	b.sees("header", "cluster ")
 	for key, c := range map[string]struct{ typed, theirs, opener, verb, want string }{
 		"conflict": {`{"a":2}`, `{"a":3}`, "Save", "Overwrite that change", `conflict={"a":2}`},
 		"invalid":  {`{"a"`, "", "Save", "Save anyway", `invalid={"a"`},
@@ -78,6 +79,8 @@ func TestDialog_IsNotAnsweredByASecondTap(t *testing.T) {
 	} {
 		m.put(key, `{"a":1}`)
 		b.visit("keys?key=" + key)
+		// The header and the tree are above the buttons, and would move them away from a tap.
+		b.sees("[role=treeitem][aria-selected=true]", key)
 		if c.typed != "" {
 			b.click("Edit")
 			b.enter(".editor", c.typed)

@@ -53,7 +53,8 @@ func TestUndo_ReadsTimesInTheZoneOfHistory(t *testing.T) {
 	made := m.awaitTime(good)
 	m.run(fmt.Sprint("compaction ", good))
 	b := m.open("--write")
-	for _, name := range []string{"Asia/Calcutta", "America/St_Johns"} {
+	// Neither has daylight saving time: a time without an offset is refused in the repeated hour.
+	for _, name := range []string{"Asia/Calcutta", "Pacific/Marquesas"} {
 		zone, err := time.LoadLocation(name)
 		must(t, err)
 		b.call("Emulation.setTimezoneOverride", object{"timezoneId": name})
