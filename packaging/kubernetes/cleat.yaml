@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 7cd3f0f03b27aa9253c5596bbc053fb02d4409f7f524c4f421b42ed530e81b36
+# 455ca4ce300fa7821e8d198edc14c091ec037dbc7b6b38493a092aacf159c39c
 
 ---
 # Source: cleat/templates/service.yaml
@@ -111,6 +111,13 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
           nodeTaintsPolicy: Honor # or a tainted node counts as one with room
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: cleat
+              app.kubernetes.io/instance: cleat
+        - topologyKey: topology.kubernetes.io/zone # any constraint turns off the scheduler's own for zones
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway # nodes may have no zone, and a volume may bind its pod to one
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: cleat

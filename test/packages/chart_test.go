@@ -81,6 +81,8 @@ func TestChart_KeepsWhatUpgradesAndSchedulingNeed(t *testing.T) {
 		"--scaled-down, --command-timeout, 3590s": "so does its hook",
 		"{ name: scratch, mountPath: /tmp }":      "undo --from needs a writable directory",
 		"nodeTaintsPolicy: Honor":                 "pods stay Pending beside a tainted node",
+		"topology.kubernetes.io/zone":             "the loss of a zone leaves a majority",
+		"whenUnsatisfiable: ScheduleAnyway":       "pods stay Pending if their volumes are in one zone",
 	} {
 		if !strings.Contains(string(manifests), line) {
 			t.Errorf("the manifests lack %q: %s", line, why)

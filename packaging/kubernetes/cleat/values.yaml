@@ -87,7 +87,8 @@ terminationGracePeriodSeconds: 3600
 # auto: false on OpenShift, unless the release already runs as 65532 there.
 fixedUser: auto
 
-# Members are spread evenly over the nodes whose taints they tolerate, in any case.
+# Members are spread evenly over the nodes whose taints they tolerate, in any case,
+# and over their zones where the scheduler can.
 affinity: {}
 nodeSelector: {}
 tolerations: []

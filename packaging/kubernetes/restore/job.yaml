@@ -5,7 +5,7 @@
 # volumes with which your members reach their backups.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 7cd3f0f03b27aa9253c5596bbc053fb02d4409f7f524c4f421b42ed530e81b36
+# 455ca4ce300fa7821e8d198edc14c091ec037dbc7b6b38493a092aacf159c39c
 
 ---
 # Source: cleat/templates/restore.yaml

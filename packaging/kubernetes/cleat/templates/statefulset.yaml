@@ -27,6 +27,11 @@ spec:
           nodeTaintsPolicy: Honor # or a tainted node counts as one with room
           labelSelector:
             matchLabels: {{- include "cleat.labels" . | nindent 14 }}
+        - topologyKey: topology.kubernetes.io/zone # any constraint turns off the scheduler's own for zones
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway # nodes may have no zone, and a volume may bind its pod to one
+          labelSelector:
+            matchLabels: {{- include "cleat.labels" . | nindent 14 }}
       {{- include "cleat.podSecurity" . }}
       containers:
         - name: cleatd
