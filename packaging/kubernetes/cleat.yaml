@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 455ca4ce300fa7821e8d198edc14c091ec037dbc7b6b38493a092aacf159c39c
+# 6618f1a3793ecb941b4033b1d802e8951a5876142243d8b2bfd41687de41092c
 
 ---
 # Source: cleat/templates/service.yaml

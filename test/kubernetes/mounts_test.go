@@ -22,7 +22,7 @@ import (
 
 // cleatd accepts the settings and files that a pod gets from the values in the manual.
 func TestChart_MountsOutsideCertificates(t *testing.T) {
-	values := fromManual(t, "reference/helm-chart.md", "(?s)```yaml\n(.*?)```", 2)
+	values := fromManual(t, "reference/helm-chart.md", "(?s)```yaml\n((?:trustedCAs|settings):.*?)```", 2)
 	root := tempDir(t)
 	writeFiles(t, root, map[string][]byte{"values.yaml": []byte(values[0] + values[1])})
 	var set appsv1.StatefulSet

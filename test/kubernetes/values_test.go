@@ -3,6 +3,8 @@
 package kubernetes
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -61,5 +63,29 @@ func TestChart_RefusesUnusableValues(t *testing.T) {
 		if _, err := tryHelm(t, t.TempDir(), "template", "cleat", chart, "--set", values); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", values, err, want)
 		}
+	}
+}
+
+func TestChart_IsADependency(t *testing.T) {
+	files := fromManual(t, "reference/helm-chart.md", "(?s)```yaml\n((?:dependencies|cleat):.*?)```", 2)
+	shop := t.TempDir()
+	writeFiles(t, shop, map[string][]byte{
+		"Chart.yaml":  []byte("apiVersion: v2\nname: shop\nversion: 1.0.0\n" + files[0]),
+		"values.yaml": []byte(files[1]),
+	})
+	if err := os.CopyFS(filepath.Join(shop, "charts", "cleat"), os.DirFS(chart)); err != nil {
+		t.Fatal(err)
+	}
+	for _, values := range []string{"cleat.serviceMonitor.enabled=true", "cleat.replicas=0,cleat.restore.from=/b"} {
+		out := helm(t, t.TempDir(), "template", "production", shop, "--set", values)
+		if !strings.Contains(out, "shop-cleat-0.shop-cleat.") || !strings.Contains(out, `name: "shop-cleat-app"`) {
+			t.Errorf("%s: the manifests lack the names in the manual:\n%s", values, out)
+		}
+		if strings.Contains(out, "production") {
+			t.Errorf("%s: the manifests use the name of the release:\n%s", values, out)
+		}
+	}
+	if out := helm(t, t.TempDir(), "template", "production", shop, "--set", "cleat.enabled=false"); strings.TrimSpace(out) != "" {
+		t.Errorf("the disabled chart renders:\n%s", out)
 	}
 }

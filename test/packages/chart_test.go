@@ -57,6 +57,7 @@ func TestChart_IsRenderedAndVersioned(t *testing.T) {
 		"packaging/kubernetes/cleat/Chart.yaml":  "\nversion: " + release + "\nappVersion: " + release + "\n",
 		"packaging/kubernetes/cleat/values.yaml": "\nimage: ghcr.io/cleatd/cleat:" + release + "\n",
 		"packaging/compose.yaml":                 "image: cleat:" + release + "\n",
+		"docs/reference/helm-chart.md":           "    version: " + release + "\n",
 		"docs/start/containers.md":               " cleat:" + release + "\n",
 		"docs/start/helm.md":                     "/cleat:" + release + "\n",
 	} {

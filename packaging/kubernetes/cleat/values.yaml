@@ -2,6 +2,11 @@
 # not with kubectl scale.
 replicas: 3
 
+# The name of the StatefulSet and the Service, with which all other names begin. Empty: the
+# release's name, which a chart that depends on this one may use for its own objects.
+# Never change it later: the members would get new volumes, and start an empty cluster.
+fullnameOverride: ""
+
 # Each release publishes its image under this name. For a build of your own, push the result
 # of make image to a registry, and name it here.
 image: ghcr.io/cleatd/cleat:0.2.0
@@ -47,7 +52,7 @@ serviceAccountAnnotations: {}
 
 # Users whose certificates are kept in Secrets, which the chart makes. Programs mount
 # them. An entry is {user: app}, or {user: app, namespace: shop, secret: cleat-app}. The
-# default Secret is RELEASE-USER in lower case, with dashes for other characters.
+# default Secret is NAME-USER in lower case, with dashes for other characters.
 clients: []
 
 # Outside CAs whose certificates clients may use. An entry is {secret: NAME} or

@@ -1,15 +1,19 @@
+{{- define "cleat.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
 {{- define "cleat.labels" -}}
 app.kubernetes.io/name: cleat
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ include "cleat.name" . }}
 {{- end }}
 
 {{- define "cleat.tokenSecret" -}}
-{{ .Values.clusterTokenSecret | default (printf "%s-cluster-token" .Release.Name) }}
+{{ .Values.clusterTokenSecret | default (printf "%s-cluster-token" (include "cleat.name" .)) }}
 {{- end }}
 
 {{- /* The name of an object is a DNS name, and that of a user need not be one. */ -}}
 {{- define "cleat.clientSecret" -}}
-{{- $name := printf "%s-%s" .root.Release.Name .client.user }}
+{{- $name := printf "%s-%s" (include "cleat.name" .root) .client.user }}
 {{- if not (regexMatch `^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$` $name) }}
 {{- $name = regexReplaceAll "[^a-z0-9]+" (lower $name) "-" | trimSuffix "-" }}
 {{- end }}
@@ -26,7 +30,7 @@ to that user.
 {{- if .Values.fixedUser }}true{{ end }}
 {{- else if not (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}true
 {{- else }}
-{{- $old := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $old := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "cleat.name" .) }}
 {{- $refused := and (dig "spec" "replicas" 0 $old) (not (dig "status" "replicas" 0 $old)) }}
 {{- if and (dig "spec" "template" "spec" "securityContext" "runAsUser" 0 $old) (not $refused) }}true{{ end }}
 {{- end }}
@@ -34,7 +38,7 @@ to that user.
 
 {{- /* The advertised host of a member: stable, and in its certificate. */ -}}
 {{- define "cleat.host" -}}
-{{ .member }}.{{ .root.Release.Name }}.{{ .namespace | default "$(NAMESPACE)" }}.svc
+{{ .member }}.{{ include "cleat.name" .root }}.{{ .namespace | default "$(NAMESPACE)" }}.svc
 {{- end }}
 
 {{- /* Helm reads every number as a float, which it would write as 8e+09. */ -}}

@@ -51,7 +51,7 @@ spec.template.spec, so each part has its final indentation.
             {{- end }}
             {{- if not (hasKey $settings "join") }}
             - name: CLEATD_JOIN # the first founds the cluster when the others are new, too
-              value: {{ range $i := until (min .Values.replicas 3 | default 3 | int) }}{{ if $i }},{{ end }}{{ include "cleat.host" (dict "root" $ "member" (printf "%s-%d" $.Release.Name $i)) }}:2380{{ end }}
+              value: {{ range $i := until (min .Values.replicas 3 | default 3 | int) }}{{ if $i }},{{ end }}{{ include "cleat.host" (dict "root" $ "member" (printf "%s-%d" (include "cleat.name" $) $i)) }}:2380{{ end }}
             {{- if eq (int .Values.replicas) 1 }}
             - name: CLEATD_INIT_IF_EMPTY # the first has nobody to ask; further pods still join it
               value: "true"

@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "cleat.name" . }}
   labels: {{- include "cleat.labels" . | nindent 4 }}
   {{- with .Values.serviceAccountAnnotations }}
   annotations: {{- toYaml . | nindent 4 }}
@@ -11,19 +11,19 @@ metadata:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "cleat.name" . }}
   labels: {{- include "cleat.labels" . | nindent 4 }}
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
-    resourceNames: [{{ .Release.Name }}]
+    resourceNames: [{{ include "cleat.name" . }}]
     verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "cleat.name" . }}
   labels: {{- include "cleat.labels" . | nindent 4 }}
-roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .Release.Name }} }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "cleat.name" . }} }
 subjects:
-  - { kind: ServiceAccount, name: {{ .Release.Name }}, namespace: {{ quote .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ include "cleat.name" . }}, namespace: {{ quote .Release.Namespace }} }

@@ -1,5 +1,5 @@
 {{- $taken := dict }}
-{{- $own := list .Release.Name (include "cleat.tokenSecret" .) .Values.backupSecret }}
+{{- $own := list (include "cleat.name" .) (include "cleat.tokenSecret" .) .Values.backupSecret }}
 {{- range (include "cleat.outside" . | fromJson).volumes }}
 {{- $own = append $own (.from.secret | default "") }}
 {{- end }}
@@ -43,5 +43,5 @@ metadata:
   labels: {{- include "cleat.labels" $ | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ quote $secret }} }
 subjects:
-  - { kind: ServiceAccount, name: {{ $.Release.Name }}, namespace: {{ quote $.Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ include "cleat.name" $ }}, namespace: {{ quote $.Release.Namespace }} }
 {{- end }}

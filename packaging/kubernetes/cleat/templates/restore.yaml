@@ -11,7 +11,7 @@ the Job's log. The start is refused while the first volume and another are both 
 the last restore. The Job shows when that was, and after its deletion restored.yaml does. The
 checks that use lookup see nothing if the chart is rendered without the API server.
 */ -}}
-{{- $release := .Release.Name }}
+{{- $release := include "cleat.name" . }}
 {{- $name := printf "%s-restore" $release }}
 {{- $first := printf "data-%s-0" $release }}
 {{- $kubectl := printf "kubectl -n %s" .Release.Namespace }}

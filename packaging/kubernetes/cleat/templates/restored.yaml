@@ -4,7 +4,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-restored
+  name: {{ include "cleat.name" . }}-restored
   labels: {{- include "cleat.labels" . | nindent 4 }}
   annotations:
     helm.sh/hook: post-install,post-upgrade

@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "cleat.name" . }}
   labels: {{- include "cleat.labels" . | nindent 4 }}
 spec:
   clusterIP: None
@@ -17,7 +17,7 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "cleat.name" . }}
   labels: {{- include "cleat.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1

@@ -3,11 +3,11 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "cleat.name" . }}
   labels: {{- include "cleat.labels" . | nindent 4 }}
 spec:
   replicas: {{ .Values.replicas }}
-  serviceName: {{ .Release.Name }}
+  serviceName: {{ include "cleat.name" . }}
   podManagementPolicy: Parallel # new members wait for one another
   selector:
     matchLabels: {{- include "cleat.labels" . | nindent 6 }}
@@ -17,7 +17,7 @@ spec:
       annotations:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: scratch
     spec:
-      serviceAccountName: {{ .Release.Name }}
+      serviceAccountName: {{ include "cleat.name" . }}
       terminationGracePeriodSeconds: {{ $grace }}
       {{- include "cleat.placement" . }}
       topologySpreadConstraints:
