@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 6618f1a3793ecb941b4033b1d802e8951a5876142243d8b2bfd41687de41092c
+# ec662391e935171a02c89bc76941ad0b2c5b81d4886b26d809ca8ac94d7f16bb
 
 ---
 # Source: cleat/templates/service.yaml

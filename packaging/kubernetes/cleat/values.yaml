@@ -50,6 +50,9 @@ backupWebIdentity:
 # Such as eks.amazonaws.com/role-arn, for the webhook of EKS.
 serviceAccountAnnotations: {}
 
+# For the pods of the members and of a restore, such as sidecar.istio.io/inject: "false".
+podAnnotations: {}
+
 # Users whose certificates are kept in Secrets, which the chart makes. Programs mount
 # them. An entry is {user: app}, or {user: app, namespace: shop, secret: cleat-app}. The
 # default Secret is NAME-USER in lower case, with dashes for other characters.

@@ -70,6 +70,9 @@ spec:
       labels: # not those by which the Service selects members
         app.kubernetes.io/name: cleat-restore
         app.kubernetes.io/instance: {{ $release }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       restartPolicy: Never
       serviceAccountName: {{ $release }}

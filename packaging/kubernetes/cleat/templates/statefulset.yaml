@@ -1,5 +1,6 @@
 {{- /* helm upgrade --reuse-values has no values that an older chart lacked. */ -}}
 {{- $grace := .Values.terminationGracePeriodSeconds | default 3600 | int -}}
+{{- $annotations := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "scratch" -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -14,8 +15,7 @@ spec:
   template:
     metadata:
       labels: {{- include "cleat.labels" . | nindent 8 }}
-      annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: scratch
+      annotations: {{- merge dict (.Values.podAnnotations | default dict) $annotations | toYaml | nindent 8 }}
     spec:
       serviceAccountName: {{ include "cleat.name" . }}
       terminationGracePeriodSeconds: {{ $grace }}
