@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# ec662391e935171a02c89bc76941ad0b2c5b81d4886b26d809ca8ac94d7f16bb
+# bb64f56d01c56cc680ce12d2b2c089752342ba0d7b4587f5276dada1c16510eb
 
 ---
 # Source: cleat/templates/service.yaml

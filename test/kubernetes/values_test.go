@@ -52,6 +52,8 @@ func TestChart_RefusesUnusableValues(t *testing.T) {
 		"clients[0].user=cluster-token":               "is taken by the release itself",
 		"clients[0].user=app,clients[0].secret=App_1": "values don't meet the specifications",
 
+		"settings.continous-backup-to=/b": "settings.continous-backup-to is no setting",
+
 		"restore.from=/b":          "restore needs replicas=0",
 		"replicas=0,restore.at=14": "values don't meet the specifications",
 

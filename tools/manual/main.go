@@ -11,7 +11,8 @@
 //
 //	go generate ./tools/manual
 //
-// writes the generated pages of docs/reference, which are checked in.
+// writes the generated pages of docs/reference and the Helm chart's list of settings,
+// which are checked in.
 package main
 
 //go:generate go run . -reference ../..

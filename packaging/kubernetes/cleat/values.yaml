@@ -13,7 +13,8 @@ image: ghcr.io/cleatd/cleat:0.2.0
 imagePullSecrets: []
 
 # Settings of cleatd by their names, such as auto-compaction-retention: 7d. In a value,
-# $(CLEATD_NAME) is the name of the pod, and $(NAMESPACE) its namespace.
+# $(CLEATD_NAME) is the name of the pod, and $(NAMESPACE) its namespace. A name that is
+# not in settings.txt is an error.
 settings: {}
 
 # A Secret with the key "token": 32 random bytes in base64 (openssl rand -base64 32).

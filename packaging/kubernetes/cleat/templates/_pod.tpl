@@ -41,6 +41,11 @@ spec.template.spec, so each part has its final indentation.
 {{- if and $projected (ne $credentials "web-identity") }}
 {{- fail "backupWebIdentity has no effect: set settings.backup-s3-credentials to web-identity" }}
 {{- end }}
+{{- range $name, $_ := .Values.settings }}
+{{- if not (has $name ($.Files.Lines "settings.txt")) }}
+{{- fail (printf "settings.%s is no setting of cleatd: correct its name; docs/reference/settings.md lists all" $name) }}
+{{- end }}
+{{- end }}
 {{- /* A setting replaces the chart's own value: a server-side apply refuses a variable that is listed twice. */}}
 {{- $settings := merge $outside.settings (.Values.settings | default dict) }}
             - name: NAMESPACE
