@@ -26,6 +26,8 @@ func TestChart_RendersValues(t *testing.T) {
 		{[]string{"--set=serverSecret=s,settings.reserve-bytes=0"}, `value: "0"`, "<no value>"},
 		{[]string{"--set=trustedCAs=null,clientCRL=null,serverSecret=null,settings=null"}, "CLEATD_JOIN", "CLEATD_TRUSTED"},
 		{[]string{"--set=settings.join=cleat-3:2380"}, `value: "cleat-3:2380"`, "cleat-0.cleat"},
+		{[]string{"--set=replicas=1"}, "replicas: 1", "INIT_IF_EMPTY"},
+		{[]string{"--set=replicas=1,settings.init-if-empty=true"}, "CLEATD_INIT_IF_EMPTY\n              value: \"true\"", "cleat-1"},
 		{[]string{"--set=settings.on-removal=exit"}, `value: "exit"`, "value: rejoin"},
 		{[]string{"--set=restore=null,backupClaim=null,scratchVolume=null"}, "emptyDir: {}", "kind: Job"},
 		{[]string{`--set-json=scratchVolume={"ephemeral":{}}`}, "ephemeral: {}", "emptyDir: {}"},

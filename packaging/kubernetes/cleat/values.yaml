@@ -1,5 +1,6 @@
 # Three members survive the loss of one, five the loss of two. Change it with helm upgrade,
-# not with kubectl scale.
+# not with kubectl scale. A single member waits until you run cleatctl init in its pod; for
+# throwaway data, settings.init-if-empty: true creates a cluster whenever its volume is empty.
 replicas: 3
 
 # The name of the StatefulSet and the Service, with which all other names begin. Empty: the

@@ -5,7 +5,7 @@
 # volumes with which your members reach their backups.
 #
 # make chart rendered this file from the chart with the SHA-256
-# bb64f56d01c56cc680ce12d2b2c089752342ba0d7b4587f5276dada1c16510eb
+# 637043dfb8544bd141203235e62791a5856a87bfc6d71a9e6c37695ad9b21d77
 
 ---
 # Source: cleat/templates/restore.yaml

@@ -57,10 +57,6 @@ spec.template.spec, so each part has its final indentation.
             {{- if not (hasKey $settings "join") }}
             - name: CLEATD_JOIN # the first founds the cluster when the others are new, too
               value: {{ range $i := until (min .Values.replicas 3 | default 3 | int) }}{{ if $i }},{{ end }}{{ include "cleat.host" (dict "root" $ "member" (printf "%s-%d" (include "cleat.name" $) $i)) }}:2380{{ end }}
-            {{- if eq (int .Values.replicas) 1 }}
-            - name: CLEATD_INIT_IF_EMPTY # the first has nobody to ask; further pods still join it
-              value: "true"
-            {{- end }}
             {{- end }}
             {{- if not (hasKey $settings "cluster-token-file") }}
             - name: CLEATD_CLUSTER_TOKEN_FILE
