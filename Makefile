@@ -66,12 +66,20 @@ minio: toolchain ## build MinIO, a real S3 server (the first time 7 minutes of C
 	$(FOREIGN_GO) build -C test/s3 -ldflags '-s -w' -o ../../.build/minio/ tool
 
 # The version is in the linker's flags, because clients such as helm ask for it.
+BUILD_KUBERNETES = cd test/kubernetes && export GOFLAGS='-buildvcs=false -trimpath' && \
+	version=$$(go list -m -f '{{.Version}}' k8s.io/kubernetes) && minor=$${version\#v1.} && \
+	from=k8s.io/component-base/version && \
+	go build -ldflags "-s -w -X $$from.gitVersion=$$version -X $$from.gitMajor=1 -X $$from.gitMinor=$${minor%%.*}" -o ../../.build/kubernetes/
+
 .PHONY: kube-apiserver
 kube-apiserver: toolchain ## build the real kube-apiserver and kube-controller-manager (the first time over 8 minutes on two cores)
-	cd test/kubernetes && export GOFLAGS='-buildvcs=false -trimpath' && \
-		version=$$(go list -m -f '{{.Version}}' k8s.io/kubernetes) && minor=$${version#v1.} && \
-		from=k8s.io/component-base/version && \
-		go build -ldflags "-s -w -X $$from.gitVersion=$$version -X $$from.gitMajor=1 -X $$from.gitMinor=$${minor%%.*}" -o ../../.build/kubernetes/ tool
+	$(BUILD_KUBERNETES) k8s.io/kubernetes/cmd/{kube-apiserver,kube-controller-manager}
+
+.PHONY: node
+node: kube-apiserver ## build the kubelet, kube-scheduler, kubectl and CoreDNS, and get containerd, which run the Helm chart in tests
+	@sh packaging/dev/setup.sh node
+	$(BUILD_KUBERNETES) k8s.io/kubernetes/cmd/{kubelet,kube-scheduler,kubectl} ./pause
+	$(FOREIGN_GO) build -C test/tools -ldflags '-s -w' -o ../../.build/tools/ ./clusterdns
 
 .PHONY: versions
 versions: toolchain ## build the previous version, and one with a newer data format, for the test of upgrades
@@ -181,7 +189,7 @@ compare-failures: setup build peers kube-apiserver ## fail each member of cleat 
 
 .PHONY: long
 long: ARCHES = $(shell go env GOHOSTARCH)
-long: setup build peers kube-apiserver helm image minio fleet life dapr vitess compare-memory compare-failures ## long comparisons with etcd, also of memory and failures, fleet events, a cluster's life, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
+long: setup build peers node helm image minio fleet life dapr vitess compare-memory compare-failures ## long comparisons with etcd, also of memory and failures, fleet events, a cluster's life, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
 	@$(GO_TEST) ./test/session -long-leases -all-forms -renewals 100
 	@$(GO_TEST) ./backup/s3 -run Bucket -minio
 	@$(GO_TEST) ./test/session -run Bucket -minio
@@ -195,7 +203,6 @@ long: setup build peers kube-apiserver helm image minio fleet life dapr vitess c
 	@$(GO_TEST) -v ./daemon -run FinishesUnderCompactions -compared-keys 1000000 -compaction-interval 5s
 	@$(GO_TEST) -v ./test/crash -run Join_ -keys 2500000 -value 2048
 	@$(GO_TEST) ./raft/internal/storage -run IsRefusedOrWhole -every-bit
-	@sh packaging/dev/setup.sh podman
 	$(FOREIGN_GO) test -C test/kubernetes -timeout 60m -count 1 -v . -rounds 20
 	$(FOREIGN_GO) test -C test/kubernetes -count 1 ./schema
 	test/kubernetes/storage.sh

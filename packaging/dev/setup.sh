@@ -8,6 +8,7 @@
 #   setup.sh podman    podman, which the lab starts the container image with
 #   setup.sh lint      the tools of make lint-packages
 #   setup.sh life      Prometheus, which evaluates the alerts in make life
+#   setup.sh node      containerd, runc and CNI's plugins, with which a kubelet runs the Helm chart
 #   setup.sh race      print -race if the race detector can be built
 #   setup.sh missing   list the missing packages
 # shellcheck disable=SC2046,SC2086 # lists of words
@@ -180,6 +181,14 @@ life)
 		extract prometheus prometheus .build/prometheus
 	fi
 	;;
+node)
+	for package in containerd containernetworking-plugins; do # installed, they would add a service
+		[ -d "$unpacked/$package" ] || unpack alone "$package"
+	done
+	set -- $(lacking runc ip:iproute2 unshare:util-linux)
+	list_install "$@"
+	install_packages "$@"
+	;;
 race)
 	if has cc && [ -e /usr/include/stdio.h ]; then echo -race; fi
 	;;
@@ -192,7 +201,7 @@ missing)
 	fi
 	;;
 *)
-	sed -n '4,12s/^# *//p' "$0"
+	sed -n '4,13s/^# *//p' "$0"
 	exit 2
 	;;
 esac

@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 637043dfb8544bd141203235e62791a5856a87bfc6d71a9e6c37695ad9b21d77
+# 84d1d0f19db7cd0e849b5cc90388875101a29769b937df1c28a4584645f4974d
 
 ---
 # Source: cleat/templates/service.yaml

@@ -33,8 +33,13 @@ type apiserver struct {
 // gives, and with more. The other flags let it run alone, without nodes or controllers.
 func startAPIServer(t testing.TB, dir string, s store, more ...string) *apiserver {
 	t.Helper()
+	return startAPIServerAt(t, freeAddress(t), dir, s, append(more, "--disable-admission-plugins", "ServiceAccount")...)
+}
+
+func startAPIServerAt(t testing.TB, address, dir string, s store, more ...string) *apiserver {
+	t.Helper()
 	const token = "administrator"
-	address, keyFile, tokenFile := freeAddress(t), filepath.Join(dir, "accounts.key"), filepath.Join(dir, "tokens.csv")
+	keyFile, tokenFile := filepath.Join(dir, "accounts.key"), filepath.Join(dir, "tokens.csv")
 	_, port, err := net.SplitHostPort(address)
 	if err != nil {
 		t.Fatal(err)
@@ -51,7 +56,6 @@ func startAPIServer(t testing.TB, dir string, s store, more ...string) *apiserve
 		"--bind-address", "127.0.0.1", "--secure-port", port, "--advertise-address", "127.0.0.1", "--endpoint-reconciler-type", "none",
 		"--cert-dir", dir, "--token-auth-file", tokenFile, "--authorization-mode", "RBAC", "--service-cluster-ip-range", "10.0.0.0/24",
 		"--service-account-issuer", "https://" + address, "--service-account-signing-key-file", keyFile, "--service-account-key-file", keyFile,
-		"--disable-admission-plugins", "ServiceAccount",
 	}, more...)
 	a := &apiserver{dir: dir, config: config,
 		process: start(t, filepath.Join(dir, "apiserver.log"), program(t, ".build/kubernetes/kube-apiserver", "kube-apiserver"), flags...)}
@@ -70,11 +74,18 @@ func startAPIServer(t testing.TB, dir string, s store, more ...string) *apiserve
 }
 
 // startControllers starts kube-controller-manager with some of its controllers.
-func (a *apiserver) startControllers(t testing.TB, names string) *process {
+func (a *apiserver) startControllers(t testing.TB, names string, more ...string) *process {
 	t.Helper()
 	a.writeKubeconfig(t, a.dir)
 	return start(t, filepath.Join(a.dir, "controllers.log"), program(t, ".build/kubernetes/kube-controller-manager", "kube-apiserver"),
-		"--kubeconfig", filepath.Join(a.dir, "kubeconfig"), "--secure-port", "0", "--leader-elect=false", "--kube-api-qps", "200", "--controllers", names)
+		append(more, "--kubeconfig", filepath.Join(a.dir, "kubeconfig"), "--secure-port", "0", "--leader-elect=false", "--kube-api-qps", "200", "--controllers", names)...)
+}
+
+// startScheduler starts kube-scheduler, after the controllers.
+func (a *apiserver) startScheduler(t testing.TB) {
+	t.Helper()
+	start(t, filepath.Join(a.dir, "scheduler.log"), program(t, ".build/kubernetes/kube-scheduler", "node"),
+		"--kubeconfig", filepath.Join(a.dir, "kubeconfig"), "--secure-port", "0", "--leader-elect=false")
 }
 
 // noRetries hides Retry-After from client-go. It would repeat requests whose first

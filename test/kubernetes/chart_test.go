@@ -4,8 +4,6 @@ package kubernetes
 
 import (
 	"context"
-	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"os"
@@ -15,11 +13,10 @@ import (
 	"strings"
 	"testing"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-	authenticationv1 "k8s.io/api/authentication/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/yaml"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/restmapper"
@@ -169,16 +166,6 @@ func (a *apiserver) createServiceMonitors(t testing.TB) {
 	})
 }
 
-// serviceAccount returns the files that kubelet gives to a container.
-func (a *apiserver) serviceAccount(ctx context.Context, name string) (map[string][]byte, error) {
-	token, err := a.client.CoreV1().ServiceAccounts(metav1.NamespaceDefault).CreateToken(ctx, name, new(authenticationv1.TokenRequest), metav1.CreateOptions{})
-	if err != nil {
-		return nil, err
-	}
-	bundle, err := os.ReadFile(filepath.Join(a.dir, "apiserver.crt")) // it signed this itself
-	return map[string][]byte{"token": []byte(token.Status.Token), "ca.crt": bundle, "namespace": []byte(metav1.NamespaceDefault)}, err
-}
-
 func writeFiles(t testing.TB, dir string, files map[string][]byte) {
 	t.Helper()
 	for name, text := range files {
@@ -193,9 +180,9 @@ func secretFiles(dir string) credentials {
 	return credentials{filepath.Join(dir, "ca.crt"), filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key")}
 }
 
-// The API server accepts all objects of the chart, and with the rights that they give,
-// `cleatctl cert secret` keeps a certificate in its Secret.
-func TestChart_KeepsClientCertificatesInSecrets(t *testing.T) {
+// The API server accepts all objects of the chart, and Helm replaces no Secret that members need
+// or have filled.
+func TestChart_KeepsItsSecrets(t *testing.T) {
 	c := startCluster(t)
 	a := startAPIServer(t, c.dir, c.store(c.issueCertificate(t)))
 	a.createServiceMonitors(t)
@@ -220,37 +207,9 @@ func TestChart_KeepsClientCertificatesInSecrets(t *testing.T) {
 	}
 	clusterToken := string(secret("cleat-cluster-token").Data["token"])
 
-	account := t.TempDir()
-	files, err := a.serviceAccount(t.Context(), "cleat")
-	if err != nil {
+	if _, err := a.client.CoreV1().Secrets(metav1.NamespaceDefault).Patch(t.Context(), "cleat-app", types.MergePatchType,
+		[]byte(`{"stringData": {"tls.crt": "issued"}}`), metav1.PatchOptions{}); err != nil {
 		t.Fatal(err)
-	}
-	writeFiles(t, account, files)
-	host, port, _ := strings.Cut(strings.TrimPrefix(a.config.Host, "https://"), ":")
-	t.Setenv("KUBERNETES_SERVICE_HOST", host)
-	t.Setenv("KUBERNETES_SERVICE_PORT", port)
-	keep := start(t, filepath.Join(c.dir, "secret.log"), program(t, "bin/cleatctl", "build"), "--socket", c.members[0].socket(),
-		"cert", "secret", "--daemon", "--service-account", account, "app=cleat-app", "other=default/cleat-other")
-	var leaf *x509.Certificate
-	eventually(t, "the Secrets have certificates", func(context.Context) error {
-		for name, user := range map[string]string{"cleat-app": "app", "cleat-other": "other"} {
-			block, _ := pem.Decode(secret(name).Data["tls.crt"])
-			if block == nil {
-				return errors.Join(fmt.Errorf("%s has none", name), keep.running())
-			}
-			var err error
-			leaf, err = x509.ParseCertificate(block.Bytes)
-			if err != nil || leaf.Subject.CommonName != user {
-				return fmt.Errorf("%s is for %v, %v", name, leaf.Subject, err)
-			}
-		}
-		return nil
-	})
-
-	writeFiles(t, dir, secret("cleat-app").Data)
-	client := connect(t, clientv3.Config{Endpoints: []string{c.members[1].address}, TLS: secretFiles(dir).load(t)})
-	if _, err := client.Put(t.Context(), "k", "v"); err != nil {
-		t.Errorf("put with the certificate from the Secret: %v", err)
 	}
 
 	helm(t, dir, append([]string{"upgrade", "cleat", chart, "--set", "replicas=5"}, values...)...)

@@ -8,14 +8,14 @@
 // create, update, delete, list and watch objects. What the apiserver acknowledged must
 // be there once, and watches must deliver each change once and in order.
 //
-// That control plane also runs the Helm chart, with podman containers as pods
-// (kubelet_test.go), while its StatefulSet is scaled and upgraded, loses a volume, and
+// That control plane also runs the Helm chart, on a real kubelet
+// (node_test.go), while its StatefulSet is scaled and upgraded, loses a volume, and
 // is restored from a backup.
 //
 // The package is part of the module that builds kube-apiserver, because it needs
 // Kubernetes' client. Run it with
 //
-//	make build kube-apiserver helm image minio && cd test/kubernetes && go test -v .
+//	make build peers node helm image minio && cd test/kubernetes && go test -v .
 package kubernetes
 
 import (

@@ -6,14 +6,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -23,69 +22,88 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-const isolated = "CLEAT_TEST_ISOLATED"
-
-// isolate runs the test once more, in namespaces whose processes end with it, and
-// reports whether this is that run. There, all ports are free and the API server has the
-// address of its Service.
-func isolate(t *testing.T) bool {
-	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("only root may start containers")
-	}
-	if _, err := exec.LookPath("podman"); err != nil {
-		t.Fatal("podman is missing: sh packaging/dev/setup.sh podman")
-	}
-	if os.Getenv(isolated) == t.Name() {
-		run(t, "mount", "-t", "proc", "proc", "/proc")
-		run(t, "mount", "-t", "tmpfs", "run", "/run") // podman's DNS server keeps its process ID there
-		run(t, "ip", "link", "set", "lo", "up")
-		run(t, "ip", "address", "add", serviceIP+"/32", "dev", "lo")
-		return true
-	}
-	c := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run", "^"+t.Name()+"$", "-test.v", "-test.timeout", "20m")
-	c.Env = append(os.Environ(), isolated+"="+t.Name())
-	c.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS | syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
-	said, err := c.CombinedOutput()
-	t.Logf("%s", said)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return false
-}
-
-// release is the chart, installed with one client.
+// release is the chart on a node, installed with two clients.
 type release struct {
-	t       *testing.T
-	api     *apiserver
-	kubelet *kubelet
-	dir     string
-	image   string
+	t     *testing.T
+	api   *apiserver
+	dir   string // has the kubeconfig
+	image string
 }
 
-// newRelease prepares a node with the image in dist.
+// newRelease starts a node. A failed test prints the state and the logs of its pods.
 func newRelease(t *testing.T) *release {
 	t.Helper()
-	c := startCluster(t)
-	r := &release{t: t, api: startAPIServer(t, c.dir, c.store(c.issueCertificate(t)), "--bind-address", "0.0.0.0"), dir: tempDir(t)}
-	r.api.startControllers(t, "statefulset-controller,job-controller,persistentvolumeclaim-protection-controller,garbage-collector-controller")
-	r.kubelet = startKubelet(t, r.api, r.dir)
-	images, err := filepath.Glob("../../dist/cleat_*_image.tar")
-	if err != nil || len(images) != 1 {
-		t.Fatalf("%d images in dist, want one: run make image", len(images))
-	}
-	loaded, err := r.kubelet.podman(t.Context(), "load", "--quiet", "--input", images[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	r.image = strings.TrimPrefix(loaded, "Loaded image: ")
-	r.api.writeKubeconfig(t, r.dir)
+	a, image := startNode(t)
+	r := &release{t: t, api: a, dir: a.dir, image: image}
+	t.Cleanup(func() {
+		for _, command := range []string{"get pods,pvc,events", "logs --selector app.kubernetes.io/instance=cleat --all-containers --prefix --tail 40"} {
+			if t.Failed() {
+				t.Log(r.tryKubectl(context.Background(), "", strings.Fields(command)...))
+			}
+		}
+	})
 	return r
 }
 
 func (r *release) helm(act string, more ...string) {
 	r.t.Helper()
-	helm(r.t, r.dir, append([]string{act, "cleat", chart, "--set", "image=" + r.image + ",clients[0].user=app"}, more...)...)
+	values := "image=" + r.image + ",clients[0].user=app,clients[1].user=other,clients[1].namespace=kube-public"
+	helm(r.t, r.dir, append([]string{act, "cleat", chart, "--set", values}, more...)...)
+}
+
+// tryKubectl runs kubectl with that input, and returns its stdout.
+func (r *release) tryKubectl(ctx context.Context, input string, args ...string) (string, error) {
+	var said strings.Builder
+	c := exec.CommandContext(ctx, program(r.t, ".build/kubernetes/kubectl", "node"), args...)
+	c.Env = append(os.Environ(), "KUBECONFIG="+filepath.Join(r.dir, "kubeconfig"))
+	c.Stdin, c.Stderr = strings.NewReader(input), &said
+	out, err := c.Output()
+	if err != nil {
+		err = fmt.Errorf("kubectl %s: %w: %s%s", strings.Join(args, " "), err, out, &said)
+	}
+	return string(out), err
+}
+
+// kubectl runs a command of kubectl that must succeed.
+func (r *release) kubectl(args ...string) string {
+	r.t.Helper()
+	ctx, cancel := context.WithTimeout(r.t.Context(), timeout)
+	defer cancel()
+	out, err := r.tryKubectl(ctx, "", args...)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	return out
+}
+
+// ctl runs cleatctl in a pod.
+func (r *release) ctl(ctx context.Context, pod, input string, args ...string) (string, error) {
+	return r.tryKubectl(ctx, input, append([]string{"exec", "-i", pod, "-c", "cleatd", "--", "cleatctl"}, args...)...)
+}
+
+// follow runs the n commands of helm and kubectl in a section of the manual, whose arguments
+// have no spaces.
+func (r *release) follow(page, heading string, n int) {
+	r.t.Helper()
+	section := fromManual(r.t, page, "(?s)\n## "+heading+"\n(.*?)(?:\n## |$)", 1)[0]
+	commands := regexp.MustCompile(`(?m)^ *(helm|kubectl) (.*)`).FindAllStringSubmatch(section, -1)
+	if len(commands) != n {
+		r.t.Fatalf("%q in docs/%s has %d commands, want %d", heading, page, len(commands), n)
+	}
+	for _, command := range commands {
+		args := strings.Fields(strings.NewReplacer("'", "", "packaging/kubernetes/cleat", chart).Replace(command[2]))
+		switch {
+		case command[1] == "helm":
+			helm(r.t, r.dir, args...)
+		case args[0] == "exec": // as often as a reader would who waits for a pod
+			eventually(r.t, command[0], func(ctx context.Context) error {
+				_, err := r.tryKubectl(ctx, "", args...)
+				return err
+			})
+		default:
+			r.kubectl(args...)
+		}
+	}
 }
 
 // awaitReady waits until the StatefulSet has so many pods, all ready and of its newest
@@ -121,26 +139,6 @@ func (r *release) checkReady(ctx context.Context) error {
 	return nil
 }
 
-// deletePod deletes a pod, and waits until there is another one of its name.
-func (r *release) deletePod(name string) {
-	r.t.Helper()
-	pods := r.api.client.CoreV1().Pods(metav1.NamespaceDefault)
-	old, err := pods.Get(r.t.Context(), name, metav1.GetOptions{})
-	if err == nil {
-		err = pods.Delete(r.t.Context(), name, metav1.DeleteOptions{})
-	}
-	if err != nil {
-		r.t.Fatal(err)
-	}
-	eventually(r.t, name+" is replaced", func(ctx context.Context) error {
-		now, err := pods.Get(ctx, name, metav1.GetOptions{})
-		if err == nil && now.UID == old.UID {
-			err = errors.New("it is still there")
-		}
-		return err
-	})
-}
-
 // scale changes the number of pods as the documentation says.
 func (r *release) scale(pods int32) {
 	r.t.Helper()
@@ -166,26 +164,17 @@ func (r *release) connect(members ...string) *clientv3.Client {
 	for _, name := range members {
 		endpoints = append(endpoints, "https://"+name+".cleat.default.svc:2379")
 	}
-	resolve := func(ctx context.Context, address string) (net.Conn, error) {
-		host, port, err := net.SplitHostPort(address)
-		if err != nil {
-			return nil, err
-		}
-		r.kubelet.mu.Lock()
-		host = r.kubelet.addresses[host]
-		r.kubelet.mu.Unlock()
-		return new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(host, port))
-	}
-	return connect(r.t, clientv3.Config{Endpoints: endpoints, TLS: secretFiles(dir).load(r.t), DialOptions: []grpc.DialOption{grpc.WithContextDialer(resolve)}})
+	return connect(r.t, clientv3.Config{Endpoints: endpoints, TLS: secretFiles(dir).load(r.t), DialOptions: []grpc.DialOption{grpc.WithContextDialer(dialPod)}})
 }
 
 // members returns the IDs of all members by name.
 func (r *release) members(client *clientv3.Client) map[string]uint64 {
 	r.t.Helper()
-	list, err := client.MemberList(r.t.Context())
-	if err != nil {
-		r.t.Fatal(err)
-	}
+	var list *clientv3.MemberListResponse
+	eventually(r.t, "the members are listed", func(ctx context.Context) (err error) {
+		list, err = client.MemberList(ctx)
+		return err
+	})
 	ids := map[string]uint64{}
 	for _, m := range list.Members {
 		ids[m.Name] = m.ID
@@ -199,6 +188,7 @@ func (r *release) members(client *clientv3.Client) map[string]uint64 {
 // putUntil puts one key after the other until ctx ends, and returns how many were
 // acknowledged.
 func putUntil(ctx context.Context, client *clientv3.Client) (acknowledged []string, failed int) {
+	pace := time.Tick(20 * time.Millisecond)
 	for n := 0; ctx.Err() == nil; n++ {
 		key := fmt.Sprintf("key %06d", n)
 		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
@@ -208,7 +198,7 @@ func putUntil(ctx context.Context, client *clientv3.Client) (acknowledged []stri
 			failed++
 		}
 		cancel()
-		pause(ctx, 5*time.Millisecond)
+		<-pace
 	}
 	return acknowledged, failed
 }
@@ -224,6 +214,7 @@ func TestPods_OutliveWhatHappensToThem(t *testing.T) {
 	r.awaitReady(3)
 	client := r.connect("cleat-0", "cleat-1", "cleat-2")
 	first := r.members(client)
+	r.kubectl("wait", "--namespace", "kube-public", "secret/cleat-other", `--for=jsonpath={.data.tls\.crt}`, "--timeout", timeout.String())
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	var acknowledged []string
@@ -231,25 +222,36 @@ func TestPods_OutliveWhatHappensToThem(t *testing.T) {
 	var writing sync.WaitGroup
 	writing.Go(func() { acknowledged, failed = putUntil(ctx, client) })
 
-	r.deletePod("cleat-1")
+	r.kubectl("delete", "pod", "cleat-1")
 	r.awaitReady(3)
 	if now := r.members(client); len(now) != 3 || now["cleat-1"] != first["cleat-1"] {
 		t.Errorf("after a pod was deleted: %x, before %x", now, first)
 	}
 
-	if err := r.api.client.CoreV1().PersistentVolumeClaims(metav1.NamespaceDefault).Delete(t.Context(), "data-cleat-0", metav1.DeleteOptions{}); err != nil {
-		t.Fatal(err)
-	}
-	r.deletePod("cleat-0")
+	r.follow("start/helm.md", "Replace a lost volume", 3)
 	r.awaitReady(3)
 	if now := r.members(client); len(now) != 3 || now["cleat-0"] == first["cleat-0"] || now["cleat-2"] != first["cleat-2"] {
 		t.Errorf("after the founder has lost its volume: %x, before %x", now, first)
 	}
 
-	r.helm("upgrade", "--set", "settings.log-level=debug") // a rolling update
+	r.helm("upgrade", "--set", "settings.log-level=debug,podAnnotations.team=shop") // a rolling update
 	r.awaitReady(3)
+	const describe = `jsonpath={range .items[*]}{.metadata.annotations.team} {.metadata.uid} {end}`
+	pods := r.kubectl("get", "pods", "-o", describe)
+	if strings.Count(pods, "shop") != 3 {
+		t.Errorf("after the upgrade, the pods are %s", pods)
+	}
+
+	r.follow("start/helm.md", "Enlarge the volumes", 4)
+	r.awaitReady(3)
+	if now := r.kubectl("get", "pods", "-o", describe); now != pods {
+		t.Errorf("after the volumes were enlarged, the pods are %s, before %s", now, pods)
+	}
 
 	r.scale(5)
+	if sizes := r.kubectl("get", "pvc", "-o", "jsonpath={..requests.storage}"); sizes != "16Gi 16Gi 16Gi 16Gi 16Gi" {
+		t.Errorf("the claims ask for %s", sizes)
+	}
 	five := r.members(client)
 	r.scale(3)
 	if now := r.members(client); len(five) != 5 || len(now) != 3 || now["cleat-2"] != first["cleat-2"] {
@@ -265,6 +267,9 @@ func TestPods_OutliveWhatHappensToThem(t *testing.T) {
 	r.scale(0) // a pause: nobody leaves
 	r.scale(4)
 	t.Logf("%d writes were acknowledged, %d failed", len(acknowledged), failed)
+	if len(acknowledged) == 0 {
+		t.Error("no write was acknowledged")
+	}
 	for _, name := range []string{"cleat-0", "cleat-1", "cleat-2", "cleat-3"} {
 		got, err := r.connect(name).Get(t.Context(), "key ", clientv3.WithPrefix(), clientv3.WithKeysOnly())
 		if err != nil {
@@ -279,5 +284,41 @@ func TestPods_OutliveWhatHappensToThem(t *testing.T) {
 				t.Errorf("%s has no %q, which was acknowledged", name, key)
 			}
 		}
+	}
+}
+
+// A pod that is alone cannot tell a new volume from a lost one, so it creates no cluster.
+func TestPods_OneReplicaFoundsOnlyOnRequest(t *testing.T) {
+	if !isolate(t) {
+		return
+	}
+	r := newRelease(t)
+	awaitRefusal := func() {
+		t.Helper()
+		eventually(t, "cleat-0 refuses to found a cluster", func(ctx context.Context) error {
+			if out, err := r.ctl(ctx, "cleat-0", "", "status"); !strings.Contains(fmt.Sprint(out, err), "join names no other machine") {
+				return fmt.Errorf("%s%v", out, err)
+			}
+			return nil
+		})
+	}
+	r.helm("install", "--set", "replicas=1")
+	awaitRefusal()
+	r.follow("reference/helm-chart.md", "One replica", 1)
+	r.awaitReady(1)
+	r.kubectl("scale", "statefulset", "cleat", "--replicas", "3")
+	r.awaitReady(3)
+	client := r.connect("cleat-1", "cleat-2")
+	before := r.members(client)
+
+	r.kubectl("delete", "pvc", "data-cleat-0", "--wait=false")
+	r.kubectl("delete", "pod", "cleat-0")
+	awaitRefusal()
+
+	r.helm("upgrade", "--set", "replicas=3")
+	r.kubectl("delete", "pod", "cleat-0") // a rolling update waits for it
+	r.awaitReady(3)
+	if now := r.members(r.connect("cleat-0")); len(now) != 3 || now["cleat-1"] != before["cleat-1"] {
+		t.Errorf("the first pod has the members %x, before %x", now, before)
 	}
 }

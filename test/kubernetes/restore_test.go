@@ -23,13 +23,12 @@ import (
 )
 
 const (
-	bucketEndpoint = "http://" + serviceIP + ":9000"
+	bucketEndpoint = "http://" + nodeIP + ":9000"
 	passphrase     = "it protects nothing else"
 	encrypted      = "settings.continuous-backup-every=1s,settings.backup-recipients=" + testRecipient
 )
 
-// restoration is a release with the helm commands of the manual. What the manual does with
-// kubectl, the test does through the API server and podman.
+// restoration is a release with the helm commands of the manual.
 type restoration struct {
 	*release
 	stop, restore, start []string
@@ -103,13 +102,7 @@ func TestPods_RestoreALostReleaseFromABucket(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.expectLog(corev1.PodSucceeded, "The CA is kept")
-	eventually(t, "the Job is complete", func(ctx context.Context) error {
-		current, err := r.api.client.BatchV1().Jobs(metav1.NamespaceDefault).Get(ctx, job.Name, metav1.GetOptions{})
-		if err == nil && current.Status.Succeeded == 0 {
-			return fmt.Errorf("its status is %+v", current.Status)
-		}
-		return err
-	})
+	r.kubectl("wait", "--for=condition=complete", "job/cleat-restore", "--timeout", timeout.String())
 	r.deleteVolumes(1, 2)
 	r.do(r.start)
 	r.expectOneCluster("again")
@@ -165,10 +158,7 @@ func TestPods_RestoreOnceFromADirectory(t *testing.T) {
 	r.awaitNoMembers()
 	r.do(r.start)
 	r.expectOneCluster("later")
-	if err := r.api.client.CoreV1().PersistentVolumeClaims(metav1.NamespaceDefault).Delete(t.Context(), "data-cleat-0", metav1.DeleteOptions{}); err != nil {
-		t.Fatal(err)
-	}
-	r.deletePod("cleat-0")
+	r.follow("start/helm.md", "Replace a lost volume", 3)
 	r.expectOneCluster("later")
 }
 
@@ -211,22 +201,6 @@ func (r restoration) createSecret(name string, data map[string]string) {
 	if _, err := r.api.client.CoreV1().Secrets(metav1.NamespaceDefault).Create(r.t.Context(), secret, metav1.CreateOptions{}); err != nil {
 		r.t.Fatal(err)
 	}
-}
-
-// ctl runs cleatctl as kubectl exec -i does.
-func (r restoration) ctl(ctx context.Context, name, input string, args ...string) (string, error) {
-	pod, err := r.api.client.CoreV1().Pods(metav1.NamespaceDefault).Get(ctx, name, metav1.GetOptions{})
-	if err != nil {
-		return "", err
-	}
-	var said strings.Builder
-	c := r.kubelet.command(ctx, append([]string{"exec", "--interactive", containerName(pod, pod.Spec.Containers[0]), "cleatctl"}, args...)...)
-	c.Stdin, c.Stderr = strings.NewReader(input), &said
-	out, err := c.Output()
-	if err != nil {
-		err = fmt.Errorf("cleatctl %s in %s: %w: %s%s", args, name, err, out, &said)
-	}
-	return string(out), err
 }
 
 func (r restoration) mustCtl(name, input string, args ...string) string {
@@ -281,19 +255,14 @@ func (r restoration) awaitNoPods(name string) {
 
 func (r restoration) deleteVolumes(ordinals ...int) {
 	r.t.Helper()
-	claims := r.api.client.CoreV1().PersistentVolumeClaims(metav1.NamespaceDefault)
 	for _, ordinal := range ordinals {
-		name := fmt.Sprint("data-cleat-", ordinal)
-		eventually(r.t, name+" is deleted", func(ctx context.Context) error { return gone(claims.Delete(ctx, name, metav1.DeleteOptions{})) })
+		r.kubectl("delete", "pvc", fmt.Sprint("data-cleat-", ordinal))
 	}
 }
 
 func (r restoration) deleteJob() {
 	r.t.Helper()
-	withPods := metav1.DeletePropagationBackground
-	if err := r.api.client.BatchV1().Jobs(metav1.NamespaceDefault).Delete(r.t.Context(), "cleat-restore", metav1.DeleteOptions{PropagationPolicy: &withPods}); err != nil {
-		r.t.Fatal(err)
-	}
+	r.kubectl("delete", "job/cleat-restore")
 	r.awaitNoPods("cleat-restore")
 }
 
@@ -310,21 +279,16 @@ func (r restoration) awaitRestorePod(phase corev1.PodPhase) (pod *corev1.Pod) {
 		case phase:
 			return nil
 		case corev1.PodFailed:
-			return fmt.Errorf("%w: %s", errExited, r.log(pod))
+			return fmt.Errorf("%w: %s", errExited, r.kubectl("logs", pod.Name))
 		}
 		return errors.New(string(pod.Status.Phase))
 	})
 	return pod
 }
 
-func (r restoration) log(pod *corev1.Pod) string {
-	out, _ := r.kubelet.command(r.t.Context(), "logs", containerName(pod, pod.Spec.Containers[0])).CombinedOutput() // which includes an error
-	return string(out)
-}
-
 func (r restoration) expectLog(phase corev1.PodPhase, want string) {
 	r.t.Helper()
-	log := r.log(r.awaitRestorePod(phase))
+	log := r.kubectl("logs", r.awaitRestorePod(phase).Name)
 	r.t.Log(log)
 	if !strings.Contains(log, want) {
 		r.t.Errorf("the log of the restore lacks %q", want)

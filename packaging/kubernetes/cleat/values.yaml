@@ -72,7 +72,7 @@ clientCRL: {}
 serverSecret: ""
 
 storage:
-  size: 8Gi
+  size: 8Gi # to change it later, see "Enlarge the volumes" in docs/start/helm.md
   className: "" # empty: the default class
 
 # The volume at /tmp, where cleatctl undo --from needs three times the data. Empty: an emptyDir
