@@ -28,7 +28,7 @@ import (
 func TestAPIServer_KeepsRunningWhileCleatReplacesEtcd(t *testing.T) {
 	const page = "start/migrate-from-etcd.md"
 	settings := strings.Join(fromManual(t, page, "(?s)```toml[^\n]*\n(.*?)```", 2), "")
-	moved := fromManual(t, page, `sed -i 's/\^listen-client = \.\*/(.*)/'`, 1)[0]
+	moved := fromManual(t, page, `sed -i 's/\^listen-client = \.\*/(.*)/'.*\n.*systemctl reload`, 1)[0]
 	follow := fromManual(t, page, "cleatctl (follow .*healthcheck-client.*)", 1)[0]
 	c, machines := startControlPlane(t)
 	one := machines[0]
