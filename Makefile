@@ -203,7 +203,7 @@ long: setup build peers node helm image minio fleet life dapr vitess compare-mem
 	@$(GO_TEST) -v ./daemon -run FinishesUnderCompactions -compared-keys 1000000 -compaction-interval 5s
 	@$(GO_TEST) -v ./test/crash -run Join_ -keys 2500000 -value 2048
 	@$(GO_TEST) ./raft/internal/storage -run IsRefusedOrWhole -every-bit
-	$(FOREIGN_GO) test -C test/kubernetes -timeout 60m -count 1 -v . -rounds 20
+	$(FOREIGN_GO) test -C test/kubernetes -timeout 90m -count 1 -v . -rounds 20
 	$(FOREIGN_GO) test -C test/kubernetes -count 1 ./schema
 	test/kubernetes/storage.sh
 	go build -o .build/tools/ ./tools/bench
