@@ -64,8 +64,8 @@ func (s *recipeServer) newContender(ctx context.Context, c call, name []byte, le
 }
 
 // waiting wraps the handler of a call that waits for other clients, without a time
-// limit. The call is canceled when the server stops or the cluster is closed, and for clients
-// that require a leader when there has been none for a while. It fails if there is no memory for it.
+// limit. The call is canceled when the server stops or takes no clients, or the cluster is closed, and for
+// clients that require a leader when there has been none for a while. It fails if there is no memory for it.
 func waiting[P proto.Message](s *recipeServer, rpc string, handle handler[P]) handler[P] {
 	return func(ctx context.Context, c call, r P) (any, error) {
 		held, release, err := s.admission.OpenCall(ctx, &c.Caller, false)
@@ -76,8 +76,11 @@ func waiting[P proto.Message](s *recipeServer, rpc string, handle handler[P]) ha
 		if err := held.HoldRequest(proto.Size(r)); err != nil {
 			return nil, err
 		}
-		ctx, end := s.streams.add(ctx, streamNeeds{leader: requiresLeader(ctx), openCluster: true})
+		ctx, end := s.streams.add(ctx, streamNeeds{leader: requiresLeader(ctx), openCluster: true, network: c.Remote != ""})
 		defer end()
+		if err := s.standing.check(ctx, c.Peer, toNobody); err != nil { // SetStanding cancels only those that were added before
+			return nil, err
+		}
 		response, err := handle(ctx, c, r)
 		return response, s.recipeError(rpc, err)
 	}

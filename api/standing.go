@@ -19,7 +19,7 @@ import (
 // connection, and never repeats a write. So such a member turns clients away:
 //
 //   - A new gRPC connection is closed before its HTTP/2 handshake is complete.
-//   - An open one gets GOAWAY. Its streams are canceled, and its other calls may finish.
+//   - An open one gets GOAWAY. Its streams and its waits for locks are canceled, and its other calls may finish.
 //   - Requests that come through net/http get Unavailable. Their connections stay,
 //     because health checks and metrics use them too.
 //

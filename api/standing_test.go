@@ -21,7 +21,9 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/kv"
 )
 
 // startOnNetwork returns a server with a TLS listener, its address, and a client's configuration.
@@ -79,6 +81,29 @@ func TestStanding_ClosesOpenConnectionsAndTheirStreams(t *testing.T) {
 	}
 	if !conn.WaitForStateChange(ctx, connectivity.Ready) {
 		t.Error("an idle connection stays ready")
+	}
+}
+
+// The member would not notice that the waiter has got the lock, and so block all others.
+func TestStanding_EndsTheWaitForALock(t *testing.T) {
+	s, address, config := startOnNetwork(t, Serving)
+	locks := recipe.NewLockClient(clientOver(t, address, config).ActiveConnection())
+	lock := func() (*recipe.LockResponse, error) {
+		return locks.Lock(t.Context(), &recipe.LockRequest{Name: []byte("l")})
+	}
+	if _, err := lock(); err != nil {
+		t.Fatal(err)
+	}
+	waits := inBackground(lock)
+	if err := s.store.Wait(t.Context(), 3); err != nil { // the second contender's key
+		t.Fatal(err)
+	}
+	s.SetStanding(Behind)
+	if err := <-waits; status.Code(err) != codes.Unavailable {
+		t.Errorf("got %v", err)
+	}
+	if left, err := s.store.Range(kv.Range{Key: []byte("l/"), End: []byte("l0")}, kv.ReadOptions{}); err != nil || left.Count != 1 {
+		t.Errorf("%d contenders' keys, %v", left.Count, err)
 	}
 }
 
