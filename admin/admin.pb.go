@@ -4938,7 +4938,7 @@ type Raft struct {
 	// incomplete is true if its log lacks that data too, so that it cannot be recovered.
 	Incomplete bool `protobuf:"varint,12,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
 	// far_behind is true while the member takes no clients from the network, because it
-	// needs too long to apply what its leader has committed.
+	// has a leader and needs too long for a linearizable read.
 	FarBehind     bool `protobuf:"varint,13,opt,name=far_behind,json=farBehind,proto3" json:"far_behind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

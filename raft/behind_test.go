@@ -54,6 +54,16 @@ func TestWatchBehind_ReportsAMemberThatHasALeaderAndLacksItsEntries(t *testing.T
 	await(false)
 }
 
+func TestWatchBehind_ReportsAMemberWhoseCallsDoNotReachItsLeader(t *testing.T) {
+	c := newCluster(t)
+	c.with = steady
+	_, learner := withLearner(t, c)
+	await := watchBehind(t, learner, time.Second)
+	await(false)
+	c.setCut(2, 1, true)
+	await(true)
+}
+
 func TestWatchBehind_AMemberWithoutALeaderIsNotBehind(t *testing.T) {
 	c := threeVoters(t)
 	c.kill(1)
