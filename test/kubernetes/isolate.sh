@@ -4,7 +4,7 @@
 # Runs a command where it can start a kubelet that changes nothing on this machine.
 #   isolate.sh COMMAND...
 # The command gets namespaces and cgroups of its own, and a network that leads nowhere. The
-# root file system and the machine's sysctls are read-only, and what it writes is in memory.
+# root file system and the machine's sysctls are read-only, and its /run and /var/lib are in memory.
 # When it exits, the kernel kills what it has started, and this script removes the cgroups.
 set -eu
 
@@ -27,6 +27,12 @@ cgroups() {
 outside() {
 	version=1
 	[ ! -e /sys/fs/cgroup/cgroup.controllers ] || version=2
+	for controller in cpu cpuset memory pids; do
+		[ "$version" = 1 ] || grep -qw "$controller" /sys/fs/cgroup/cgroup.subtree_control || {
+			echo "the kubelet needs the controller $controller: echo +$controller >/sys/fs/cgroup/cgroup.subtree_control" >&2
+			exit 1
+		}
+	done
 	groups=$(cgroups)
 	export version groups
 	trap 'for group in $groups; do find "$group" -depth -type d -delete; done' EXIT
@@ -76,6 +82,7 @@ mount_sysctls() {
 }
 
 inside() {
+	[ $$ = 1 ] # the first process of the new namespaces, whose mounts the machine does not see
 	for directory in /run /var/lib /var/log; do mount -t tmpfs -o mode=755 node "$directory"; done
 	export TMPDIR=/run/tmp HOME=/run/tmp
 	mkdir "$TMPDIR"
