@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 84d1d0f19db7cd0e849b5cc90388875101a29769b937df1c28a4584645f4974d
+# 4c0d5c46dd5f6d60ffef74bea265b3167788f1b3d97c914c5b30f81085db69fe
 
 ---
 # Source: cleat/templates/service.yaml

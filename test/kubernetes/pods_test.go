@@ -242,7 +242,7 @@ func TestPods_OutliveWhatHappensToThem(t *testing.T) {
 		t.Errorf("after the upgrade, the pods are %s", pods)
 	}
 
-	r.follow("start/helm.md", "Enlarge the volumes", 4)
+	r.follow("start/helm.md", "Enlarge the volumes", 5)
 	r.awaitReady(3)
 	if now := r.kubectl("get", "pods", "-o", describe); now != pods {
 		t.Errorf("after the volumes were enlarged, the pods are %s, before %s", now, pods)

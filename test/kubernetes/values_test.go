@@ -34,6 +34,7 @@ func TestChart_RendersValues(t *testing.T) {
 		{[]string{"--set=replicas=0", `--set-json=restore={"from":"/b","at":6e12}`}, `"--at=6000000000000"`, "--identity"},
 		{[]string{"--set=podAnnotations=null"}, "local-volumes: scratch", "null"},
 		{[]string{`--set-json=podAnnotations={"a/b":"false"}`}, "a/b: \"false\"\n        cluster-autoscaler.", "a/b: false"},
+		{[]string{"--set=podAnnotations.a=false,podAnnotations.b=2382"}, "a: \"false\"\n        b: \"2382\"", "a: false"},
 		{[]string{"--set=replicas=0,restore.from=/b,podAnnotations.a=b", "--show-only=templates/restore.yaml"}, "annotations:\n        a: b", "autoscaler"},
 		{[]string{"--set=trustedCAs[0].secret=ca"}, `"/run/secrets/trusted-ca-0/ca.crt=*"`, "tls.key"},
 		{[]string{"--set=trustedCAs[0].secret=ca,trustedCAs[0].users[0]=$(B)"}, `ca.crt=$$(B)"`, "ca.crt=*"},
@@ -54,7 +55,8 @@ func TestChart_RefusesUnusableValues(t *testing.T) {
 		"clients[0].user=cluster-token":               "is taken by the release itself",
 		"clients[0].user=app,clients[0].secret=App_1": "values don't meet the specifications",
 
-		"settings.continous-backup-to=/b": "settings.continous-backup-to is no setting",
+		"settings.continous-backup-to=/b":             "settings.continous-backup-to is no setting",
+		"fullnameOverride=" + strings.Repeat("x", 53): "values don't meet the specifications",
 
 		"restore.from=/b":          "restore needs replicas=0",
 		"replicas=0,restore.at=14": "values don't meet the specifications",

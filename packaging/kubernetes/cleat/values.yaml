@@ -53,6 +53,7 @@ backupWebIdentity:
 serviceAccountAnnotations: {}
 
 # For the pods of the members and of a restore, such as sidecar.istio.io/inject: "false".
+# A restore cannot finish beside an injected sidecar that keeps running.
 podAnnotations: {}
 
 # Users whose certificates are kept in Secrets, which the chart makes. Programs mount

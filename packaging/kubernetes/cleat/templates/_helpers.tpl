@@ -33,7 +33,20 @@ to that user.
 {{- $old := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "cleat.name" .) }}
 {{- $refused := and (dig "spec" "replicas" 0 $old) (not (dig "status" "replicas" 0 $old)) }}
 {{- if and (dig "spec" "template" "spec" "securityContext" "runAsUser" 0 $old) (not $refused) }}true{{ end }}
+{{- if not $old }}{{/* while its volumes are enlarged, a release has only its pods */}}
+{{- $pod := lookup "v1" "Pod" .Release.Namespace (printf "%s-0" (include "cleat.name" .)) }}
+{{- if eq (int (dig "spec" "securityContext" "runAsUser" 0 $pod)) 65532 }}true{{ end }}
 {{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* podAnnotations as JSON. An annotation is text, also if --set has read it as false or 2382. */ -}}
+{{- define "cleat.podAnnotations" -}}
+{{- $all := dict }}
+{{- range $name, $value := .Values.podAnnotations }}
+{{- $_ := set $all $name (kindIs "string" $value | ternary $value (toJson $value)) }}
+{{- end }}
+{{- toJson $all }}
 {{- end }}
 
 {{- /* The advertised host of a member: stable, and in its certificate. */ -}}

@@ -42,7 +42,7 @@ spec.template.spec, so each part has its final indentation.
 {{- fail "backupWebIdentity has no effect: set settings.backup-s3-credentials to web-identity" }}
 {{- end }}
 {{- range $name, $_ := .Values.settings }}
-{{- if not (has $name ($.Files.Lines "settings.txt")) }}
+{{- if not (has $name (regexSplit `\s+` ($.Files.Get "settings.txt") -1)) }}
 {{- fail (printf "settings.%s is no setting of cleatd: correct its name; docs/reference/settings.md lists all" $name) }}
 {{- end }}
 {{- end }}

@@ -22,7 +22,7 @@ checks that use lookup see nothing if the chart is rendered without the API serv
 {{- fail "restore needs replicas=0; after the restore, start the members with --set replicas=N,restore=null" }}
 {{- end }}
 
-{{- if and $set (not $set.spec.replicas) (int .Values.replicas) }}
+{{- if and (not (dig "spec" "replicas" 0 $set)) (int .Values.replicas) }}
 {{- $restored := dig "metadata" "creationTimestamp" "" (lookup "v1" "ConfigMap" .Release.Namespace (printf "%sd" $name)) }}
 {{- with lookup "batch/v1" "Job" .Release.Namespace $name }}
 {{- if not (dig "status" "succeeded" 0 .) }}
@@ -70,7 +70,7 @@ spec:
       labels: # not those by which the Service selects members
         app.kubernetes.io/name: cleat-restore
         app.kubernetes.io/instance: {{ $release }}
-      {{- with .Values.podAnnotations }}
+      {{- with include "cleat.podAnnotations" . | fromJson }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:

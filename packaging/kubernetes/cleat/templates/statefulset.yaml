@@ -15,7 +15,7 @@ spec:
   template:
     metadata:
       labels: {{- include "cleat.labels" . | nindent 8 }}
-      annotations: {{- merge dict (.Values.podAnnotations | default dict) $annotations | toYaml | nindent 8 }}
+      annotations: {{- merge (include "cleat.podAnnotations" . | fromJson) $annotations | toYaml | nindent 8 }}
     spec:
       serviceAccountName: {{ include "cleat.name" . }}
       terminationGracePeriodSeconds: {{ $grace }}
