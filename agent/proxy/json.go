@@ -3,6 +3,7 @@
 package proxy
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"math"
@@ -34,8 +35,10 @@ const (
 	// The copies in memory of a request while it is decoded, and of a response while it is
 	// encoded, besides those of the proxy.
 	jsonRequestCopies, jsonResponseCopies = 3, 4
-	// freeJSONBytes of a request are covered by the memory of its connection.
-	freeJSONBytes = 4 << 10
+	// jsonElementBytes is the memory of a decoded element of a list, which may take two bytes.
+	jsonElementBytes = 32
+	// freeJSONBytes of a request's memory are covered by that of its connection.
+	freeJSONBytes = 16 << 10
 	// pipeBufferBytes is the size of gRPC's buffers. A pipe costs no system calls.
 	pipeBufferBytes = 4 << 10
 )
@@ -101,7 +104,7 @@ type exchange struct {
 	memory *budget.Account
 
 	mu      sync.Mutex // guards the fields below
-	pending int64      // bytes that were read and not yet decoded
+	pending int64      // the memory for what was read and not yet decoded
 	most    int64      // the maximum of pending, which stays reserved because buffers do not shrink
 	refusal error
 }
@@ -110,16 +113,23 @@ func (e *exchange) Read(b []byte) (int, error) {
 	n, err := e.ReadCloser.Read(b)
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.pending += int64(n)
+	e.pending += decodedBytes(b[:n])
 	if e.pending <= e.most {
 		return n, err
 	}
-	if !e.memory.Take(budget.Requests, budget.RankOf(jsonRequestCopies*e.pending), jsonRequestCopies*(e.pending-e.most)) {
+	if !e.memory.Take(budget.Requests, budget.RankOf(e.pending), e.pending-e.most) {
 		e.refusal = errMessageMemory
 		return 0, e.refusal
 	}
 	e.most = e.pending
 	return n, err
+}
+
+// decodedBytes estimates the memory for decoding a part of a request. Keys and values are in
+// base64, which has neither braces nor commas.
+func decodedBytes(text []byte) int64 {
+	objects, elements := bytes.Count(text, []byte("{")), bytes.Count(text, []byte(","))
+	return int64(jsonRequestCopies*len(text) + operationBytes*objects + jsonElementBytes*elements)
 }
 
 func (e *exchange) Decoded() {

@@ -158,3 +158,15 @@ func TestJSON_DelaysEventsUntilTheirCopiesFit(t *testing.T) {
 	other.Close()
 	wantNext(t, watch, `"events"`)
 }
+
+// An empty object has three bytes in the request, and more than a hundred once it is decoded.
+func TestJSON_CountsTheObjectsOfARequest(t *testing.T) {
+	m, b := startMember(t), NewBudget(smallMemory)
+	p := startJSONProxy(t, m.conn, Options{Budget: b})
+	txn := func(compares int) string {
+		return `{"compare":[` + strings.Repeat(`{},`, compares) + `{}]}`
+	}
+	wantNext(t, p.post("kv/txn", txn(50_000)), "too large for the agent's memory")
+	wantNext(t, p.post("kv/txn", `{"success":[`+strings.Repeat(`{"request_range":{"key":"aw=="}},`, 127)+`{"request_range":{"key":"aw=="}}]}`), `"succeeded":true`)
+	b.awaitUnused(t)
+}
