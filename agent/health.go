@@ -3,8 +3,10 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"slices"
 	"sync"
@@ -17,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
@@ -99,6 +102,7 @@ func (i *identity) checkMember(ctx context.Context) {
 	switch {
 	case err == nil:
 		i.noteMembers(list)
+		i.checkHandOver(ctx)
 	case hasQuorum(err) || ctx.Err() != nil:
 	case better != "":
 		left, _ := i.upstream.current()
@@ -112,24 +116,61 @@ func (i *identity) checkMember(ctx context.Context) {
 	i.lacksQuorum.Store(false)
 }
 
-// probe returns why requests of one of these users fail now, or "".
+// checkHandOver keeps the previous result if the member does not respond within grace.
+func (i *identity) checkHandOver(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, i.patience.grace)
+	defer cancel()
+	if handedOver, known := hasHandedOver(ctx, router{member: i.upstream}); known {
+		i.handedOver.Store(handedOver)
+	}
+}
+
+// hasHandedOver reports whether a second site has taken over from the member's cluster, which
+// then still has a quorum and lists its members. It opens a keep-alive stream and renews
+// nothing: unlike a read, that needs no permission and leaves no entry in the access log.
+func hasHandedOver(ctx context.Context, member grpc.ClientConnInterface) (handedOver, known bool) {
+	stream, err := pb.NewLeaseClient(member).LeaseKeepAlive(ctx)
+	if err == nil {
+		_ = stream.CloseSend() // receiving returns the reason
+		_, err = stream.Recv()
+	}
+	handedOver = reason.Is(err, reason.HandedOver)
+	return handedOver, handedOver || errors.Is(err, io.EOF)
+}
+
+// probe returns why requests of one of these users fail now, or "". It asks for all at once,
+// because the round trips of many users would add up to probeTimeout.
 func (a *Agent) probe(ctx context.Context, users []string, linearizable bool) (problem string) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	for _, user := range users {
-		i := a.identity(user)
-		if i == nil {
-			return "NO MEMBER REACHED"
-		}
-		member, err := i.upstream.awaitMember(ctx)
-		if err != nil {
-			return "NO MEMBER REACHED"
-		}
-		_, err = pb.NewClusterClient(member).MemberList(ctx, &pb.MemberListRequest{Linearizable: linearizable})
-		if !hasQuorum(err) {
-			i.stall()
-			return "NO QUORUM"
-		}
+	problems := make([]string, len(users))
+	var asking sync.WaitGroup
+	for n, user := range users {
+		asking.Go(func() { problems[n] = a.probeUser(ctx, user, linearizable) })
+	}
+	asking.Wait()
+	return cmp.Or(problems...)
+}
+
+func (a *Agent) probeUser(ctx context.Context, user string, linearizable bool) (problem string) {
+	i := a.identity(user)
+	if i == nil {
+		return "NO MEMBER REACHED"
+	}
+	member, err := i.upstream.awaitMember(ctx)
+	if err != nil {
+		return "NO MEMBER REACHED"
+	}
+	_, err = pb.NewClusterClient(member).MemberList(ctx, &pb.MemberListRequest{Linearizable: linearizable})
+	if !hasQuorum(err) {
+		i.stall()
+		return "NO QUORUM"
+	}
+	if !linearizable {
+		return ""
+	}
+	if handedOver, _ := hasHandedOver(ctx, member); handedOver {
+		return "FENCED" // as at a member
 	}
 	return ""
 }

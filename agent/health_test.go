@@ -226,3 +226,41 @@ func TestHealth_NeedsAQuorum(t *testing.T) {
 		}
 	}
 }
+
+// Such a cluster has a quorum and lists its members, but refuses reads, writes and watches.
+func TestHealth_FailsWhenTheClusterHasHandedOver(t *testing.T) {
+	c := newFakeCluster(t)
+	member := c.startMember("0000000000000001")
+	i := newIdentity(t, c.connect(member.endpoint))
+	i.awaitConnectionTo(t, member)
+	probes := i.agent.newProbeServer(prometheus.NewRegistry()).Handler
+	for _, closed := range []bool{true, false} {
+		member.closed.Store(closed)
+		for path, healthy := range map[string]bool{"/health": !closed, "/readyz": !closed, "/health?serializable=true": true} {
+			response := httptest.NewRecorder()
+			probes.ServeHTTP(response, httptest.NewRequest(http.MethodGet, path, nil))
+			if (response.Code == http.StatusOK) != healthy {
+				t.Errorf("closed %v: %s responds %d %s", closed, path, response.Code, response.Body)
+			}
+		}
+		i.leaves(t.Context(), toStay)
+		if s := i.status(); (s.Problem != "") != closed {
+			t.Errorf("closed %v: problem %q", closed, s.Problem)
+		}
+	}
+}
+
+// On a slow link, the round trips of many users would add up to the timeout.
+func TestHealth_AsksForAllUsersAtOnce(t *testing.T) {
+	c := newFakeCluster(t)
+	member := c.startMember("0000000000000001")
+	i := newIdentity(t, c.connect(member.endpoint))
+	i.awaitConnectionTo(t, member)
+	i.agent.identities["bob"] = i
+	both := new(sync.WaitGroup)
+	both.Add(2)
+	member.arrivals.Store(both)
+	if problem := i.agent.probe(t.Context(), []string{"alice", "bob"}, true); problem != "" {
+		t.Error(problem)
+	}
+}

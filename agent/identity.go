@@ -30,6 +30,7 @@ type identity struct {
 
 	patience    patience
 	lacksQuorum atomic.Bool // the last check has found no member with a quorum
+	handedOver  atomic.Bool // it has found that a second site has taken over
 
 	stop    context.CancelFunc
 	writers sync.WaitGroup // of the bundle's files; stop ends them
@@ -157,6 +158,9 @@ func (i *identity) status() UserStatus {
 	problem, typed := i.upstream.problem()
 	if problem == "" && i.lacksQuorum.Load() {
 		problem, typed = "no member that the agent reaches has a quorum", reason.NotServing
+	}
+	if problem == "" && i.handedOver.Load() {
+		problem, typed = "the cluster has handed over to another one", reason.HandedOver
 	}
 	s.Problem = problem
 	s.ProblemReason = string(typed)

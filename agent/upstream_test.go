@@ -19,6 +19,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -96,14 +97,17 @@ func (c *fakeCluster) issue(name string, uris ...*url.URL) []byte {
 type fakeMember struct {
 	pb.UnimplementedClusterServer
 	pb.UnimplementedKVServer
+	pb.UnimplementedLeaseServer
 
 	endpoint  string
 	server    *grpc.Server
-	alone     atomic.Bool  // it has no quorum
-	hangs     atomic.Bool  // it responds to no member list
-	lists     atomic.Int64 // member lists that it has returned
-	ranges    atomic.Int64 // requests that it has received
-	responses chan error   // of Range; nil: no error at once
+	alone     atomic.Bool                    // it has no quorum
+	hangs     atomic.Bool                    // it responds to no member list
+	closed    atomic.Bool                    // its cluster has handed over
+	arrivals  atomic.Pointer[sync.WaitGroup] // if set, member lists wait for each other
+	lists     atomic.Int64                   // member lists that it has returned
+	ranges    atomic.Int64                   // requests that it has received
+	responses chan error                     // of Range; nil: no error at once
 }
 
 func (c *fakeCluster) startMember(id string) *fakeMember {
@@ -126,6 +130,7 @@ func (c *fakeCluster) startMemberOn(l net.Listener, id string) *fakeMember {
 	m.server = grpc.NewServer(grpc.Creds(credentials.NewTLS(&tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert})))
 	pb.RegisterClusterServer(m.server, m)
 	pb.RegisterKVServer(m.server, m)
+	pb.RegisterLeaseServer(m.server, m)
 	go func() { _ = m.server.Serve(l) }() // it ends with the test
 	c.t.Cleanup(m.server.Stop)
 	return m
@@ -136,12 +141,23 @@ func (m *fakeMember) MemberList(ctx context.Context, r *pb.MemberListRequest) (*
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
+	if all := m.arrivals.Load(); all != nil {
+		all.Done()
+		all.Wait()
+	}
 	needsLeader := r.Linearizable || len(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)) > 0
 	if m.alone.Load() && needsLeader {
 		return nil, status.Error(codes.Unavailable, "etcdserver: no leader")
 	}
 	m.lists.Add(1)
 	return new(pb.MemberListResponse), nil
+}
+
+func (m *fakeMember) LeaseKeepAlive(pb.Lease_LeaseKeepAliveServer) error {
+	if m.closed.Load() {
+		return reason.Error(codes.FailedPrecondition, reason.HandedOver, "cleat: this cluster has handed over")
+	}
+	return nil
 }
 
 func (m *fakeMember) Range(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {

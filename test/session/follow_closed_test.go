@@ -76,6 +76,7 @@ func TestTakeOver_ClosesTheSource(t *testing.T) {
 	first.refuses(t, handedOver, "get k", "ls", "history k", "user list", "lease list", "watch k", "endpoint health",
 		fmt.Sprintf("lease timetolive %x", id), fmt.Sprintf("lease keep-alive --once %x", id))
 	agent.refuses(t, handedOver, "get k", "watch k", fmt.Sprintf("lease keep-alive --once %x", id))
+	agent.awaitOutput(t, "status", handedOver)
 	first.refuses(t, isFenced, "put k v", "role delete app", "lease grant 5", "lock other",
 		"cert revoke "+p.file(t, p.Client(t, "thief")))
 	for _, awaitCanceled := range append(watches, openWatch(t, client)) {
