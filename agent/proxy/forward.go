@@ -124,7 +124,7 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	}
 	if method == pb.KV_Range_FullMethodName {
 		if response := p.reads.respond(down.Context(), m); response != nil {
-			if size := int64(response.data.Len()); size <= smallResponseBytes || down.memory.Take(budget.Responses, budget.RankOf(size), size) {
+			if size := responseCharge(int64(response.data.Len()), down.becomesJSON()); size <= smallResponseBytes || down.memory.Take(budget.Responses, budget.RankOf(size), size) {
 				defer response.free()
 				m.free()
 				return down.SendMsg(response)
@@ -142,6 +142,7 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	limits := p.budget.pools.Limits()
 	for reserved, retried := int64(0), false; ; {
 		attempt, d := newDownload(ctx, down.memory, limits, t.mayOversize(), reserved, repeatable)
+		d.asJSON = down.becomesJSON()
 		err := p.invoke(attempt, t, m, d, down)
 		size := d.close()
 		if !retried && ctx.Err() == nil && wasInterrupted(err) && repeatable() {

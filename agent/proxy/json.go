@@ -43,6 +43,15 @@ const (
 	pipeBufferBytes = 4 << 10
 )
 
+// responseCharge returns what a unary response must reserve. As JSON, that includes the copies
+// of its exchange, which counts them only when they exist.
+func responseCharge(size int64, asJSON bool) int64 {
+	if !asJSON || size <= smallResponseBytes {
+		return size
+	}
+	return (1 + jsonResponseCopies) * size
+}
+
 // JSONConn carries the JSON requests of one HTTP connection to a proxy.
 type JSONConn struct {
 	conn   *grpc.ClientConn

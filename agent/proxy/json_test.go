@@ -137,6 +137,7 @@ func TestJSON_RefusesWhatDoesNotFitTheMemory(t *testing.T) {
 	}
 	wantCode(t, p.post("kv/range", `{"key":"AA==","range_end":"AA=="}`), codes.ResourceExhausted)
 	wantCode(t, p.post("kv/put", `{"key":"aw==","value":"`+value+value+`"}`), codes.ResourceExhausted)
+	m.put(t, "0", value[:200<<10])
 	wantNext(t, p.post("kv/range", `{"key":"MA=="}`), `"count":"1"`)
 	b.awaitUnused(t)
 }
@@ -169,4 +170,14 @@ func TestJSON_CountsTheObjectsOfARequest(t *testing.T) {
 	wantNext(t, p.post("kv/txn", txn(50_000)), "too large for the agent's memory")
 	wantNext(t, p.post("kv/txn", `{"success":[`+strings.Repeat(`{"request_range":{"key":"aw=="}},`, 127)+`{"request_range":{"key":"aw=="}}]}`), `"succeeded":true`)
 	b.awaitUnused(t)
+}
+
+// The response would fit over gRPC.
+func TestJSON_RefusesAResponseWhoseCopiesDoNotFit(t *testing.T) {
+	m, b := startMember(t), NewBudget(smallMemory)
+	m.put(t, "k", strings.Repeat("x", 1<<20))
+	wantCode(t, startJSONProxy(t, m.conn, Options{Budget: b}).post("kv/range", `{"key":"aw=="}`), codes.ResourceExhausted)
+	if _, err := pb.NewKVClient(startProxy(t, m.conn, Options{Budget: b})).Range(t.Context(), &pb.RangeRequest{Key: []byte("k")}); err != nil {
+		t.Error(err)
+	}
 }

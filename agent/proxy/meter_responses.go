@@ -46,6 +46,7 @@ type download struct {
 	memory      *budget.Account
 	limits      budget.Limits
 	mayOversize bool
+	asJSON      bool // set before the call begins
 	cancel      context.CancelCauseFunc
 	isRead      func() bool
 
@@ -53,7 +54,7 @@ type download struct {
 	meter    *inflow.Meter
 	stream   uint32 // 0 before the response's header
 	messages inflow.Messages
-	size     int64
+	size     int64 // see responseCharge
 	reserved int64
 	ended    bool
 }
@@ -96,7 +97,7 @@ func (d *download) keep(m *message) bool {
 // reserveLocked raises the reservation to a size, or returns all of it. A large read yields to
 // those that wait, unless it has had its turn. A write does not, because it cannot be retried.
 func (d *download) reserveLocked(size int64) bool {
-	d.size = max(d.size, size)
+	d.size = max(d.size, responseCharge(size, d.asJSON))
 	missing, held, fits := d.size-d.reserved, d.poolFor(d.reserved), false
 	switch {
 	case d.size <= smallResponseBytes || missing <= 0:
@@ -123,7 +124,7 @@ func (d *download) reserveLocked(size int64) bool {
 
 func (d *download) poolFor(size int64) budget.Pool { return d.limits.PoolFor(budget.Responses, size) }
 
-// close returns the size of the response, if any of it has arrived.
+// close returns the charge of the response, if any of it has arrived.
 func (d *download) close() int64 {
 	d.cancel(nil)
 	d.mu.Lock()
