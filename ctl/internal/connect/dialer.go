@@ -9,6 +9,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"net"
 	"runtime"
@@ -242,7 +243,7 @@ func (d Dialer) config(c *cli.Context) (clientv3.Config, error) {
 	}
 	// MaxCallRecvMsgSize does not cover the admin services, whose lists can be long.
 	receive := grpc.MaxCallRecvMsgSize(cmp.Or(config.MaxCallRecvMsgSize, math.MaxInt32))
-	config.DialOptions = append(config.DialOptions, grpc.WithDefaultCallOptions(receive), grpc.WithChainStreamInterceptor(withoutRetry))
+	config.DialOptions = append(config.DialOptions, grpc.WithDefaultCallOptions(receive), grpc.WithChainStreamInterceptor(withRenewalErrors, withoutRetry))
 	config.DialOptions = append(config.DialOptions, grpc.WithChainUnaryInterceptor(withAdvertisedURLs))
 	asUser := d
 	asUser.Identity = &user // explaining a denial must not prompt again
@@ -463,6 +464,25 @@ func withoutRetry(ctx context.Context, d *grpc.StreamDesc, conn *grpc.ClientConn
 		o = append(o[:len(o):len(o)], grpc.MaxRetryRPCBufferSize(0))
 	}
 	return open(ctx, d, conn, method, o...)
+}
+
+// withRenewalErrors gives a refused renewal its reason. If the member has closed the stream
+// first, a send fails with io.EOF, which etcd's client returns instead of receiving the error.
+func withRenewalErrors(ctx context.Context, d *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {
+	stream, err := open(ctx, d, conn, method, o...)
+	if err != nil || method != pb.Lease_LeaseKeepAlive_FullMethodName {
+		return stream, err
+	}
+	return renewalStream{stream}, nil
+}
+
+type renewalStream struct{ grpc.ClientStream }
+
+func (s renewalStream) SendMsg(m any) error {
+	if err := s.ClientStream.SendMsg(m); !errors.Is(err, io.EOF) {
+		return err
+	}
+	return nil
 }
 
 // clientLogger is silent unless --debug is set: errors contain what matters, and

@@ -364,6 +364,24 @@ func TestWithoutRetry_FailedSendEndsTheStream(t *testing.T) {
 	}
 }
 
+func TestWithRenewalErrors_ARefusalBeforeTheSendKeepsItsReason(t *testing.T) {
+	conn, err := grpc.NewClient("unix://"+(&ctltest.Admin{}).Open(t),
+		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStreamInterceptor(withRenewalErrors))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	stream, err := pb.NewLeaseClient(conn).LeaseKeepAlive(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, _ = stream.Header() // it returns when the refusal has arrived
+	sent := stream.Send(new(pb.LeaseKeepAliveRequest))
+	if _, err := stream.Recv(); sent != nil || status.Code(err) != codes.Unimplemented {
+		t.Errorf("sending returns %v, and receiving %v", sent, err)
+	}
+}
+
 // The member may be older than cleatctl, or no cleat member.
 func TestErrors_UnsupportedRequest(t *testing.T) {
 	code, _, stderr := ctltest.Run(t, "get", "k", "--socket", (&ctltest.Admin{}).Open(t))
