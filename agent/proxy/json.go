@@ -3,7 +3,6 @@
 package proxy
 
 import (
-	"bytes"
 	"context"
 	"io"
 	"math"
@@ -32,11 +31,8 @@ const (
 	// MaxJSONBytes limits a JSON request. base64 makes values a third longer.
 	MaxJSONBytes = 2 * maxRequestBytes
 
-	// The copies in memory of a request while it is decoded, and of a response while it is
-	// encoded, besides those of the proxy.
-	jsonRequestCopies, jsonResponseCopies = 3, 4
-	// jsonElementBytes is the memory of a decoded element of a list, which may take two bytes.
-	jsonElementBytes = 32
+	// jsonResponseCopies are in memory while a response is encoded, besides those of the proxy.
+	jsonResponseCopies = 4
 	// freeJSONBytes of a request's memory are covered by that of its connection.
 	freeJSONBytes = 16 << 10
 	// pipeBufferBytes is the size of gRPC's buffers. A pipe costs no system calls.
@@ -122,7 +118,7 @@ func (e *exchange) Read(b []byte) (int, error) {
 	n, err := e.ReadCloser.Read(b)
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.pending += decodedBytes(b[:n])
+	e.pending += jsonapi.DecodedBytes(b[:n])
 	if e.pending <= e.most {
 		return n, err
 	}
@@ -132,13 +128,6 @@ func (e *exchange) Read(b []byte) (int, error) {
 	}
 	e.most = e.pending
 	return n, err
-}
-
-// decodedBytes estimates the memory for decoding a part of a request. Keys and values are in
-// base64, which has neither braces nor commas.
-func decodedBytes(text []byte) int64 {
-	objects, elements := bytes.Count(text, []byte("{")), bytes.Count(text, []byte(","))
-	return int64(jsonRequestCopies*len(text) + operationBytes*objects + jsonElementBytes*elements)
 }
 
 func (e *exchange) Decoded() {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/cleatd/cleat/api/jsonapi"
 	"github.com/cleatd/cleat/internal/inflow"
 	"github.com/cleatd/cleat/internal/protofield"
 )
@@ -69,11 +70,10 @@ func countTxnParts(txn []byte, depth int) (parts int) {
 }
 
 const (
-	// bodyCopies is the number of copies of a JSON request in memory: in the decoder's
-	// buffer, as a raw message, and decoded.
+	// bodyCopies is the number of copies of a gRPC request in memory, if it comes through net/http.
 	bodyCopies = 3
-	// freeBodyBytes are covered by the cost of a request or a stream.
-	freeBodyBytes = 4 << 10
+	// freeBodyBytes of memory are covered by the cost of a request or a stream.
+	freeBodyBytes = 12 << 10
 )
 
 // Body is the body of an HTTP request. It reserves memory for the most bytes
@@ -84,8 +84,8 @@ type Body struct {
 
 	mu       sync.Mutex       // guards the fields below
 	messages *inflow.Messages // nil unless the body is that of a gRPC call
-	pending  int
-	most     int
+	pending  int64            // the memory for what was read and not yet decoded
+	most     int64
 	refusal  error
 }
 
@@ -117,9 +117,13 @@ func (b *Body) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.pending += n
+	if b.messages == nil {
+		b.pending += jsonapi.DecodedBytes(p[:n])
+	} else {
+		b.pending += bodyCopies * int64(n)
+	}
 	if b.pending > b.most && b.refusal == nil {
-		b.refusal = b.held.Grow(int64(bodyCopies * (b.pending - b.most)))
+		b.refusal = b.held.Grow(b.pending - b.most)
 		b.most = b.pending
 	}
 	if b.refusal != nil {
@@ -146,7 +150,7 @@ func (b *Body) Received(bytes int) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.pending -= int(b.messages.Take(bytes))
+	b.pending -= bodyCopies * int64(b.messages.Take(bytes))
 }
 
 // Refused returns the error with which Read has failed for lack of memory.
