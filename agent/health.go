@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
@@ -103,11 +105,13 @@ func (i *identity) checkMember(ctx context.Context) {
 	case err == nil:
 		i.noteMembers(list)
 		i.checkHandOver(ctx)
+		i.upstream.checkReplaced(ctx, i.patience.check)
 	case hasQuorum(err) || ctx.Err() != nil:
 	case better != "":
 		left, _ := i.upstream.current()
 		i.agent.log.Warn("leaving a member that hangs or has no quorum", "user", i.user, "member", left.Name)
 		i.upstream.leave(here, better)
+		i.upstream.checkReplaced(ctx, i.patience.grace)
 	default:
 		_, connected := i.upstream.current()
 		i.lacksQuorum.Store(connected)
@@ -284,6 +288,28 @@ func (u *upstream) leave(here *link, better string) {
 	u.mu.Unlock()
 	if u.replace() == nil {
 		u.drop(here) // its requests would wait, and watches see nothing new
+	}
+}
+
+// checkReplaced closes the replaced links whose member confirms no quorum within timeout. They still
+// carry the streams from before a renewal or a login. The caller has found a member that has one.
+func (u *upstream) checkReplaced(ctx context.Context, timeout time.Duration) {
+	u.mu.Lock()
+	replaced := slices.Collect(maps.Keys(u.old))
+	u.mu.Unlock()
+	asking, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var checks sync.WaitGroup
+	defer checks.Wait()
+	for _, l := range replaced {
+		if l.GetState() != connectivity.Ready { // a check would make it dial again
+			continue
+		}
+		checks.Go(func() {
+			if _, err := awaitQuorum(asking, l); !hasQuorum(err) && ctx.Err() == nil {
+				u.drop(l)
+			}
+		})
 	}
 }
 

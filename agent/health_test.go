@@ -21,7 +21,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"google.golang.org/grpc/connectivity"
+
 	"github.com/cleatd/cleat/internal/handoff"
+
 	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 )
 
@@ -89,6 +92,27 @@ func TestCheck_LeavesAMemberOnlyForABetterOne(t *testing.T) {
 			i.awaitConnectionTo(t, other)
 		})
 	}
+}
+
+// Watches from before a renewal of the certificate are on the replaced link.
+func TestCheck_ClosesAReplacedLinkWithoutAQuorum(t *testing.T) {
+	i, here, _ := connectToOneOfTwo(t)
+	replaced := i.upstream.currentLink()
+	if err := i.upstream.replace(); err != nil {
+		t.Fatal(err)
+	}
+	i.leaves(t.Context(), toStay)
+	if replaced.GetState() != connectivity.Ready {
+		t.Fatalf("a replaced link with a quorum is %v", replaced.GetState())
+	}
+	here.alone.Store(true)
+	testprocess.Eventually(t, "the replaced link is closed", func() error {
+		i.leaves(t.Context(), patience{grace: time.Millisecond, check: time.Second})
+		if state := replaced.GetState(); state != connectivity.Shutdown {
+			return fmt.Errorf("it is %v", state)
+		}
+		return nil
+	})
 }
 
 // After an election, one member has the new leader first. Leaving would fail writes in flight.
