@@ -49,9 +49,6 @@ const (
 	// renewalTimeout is how long a renewal is retried before the program learns
 	// that it fails. It is the time after which a member gives up, too.
 	renewalTimeout = 7 * time.Second
-	// firstAttemptTimeout doubles with each attempt that exceeds it. A member may have passed a
-	// renewal on to a leader that hangs, and it sends the next one to the new leader.
-	firstAttemptTimeout = 1500 * time.Millisecond
 	// renewalBytes is the memory of a renewal, which may outlive its call.
 	renewalBytes = 4 << 10
 )
@@ -204,13 +201,8 @@ func (r *renewals) run(n *renewal, gather bool) {
 	ctx, cancel := context.WithTimeout(r.proxy.lifetime, renewalTimeout)
 	defer cancel()
 	retry := newRetry()
-	for limit := firstAttemptTimeout; ; {
-		attempt, end := context.WithTimeout(ctx, limit)
-		n.response, n.err = r.renew(attempt, n.lease)
-		if attempt.Err() != nil {
-			limit *= 2
-		}
-		end()
+	for {
+		n.response, n.err = r.renew(ctx, n.lease)
 		if n.err == nil || retry.failed(n.err) != nil || ctx.Err() != nil {
 			break
 		}
@@ -230,8 +222,10 @@ func (r *renewals) renew(ctx context.Context, lease int64) ([]byte, error) {
 	case <-ctx.Done():
 		return nil, rpctypes.ErrGRPCTimeout
 	}
-	s, err := r.takeStream()
-	if err != nil {
+	s, err := r.takeStream(ctx)
+	if err != nil && ctx.Err() != nil {
+		return nil, rpctypes.ErrGRPCTimeout
+	} else if err != nil {
 		return nil, err
 	}
 	// The stream outlives this request, unless that takes too long.
@@ -257,8 +251,8 @@ func (r *renewals) renew(ctx context.Context, lease int64) ([]byte, error) {
 	return response.data.Materialize(), nil
 }
 
-// takeStream returns the stream that was used last, or a new one.
-func (r *renewals) takeStream() (*renewalStream, error) {
+// takeStream returns the stream that was used last, or opens one as long as opening allows.
+func (r *renewals) takeStream(opening context.Context) (*renewalStream, error) {
 	r.mu.Lock()
 	if last := len(r.idle) - 1; last >= 0 {
 		defer r.mu.Unlock()
@@ -268,6 +262,7 @@ func (r *renewals) takeStream() (*renewalStream, error) {
 	}
 	r.mu.Unlock()
 	ctx, cancel := context.WithCancel(r.proxy.lifetime)
+	defer context.AfterFunc(opening, cancel)()
 	// A member without a leader says so at once.
 	ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
 	up, err := r.proxy.conn.NewStream(ctx, anyStream, pb.Lease_LeaseKeepAlive_FullMethodName, callOptions...)

@@ -150,21 +150,6 @@ func TestKeepAlive_ContinuesAtTheNextMember(t *testing.T) {
 	}
 }
 
-// The member has a quorum, so the agent stays, but the first renewal went to a leader that hangs.
-func TestKeepAlive_RepeatsARenewalThatHangs(t *testing.T) {
-	t.Parallel()
-	var attempts atomic.Int64
-	member := startFake(t, &fakeMember{keepAlive: respondToRenewals(func(ctx context.Context, _ int64) (int64, error) {
-		if attempts.Add(1) == 1 {
-			<-ctx.Done()
-		}
-		return 10, ctx.Err()
-	})})
-	k := startKeepAlive(t, startProxy(t, member, Options{}))
-	k.ask(7)
-	k.want(7, 10)
-}
-
 // switchedConn leads to one member after the other.
 type switchedConn struct {
 	atomic.Pointer[grpc.ClientConn]

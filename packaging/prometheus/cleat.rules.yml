@@ -348,7 +348,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The cleat agent on {{ $labels.instance }} cannot forward the requests of its applications."
-          description: "It is logged out, its certificate is refused, or it reaches no member with a quorum. cleatctl status on that machine says which."
+          description: "It is logged out, its certificate is refused, it reaches no member with a quorum, or its cluster has handed over. cleatctl status on that machine says which."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatagentfault"
       - alert: CleatMemberFault
         # A fault is left out only while an alert of its own is pending or firing.

@@ -682,7 +682,7 @@ tests:
           - exp_labels: {job: agents, instance: a, severity: critical}
             exp_annotations:
               summary: "The cleat agent on a cannot forward the requests of its applications."
-              description: "It is logged out, its certificate is refused, or it reaches no member with a quorum. cleatctl status on that machine says which."
+              description: "It is logged out, its certificate is refused, it reaches no member with a quorum, or its cluster has handed over. cleatctl status on that machine says which."
               runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatagentfault"
   - name: a fault raises the general alert only while no other one reports it
     interval: 1m
