@@ -60,7 +60,7 @@ var servingTable = []servingRow{
 	{lifecycle.Refused, "with foreign files", "- - - - - - - - - - -", fromNothing("member/wal")},
 	{lifecycle.Waiting, "logged out", "- - - - - - - - x - -", (*origins).loggedOutAgent},
 	{lifecycle.Waiting, "without a cluster", "- - - - - - - - x - -", (*origins).noCluster},
-	{lifecycle.Agent, "", "x - - x - - x - - - -", (*origins).agent},
+	{lifecycle.Agent, "", "x - - x - - x - x - -", (*origins).agent},
 	{lifecycle.Active, "after an interrupted join", "- - - - - - - x x - -", (*origins).interruptedJoin},
 	{lifecycle.Refused, "restoring", "- - - - - - - - - - -", fromNothing("restoring")},
 	{lifecycle.Refused, "without member.json", "- - - - - - - - - - x", fromFollower(without("member.json"))},
